@@ -144,6 +144,10 @@ fn every_fault_of_the_object_stores_happens() {
         let kinds = of_calls.chain(FAULTS_OF_LOGS_AND_STARTS.iter().map(ToString::to_string));
         let missing: Vec<_> = kinds.filter(|kind| counts.of(kind) == 0).collect();
         assert!(missing.is_empty(), "never happened on {name}: {missing:?}");
+        assert_floors(&counts, &[("answer: listed", 350)]);
+        if store == StoreKind::DynamoDb {
+            assert_floors(&counts, CLAIMS);
+        }
     }
 }
 
@@ -313,7 +317,16 @@ const CLUSTER: &[(&str, u64)] = &[
     ("silent", 100),
 ];
 
+/// What happens only in tables with isolation levels. Every second run has such a table.
+const CLAIMS: &[(&str, u64)] = &[
+    ("client: commits serializable", 200),
+    ("result: conflict", 14),
+    ("result: stale timestamp", 2),
+];
+
 const ANNA: &[(&str, u64)] = &[
+    // Anna cannot list keys, so the nodes do it.
+    ("answer: listed", 400),
     ("anna: fails after", 5_000),
     ("anna: fails before", 5_000),
     ("anna: lands later", 5_000),

@@ -21,6 +21,7 @@ use tokio::net::TcpListener;
 
 use crate::peer::BadAddress;
 use crate::runtime::announce::announce;
+use crate::runtime::io_runtime::io_runtime;
 use crate::runtime::members::{self, MemberSource, Members};
 use crate::runtime::signals::{self, Signals};
 use crate::runtime::{admin, limits};
@@ -103,12 +104,7 @@ pub fn run(options: &Options) -> Result<(), BalancerError> {
     );
     let prometheus = admin::install_recorder();
     limits::raise_file_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .thread_name("aft-io")
-        .enable_all()
-        .build()
-        .map_err(system("an asynchronous runtime"))?;
+    let runtime = io_runtime().map_err(system("an asynchronous runtime"))?;
     runtime.spawn(admin::run_metrics_upkeep(prometheus.clone()));
     runtime.block_on(async {
         let mut signals = Signals::listen().map_err(system("handlers of SIGTERM and SIGINT"))?;

@@ -25,6 +25,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::peer::BadAddress;
 use crate::runtime::announce::announce;
+use crate::runtime::io_runtime::io_runtime;
 use crate::runtime::offline::{self, OfflineError};
 use crate::runtime::signals::{self, Signals};
 use crate::runtime::{admin, limits};
@@ -147,12 +148,7 @@ pub fn run(
     );
     let prometheus = admin::install_recorder();
     limits::raise_file_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .thread_name("aft-io")
-        .enable_all()
-        .build()
-        .map_err(system("an asynchronous runtime"))?;
+    let runtime = io_runtime().map_err(system("an asynchronous runtime"))?;
     runtime.spawn(admin::run_metrics_upkeep(prometheus.clone()));
     runtime.block_on(async {
         let mut signals = Signals::listen().map_err(system("handlers of SIGTERM and SIGINT"))?;

@@ -12,6 +12,7 @@ pub mod gc;
 mod health;
 pub mod history;
 pub mod inspect;
+pub(crate) mod io_runtime;
 pub mod limits;
 mod log_limit;
 pub(crate) mod log_on_change;

@@ -13,6 +13,7 @@ use super::drain;
 use super::gateway;
 use super::health::SidecarHealth;
 use super::history::HistoryWriter;
+use super::io_runtime::io_runtime;
 use super::limits::raise_file_limit;
 use super::members::{self, MemberSource, Members};
 use super::reload::{self, ConfigFile, Loaded};
@@ -127,12 +128,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let prometheus = admin::install_recorder();
     raise_file_limit();
     check_descriptors()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .thread_name("aft-io")
-        .enable_all()
-        .build()
-        .map_err(system("an asynchronous runtime"))?;
+    let runtime = io_runtime().map_err(system("an asynchronous runtime"))?;
     // Handle signals before anything else, so that a signal during the start also ends the sidecar in order. A SIGHUP
     // waits until the sidecar serves.
     let (mut signals, hangup) = {
