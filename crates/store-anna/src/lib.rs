@@ -173,7 +173,9 @@ impl<K: KeyValue> AnnaStore<K> {
     /// decoded.
     pub async fn open(kv: Arc<K>, options: AnnaOptions) -> Result<Self, StorageError> {
         check_format(&*kv).await?;
-        let (dead, about) = read::logs_of(&*kv, &options.node).await?;
+        let (mut dead, about) = read::logs_of(&*kv, &options.node).await?;
+        // An earlier try to open the store may have registered this incarnation. It must not take over its own log.
+        dead.retain(|log| log.incarnation != options.incarnation);
         let after_crash = dead.iter().any(|log| !about.ended.contains(&log.incarnation));
         let store = Self {
             dead: Mutex::new(dead),

@@ -109,3 +109,19 @@ async fn a_log_is_announced_again_though_only_the_way_to_it_was_lost() {
     }
     assert_eq!(log(&reader).await, [batch.commit]);
 }
+
+/// The first try to open the store registers the log, and then fails.
+#[tokio::test]
+async fn an_incarnation_that_opens_the_store_twice_keeps_its_log() {
+    let kv = Arc::new(Objects::default());
+    drop(open(&kv, "1").await);
+    let store = open(&kv, "1").await;
+    let batch = batch("a.1", 5, &[("k", Bytes::from_static(b"v"))]);
+    store.commit(batch.clone()).await.unwrap();
+    for _ in 0..4 {
+        store.maintain().await.unwrap();
+    }
+    store.recover_dead_logs(u64::MAX).await.unwrap();
+    let next = open(&kv, "2").await;
+    assert_eq!(log(&next).await, [batch.commit]);
+}
