@@ -30,6 +30,7 @@
 //! | H22 | a plain value changes between two reads | `branches::a_plain_value_is_read_again_unchanged_or_refused` |
 //! | H23 | an abort or a limit comes after another node has decided the outcome | `ids::an_abort_after_the_record_was_sent_gets_the_outcome`, `ids::an_abort_after_the_values_were_sent_agrees_with_the_commit` |
 //! | H24 | two transfers read one balance, and one of them is lost | `guarded::of_two_transactions_that_read_and_write_one_key_the_second_is_refused`. Read-atomic transactions may lose updates |
+//! | H25 | a commit lands so late that its missing key passes for deleted | `forgotten_keys::a_late_commit_is_not_read_beside_its_missing_key`, `forgotten_keys::a_late_commit_is_whole_on_a_node_that_has_not_heard_of_it` |
 
 mod harness;
 mod held;
@@ -40,6 +41,7 @@ mod deadlines;
 mod evicted;
 mod failures;
 mod forgotten;
+mod forgotten_keys;
 mod garbage;
 mod guarded;
 mod ids;

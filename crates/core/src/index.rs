@@ -133,6 +133,10 @@ impl VersionIndex {
     /// versions that are known here stay.
     pub fn install_latest_version(&mut self, key: &Key, head: Option<&Arc<Commit>>) {
         if let Some(commit) = head {
+            // An index without gaps knows a commit at all its keys, or at none.
+            if !self.has_gaps && self.find(commit).is_none() {
+                self.install(commit);
+            }
             self.install_at(key, commit);
             self.raise_floor(key, &commit.version);
             self.newest = self.newest.max(commit.version.timestamp);
@@ -267,6 +271,11 @@ impl VersionIndex {
     /// Whether the latest version of `key` must be looked up in the store before a read.
     pub fn is_partial(&self, key: &Key) -> bool {
         self.keys.get(key).map_or(self.has_gaps, |known| known.is_partial)
+    }
+
+    /// Whether a key without an entry may have versions.
+    pub fn has_gaps(&self) -> bool {
+        self.has_gaps
     }
 
     /// Whether this node is sure that `key` never had a version.
@@ -486,11 +495,6 @@ impl VersionIndex {
     /// Whether the index has ever known a key that was deleted, or whose value expires.
     pub fn has_known_endings(&self) -> bool {
         self.has_known_endings
-    }
-
-    /// Whether the index knows a version of `key`.
-    pub fn has_versions(&self, key: &Key) -> bool {
-        self.keys.get(key).is_some_and(|known| !known.commits.is_empty())
     }
 
     /// Timestamp of the newest known version of `key`; 0 if none is known.

@@ -25,6 +25,16 @@ pub enum Pinned {
     Foreign(ForeignPin),
 }
 
+impl Pinned {
+    /// The commit that wrote the version. `None` for a foreign value.
+    pub fn commit(&self) -> Option<&Arc<Commit>> {
+        match self {
+            Self::Committed(commit) => Some(commit),
+            Self::Foreign(_) => None,
+        }
+    }
+}
+
 /// The read set of one attempt.
 #[derive(Debug, Clone)]
 pub struct ReadSet {
@@ -49,11 +59,9 @@ pub struct ReadSet {
     known_then: Timestamp,
     /// A value that expires at this time or earlier reads as missing.
     as_of: Timestamp,
-    /// Nodes may have forgotten a key that was deleted before this time. Such a key reads as missing, although older commits
-    /// that wrote it may still be there. See [`contradicts`](Self::contradicts).
-    forgotten_before: Timestamp,
-    /// Missing keys that the node knows to have versions. The node has not forgotten these keys.
-    known_missing: Set<Key>,
+    /// Keys that have left the store, each with a version after which the key was deleted. Such a key reads as missing,
+    /// although the commit of that version may still be read.
+    forgotten: Map<Key, Version>,
     /// Ranges that were listed. Every key in them that was not read had no value.
     listed: Vec<KeyRange>,
 }
@@ -75,8 +83,7 @@ impl ReadSet {
             text_bytes: 0,
             known_then: Timestamp::default(),
             as_of: Timestamp::default(),
-            forgotten_before: Timestamp::default(),
-            known_missing: Set::with_hasher(hasher.clone()),
+            forgotten: Map::with_hasher(hasher.clone()),
             listed: Vec::new(),
         }
     }
@@ -101,37 +108,36 @@ impl ReadSet {
         self.known_then = newest;
     }
 
-    /// Sets the times that decide about deleted and expired keys. A value that expires at `as_of` or earlier reads as
-    /// missing. Nodes may have forgotten a key that was deleted before `forgotten_before`. `is_known` says whether the node
-    /// knows versions of a key.
-    pub fn judge_at(
-        &mut self,
-        as_of: Timestamp,
-        forgotten_before: Timestamp,
-        is_known: impl Fn(&Key) -> bool,
-    ) {
-        (self.as_of, self.forgotten_before) = (as_of, forgotten_before);
-        self.known_missing.clear();
-        // Most stores have no deleted keys. Then no key is forgotten.
-        if forgotten_before != Timestamp::default() {
-            let known = self.missing.keys().filter(|key| is_known(key)).cloned();
-            self.known_missing.extend(known);
-        }
+    /// Sets the time that decides about expired values: a value that expires at `as_of` or earlier reads as missing.
+    pub fn judge_at(&mut self, as_of: Timestamp) {
+        self.as_of = as_of;
+    }
+
+    /// Notes that `key` was deleted after `version`, and has left the store since. The caller must have a proof.
+    pub fn note_forgotten(&mut self, key: Key, version: &Version) {
+        let known = self.forgotten.entry(key).or_insert_with(|| version.clone());
+        *known = version.max(known).clone();
     }
 
     /// Whether a commit contradicts the absence of a key that it wrote. This is not so in two cases:
     /// - The commit deleted the key, or its value has expired.
-    /// - The commit is old, and the node knows no version of the key. So the key was deleted after the commit, and the node
-    ///   has forgotten it.
-    fn contradicts(&self, commit: &Commit, missing: &Key) -> bool {
-        let may_be_forgotten = commit.version.timestamp < self.forgotten_before
-            && !self.known_missing.contains(missing);
-        !may_be_forgotten && commit.has_value(missing, self.as_of)
+    /// - The key was deleted after the commit, and is [forgotten](Self::note_forgotten).
+    pub fn contradicts(&self, commit: &Commit, missing: &Key) -> bool {
+        !self.is_forgotten(missing, commit) && commit.has_value(missing, self.as_of)
+    }
+
+    fn is_forgotten(&self, key: &Key, after: &Commit) -> bool {
+        self.forgotten.get(key).is_some_and(|version| *version >= after.version)
     }
 
     /// The lower bound of `key` for a read that finds no version of it. `None` if the key was deleted after the commit.
     pub fn lower_bound_of_unknown(&self, key: &Key) -> Option<&Arc<Commit>> {
-        self.lower_bound(key).filter(|bound| bound.version.timestamp >= self.forgotten_before)
+        self.lower_bound(key).filter(|bound| !self.is_forgotten(key, bound))
+    }
+
+    /// Whether the transaction has found any key without a value.
+    pub fn has_absent_keys(&self) -> bool {
+        !self.missing.is_empty() || !self.listed.is_empty()
     }
 
     /// Up to this timestamp, the newest versions that fit should be read. The transaction has read such versions, or
@@ -260,7 +266,7 @@ impl ReadSet {
     }
 
     /// Whether `key` was found to have no value, by a read of the key or by a listing.
-    fn is_absent(&self, key: &Key) -> bool {
+    pub fn is_absent(&self, key: &Key) -> bool {
         self.missing.contains_key(key) || self.is_unlisted(key)
     }
 
@@ -309,7 +315,7 @@ impl ReadSet {
     /// reports in `before`.
     pub fn replace(mut self, before: &mut Self) {
         self.known_then = before.known_then;
-        (self.as_of, self.forgotten_before) = (before.as_of, before.forgotten_before);
+        self.as_of = before.as_of;
         self.reports += before.reports;
         for report in self.missing.values_mut() {
             *report += before.reports;
@@ -322,6 +328,11 @@ impl ReadSet {
         let mut pins: Vec<_> = self.pins.iter().collect();
         pins.sort_unstable_by_key(|(key, _)| *key);
         pins
+    }
+
+    /// The commits that the transaction has read, or that bound its reads. A commit may occur several times.
+    pub fn commits(&self) -> impl Iterator<Item = &Arc<Commit>> {
+        self.pins.values().filter_map(Pinned::commit).chain(self.lower_bound.values())
     }
 
     /// The missing keys, in key order.

@@ -90,6 +90,11 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// Whether deleted keys leave the store. In a store with plain keys, an older foreign value would return.
+    pub(crate) fn forgets_keys(&self) -> bool {
+        self.collects && !self.plain_keys
+    }
+
     /// This node and its incarnation, as other nodes name them.
     pub(super) fn origin(&self) -> Origin {
         Origin { node: self.address.clone(), incarnation: self.incarnation.clone() }

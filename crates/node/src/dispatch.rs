@@ -140,7 +140,10 @@ impl Parts {
             }
             PeerMessage::GraceReply(answer) => garbage.grace_periods.on_reply(&answer),
             PeerMessage::MigrationRequest(asked) => transactions.on_migration_request(turn, asked),
-            PeerMessage::MigrationReply(answer) => transactions.on_migration_reply(turn, answer),
+            PeerMessage::MigrationReply(answer) => {
+                transactions.on_migration_reply(turn, answer);
+                reads.prove_wanted(turn, transactions);
+            }
             PeerMessage::BufferedReadRequest(asked) => {
                 reads.on_buffered_read_request(turn, transactions, asked);
             }

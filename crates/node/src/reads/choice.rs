@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
-use std::time::Duration;
 
 use foldhash::fast::FixedState;
 
+use super::forgotten_keys::ForgottenSearch;
 use super::get::Get;
 use crate::attempts::{Attempt, READS_MAX};
 use crate::effect::{ReadValue, ValueSource};
 use crate::peer::Origin;
-use crate::replication::{Absent, Replication};
-use crate::{NodeConfig, Refusal};
+use crate::replication::{Absent, Replication, Unproven};
+use crate::{NodeConfig, Now, Refusal};
 use aft_core::{
     AttemptId, Choice, Commit, Consistency, ForeignPin, Key, KnownVersions, Pinned, ReadSet, Set,
     Version, Write, WrittenKey,
@@ -35,6 +35,8 @@ pub(super) enum ChooseError {
     LookUpLatestVersions(Vec<Key>),
     /// The plain values of these keys must be looked up first.
     LookUp(Vec<Key>),
+    /// The store must tell first whether these keys have left it.
+    ProveForgotten(Unproven),
     /// The transaction wrote these keys on other nodes, which must be asked first.
     AskHolders(Vec<(Key, Origin)>),
     /// The values of these versions must be fetched first.
@@ -47,22 +49,31 @@ pub(super) enum ChooseError {
     Refuse(Refusal),
 }
 
-/// Commits that a choice has passed over, and that the store may have lost.
-struct Suspects {
-    found: Vec<Arc<Commit>>,
+/// What one choice has found out beside the versions.
+struct Findings {
+    /// Commits that the choice has passed over, and that the store may have lost.
+    suspects: Vec<Arc<Commit>>,
     /// A get may read all keys of a large commit. Each commit is checked only once.
     looked_at: Set<Version>,
+    forgotten: ForgottenSearch,
+    /// Keys whose plain value must be looked up.
+    look_up: Vec<Key>,
 }
 
-impl Suspects {
+impl Findings {
     fn new(hasher: &FixedState) -> Self {
-        Self { found: Vec::new(), looked_at: Set::with_hasher(hasher.clone()) }
+        Self {
+            suspects: Vec::new(),
+            looked_at: Set::with_hasher(hasher.clone()),
+            forgotten: ForgottenSearch::new(hasher),
+            look_up: Vec::new(),
+        }
     }
 }
 
 /// All that the choice depends on.
 pub(super) struct Chooser<'a> {
-    pub(super) now: Duration,
+    pub(super) now: Now,
     pub(super) config: &'a NodeConfig,
     pub(super) hasher: &'a FixedState,
     pub(super) consistency: &'a dyn Consistency,
@@ -136,20 +147,28 @@ impl Chooser<'_> {
         if !latest_versions.is_empty() {
             return Err(ChooseError::LookUpLatestVersions(latest_versions));
         }
-        let mut suspects = Suspects::new(self.hasher);
-        let chosen = self.choose_each(get, reads, &mut suspects);
-        get.suspects.append(&mut suspects.found);
-        chosen
+        let mut findings = Findings::new(self.hasher);
+        let chosen = self.choose_each(get, reads, &mut findings);
+        get.suspects.append(&mut findings.suspects);
+        let chosen = chosen?;
+        let unproven = findings.forgotten.into_unproven();
+        if !unproven.is_empty() {
+            return Err(ChooseError::ProveForgotten(unproven));
+        }
+        if findings.look_up.is_empty() {
+            Ok(chosen)
+        } else {
+            Err(ChooseError::LookUp(findings.look_up))
+        }
     }
 
     fn choose_each(
         &self,
         get: &Get,
         reads: &mut ReadSet,
-        suspects: &mut Suspects,
+        findings: &mut Findings,
     ) -> Result<Vec<Chosen>, ChooseError> {
         let mut chosen = Vec::with_capacity(get.keys.len());
-        let mut look_up = Vec::new();
         for key in &get.keys {
             if reads.size() > READS_MAX {
                 return Err(ChooseError::Refuse(Refusal::TooManyReads { max: READS_MAX }));
@@ -166,25 +185,21 @@ impl Chooser<'_> {
             // these keys for missing.
             let stored = match (&own, &get.scan) {
                 (Some(_), None) => None,
-                _ => Some(self.choose_stored(get, key, reads, suspects)?),
+                _ => self.choose_stored(get, key, reads, findings)?,
             };
-            match (own, stored) {
-                (_, Some(None)) => look_up.push(key.clone()),
-                (Some(found), _) | (None, Some(Some(found))) => chosen.push(found),
-                (None, None) => {}
-            }
+            chosen.extend(own.or(stored));
         }
-        if look_up.is_empty() { Ok(chosen) } else { Err(ChooseError::LookUp(look_up)) }
+        Ok(chosen)
     }
 
-    /// Chooses what a read returns that finds no write of its own transaction. `None` if the plain value must be looked up
-    /// first.
+    /// Chooses what a read returns that finds no write of its own transaction. `None` if the store must be asked first:
+    /// `findings` then says for what.
     fn choose_stored(
         &self,
         get: &Get,
         key: &Key,
         reads: &mut ReadSet,
-        suspects: &mut Suspects,
+        findings: &mut Findings,
     ) -> Result<Option<Chosen>, ChooseError> {
         if reads.missing_since(key).is_some() {
             // Another request of the transaction has reported the key as missing since this one arrived.
@@ -192,9 +207,15 @@ impl Chooser<'_> {
             return Ok(Some(Chosen::Here(nothing)));
         }
         let known = self.replication.index().known(key);
-        let choice = self.choose_one(get, key, known, reads);
+        let mut choice = self.choose_one(get, key, known, reads);
         if reads.pinned(key).is_none() {
-            suspects.found.extend(self.suspect(known, &choice, &mut suspects.looked_at));
+            if findings.forgotten.explain(self, get, key, &choice, reads) {
+                choice = self.choose_one(get, key, known, reads);
+            }
+            if findings.forgotten.is_waiting() {
+                return Ok(None);
+            }
+            findings.suspects.extend(self.suspect(known, &choice, &mut findings.looked_at));
         }
         match choice {
             Choice::Committed(commit) if get.txn.as_ref() == Some(&commit.version.writer) => {
@@ -212,7 +233,10 @@ impl Chooser<'_> {
             Choice::NoCommitted if self.replication.latest_versions.is_emptied(key) => {
                 Err(ChooseError::Abort(Refusal::Collected(key.clone())))
             }
-            Choice::NoCommitted if self.must_look_up(key, get, reads) => Ok(None),
+            Choice::NoCommitted if self.must_look_up(key, get, reads) => {
+                findings.look_up.push(key.clone());
+                Ok(None)
+            }
             Choice::NoCommitted => {
                 let found = get.plain.get(key).cloned().flatten();
                 let value = match other_lattice(key, &get.txn, &found)? {
@@ -276,7 +300,7 @@ impl Chooser<'_> {
     /// The requested keys whose latest version this node may not know.
     fn latest_versions_wanted(&self, get: &Get, reads: &ReadSet) -> Vec<Key> {
         let is_wanted = |key: &&Key| {
-            self.replication.lacks_latest_version(self.now, key)
+            self.replication.lacks_latest_version(self.now.elapsed, key)
                 && !get.latest_versions.contains_key(*key)
                 && reads.pinned(key).is_none()
                 && (get.scan.is_some() || self.own_write(get, key).is_none())
@@ -310,7 +334,7 @@ impl Chooser<'_> {
     fn must_look_up(&self, key: &Key, get: &Get, reads: &ReadSet) -> bool {
         self.config.plain_keys
             && !get.plain.contains_key(key)
-            && (reads.pinned(key).is_some() || !self.absent.contains(key, self.now))
+            && (reads.pinned(key).is_some() || !self.absent.contains(key, self.now.elapsed))
     }
 
     /// Reads the plain value of a key that has no committed version to read.
@@ -379,6 +403,8 @@ fn pin_of(plain: &PlainValue) -> ForeignPin {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::event::{PendingRequest, RequestId};
     use crate::testing::{Turns, attempt, commit, key};
@@ -398,7 +424,7 @@ mod tests {
             let mut get =
                 Get::new(asked, Some(attempt("reader.1")), Timestamp(0), vec![key(name)], &hasher);
             let chooser = Chooser {
-                now: Duration::ZERO,
+                now: Now { wall_ns: 0, elapsed: Duration::ZERO },
                 config: &config,
                 hasher: &hasher,
                 consistency: &ReadAtomic,

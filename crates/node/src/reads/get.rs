@@ -50,6 +50,8 @@ pub(crate) struct Get {
     pub(super) suspects: Vec<Arc<Commit>>,
     /// Values that were fetched before the choice.
     pub(super) fetched: Map<Key, (Version, Bytes)>,
+    /// What the store has told this get: whether a key was deleted after a version, and has left the store.
+    pub(super) forgotten: Map<(Key, Version), bool>,
     /// How often the get has chosen again because a chosen version was gone.
     pub(super) tries: u32,
     /// The listing for which the keys are read. `None` if the client named the keys.
@@ -76,6 +78,7 @@ impl Get {
             latest_versions: Map::with_hasher(hasher.clone()),
             suspects: Vec::new(),
             fetched: Map::with_hasher(hasher.clone()),
+            forgotten: Map::with_hasher(hasher.clone()),
             tries: 0,
             scan: None,
         }
@@ -193,9 +196,9 @@ impl Reads {
                 std::mem::swap(&mut attempt.reads, &mut reads);
             }
         }
-        txns.replication.judge_reads(turn.now, &mut reads, get.as_of);
+        reads.judge_at(get.as_of);
         let chooser = Chooser {
-            now: turn.now.elapsed,
+            now: turn.now,
             config: &self.config,
             hasher: &self.hasher,
             consistency: &*self.consistency,
@@ -236,6 +239,7 @@ impl Reads {
                     within,
                 );
             }
+            Err(ChooseError::ProveForgotten(unproven)) => self.prove_forgotten(turn, get, unproven),
             Err(ChooseError::AskHolders(wanted)) => self.ask_holders(turn, txns, get, wanted),
             Err(ChooseError::Fetch(wanted)) => self.fetch_before_choice(turn, get, wanted),
             Err(ChooseError::Leave) => {

@@ -2,6 +2,7 @@
 
 mod buffered_read;
 mod choice;
+mod forgotten_keys;
 mod get;
 mod merge;
 mod scan;

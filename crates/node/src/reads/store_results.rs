@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::Reads;
+use super::forgotten_keys::Inquiry;
 use super::get::{Get, MissingValue, Reading};
 use crate::effect::ReadValue;
 use crate::event::{OpId, RequestId, StoreResult};
@@ -28,19 +29,23 @@ pub(crate) enum ReadContinuation {
     /// Find out whether the store has a commit. The get needs the commit's value of this key, which the store does not
     /// have.
     Doubt { commit: Arc<Commit>, reading: Reading, key: Key },
+    /// Find out whether keys have left the store.
+    Forgotten(Inquiry),
     /// Merge values of lattice types other than last-writer-wins.
     Merge { request_id: RequestId },
 }
 
 impl ReadContinuation {
-    fn request_id(&self) -> RequestId {
+    /// The client request that waits for the result, if there is one.
+    fn request_id(&self) -> Option<RequestId> {
         match self {
             Self::LatestVersions { get }
             | Self::Keys { get }
             | Self::Plain { get }
-            | Self::Candidates { get, .. } => get.request_id,
-            Self::Values { reading, .. } | Self::Doubt { reading, .. } => reading.request_id,
-            Self::Merge { request_id } => *request_id,
+            | Self::Candidates { get, .. } => Some(get.request_id),
+            Self::Values { reading, .. } | Self::Doubt { reading, .. } => Some(reading.request_id),
+            Self::Forgotten(inquiry) => inquiry.get.as_ref().map(|get| get.request_id),
+            Self::Merge { request_id } => Some(*request_id),
         }
     }
 }
@@ -93,6 +98,12 @@ impl Reads {
                 txns.replication.resolve_doubt(&commit, outcome.as_ref());
                 self.found_gone(turn, txns, reading, key);
             }
+            (ReadContinuation::Forgotten(inquiry), _, StoreResult::Versions(Ok(found))) => {
+                self.old_values_found(turn, txns, inquiry, found)
+            }
+            (ReadContinuation::Forgotten(inquiry), _, StoreResult::LatestVersions(Ok(found))) => {
+                self.successors_found(turn, txns, inquiry, found)
+            }
             (
                 ReadContinuation::Merge { request_id },
                 StoreRequest::Merge(asked),
@@ -108,6 +119,8 @@ impl Reads {
         if let StoreRequest::LatestVersions(keys) = &op.request {
             replication.latest_versions.end(keys);
         }
-        self.get_failed(turn, op.continuation.request_id(), op.last_error);
+        if let Some(request_id) = op.continuation.request_id() {
+            self.get_failed(turn, request_id, op.last_error);
+        }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::Replication;
 use crate::peer::Address;
 use crate::{ClockSkew, Now};
-use aft_core::{ReadSet, Timestamp};
+use aft_core::Timestamp;
 use aft_storage::ClockReading;
 
 /// Maximum age of a clock reading. A clock without a newer reading has no vote.
@@ -179,20 +179,12 @@ impl Replication {
         is_old.then(|| self.clocks.not_after(now))
     }
 
-    /// Tells a read set which keys may be forgotten, and when its transaction judges whether values have expired.
-    pub(crate) fn judge_reads(&mut self, now: Now, reads: &mut ReadSet, as_of: Timestamp) {
-        let forgotten_before = self.keys_forgotten_before(now);
-        let index = &self.index;
-        reads.judge_at(as_of, forgotten_before, |key| index.has_versions(key));
-    }
-
     /// Nodes and stores may have forgotten keys that were deleted before this time, or that expired before. The time never
     /// goes back, and all later commits of this node are newer. 0 if no key was ever forgotten.
     pub(crate) fn keys_forgotten_before(&mut self, now: Now) -> Timestamp {
-        let may_forget = self.config.collects && !self.config.plain_keys;
         // On a shared store, a clock that is ahead would hide commits of other nodes.
         let is_right = !self.config.shares_store || self.is_confirmed(now);
-        if may_forget && self.index.has_known_endings() && is_right {
+        if self.config.forgets_keys() && self.index.has_known_endings() && is_right {
             let before = self.config.superseded_before(self.ids_age_by(now));
             self.forgotten_before = self.forgotten_before.max(before);
         }

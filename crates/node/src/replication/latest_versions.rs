@@ -163,6 +163,7 @@ impl Replication {
             // If the store has no newer version, the key itself was deleted since.
             self.index.forget_up_to(key, &collected);
             if head.is_none() {
+                self.forgotten_keys.note(key, &collected);
                 let after = Timestamp(collected.timestamp.0.saturating_add(1));
                 self.forgotten_before = self.forgotten_before.max(after);
             }

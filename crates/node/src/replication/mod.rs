@@ -3,6 +3,7 @@
 
 mod absent;
 mod clocks;
+mod forgotten_keys;
 mod gossip;
 mod latest_versions;
 mod log_scans;
@@ -26,6 +27,8 @@ use aft_core::{Commit, HybridClock, Key, Timestamp, VersionIndex};
 pub(crate) use absent::Absent;
 use clocks::Clocks;
 pub(crate) use clocks::nanos;
+use forgotten_keys::ForgottenKeys;
+pub(crate) use forgotten_keys::{CommitStanding, Forgotten, Unproven};
 use gossip::Gossip;
 pub use gossip::{GossipCounts, OriginStatus};
 use latest_versions::LatestVersions;
@@ -43,6 +46,7 @@ pub(crate) struct Replication {
     expiry_time: Timestamp,
     /// See [`keys_forgotten_before`](Self::keys_forgotten_before).
     forgotten_before: Timestamp,
+    forgotten_keys: ForgottenKeys,
     clocks: Clocks,
     /// All commits that this node knows: found in the store, or announced by other nodes. Reads see no other commits.
     index: VersionIndex,
@@ -67,6 +71,7 @@ impl Replication {
             clock: HybridClock::new(config.node_tag),
             expiry_time: Timestamp::default(),
             forgotten_before: Timestamp::default(),
+            forgotten_keys: ForgottenKeys::new(hasher),
             clocks: Clocks::default(),
             index: if config.lists_keys {
                 VersionIndex::new(hasher)

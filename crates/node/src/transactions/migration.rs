@@ -8,6 +8,7 @@
 //! Values stay where they are until they are read or committed. If the transaction already runs here, there are two
 //! cases. Either two branches come together (fan-in), or the transaction has returned to a node where it was before.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Transactions;
@@ -18,8 +19,9 @@ use crate::event::RequestId;
 use crate::peer::{
     Address, Holder, Hop, MigrationReply, MigrationRequest, PeerMessage, TransactionView,
 };
-use crate::{Refusal, Turn};
-use aft_core::{AttemptId, ReadSet, Timestamp};
+use crate::replication::{Forgotten, Replication};
+use crate::{Now, Refusal, Turn};
+use aft_core::{AttemptId, Key, ReadSet, Timestamp};
 
 /// Two machine clocks differ in speed by less than one part in this number.
 const RATES_DIFFER: u32 = 512;
@@ -145,7 +147,7 @@ impl Transactions {
         }
         let branch_clock = &attempt.branch_clock;
         let own = attempt.writes.keys().filter(|key| !branch_clock.held.contains_key(*key));
-        let held_here = |key: &aft_core::Key| Holder {
+        let held_here = |key: &Key| Holder {
             depth: branch_clock.depths.get(key).copied().unwrap_or(0),
             origin: me.clone(),
         };
@@ -234,7 +236,7 @@ impl Transactions {
             }
         }
         let Some(attempt) = self.attempts.get_mut(txn) else { return Ok(()) };
-        self.replication.judge_reads(turn.now, &mut attempt.reads, attempt.as_of);
+        attempt.reads.judge_at(attempt.as_of);
         attempt.begun = begun.unwrap_or_default().min(attempt.begun);
         if !matches!(attempt.phase, Phase::Running { .. } | Phase::Preparing(_)) {
             return Err(Refusal::Committing);
@@ -264,15 +266,15 @@ impl Transactions {
             }
             BranchOrder::Newer => {
                 let mut reads = ReadSet::new(&self.hasher);
-                self.replication.judge_reads(turn.now, &mut reads, attempt.as_of);
-                let (missing, listed) = (view.missing.clone(), view.listed.clone());
-                reads.join(view.reads.clone(), missing, listed).map_err(Refusal::Fractured)?;
+                reads.judge_at(attempt.as_of);
+                join(&mut reads, &view)?;
                 reads.replace(&mut attempt.reads);
             }
             BranchOrder::Parallel => {
-                let (missing, listed) = (view.missing.clone(), view.listed.clone());
-                let joined = attempt.reads.join(view.reads.clone(), missing, listed);
-                joined.map_err(Refusal::Fractured)?;
+                if join(&mut attempt.reads, &view).is_err() {
+                    find_forgotten(turn.now, &mut self.replication, &mut attempt.reads, &view);
+                    join(&mut attempt.reads, &view)?;
+                }
             }
         }
         attempt.enforce_required();
@@ -325,6 +327,47 @@ impl Transactions {
             AfterMigration::Merged(_) => {}
         }
     }
+}
+
+/// Adds the reads of a view to a read set, if they fit.
+fn join(reads: &mut ReadSet, view: &TransactionView) -> Result<(), Refusal> {
+    reads
+        .join(view.reads.clone(), view.missing.clone(), view.listed.clone())
+        .map_err(Refusal::Fractured)
+}
+
+/// Notes in the read set which missing keys of two branches are forgotten. A join cannot wait for the store. So if the store
+/// must be asked, the answer serves the retry of the transaction.
+fn find_forgotten(
+    now: Now,
+    replication: &mut Replication,
+    reads: &mut ReadSet,
+    view: &TransactionView,
+) {
+    let commits =
+        reads.commits().chain(view.reads.iter().filter_map(|(_, pinned)| pinned.commit()));
+    let commits: BTreeMap<_, _> =
+        commits.map(|commit| (commit.version.clone(), commit.clone())).collect();
+    let missing: BTreeSet<_> = view.missing.iter().collect();
+    let read: BTreeSet<_> = view.reads.iter().map(|(key, _)| key).collect();
+    let is_unlisted =
+        |key: &Key| !read.contains(key) && view.listed.iter().any(|range| range.contains(key));
+    let mut unproven = Vec::new();
+    for commit in commits.values() {
+        let standing = replication.standing_of(now, commit);
+        for key in commit.keys.iter().map(|written| &written.key) {
+            let is_absent = reads.is_absent(key) || missing.contains(key) || is_unlisted(key);
+            if !is_absent || !reads.contradicts(commit, key) {
+                continue;
+            }
+            match replication.is_forgotten(key, &commit.version, standing) {
+                Forgotten::Yes => reads.note_forgotten(key.clone(), &commit.version),
+                Forgotten::AskTheStore => unproven.push((key.clone(), commit.clone())),
+                Forgotten::No => {}
+            }
+        }
+    }
+    replication.want_proofs(unproven);
 }
 
 /// The upper bound of a duration that another machine has measured.

@@ -1,0 +1,140 @@
+//! A commit wrote `a` and `b`, and a transaction finds `b` missing. It may read `a` only if `b` was deleted later.
+
+use std::time::Duration;
+
+use aft_core::AttemptId;
+use aft_node::{NewValue, NodeConfig};
+
+use super::harness::{Cluster, decided, some};
+
+/// Longer than a deleted key stays in the store.
+const LONG: Duration = Duration::from_secs(40 * 60);
+/// Sizes of the version index: one that holds all keys, and one that evicts nearly all.
+const INDEX_SIZES: [usize; 2] = [1_000, 1];
+
+fn collecting(index_keys_max: usize) -> Cluster {
+    let config =
+        NodeConfig { collects: true, lists_keys: true, index_keys_max, ..NodeConfig::default() };
+    Cluster::with(2, config)
+}
+
+fn delete(cluster: &mut Cluster, name: &str) {
+    let txn = cluster.begin(0);
+    assert!(cluster.put_new(0, &txn, name, NewValue::DELETION));
+    assert_eq!(cluster.commit(0, &txn), Some(true));
+}
+
+/// A cluster whose store has `a` of a commit, and has forgotten `b` of the same commit.
+fn with_forgotten_b(index_keys_max: usize) -> Cluster {
+    let mut cluster = collecting(index_keys_max);
+    cluster.write(0, &[("a", "1"), ("b", "1")]);
+    delete(&mut cluster, "b");
+    cluster.write(0, &[("x", "1"), ("y", "1")]);
+    cluster.pass_following(LONG);
+    assert_eq!(cluster.usage().keys, 3, "b has left the store");
+    cluster
+}
+
+/// Node 0 sends a commit of `a` and `b`, which is on its way for long. Returns the function that lets it reach the store.
+fn with_late_commit(index_keys_max: usize) -> (Cluster, impl FnOnce(&mut Cluster)) {
+    let mut cluster = collecting(index_keys_max);
+    delete(&mut cluster, "any");
+    let txn = cluster.begin(0);
+    assert!(cluster.put(0, &txn, "a", "late") && cluster.put(0, &txn, "b", "late"));
+    cluster.holds_store = true;
+    cluster.send_request(0, Cluster::commit_event(&txn, &[]));
+    let late = cluster.take_held();
+    cluster.holds_store = false;
+    cluster.pass_following(LONG);
+    let land = move |cluster: &mut Cluster| {
+        cluster.put_back(late);
+        cluster.release();
+        let request = cluster.send_request(0, Cluster::commit_event(&txn, &[]));
+        assert_eq!(decided(&cluster.answer(request)), Some(true));
+    };
+    (cluster, land)
+}
+
+fn get(cluster: &mut Cluster, number: usize, txn: &AttemptId, name: &str) -> Option<String> {
+    cluster.get(number, txn, &[name]).expect("a value").remove(0)
+}
+
+#[test]
+fn a_late_commit_is_not_read_beside_its_missing_key() {
+    for (index_keys_max, is_listed) in
+        INDEX_SIZES.into_iter().flat_map(|size| [(size, false), (size, true)])
+    {
+        let (mut cluster, land) = with_late_commit(index_keys_max);
+        let txn = cluster.begin(1);
+        match is_listed {
+            true => assert_eq!(cluster.list(1, Some(&txn), "b"), [""; 0]),
+            false => assert_eq!(get(&mut cluster, 1, &txn, "b"), None),
+        }
+        land(&mut cluster);
+        cluster.pass_following(Duration::from_secs(5));
+        let read = cluster.get(1, &txn, &["a"]);
+        assert_ne!(
+            read,
+            Ok(vec![some("late")]),
+            "index of {index_keys_max} keys, listed: {is_listed}"
+        );
+    }
+}
+
+#[test]
+fn a_late_commit_is_whole_on_a_node_that_has_not_heard_of_it() {
+    for index_keys_max in INDEX_SIZES {
+        let (mut cluster, land) = with_late_commit(index_keys_max);
+        cluster.network(|_, message| !matches!(message, aft_node::PeerMessage::Commits(_)));
+        land(&mut cluster);
+        let txn = cluster.begin(0);
+        assert_eq!(get(&mut cluster, 0, &txn, "a"), some("late"));
+        cluster.go_on(1, &txn, 0).expect("a migration");
+        assert_eq!(get(&mut cluster, 1, &txn, "b"), some("late"));
+    }
+}
+
+#[test]
+fn a_commit_is_read_beside_its_forgotten_key_in_any_order() {
+    for index_keys_max in INDEX_SIZES {
+        for names in [["a", "b"], ["b", "a"]] {
+            let mut cluster = with_forgotten_b(index_keys_max);
+            let txn = cluster.begin(1);
+            for name in names {
+                let expected = some("1").filter(|_| name == "a");
+                assert_eq!(
+                    get(&mut cluster, 1, &txn, name),
+                    expected,
+                    "index of {index_keys_max} keys"
+                );
+            }
+        }
+    }
+}
+
+/// The node that has started finds `b` in the log, as a key of the commit.
+#[test]
+fn a_key_that_one_node_has_forgotten_hinders_no_read_on_a_node_that_has_started_since() {
+    let mut cluster = with_forgotten_b(1_000);
+    cluster.restart(1);
+    cluster.settle();
+    let txn = cluster.begin(0);
+    assert_eq!(get(&mut cluster, 0, &txn, "b"), None);
+    cluster.go_on(1, &txn, 0).expect("a migration");
+    assert_eq!(get(&mut cluster, 1, &txn, "a"), some("1"));
+}
+
+#[test]
+fn branches_with_a_commit_and_its_forgotten_key_are_joined_at_the_second_try_at_the_latest() {
+    for (index_keys_max, tries) in INDEX_SIZES.into_iter().zip([1, 2]) {
+        let mut cluster = with_forgotten_b(index_keys_max);
+        let is_joined = (0..tries).any(|_| {
+            let txn = cluster.begin(0);
+            cluster.go_on(1, &txn, 0).expect("a migration");
+            assert_eq!(get(&mut cluster, 0, &txn, "a"), some("1"));
+            assert_eq!(get(&mut cluster, 1, &txn, "b"), None);
+            cluster.go_on(0, &txn, 1).is_ok()
+        });
+        assert!(is_joined, "index of {index_keys_max} keys");
+    }
+}
