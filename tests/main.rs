@@ -34,6 +34,8 @@ mod storage_postgres_model;
 #[cfg(feature = "redis")]
 mod storage_redis;
 #[cfg(feature = "redis")]
+mod storage_redis_claims;
+#[cfg(feature = "redis")]
 mod storage_redis_faults;
 #[cfg(feature = "redis")]
 mod storage_redis_keys;

@@ -32,6 +32,7 @@ pub(crate) fn options(urls: &str) -> RedisOptions {
         wait_within: Duration::from_secs(1),
         replica_reads: false,
         original: false,
+        isolation: false,
         accept_risk: false,
         check_interval: Duration::from_millis(20),
         instance: random(),
@@ -565,6 +566,24 @@ async fn what_was_superseded_by_a_commit_that_the_server_lost_stays() {
     let latest = store.latest_versions(std::slice::from_ref(&key)).await.expect("heads");
     assert_eq!(latest, [Some(kept.commit.clone())]);
     assert_committed(&store, &[kept]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_commit_whose_id_was_aborted_since_is_no_latest_version() {
+    let server = RedisServer::start(&["--enable-debug-command", "yes"]);
+    let store = open(options(&server.url())).await;
+    let (kept, lost) = (batch("kept", 1, 5), batch("lost", 1, 6));
+    commit(&store, &kept).await;
+    store.maintain().await.expect("housekeeping");
+    server.cli(&["SAVE"]);
+    commit(&store, &lost).await;
+    server.cli(&["DEBUG", "RELOAD", "NOSAVE"]);
+    let id = lost.commit.version.writer.transaction_id();
+    assert_eq!(answered(async || store.settle_aborted(&id).await).await, Outcome::Aborted);
+
+    let key = kept.commit.keys[0].key.clone();
+    store.set_latest_versions(&[(key.clone(), lost.commit)]).await.expect("an eviction");
+    assert_eq!(store.latest_versions(&[key]).await, Ok(vec![Some(kept.commit)]));
 }
 
 /// A commit has two keys. One of them was superseded and deleted. Then the server lost both the newer version

@@ -58,7 +58,7 @@ fn command(kind: u8, [a, b, c, d]: [u8; 4]) -> Option<Vec<String>> {
         10 => &["HSETNX", &k, &f, &v],
         11 => &["HGET", &k, &f],
         12 => &["HMGET", &k, &f, &g],
-        13 => &["HEXISTS", &k, &f],
+        13 => &["HGET", &l, &g],
         14 => &["HLEN", &k],
         15 => &["HDEL", &k, &f, &g],
         16 => &["ZADD", &k, &score(c), &f],
@@ -87,7 +87,15 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::Guarded => (
             &[outcomes, log, sequence, late, "floors", heads, "keys", "indexed", "key", &version]
                 [..9 + usize::from(c % 2)],
-            &[&f, &v, &time, "1000", "2", "3", &g, if d < 128 { "" } else { &w }],
+            if c < 128 {
+                &[&f, &v, &time, "1000", "2", "3", "0", &g, if d < 128 { "" } else { &w }]
+            } else {
+                &[&f, &v, &time, "1000", "2", "3", "1", "-", "+", &g, ""]
+            },
+        ),
+        Script::Claim => (
+            &[heads, "keys"],
+            &[&f, if a % 2 == 0 { "" } else { &v }, if b % 3 == 0 { "" } else { &w }],
         ),
         Script::Settle if d < 128 => (&[outcomes], &[&f, &v]),
         Script::Settle => (&[outcomes, late], &[&f, &v, &time]),

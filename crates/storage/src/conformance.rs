@@ -359,13 +359,13 @@ async fn commits_and_settlements_that_race_agree(on: &StoreUnderTest) {
             let store = on.store.clone();
             tasks.spawn(async move {
                 let base = batch.commit.version.writer.transaction_id();
-                (base, store.commit(batch).await.expect("commit"))
+                (base, confirmed(|| store.commit(batch.clone())).await)
             });
         }
         let store = on.store.clone();
         let base = on.attempt(&format!("race-{id}")).transaction_id();
         tasks.spawn(async move {
-            let outcome = store.settle_aborted(&base).await.expect("settle_aborted");
+            let outcome = confirmed(|| store.settle_aborted(&base)).await;
             (base, outcome)
         });
     }

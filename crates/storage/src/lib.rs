@@ -28,6 +28,7 @@ pub use metric::StoreMetric;
 pub use profile::Profile;
 pub use together::{Together, together};
 
+pub mod claims;
 pub mod clock;
 pub mod codec;
 pub mod conformance;

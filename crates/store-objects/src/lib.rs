@@ -97,7 +97,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::claims::{ClaimingAttempts, Turns};
 use crate::client::ObjectClient;
 use crate::lanes::{Lane, Work};
 use crate::latest_versions::LatestVersions;
@@ -109,6 +108,7 @@ pub use crate::probe::ProbeError;
 use crate::service::ObjectService;
 use crate::sweep::SweepCursor;
 use aft_core::{Commit, Key, Outcome, TransactionId, Version};
+use aft_storage::claims::Claimant;
 use aft_storage::late::LateCommitFence;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::runtime::{Runtime, to_the_end, while_awaited, within};
@@ -193,8 +193,7 @@ struct Engine {
     compactions: Compactions,
     cursor: tokio::sync::Mutex<SweepCursor>,
     late: LateCommitFence,
-    attempts: ClaimingAttempts,
-    turns: Turns,
+    claims: Claimant,
 }
 
 impl ObjectStore {
@@ -211,6 +210,7 @@ impl ObjectStore {
             objects: ObjectClient::new(service, runtime.clone(), incarnation),
             log: LogWriter::new(names::log(incarnation, node), runtime.clone(), record_max),
             registry: Registry::new(incarnation, runtime.clone()),
+            claims: Claimant::new(runtime.clone()),
             runtime,
             latest_versions: LatestVersions::default(),
             damaged_segments: DamagedSegments::default(),
@@ -218,8 +218,6 @@ impl ObjectStore {
             compactions: Compactions::default(),
             cursor: tokio::sync::Mutex::default(),
             late: LateCommitFence::default(),
-            attempts: ClaimingAttempts::default(),
-            turns: Turns::default(),
         };
         let log_read_failure = LogReadFailure::default();
         let guards = GuardSupport::Nothing("this store has no claims on keys");
@@ -436,7 +434,7 @@ impl Engine {
         self.registry.renew(&self.objects, &self.log).await?;
         self.resolve_in_doubt().await?;
         self.log.drop_lost(&self.objects).await?;
-        self.attempts.forget_late(&self.late);
+        self.claims.forget_late(|timestamp| self.late.refuses(timestamp));
         self.compact_own_log().await
     }
 }

@@ -16,9 +16,12 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::{Command, Fault, FaultKind, RedisStore, Result, Script, Topology, guarded, names};
+use super::{
+    Command, Fault, FaultKind, RedisStore, Result, Script, Topology, guarded, latest_versions,
+    names,
+};
 use aft_core::{Commit, Outcome, TransactionId};
-use aft_storage::{Guards, codec};
+use aft_storage::{CommitBatch, Guards, StorageError, codec};
 
 /// Values of this size in bytes count as large. A server may be set to reject strings from 1 MiB on
 /// (`proto-max-bulk-len`), and each value is stored with some metadata.
@@ -28,12 +31,42 @@ const LARGE_BYTES: usize = (1 << 20) - (1 << 17);
 const FIRST_MAX: u64 = 1 << 52;
 
 impl RedisStore {
+    /// Commits a batch. The script that decides the commit checks `guards`.
+    pub(super) async fn commit_with(
+        &self,
+        CommitBatch { commit, values, .. }: &CommitBatch,
+        guards: Option<&Guards>,
+    ) -> Result<Outcome, StorageError> {
+        let id = commit.version.writer.transaction_id();
+        let guards = guards.filter(|guards| !guards.keys.is_empty() || !guards.ranges.is_empty());
+        if commit.keys.is_empty() && guards.is_none() {
+            return Ok(self.settle(&id, Outcome::Committed(commit.clone())).await?);
+        }
+        if guards.is_some() {
+            // The script looks at the end of the log only.
+            self.index_all_keys().await?;
+        }
+        let found = match self.decide(&id, commit, values, guards).await {
+            Ok(Some(stored)) => self.replicated(&id, stored).await?,
+            Ok(None) => Outcome::Committed(commit.clone()),
+            Err(fault) => return Err(self.not_made(commit, guards, fault).await),
+        };
+        let is_this = |found: &Commit| found.version == commit.version && !found.keys.is_empty();
+        if matches!(&found, Outcome::Committed(found) if is_this(found)) {
+            let written = commit.keys.iter().map(|written| (&written.key, &commit.version));
+            latest_versions::add(&mut self.pending.lock(), written);
+        } else {
+            self.delete_versions_of(commit).await;
+        }
+        Ok(found)
+    }
+
     /// Writes the versions and decides the outcome of the transaction id. Returns `None` if the outcome is this commit, or
     /// else the stored outcome.
     ///
     /// An earlier attempt of the same commit may have taken effect although the server rejects this one. So the store
     /// looks the outcome up before it reports a refusal.
-    pub(super) async fn decide(
+    async fn decide(
         &self,
         id: &TransactionId,
         commit: &Commit,

@@ -75,9 +75,11 @@ impl EndedKeys {
             let names = [&partition.latest_versions[..], &partition.keys];
             by_partition.entry(names).or_default().push((key, version));
         }
+        // In a cluster, a key is listed for as long as it has claims.
+        let named = if store.names.partitions().len() == 1 { 2 } else { 1 };
         for (names, keys) in by_partition {
             for some in keys.chunks(FORGOTTEN_AT_ONCE) {
-                let call = store.server.call(Script::ForgetKeys, &names);
+                let call = store.server.call(Script::ForgetKeys, &names[..named]);
                 let call = some.iter().fold(call, |call, (key, version)| {
                     call.args([key.as_str(), &names::latest_version(version)])
                 });

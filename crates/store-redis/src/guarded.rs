@@ -8,11 +8,14 @@
 //! scripts of all commits respect the floors. The store has no floors until the first guarded commit. Until then, the other
 //! commits only look whether there are any.
 //!
-//! In a cluster, the log and the latest versions lie on several servers, where no script reaches both.
+//! A listed range is unchanged if the list of all keys has only checked keys in it. A range has no floor of its own: the script
+//! raises the floor of all keys. So the commits that are under way at that moment need a new timestamp.
+//!
+//! In a cluster, the log and the latest versions lie on several servers, where no script reaches both. See `claims`.
 
 use std::collections::BTreeMap;
 
-use super::{Command, Fault, FaultKind, RedisStore, Result, names};
+use super::{Command, Fault, FaultKind, RedisStore, Result, listing, names};
 use aft_core::{Commit, Key};
 use aft_storage::{GuardSupport, Guards, StorageError};
 
@@ -20,10 +23,13 @@ use aft_storage::{GuardSupport, Guards, StorageError};
 const ENTRIES_MAX: u64 = 200;
 /// Largest number of floors. With more, the greatest one counts for all keys.
 const FLOORS_MAX: u64 = 65_536;
+/// About the largest number of new keys in a range that a conflict names.
+const NEW_KEYS_MAX: usize = 100;
 
 /// Adds the arguments that only guarded commits have.
 pub(super) fn arguments(call: Command, guards: &Guards) -> Command {
-    let call = call.number(ENTRIES_MAX).number(FLOORS_MAX);
+    let call = call.number(ENTRIES_MAX).number(FLOORS_MAX).number(guards.ranges.len() as u64);
+    let call = call.args(guards.ranges.iter().flat_map(listing::bounds));
     guards.keys.iter().fold(call, |call, (key, read)| {
         call.arg(key.as_str()).arg(read.as_ref().map(names::latest_version).unwrap_or_default())
     })
@@ -31,12 +37,12 @@ pub(super) fn arguments(call: Command, guards: &Guards) -> Command {
 
 impl RedisStore {
     pub(super) fn guard_support(&self) -> GuardSupport {
-        if self.lists_keys() {
-            GuardSupport::Keys
-        } else {
-            GuardSupport::Nothing(
-                "the store is a Redis cluster, which cannot check reads at a commit",
-            )
+        match (self.names.partitions(), &self.claimant) {
+            ([_], _) => GuardSupport::KeysAndRanges,
+            (_, Some(_)) => GuardSupport::Keys,
+            (_, None) => GuardSupport::Nothing(
+                "its store in a Redis cluster was not created with --redis-isolation",
+            ),
         }
     }
 
@@ -58,12 +64,17 @@ impl RedisStore {
         }
     }
 
-    /// The newer versions of the checked keys, as an error.
+    /// The newer versions of the checked keys, and the versions of new keys in the checked ranges, as an error.
     async fn conflict(&self, guards: &Guards) -> Result<StorageError> {
-        let keys: Vec<Key> = guards.keys.iter().map(|(key, _)| key.clone()).collect();
+        let mut keys: Vec<Key> = guards.keys.iter().map(|(key, _)| key.clone()).collect();
+        for range in &guards.ranges {
+            let listed = self.page_of_keys(range, guards.keys.len() + NEW_KEYS_MAX).await?.keys;
+            keys.extend(listed.into_iter().filter(|key| guards.expected(key).is_none()));
+        }
         let latest = self.latest_commits(&keys).await?;
-        let newer = latest.into_iter().zip(&guards.keys).filter_map(|(latest, (_, read))| {
-            latest.filter(|latest| Some(&latest.version) > read.as_ref())
+        let newer = latest.into_iter().zip(&keys).filter_map(|(latest, key)| {
+            let read = guards.expected(key).and_then(Option::as_ref);
+            latest.filter(|latest| Some(&latest.version) > read)
         });
         let newer: BTreeMap<_, _> = newer.map(|commit| (commit.version.clone(), commit)).collect();
         Ok(StorageError::Conflict(newer.into_values().collect()))

@@ -13,6 +13,7 @@
 //!   server that holds the record. Then the store acknowledges the commit. If the process dies in between,
 //!   the outcome is undecided, and a repetition of the commit completes it.
 //! - **The latest version** of each key is stored soon after the commit (see `latest_versions`).
+//! - **Guards** are checked by the script that decides the commit (see `guarded`). A cluster needs `claims` instead.
 //! - **The log** is explained in `log`, the list of all keys in `listing`.
 //! - **An error** that is not known to mean "not done" leaves open whether the commit took effect. The same
 //!   holds for every later reply to that commit; see `fault`. The store deletes the versions of a commit only
@@ -36,6 +37,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
 use aft_core::{Commit, Key, KeyRange, Outcome, TransactionId, Version};
+use aft_storage::claims::Claimant;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::original::Newest;
 use aft_storage::runtime::{Runtime, within};
@@ -44,6 +46,7 @@ use aft_storage::{
     Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec,
 };
 
+mod claims;
 #[cfg(feature = "client")]
 mod client;
 mod command;
@@ -121,6 +124,9 @@ pub struct RedisOptions {
     pub replica_reads: bool,
     /// Whether to read the data that the original AFT stored on these servers.
     pub original: bool,
+    /// Whether a cluster must support all isolation levels. Only a new store can get them, and it keeps them. A single server
+    /// always has them.
+    pub isolation: bool,
     /// Whether to write to servers that may lose commits: servers that evict data, and replicas.
     pub accept_risk: bool,
     /// Time between two checks whether a server may lose commits.
@@ -137,6 +143,8 @@ pub struct RedisStore {
     options: RedisOptions,
     server: Arc<Server>,
     names: Names,
+    /// `None` unless the store is in a cluster whose commits claim their keys.
+    claimant: Option<Claimant>,
     pending: Mutex<Pending>,
     walk: tokio::sync::Mutex<sweep::Walk>,
     /// The latest version of each key in the original AFT's data. The store reads the records when it first needs them.
@@ -157,10 +165,11 @@ impl RedisStore {
         if let Some(why) = server.refusal() {
             return Err(OpenError::Unsafe { why });
         }
-        let names = open::claim(&server, &options).await?;
+        let (names, has_claims) = open::claim(&server, &options).await?;
         let watch = guard::watch(server.clone(), changed);
         Ok(Self {
             _watch: TaskGuard::spawn(&*options.runtime, watch),
+            claimant: has_claims.then(|| Claimant::new(options.runtime.clone())),
             options,
             server,
             names,
@@ -238,32 +247,15 @@ impl Storage for RedisStore {
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         codec::check(&batch)?;
         check_sizes(&batch)?;
-        let CommitBatch { commit, values, guards, .. } = batch;
-        let id = commit.version.writer.transaction_id();
-        let guards = guards.filter(|guards| !guards.keys.is_empty());
-        if commit.keys.is_empty() && guards.is_none() {
-            return Ok(self.settle(&id, Outcome::Committed(commit)).await?);
-        }
-        if guards.is_some() {
-            // The script looks at the end of the log only.
-            self.index_all_keys().await?;
-        }
-        let decided = match self.decide(&id, &commit, &values, guards.as_deref()).await {
-            Ok(decided) => decided,
-            Err(fault) => return Err(self.not_made(&commit, guards.as_deref(), fault).await),
+        let Some(claimant) = &self.claimant else {
+            return self.commit_with(&batch, batch.guards.as_deref()).await;
         };
-        let found = match decided {
-            Some(stored) => self.replicated(&id, stored).await?,
-            None => Outcome::Committed(commit.clone()),
-        };
-        let is_this = |found: &Commit| found.version == commit.version && !found.keys.is_empty();
-        if matches!(&found, Outcome::Committed(found) if is_this(found)) {
-            let written = commit.keys.iter().map(|written| (&written.key, &commit.version));
-            latest_versions::add(&mut self.pending.lock(), written);
-        } else {
-            self.delete_versions_of(&commit).await;
+        // A server that may lose data gets no claims, as it gets no commits.
+        if let Some(why) = self.server.refusal() {
+            let id = batch.commit.version.writer.transaction_id();
+            return self.find_outcome(&id).await?.ok_or(StorageError::Refused(why));
         }
-        Ok(found)
+        claimant.commit(self, &batch, self.commit_with(&batch, None)).await
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
@@ -331,6 +323,9 @@ impl Storage for RedisStore {
     }
 
     async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
+        if let Some(claimant) = &self.claimant {
+            claimant.forget_late(|timestamp| timestamp < sweep.late_before);
+        }
         Ok(self.walk.lock().await.go_on(self, sweep).await?)
     }
 

@@ -10,33 +10,42 @@
 //! A sweep removes a [forgotten](super::ended) key from the set, if the latest version has not changed. If a new commit of
 //! the key is not in the set yet, the next listing adds the key again.
 //!
-//! In a cluster, the log and the latest versions lie on several servers, where no script reaches both.
+//! In a cluster, the log and the latest versions lie on several servers, where no script reaches both. There, each partition has
+//! a sorted set of the keys with [claims](super::claims), and a listing merges them. A cluster without claims lists no keys.
 
 use std::sync::atomic::Ordering;
 
-use super::{Fault, FaultKind, Partition, RedisStore, Result, Script};
+use super::{Command, Fault, FaultKind, Partition, RedisStore, Result, Script};
 use aft_core::{Key, KeyRange};
 use aft_storage::KeyPage;
 
 /// Largest number of commits whose keys one script call adds. The server serves no other request during a call.
 const COMMITS_AT_ONCE: u64 = 100;
+/// Number of keys that a listing asks of each partition beyond its share.
+const SPARE_KEYS: usize = 8;
 /// Greater than every byte of a UTF-8 text.
 const LAST_BYTE: u8 = 0xFF;
 
 impl RedisStore {
     pub(super) fn lists_keys(&self) -> bool {
-        self.names.partitions().len() == 1
+        self.names.partitions().len() == 1 || self.claimant.is_some()
     }
 
     /// The first keys of a range, at most `max`.
     pub(super) async fn page_of_keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage> {
-        let [only] = self.names.partitions() else {
-            return Err(Fault::new(FaultKind::Refused, "a Redis cluster does not list keys"));
-        };
-        self.has_listed.store(true, Ordering::Relaxed);
         let max = max.max(1);
         // One more key shows whether the range goes on.
-        let mut found = self.list(only, [&first(range), &last(range)], max as u64 + 1).await?;
+        let mut found = match self.names.partitions() {
+            [only] => {
+                self.has_listed.store(true, Ordering::Relaxed);
+                let [first, last] = bounds(range);
+                self.list(only, [&first, &last], max as u64 + 1).await?
+            }
+            _ if self.claimant.is_some() => self.merge_partitions(range, max + 1).await?,
+            _ => {
+                return Err(Fault::new(FaultKind::Refused, "this Redis cluster does not list keys"));
+            }
+        };
         let end = found.len() <= max;
         found.truncate(max);
         let parse = |text: &String| {
@@ -44,6 +53,34 @@ impl RedisStore {
             Key::parse(text).map_err(damaged)
         };
         Ok(KeyPage { keys: found.iter().map(parse).collect::<Result<_>>()?, end })
+    }
+
+    /// At least the first `wanted` keys of a range in a cluster, or all of them.
+    async fn merge_partitions(&self, range: &KeyRange, wanted: usize) -> Result<Vec<String>> {
+        let partitions = self.names.partitions();
+        // Keys spread evenly, so one round is nearly always enough.
+        let each = (2 * wanted / partitions.len() + SPARE_KEYS).min(wanted);
+        let ([mut first, last], mut found) = (bounds(range), Vec::new());
+        while found.len() < wanted {
+            let asked = partitions.iter().map(|partition| {
+                let list = Command::new("ZRANGEBYLEX").arg(&partition.keys).args([&first, &last]);
+                list.arg("LIMIT").number(0).number(each as u64)
+            });
+            let lists = self.server.ask_each::<Vec<String>>(asked).await?;
+            // Behind the last key of a full list, its partition may have further keys.
+            let known_to = lists
+                .iter()
+                .filter(|list| list.len() == each)
+                .filter_map(|list| list.last())
+                .min()
+                .cloned();
+            let is_known = |key: &String| known_to.as_ref().is_none_or(|known_to| key <= known_to);
+            found.extend(lists.into_iter().flatten().filter(is_known));
+            let Some(known_to) = known_to else { break };
+            first = format!("({known_to}").into_bytes();
+        }
+        found.sort_unstable();
+        Ok(found)
     }
 
     /// Adds the keys of all commits, unless this process has done so before. Later, it adds the keys of new commits about
@@ -82,6 +119,11 @@ impl RedisStore {
     }
 }
 
+/// The two bounds of a range, as `ZRANGEBYLEX` expects them.
+pub(super) fn bounds(range: &KeyRange) -> [Vec<u8>; 2] {
+    [first(range), last(range)]
+}
+
 /// The lower bound of a range, as `ZRANGEBYLEX` expects it.
 fn first(range: &KeyRange) -> Vec<u8> {
     let after = range.after.as_ref().map(Key::as_str).filter(|after| *after >= &range.prefix[..]);
@@ -114,7 +156,7 @@ mod tests {
             (range("a/", key("a"), key("b")), [b"[a/", b"(a/\xFF"]),
             (range("a/", key("a/"), None), [b"(a/", b"(a/\xFF"]),
         ] {
-            assert_eq!([first(&range), last(&range)], expected, "{range:?}");
+            assert_eq!(bounds(&range), expected, "{range:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | key | type | content |
 //! | --- | --- | --- |
-//! | `<prefix>format` | hash | the number of this layout, and the number of partitions |
+//! | `<prefix>format` | hash | the number of this layout, the number of partitions, and whether commits claim their keys |
 //! | `<prefix>data/<key>/<timestamp>/<attempt>` | string | a version (`KeyValuePair`) |
 //! | `<prefix>{<tag>}:outcomes` | hash | for each transaction id: the writer (8 bytes), then a `TransactionRecord` |
 //! | `<prefix>{<tag>}:log` | sorted set | the ids of uncollected commits; the score is the entry's number |
@@ -10,9 +10,10 @@
 //! | `<prefix>{<tag>}:late` | string | commits with an older timestamp (20 digits) are refused, see `storage::late` |
 //! | `<prefix>{<tag>}:try-…` | | nothing: each start writes and deletes these keys to check the user's permissions |
 //! | `<prefix>{<tag>}:heads` | hash | for each user key, its latest version: timestamp (20 digits), `/`, attempt id |
-//! | `<prefix>{<tag>}:keys` | sorted set | all user keys, each with the score 0, see `listing`. Not in a cluster |
+//! | `<prefix>{<tag>}:keys` | sorted set | all user keys, each with the score 0, see `listing`. In a cluster only with claims |
 //! | `<prefix>{<tag>}:indexed` | string | the number of the last log entry whose keys are in `keys` |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
+//! | `<prefix>{<tag>}:claims` | hash | for each user key, its `KeyClaims`. Only in a cluster with isolation levels |
 //!
 //! A single server has one partition. In a cluster, the tags spread the partitions evenly over the slots, so
 //! that each server gets its share.
@@ -38,6 +39,7 @@ pub(super) struct Partition {
     pub keys: String,
     pub indexed: String,
     pub floors: String,
+    pub claims: String,
 }
 
 /// All keys under one prefix.
@@ -51,11 +53,18 @@ impl Names {
     pub fn new(prefix: &str, partitions: usize) -> Self {
         let partitions = (0..partitions).map(|number| {
             let tag = tag(number, partitions);
-            let names =
-                ["outcomes", "log", "sequence", "heads", "late", "keys", "indexed", "floors"];
-            let names = names.map(|what| format!("{prefix}{{{tag}}}:{what}"));
-            let [outcomes, log, sequence, latest_versions, late, keys, indexed, floors] = names;
-            Partition { outcomes, log, sequence, latest_versions, late, keys, indexed, floors }
+            let name = |what: &str| format!("{prefix}{{{tag}}}:{what}");
+            Partition {
+                outcomes: name("outcomes"),
+                log: name("log"),
+                sequence: name("sequence"),
+                latest_versions: name("heads"),
+                late: name("late"),
+                keys: name("keys"),
+                indexed: name("indexed"),
+                floors: name("floors"),
+                claims: name("claims"),
+            }
         });
         Self { prefix: prefix.to_owned(), partitions: partitions.collect() }
     }

@@ -45,6 +45,12 @@ pub enum OpenError {
         /// The addresses of the servers, and the risk.
         why: String,
     },
+    /// The configuration asks for isolation levels, but the store in this cluster was created without them. The value holds the
+    /// addresses.
+    #[error(
+        "the store in the Redis cluster at {0} was not created with --redis-isolation, so it supports read-atomic transactions only; remove the option, or use a new --redis-prefix"
+    )]
+    NoIsolation(String),
     /// The user lacks permissions that the store needs.
     #[error(
         "Redis at {address} does not permit this user to run {}; docs/stores.md lists the required permissions ({})",
@@ -104,15 +110,22 @@ pub(super) fn check_format(found: Option<u64>, servers: &dyn Servers) -> Result<
     refuse_newer(found.unwrap_or(FORMAT), FORMAT, || format!("Redis at {servers}"))
 }
 
-/// Claims the prefix, unless it is claimed already. Returns the names of this store's data. Refuses a prefix under which
-/// other programs store data.
-pub(super) async fn claim(server: &Server, options: &RedisOptions) -> Result<Names, OpenError> {
+/// Claims the prefix, unless it is claimed already. Returns the names of this store's data, and whether commits claim
+/// their keys. Refuses a prefix under which other programs store data.
+pub(super) async fn claim(
+    server: &Server,
+    options: &RedisOptions,
+) -> Result<(Names, bool), OpenError> {
     let failed = |fault| OpenError::of(&*options.servers, fault);
     let mut claim = read_claim(server, options).await?;
     // A server with full memory rejects the claim. That is no problem for a prefix that is claimed already.
     if claim.is_none() {
         let count = if server.topology == Topology::One { 1 } else { CLUSTER_PARTITIONS as u64 };
-        for (field, value) in [("format", FORMAT), ("partitions", count)] {
+        let has_claims = options.isolation && server.topology == Topology::Cluster;
+        // The claims come first: another process uses the store as soon as it finds the other two fields.
+        for (field, value) in
+            [("claims", has_claims.into()), ("format", FORMAT), ("partitions", count)]
+        {
             let set = Command::new("HSETNX").arg(Names::format(&options.prefix));
             server.ask::<u64>(set.arg(field).number(value)).await.map_err(failed)?;
         }
@@ -132,15 +145,41 @@ pub(super) async fn claim(server: &Server, options: &RedisOptions) -> Result<Nam
         let call = call.arg("format").number(format).number(FORMAT);
         server.ask::<u64>(call).await.map_err(failed)?;
     }
+    let claims = Command::new("HGET").arg(Names::format(&options.prefix)).arg("claims");
+    let has_claims = server.ask::<Option<u64>>(claims).await.map_err(failed)? == Some(1);
+    if options.isolation && !has_claims && partitions > 1 {
+        return Err(OpenError::NoIsolation(options.servers.to_string()));
+    }
     let names = Names::new(&options.prefix, partitions);
+    check_types(server, options, &names).await?;
+    Ok((names, has_claims))
+}
+
+/// Refuses a prefix under which a name of this store has another type.
+async fn check_types(
+    server: &Server,
+    options: &RedisOptions,
+    names: &Names,
+) -> Result<(), OpenError> {
+    let failed = |fault| OpenError::of(&*options.servers, fault);
     let mut types = Vec::new();
     for partition in names.partitions() {
-        let Partition { outcomes, log, sequence, latest_versions, late, keys, indexed, floors } =
-            partition;
+        let Partition {
+            outcomes,
+            log,
+            sequence,
+            latest_versions,
+            late,
+            keys,
+            indexed,
+            floors,
+            claims,
+        } = partition;
         types.extend([
             (outcomes, "hash"),
             (latest_versions, "hash"),
             (floors, "hash"),
+            (claims, "hash"),
             (log, "zset"),
             (keys, "zset"),
         ]);
@@ -153,7 +192,7 @@ pub(super) async fn claim(server: &Server, options: &RedisOptions) -> Result<Nam
             return Err(foreign(options, name, format!("its type is not {wanted}")));
         }
     }
-    Ok(names)
+    Ok(())
 }
 
 /// Reads the format and the number of partitions. Returns `None` if the prefix is not claimed.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::{Fault, FaultKind, Names, RedisStore, Result};
 use aft_core::{Commit, Key, Outcome, TransactionId, Version};
+use aft_storage::claims::Fate;
 use aft_storage::codec;
 
 /// Size of a writer's id in bytes.
@@ -35,6 +36,16 @@ pub(super) struct Outcomes(BTreeMap<TransactionId, Result<Outcome>>);
 impl Outcomes {
     pub fn has(&self, id: &TransactionId) -> bool {
         self.0.contains_key(id)
+    }
+
+    /// What became of a claimed version. A damaged outcome may be that of this version.
+    pub fn fate(&self, claim: &Version) -> Fate {
+        match self.0.get(&claim.writer.transaction_id()) {
+            Some(Ok(Outcome::Committed(commit))) if commit.version == *claim => Fate::Committed,
+            Some(Ok(_)) => Fate::Lost,
+            Some(Err(_)) => Fate::Committed,
+            None => Fate::Undecided,
+        }
     }
 
     /// The commit that wrote a version, if its record exists. Fails if the outcome of the id cannot be decoded.

@@ -18,7 +18,7 @@ const UNKNOWN: &str = "err unknown";
 const PROBES: &str = "INFO; TIME; DBSIZE; SCAN 0 MATCH {string} COUNT 1; \
     SCRIPT LOAD return(1); EVALSHA 0 0; EVAL return(1) 0; \
     MSET {string} 0; SET {string} 0; INCR {string}; EXISTS {string}; TYPE {string}; STRLEN {string}; MGET {string}; \
-    HSETNX {hash} f 0; HSET {hash} f 0; HGET {hash} f; HMGET {hash} f; HEXISTS {hash} f; HLEN {hash}; \
+    HSETNX {hash} f 0; HSET {hash} f 0; HGET {hash} f; HMGET {hash} f; HLEN {hash}; \
     HSCAN {hash} 0 COUNT 1; HDEL {hash} f; \
     ZADD {set} 1 m; ZRANGEBYSCORE {set} 1 1; ZRANGEBYLEX {set} - +; ZCARD {set}; ZREM {set} m; \
     UNLINK {string} {hash} {set}";

@@ -10,6 +10,8 @@ pub enum Script {
     Commit,
     /// The same for a commit with guards.
     Guarded,
+    /// Replaces the claims on a key that have not changed meanwhile.
+    Claim,
     /// Stores an outcome that has no log entry.
     Settle,
     /// Stores newer latest versions.
@@ -32,9 +34,10 @@ pub enum Script {
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Commit,
         Self::Guarded,
+        Self::Claim,
         Self::Settle,
         Self::LatestVersions,
         Self::Replace,
@@ -66,6 +69,7 @@ impl Script {
                 include_str!("lua/index.lua"),
                 include_str!("lua/guarded.lua")
             ),
+            Self::Claim => include_str!("lua/claim.lua"),
             Self::Settle => concat!(include_str!("lua/late.lua"), include_str!("lua/settle.lua")),
             Self::LatestVersions => {
                 concat!(

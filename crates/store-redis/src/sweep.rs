@@ -41,23 +41,25 @@ pub(super) struct Walk {
 
 #[derive(Debug, Clone)]
 enum SweepPosition {
-    Outcomes(OutcomesPosition),
+    Outcomes(HashPosition),
     /// The walk through the versions. `then` is the rest of the walk through the outcomes, if there is one.
     Versions {
         scan: KeyScan,
-        then: Option<OutcomesPosition>,
+        then: Option<HashPosition>,
     },
+    /// The walk through the claims of a cluster.
+    Claims(HashPosition),
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct OutcomesPosition {
+struct HashPosition {
     partition: usize,
     cursor: u64,
 }
 
 impl Default for SweepPosition {
     fn default() -> Self {
-        Self::Outcomes(OutcomesPosition::default())
+        Self::Outcomes(HashPosition::default())
     }
 }
 
@@ -71,6 +73,7 @@ impl Walk {
             let next = match place.clone() {
                 SweepPosition::Outcomes(position) => Some(step.outcomes(position).await?),
                 SweepPosition::Versions { scan, then } => step.versions(scan, then).await?,
+                SweepPosition::Claims(position) => step.claims(position).await?,
             };
             step.swept.end = next.is_none();
             *place = next.unwrap_or_default();
@@ -90,7 +93,7 @@ struct Step<'a> {
 
 impl Step<'_> {
     /// Looks at some outcomes of a partition: deletes superseded versions, and forgets old outcomes.
-    async fn outcomes(&mut self, position: OutcomesPosition) -> Result<SweepPosition> {
+    async fn outcomes(&mut self, position: HashPosition) -> Result<SweepPosition> {
         let Self { store, sweep, .. } = *self;
         let partition = store.names.partitions().get(position.partition);
         let Some(partition) = partition.filter(|_| !self.ended.is_full()) else {
@@ -126,7 +129,7 @@ impl Step<'_> {
             self.swept.outcomes += store.server.ask::<u64>(call).await?;
         }
         let partition = position.partition + usize::from(cursor == 0);
-        Ok(SweepPosition::Outcomes(OutcomesPosition { partition, cursor }))
+        Ok(SweepPosition::Outcomes(HashPosition { partition, cursor }))
     }
 
     /// Deletes the superseded versions of these commits, and the records of commits without any other version. Notes the
@@ -190,7 +193,7 @@ impl Step<'_> {
     async fn versions(
         &mut self,
         mut scan: KeyScan,
-        then: Option<OutcomesPosition>,
+        then: Option<HashPosition>,
     ) -> Result<Option<SweepPosition>> {
         let Self { store, sweep, .. } = *self;
         let pattern = store.names.all_versions();
@@ -240,7 +243,21 @@ impl Step<'_> {
             return Ok(Some(SweepPosition::Versions { scan, then }));
         }
         self.swept.versions += self.ended.forget(store).await?;
-        Ok(then.map(SweepPosition::Outcomes))
+        let has_old_claims = store.claimant.is_some() && sweep.outcomes_before > Timestamp(0);
+        let claims = has_old_claims.then(|| SweepPosition::Claims(HashPosition::default()));
+        Ok(then.map(SweepPosition::Outcomes).or(claims))
+    }
+
+    /// Looks at some claims of a partition.
+    async fn claims(&mut self, position: HashPosition) -> Result<Option<SweepPosition>> {
+        let Self { store, sweep, .. } = *self;
+        let Some(partition) = store.names.partitions().get(position.partition) else {
+            return Ok(None);
+        };
+        let (cursor, looked_at) = store.sweep_claims(sweep, partition, position.cursor).await?;
+        self.swept.looked_at += looked_at;
+        let partition = position.partition + usize::from(cursor == 0);
+        Ok(Some(SweepPosition::Claims(HashPosition { partition, cursor })))
     }
 }
 

@@ -54,6 +54,12 @@ pub struct Redis {
     #[arg(id = "redis-replica-reads", long = "redis-replica-reads", value_name = "BOOL", default_value = "false",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub replica_reads: bool,
+    /// In a Redis cluster: support all isolation levels, and list keys. Only for a new store, which keeps this for good
+    ///
+    /// Each commit to such a store takes two more round trips. A single server needs no option.
+    #[arg(id = "redis-isolation", long = "redis-isolation", value_name = "BOOL", default_value = "false",
+          num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
+    pub isolation: bool,
     /// Use a Redis that may evict committed data, or that is a replica
     ///
     /// Without this option, the sidecar does not start with such a server, and refuses commits when a server becomes one.
@@ -187,6 +193,7 @@ fn options(
         wait_within: redis.wait_timeout,
         replica_reads: redis.replica_reads,
         original: redis.original,
+        isolation: redis.isolation,
         accept_risk: redis.accept_risk,
         check_interval: redis.check_each,
         instance: super::incarnation()?,

@@ -19,11 +19,15 @@ local function floor_above(floors, timestamp, outcome)
 end
 
 -- Raises the floors of keys. When there are more than `most` floors, the greatest one becomes the floor of all keys.
-local function raise_floors(floors, timestamp, keys, most)
+-- With `is_for_all`, the timestamp is the floor of all keys.
+local function raise_floors(floors, timestamp, keys, most, is_for_all)
     local bounds = redis.call('HGET', floors, '') or string.rep('0', 40)
     local bottom, greatest = string.sub(bounds, 1, 20), string.sub(bounds, 21)
     if timestamp > greatest then
         greatest = timestamp
+    end
+    if is_for_all and timestamp > bottom then
+        bottom = timestamp
     end
     if redis.call('HLEN', floors) + #keys > most then
         redis.call('UNLINK', floors)

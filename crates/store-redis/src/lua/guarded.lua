@@ -5,8 +5,9 @@
 --
 -- KEYS: outcomes, log, sequence, late, floors, latest versions, all keys, the number of the last indexed log entry, the
 -- common beginning of the keys of all versions; then the versions that must exist.
--- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most log entries to look at, most floors; then
--- the checked keys, each followed by the version that was read. The version is empty if none was found.
+-- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most log entries to look at, most floors, the
+-- number of checked ranges; then the two bounds of each range in the form of `ZRANGEBYLEX`; then the checked keys, each
+-- followed by the version that was read. The version is empty if none was found.
 local found = redis.call('HGET', KEYS[1], ARGV[1])
 if found then
     return found
@@ -21,15 +22,23 @@ local floor = floor_above(KEYS[5], ARGV[3], ARGV[2])
 if floor then
     return redis.error_reply('STALE ' .. floor)
 end
-local checked = {}
-for i = 7, #ARGV, 2 do
+local first_key = 8 + 2 * ARGV[7]
+local checked, is_checked = {}, {}
+for i = first_key, #ARGV, 2 do
     local latest, read = redis.call('HGET', KEYS[6], ARGV[i]), ARGV[i + 1]
     if latest and (string.sub(read, 1, 20) < string.sub(latest, 1, 20) or is_older_writer(read, latest)) then
         return redis.error_reply('CONFLICT a key has a newer version')
     end
-    checked[#checked + 1] = ARGV[i]
+    checked[#checked + 1], is_checked[ARGV[i]] = ARGV[i], true
 end
-raise_floors(KEYS[5], ARGV[3], checked, tonumber(ARGV[6]))
+for i = 8, first_key - 1, 2 do
+    for _, key in ipairs(redis.call('ZRANGEBYLEX', KEYS[7], ARGV[i], ARGV[i + 1], 'LIMIT', 0, #checked + 1)) do
+        if not is_checked[key] then
+            return redis.error_reply('CONFLICT a range has a new key')
+        end
+    end
+end
+raise_floors(KEYS[5], ARGV[3], checked, tonumber(ARGV[6]), first_key > 8)
 if #KEYS > 9 then
     return decide(10)
 end

@@ -2,9 +2,10 @@
 -- sweep has forgotten.
 --
 -- KEYS: latest versions; on a single server also outcomes, and the common beginning of the keys of all versions.
--- With outcomes, the script only stores a latest version whose outcome exists. A server that came back without
--- its last writes must not get latest versions of commits that it has lost. A key without a latest version only
--- gets one whose value exists: a sweep may have forgotten the key.
+-- With outcomes, the script only stores a latest version whose commit exists. A server that came back without
+-- its last writes must not get latest versions of commits that it has lost. The id of such a commit may have
+-- another outcome by now. A key without a latest version only gets one whose value exists: a sweep may have
+-- forgotten the key.
 -- ARGV: keys, each followed by its latest version and the id of the commit. Lua limits how many values it can
 -- pass to one call.
 local keys = {}
@@ -12,11 +13,19 @@ for i = 1, #ARGV, 3 do
     keys[#keys + 1] = ARGV[i]
 end
 local known, newer, lost = redis.call('HMGET', KEYS[1], unpack(keys)), {}, {}
-local forgotten = {}
+local forgotten, committed = {}, {}
+local function is_committed(id, head)
+    if committed[head] == nil then
+        -- In a commit record, the tag of the timestamp follows the attempt.
+        local outcome = redis.call('HGET', KEYS[2], id) or ''
+        committed[head] = string.find(outcome, string.sub(head, 22) .. '\16', 1, true) ~= nil
+    end
+    return committed[head]
+end
 for i = 1, #keys do
     local old, head, id = known[i], ARGV[3 * i - 1], ARGV[3 * i]
     if not old or old < string.sub(head, 1, 20) or is_older_writer(old, head) then
-        if KEYS[2] and redis.call('HEXISTS', KEYS[2], id) == 0 then
+        if KEYS[2] and not is_committed(id, head) then
             lost[#lost + 1] = keys[i]
         elseif not old and KEYS[3]
             and redis.call('EXISTS', version_name(KEYS[3], keys[i], head)) == 0 then

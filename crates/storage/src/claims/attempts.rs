@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use aft_core::{AttemptId, Timestamp, Version};
-use aft_storage::late::LateCommitFence;
 
 /// How far a commit got.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,8 +18,6 @@ pub(super) enum Standing {
     /// The commit does not have all claims. No request that decides it was sent.
     #[default]
     Unclaimed,
-    /// The commit has all claims.
-    Claimed,
     /// The commit has all claims, and may be decided.
     InDoubt,
 }
@@ -29,7 +26,7 @@ type Shared = Arc<tokio::sync::Mutex<Standing>>;
 
 /// All attempts that are being committed, or whose last request was not confirmed.
 #[derive(Debug, Default)]
-pub(crate) struct ClaimingAttempts(Mutex<BTreeMap<AttemptId, (Timestamp, Shared)>>);
+pub(super) struct ClaimingAttempts(Mutex<BTreeMap<AttemptId, (Timestamp, Shared)>>);
 
 /// The only running request for an attempt.
 pub(super) struct ClaimingAttempt<'a> {
@@ -49,11 +46,9 @@ impl ClaimingAttempts {
     }
 
     /// Forgets attempts that the store refuses by now because they are too old.
-    pub fn forget_late(&self, fence: &LateCommitFence) {
+    pub(super) fn forget_late(&self, is_late: impl Fn(Timestamp) -> bool) {
         let is_idle = |shared: &Shared| Arc::strong_count(shared) == 1;
-        self.0
-            .lock()
-            .retain(|_, (timestamp, shared)| !is_idle(shared) || !fence.refuses(*timestamp));
+        self.0.lock().retain(|_, (timestamp, shared)| !is_idle(shared) || !is_late(*timestamp));
     }
 }
 

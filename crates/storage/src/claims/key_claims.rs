@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::{StorageError, Sweep};
 use aft_core::{AttemptId, Key, Timestamp, Version};
-use aft_storage::StorageError;
 use aft_wire::{ClaimedVersion, KeyClaims as StoredClaims};
 
 /// Most claims on one key. When there are more, a commit waits until earlier ones are decided.
@@ -14,9 +14,9 @@ pub(super) const CLAIMS_MAX: usize = 128;
 
 /// The claims on one key. A key without a claim object has no version and no claims.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct KeyClaims {
+pub struct KeyClaims {
     /// The latest version that is known to be committed. A claimed version may be newer, and may be committed, too.
-    pub latest: Option<Version>,
+    pub(super) latest: Option<Version>,
     /// The greatest timestamp of a guarded commit that relies on this key.
     floor: Timestamp,
     /// Versions that may be committed at any time. All are newer than `latest`.
@@ -49,7 +49,7 @@ pub(super) enum Admission {
 
 impl KeyClaims {
     /// Decides whether a commit may claim the key, or rely on it.
-    pub fn admit(&self, need: &Need<'_>) -> Admission {
+    pub(super) fn admit(&self, need: &Need<'_>) -> Admission {
         let Need { version, .. } = need;
         let mut next = self.clone();
         if need.is_written && self.claims.contains(version) {
@@ -97,7 +97,7 @@ impl KeyClaims {
     }
 
     /// Removes a claim whose version is never committed. Returns whether there was one.
-    pub fn release(&mut self, version: &Version) -> bool {
+    pub(super) fn release(&mut self, version: &Version) -> bool {
         self.claims.remove(version)
     }
 
@@ -106,12 +106,22 @@ impl KeyClaims {
         self.claims.iter().rev().cloned().collect()
     }
 
-    /// Whether everything here is from before this time.
-    pub fn is_older_than(&self, time: Timestamp) -> bool {
+    /// The latest version that is known to be committed.
+    pub fn latest(&self) -> Option<&Version> {
+        self.latest.as_ref()
+    }
+
+    /// Whether a sweep may remove these claims if the key has left the store. No node sends commits of that time any more.
+    pub fn is_old(&self, sweep: &Sweep) -> bool {
+        self.is_older_than(sweep.outcomes_before.min(sweep.superseded_before))
+    }
+
+    fn is_older_than(&self, time: Timestamp) -> bool {
         let versions = self.latest.iter().chain(&self.claims);
         self.floor < time && versions.into_iter().all(|version| version.timestamp < time)
     }
 
+    /// The claims as they are stored. Empty if they say nothing.
     pub fn encode(&self) -> Bytes {
         let stored = |version: &Version| ClaimedVersion {
             id: version.writer.as_str().to_owned(),
@@ -125,7 +135,10 @@ impl KeyClaims {
         message.encode_to_vec().into()
     }
 
-    /// Decodes a claim object. `name` is its name, for errors.
+    /// Decodes stored claims. `name` says where they are stored, for errors.
+    ///
+    /// # Errors
+    /// [`StorageError::Damaged`].
     pub fn decode(name: &str, stored: Bytes) -> Result<Self, StorageError> {
         let damaged = |why: String| StorageError::Damaged(format!("the claims {name}: {why}"));
         let version = |stored: ClaimedVersion| {

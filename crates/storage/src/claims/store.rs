@@ -1,0 +1,65 @@
+//! What the claims need of a store.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::KeyClaims;
+use crate::StorageError;
+use aft_core::{Commit, Key, Outcome, TransactionId, Version};
+
+/// The claims on a key as they were read.
+#[derive(Debug, Clone)]
+pub struct StoredClaims<Tag> {
+    /// The claims. The store may have added a version that it knows to be committed.
+    pub claims: KeyClaims,
+    /// Identifies the stored state. `None` if nothing is stored for the key.
+    pub tag: Option<Tag>,
+}
+
+/// What became of a claimed version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// The version is committed, or may be.
+    Committed,
+    /// The transaction id has another outcome.
+    Lost,
+    /// The transaction id has no outcome.
+    Undecided,
+}
+
+/// A store that keeps the claims on each key, and replaces them only in the state that was read.
+#[async_trait]
+pub trait ClaimStore: Sync {
+    /// Identifies one state of the claims on a key.
+    type Tag: Clone + Send + Sync;
+
+    /// Reads the claims on keys, in the order of the keys.
+    async fn read_claims(
+        &self,
+        keys: &[&Key],
+    ) -> Result<Vec<StoredClaims<Self::Tag>>, StorageError>;
+
+    /// Stores claims if the stored state is still that of `tag`. Otherwise returns the claims as they are now.
+    async fn replace_claims(
+        &self,
+        key: &Key,
+        claims: &KeyClaims,
+        tag: Option<Self::Tag>,
+    ) -> Result<Option<StoredClaims<Self::Tag>>, StorageError>;
+
+    /// Tells what became of claimed versions, in their order.
+    async fn fates(&self, claims: &[Version]) -> Result<Vec<Fate>, StorageError>;
+
+    /// As [`Storage::outcome`](crate::Storage::outcome).
+    async fn outcome_of(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError>;
+
+    /// As [`Storage::settle_aborted`](crate::Storage::settle_aborted).
+    async fn abort(&self, id: &TransactionId) -> Result<(), StorageError>;
+
+    /// Whether the store has this version of a key.
+    async fn has_value(&self, key: &Key, version: &Version) -> Result<bool, StorageError>;
+
+    /// As [`Storage::latest_versions`](crate::Storage::latest_versions), for one key.
+    async fn latest_commit(&self, key: &Key) -> Result<Option<Arc<Commit>>, StorageError>;
+}

@@ -1,0 +1,126 @@
+//! Isolation levels and lists of keys in a Redis cluster, whose commits claim their keys.
+
+use std::sync::Arc;
+
+use crate::common::redis::{RedisCluster, RedisServer};
+use crate::storage_redis::{batch, commit, open, options, random};
+use aft_core::{Commit, KeyRange, Timestamp, WrittenKey};
+use aft_storage::{CommitBatch, GuardSupport, Guards, Share, Storage, Sweep, conformance};
+use aft_store_redis::{OpenError, RedisOptions, RedisStore};
+
+fn isolated(urls: &str) -> RedisOptions {
+    RedisOptions { isolation: true, ..options(urls) }
+}
+
+/// The same commit, which relies on the version that `read` wrote of its first key.
+fn relying_on(read: Option<&CommitBatch>, batch: CommitBatch) -> CommitBatch {
+    let keys =
+        vec![(batch.commit.keys[0].key.clone(), read.map(|read| read.commit.version.clone()))];
+    CommitBatch { guards: Some(Box::new(Guards { keys, ranges: Vec::new() })), ..batch }
+}
+
+/// The names of the hashes of one kind that exist.
+fn hashes(server: &RedisServer, kind: &str) -> Vec<String> {
+    let names = server.cli(&["KEYS", &format!("test:*:{kind}")]);
+    names.split_whitespace().map(str::to_owned).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_with_isolation_levels_conforms() {
+    let cluster = RedisCluster::start();
+    let (store, run) = (open(isolated(&cluster.urls())).await, random());
+    assert_eq!((store.profile().guards, store.profile().lists_keys), (GuardSupport::Keys, true));
+    conformance::run(store, run).await;
+    let together = RedisOptions { prefix: "together:".to_owned(), ..isolated(&cluster.urls()) };
+    let mut stores: Vec<Arc<dyn Storage>> = Vec::new();
+    for _ in 0..3 {
+        stores.push(open(RedisOptions { instance: random(), ..together.clone() }).await);
+    }
+    conformance::run_together(stores, run + 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_sidecar_decides_whether_commits_claim_their_keys() {
+    let server = RedisServer::start_cluster(&[]);
+    open(isolated(&server.url())).await;
+    assert_eq!(open(options(&server.url())).await.profile().guards, GuardSupport::Keys);
+
+    let plain = RedisOptions { prefix: "plain:".to_owned(), ..options(&server.url()) };
+    assert!(matches!(open(plain.clone()).await.profile().guards, GuardSupport::Nothing(_)));
+    let refused = RedisStore::open(RedisOptions { isolation: true, ..plain }).await.err();
+    assert!(matches!(refused, Some(OpenError::NoIsolation(_))), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_of_any_size_have_all_keys_in_order() {
+    let server = RedisServer::start_cluster(&[]);
+    let store = open(isolated(&server.url())).await;
+    let many = batch("many", 3_000, 5);
+    commit(&store, &many).await;
+    let keys: Vec<_> = many.commit.keys.iter().map(|written| written.key.clone()).collect();
+    for max in [97, 1_000, 5_000] {
+        let (mut range, mut listed) = (KeyRange::default(), Vec::new());
+        loop {
+            let page = store.keys(&range, max).await.expect("keys");
+            assert!(page.end || page.keys.len() == max);
+            range.after = page.keys.last().cloned();
+            listed.extend(page.keys);
+            if page.end {
+                break;
+            }
+        }
+        assert!(listed == keys, "pages of {max} keys");
+    }
+}
+
+/// The master with the outcome fails over, and the master with the claims does not.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_commit_is_no_conflict_for_ever() {
+    let server = RedisServer::start_cluster(&[]);
+    let store = open(isolated(&server.url())).await;
+    let (kept, lost) = (batch("kept", 1, 5), batch("lost", 1, 6));
+    commit(&store, &kept).await;
+    store.maintain().await.expect("housekeeping");
+    commit(&store, &lost).await;
+    // This commit only reads the key, and notes the lost commit as its latest version.
+    let guards = relying_on(Some(&lost), lost.clone()).guards;
+    commit(&store, &CommitBatch { guards, ..batch("reader", 0, 7) }).await;
+    for outcomes in hashes(&server, "outcomes") {
+        server.cli(&["HDEL", &outcomes, "lost"]);
+    }
+    let next = open(options(&server.url())).await;
+    commit(&next, &relying_on(Some(&kept), batch("next", 1, 8))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_key_leaves_with_its_claims() {
+    let server = RedisServer::start_cluster(&[]);
+    let store = open(isolated(&server.url())).await;
+    let (both, deletion) = (batch("both", 2, 5), batch("deletion", 1, 6));
+    let deleted = WrittenKey { expires: Timestamp(0), ..deletion.commit.keys[0].clone() };
+    let record = Commit::new(
+        deletion.commit.version.clone(),
+        vec![deleted],
+        deletion.commit.replica.clone(),
+    );
+    commit(&store, &both).await;
+    commit(&store, &CommitBatch { commit: Arc::new(record), ..deletion }).await;
+    let before = Timestamp(100);
+    let sweep = Sweep {
+        superseded_before: before,
+        ended_before: before,
+        outcomes_before: before,
+        late_before: before,
+        orphans_before: before,
+        share: Share::ALL,
+        entries_max: 1_000,
+    };
+    for _ in 0..5 {
+        while !store.sweep(&sweep).await.expect("a sweep").end {}
+    }
+    let listed = store.keys(&KeyRange::default(), 10).await.expect("keys").keys;
+    assert_eq!(listed, [both.commit.keys[1].key.clone()]);
+    assert_eq!(hashes(&server, "claims").len(), 1, "only the other key has claims");
+    commit(&store, &relying_on(None, batch("again", 1, 200))).await;
+    assert_eq!(store.keys(&KeyRange::default(), 10).await.expect("keys").keys.len(), 2);
+}
