@@ -123,6 +123,17 @@ fn no_promise_is_broken_in_a_cluster_on_a_simulated_redis() {
     assert!(total.spread_commits as u64 > seeds() / 10, "{total:?}");
 }
 
+#[test]
+fn no_promise_is_broken_on_a_simulated_redis_cluster() {
+    let total = unbroken(seeds() / 10, |seed| Options {
+        store: StoreKind::RedisCluster,
+        ..cluster(seed % 3, true)
+    });
+    for kind in ["client: commits serializable", "result: conflict", "answer: listed"] {
+        assert!(total.counts.of(kind) > 0, "never happened: {kind}");
+    }
+}
+
 /// What never happens in the simulator is not tested. Each floor is about a third of the measured count.
 #[test]
 fn every_kind_of_fault_event_effect_and_answer_happens() {
@@ -131,9 +142,12 @@ fn every_kind_of_fault_event_effect_and_answer_happens() {
     let cluster = counts_of(&Options { nodes: 4, dag: true, ..Options::default() });
     assert_floors(&cluster, LONE_NODE_AND_CLUSTER);
     assert_floors(&cluster, CLUSTER);
-    let anna = counts_of(&Options { nodes: 3, dag: true, ..on_anna() });
-    assert_floors(&anna, ANNA);
     assert_floors(&counts_of(&on(StoreKind::Embedded)), EMBEDDED);
+}
+
+#[test]
+fn every_fault_of_anna_happens() {
+    assert_floors(&counts_of(&Options { nodes: 3, dag: true, ..on_anna() }), ANNA);
 }
 
 #[test]
@@ -431,6 +445,11 @@ fn guards_that_the_store_does_not_check_are_caught() {
         "guarded commits",
         &Options { flaw: Some(Flaw::Unguarded), ..Options::default() },
     );
+}
+
+#[test]
+fn a_cycle_of_unguarded_commits_is_caught() {
+    assert_flaw_is_caught(Flaw::Unguarded, "serializable");
 }
 
 #[test]

@@ -209,6 +209,8 @@ pub enum StoreKind {
     DynamoDb,
     /// The real backend of the store in Redis, with its Lua scripts, over a simulated server.
     Redis,
+    /// The same over a simulated Redis cluster. In every second run, the store has isolation levels.
+    RedisCluster,
 }
 
 impl Default for Options {

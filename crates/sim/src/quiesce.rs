@@ -8,11 +8,13 @@ use super::history::Floor;
 use super::site::FOLLOWED_EACH;
 use super::world::{World, decode, key};
 use super::{Flaw, clients};
-use aft_core::{Key, Version, WrittenKey};
+use aft_core::{Key, Timestamp, TransactionId, Version, WrittenKey};
 use aft_storage::PlainValue;
 
 /// Time within which everything must end that still runs after the last request.
 const QUIESCENCE: Duration = Duration::from_secs(120);
+/// Time within which a backend gives up a call that gets no answer.
+const GIVEN_UP_WITHIN: Duration = Duration::from_secs(12);
 /// Time within which every node knows all commits, by gossip or from the store's log.
 const SPREADS_WITHIN: Duration = FOLLOWED_EACH.saturating_mul(3);
 /// Time within which all garbage is gone. Garbage must first be older than a transaction can run. Then a
@@ -37,6 +39,10 @@ impl World<'_> {
         self.change_network();
         let looks = self.looks_for_garbage();
         let end = self.elapsed + QUIESCENCE;
+        // A node cannot follow the log while it waits for an answer that never comes.
+        if let Some(hung) = self.last_hung_call {
+            self.advance((hung + GIVEN_UP_WITHIN).saturating_sub(self.elapsed));
+        }
         let is_at_rest = |world: &Self| world.sites.iter().all(|site| site.is_at_rest());
         loop {
             while self.elapsed < end && !is_at_rest(self) {
@@ -247,8 +253,12 @@ impl World<'_> {
         let is_told = |version: &&&Version| told.contains(&version.writer.transaction_id());
         let commits = self.history.landed.iter().map(|landed| &landed.commit);
         let untold = commits.filter(|commit| !is_told(&&&commit.version));
+        let is_undecided = |id: &&TransactionId| {
+            self.service.as_ref().is_some_and(|service| service.outcome(id).is_none())
+        };
         let live = Live {
             untold_versions: untold.map(|commit| commit.keys.len()).sum(),
+            undecided: self.sent_ids.iter().filter(is_undecided).count(),
             keys: wanted.len(),
             commits: live.len(),
             told: live.iter().filter(is_told).count(),
@@ -324,14 +334,23 @@ impl World<'_> {
             }
         }
         let told = self.history.told_committed();
-        // Of a deleted key, the logs may list an older version or none.
-        let live: BTreeSet<_> = self.live_keys().into_iter().map(|(key, _)| key).collect();
+        // Of a deleted key, the logs may list an older version or none. That is also so if a newer commit is in no log, because
+        // no client was told of it.
+        let has_ended = |key: &Key, version: &Version| {
+            let mut commits = self.history.landed.iter().map(|landed| &landed.commit);
+            commits.any(|commit| {
+                commit.version >= *version
+                    && commit
+                        .written(key)
+                        .is_some_and(|written| written.expires != Timestamp::NEVER)
+            })
+        };
         let mut lost = Vec::new();
         for landed in &self.history.landed {
             let version = &landed.commit.version;
             let missing = |key: &Key| newest.get(key).is_none_or(|known| known < version);
             let is_lost =
-                |written: &&WrittenKey| missing(&written.key) && live.contains(&written.key);
+                |written: &&WrittenKey| missing(&written.key) && !has_ended(&written.key, version);
             if told.contains(&version.writer.transaction_id())
                 && let Some(written) = landed.commit.keys.iter().find(is_lost)
             {

@@ -32,6 +32,9 @@ pub(super) type CommitWaiters = BTreeMap<AttemptId, Vec<RequestId>>;
 impl World<'_> {
     pub(super) fn store_is_asked(&mut self, site: usize, op: OpId, request: StoreRequest) {
         if self.service.is_some() {
+            if let StoreRequest::Commit(batch) = &request {
+                self.sent_ids.insert(batch.commit.version.writer.transaction_id());
+            }
             return self.with_process(site, |process| process.submit(op, request));
         }
         let incarnation = self.incarnation(site);

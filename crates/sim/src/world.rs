@@ -89,6 +89,10 @@ pub(super) struct World<'a> {
     pub(super) service_clock: ServiceClock,
     /// Number of calls to the service so far.
     pub(super) calls_sent: u64,
+    /// Time of the last call that the service never answers.
+    pub(super) last_hung_call: Option<Duration>,
+    /// Transaction ids for which a node has sent a commit to its backend.
+    pub(super) sent_ids: BTreeSet<TransactionId>,
     pub(super) landed: BTreeSet<Version>,
     /// Transaction ids that committed with writes.
     pub(super) landed_ids: BTreeSet<TransactionId>,
@@ -170,6 +174,8 @@ impl<'a> World<'a> {
             service,
             service_clock: ServiceClock::default(),
             calls_sent: 0,
+            last_hung_call: None,
+            sent_ids: BTreeSet::new(),
             landed: BTreeSet::new(),
             landed_ids: BTreeSet::new(),
             newest: BTreeMap::new(),

@@ -60,7 +60,9 @@ pub(crate) fn service(options: &Options, seed: u64) -> Option<Arc<dyn SimulatedS
         StoreKind::Anna => Some(Arc::new(anna::Anna::new(options, seed))),
         StoreKind::Postgres => Some(Arc::new(postgres::Postgres::new(options))),
         StoreKind::S3 | StoreKind::DynamoDb => Some(Arc::new(objects::Objects::new(options, seed))),
-        StoreKind::Redis => Some(Arc::new(redis::Redis::new(options, seed))),
+        StoreKind::Redis | StoreKind::RedisCluster => {
+            Some(Arc::new(redis::Redis::new(options, seed)))
+        }
     }
 }
 
@@ -115,6 +117,8 @@ pub(crate) struct Live {
     pub(crate) told: usize,
     /// Number of versions in commits whose outcome no client received.
     pub(crate) untold_versions: usize,
+    /// Number of commits that a node began to store, and whose transaction id has no outcome.
+    pub(crate) undecided: usize,
     /// Number of nodes in the run.
     pub(crate) nodes: usize,
 }
@@ -175,6 +179,11 @@ pub(crate) trait SimulatedStore: Send + Sync + 'static {
     /// What has happened in the service since the last call of this function, other than by a backend's call.
     fn take_news(&self) -> News {
         News::default()
+    }
+
+    /// Whether the disk is full now. A store may then fail to open.
+    fn is_full(&self) -> bool {
+        false
     }
 
     /// Ends all faults that the service draws itself, because the run comes to its end.

@@ -121,10 +121,10 @@ impl SimulatedStore for Objects {
     }
 
     /// Some commits are in two logs. A commit that is in no log, because its writer died, stays until the retry window has
-    /// passed.
+    /// passed. So does a log entry without an outcome.
     fn is_clean(&self, usage: &Usage, live: &Live) -> bool {
         let count = |number: u64| usize::try_from(number).unwrap_or_default();
-        let logged = live.told..=live.nodes * live.commits.max(1);
+        let logged = live.told..=live.nodes * live.commits.max(1) + live.undecided;
         count(usage.superseded) <= live.untold_versions
             && logged.contains(&count(usage.log_entries))
     }

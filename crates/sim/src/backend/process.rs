@@ -147,12 +147,13 @@ impl World<'_> {
         store.is_some_and(|store| !store.profile().is_shared)
     }
 
-    /// The process ends, and starts again later. This is a violation unless calls failed, or data was damaged.
+    /// The process ends, and starts again later. This is a violation unless calls failed, the disk is full, or data was damaged.
     fn could_not_open(&mut self, site: usize, error: &StorageError) {
         self.note(site, 0, error);
         self.report.counts.note("node: cannot open its store");
         let met_fault = self.sites[site].process.as_ref().is_some_and(|process| process.met_fault);
-        let is_excused = if may_pass(error) { met_fault } else { self.is_unreadable };
+        let is_full = self.service.as_ref().is_some_and(|service| service.is_full());
+        let is_excused = if may_pass(error) { met_fault || is_full } else { self.is_unreadable };
         if !is_excused {
             self.broken("a store can be opened", format!("node {}: {error}", site + 1));
         }

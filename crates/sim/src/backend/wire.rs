@@ -221,6 +221,7 @@ impl World<'_> {
                 self.schedule(late, executed(ReportMode::Silence));
             }
             Some(StoreFault::Hangs) => {
+                self.last_hung_call = Some(self.elapsed);
                 if self.rng.bool() {
                     self.schedule(soon, executed(ReportMode::Silence));
                 }

@@ -34,15 +34,29 @@ impl<'a> Judge<'a> {
         // The last candidate knows the most branches. So its fault is the most telling one.
         let mut last = None;
         for candidate in candidates(attempt) {
-            match self.fits(attempt, landed, &candidate) {
-                None => return,
-                broken => last = broken,
+            let broken = self.fits(attempt, landed, &candidate);
+            let fits = broken.is_none();
+            last = Some((candidate, broken));
+            if fits {
+                break;
             }
         }
-        let (promise, what) = last.unwrap_or_else(|| {
-            ("all or nothing", format!("{} committed without a request", name(attempt)))
-        });
-        self.broken(promise, what);
+        match last {
+            Some((candidate, broken)) => self.conclude(attempt, &candidate, broken),
+            None => self
+                .broken("all or nothing", format!("{} committed without a request", name(attempt))),
+        }
+    }
+
+    /// Notes the reads of a committed attempt for the search for cycles, and the promise that the commit breaks.
+    fn conclude(&mut self, attempt: &'a Attempt, candidate: &Candidate, broken: Option<Broken>) {
+        if let Some(id) = &attempt.id {
+            let known = self.known(attempt, &candidate.sure, &candidate.possible);
+            self.note_dependencies(id, isolation_of(attempt), &known);
+        }
+        if let Some((promise, what)) = broken {
+            self.broken(promise, what);
+        }
     }
 
     /// Checks the isolation of a committed attempt without writes. Its place is the newest version that it read.
@@ -56,12 +70,12 @@ impl<'a> Judge<'a> {
             let read = known.values().flatten().filter_map(|(_, seen)| seen.version());
             let Some(place) = read.max().cloned() else { return };
             match self.isolation(attempt, |_| false, |version| *version <= place, &known) {
-                None => return,
-                broken => last = broken,
+                None => return self.conclude(attempt, &candidate, None),
+                broken => last = Some((candidate, broken)),
             }
         }
-        if let Some((promise, what)) = last {
-            self.broken(promise, what);
+        if let Some((candidate, broken)) = last {
+            self.conclude(attempt, &candidate, broken);
         }
     }
 
@@ -183,11 +197,7 @@ impl<'a> Judge<'a> {
         is_before_place: impl Fn(&Version) -> bool,
         known: &Known<'a>,
     ) -> Option<Broken> {
-        let asked = attempt.operations.iter().filter_map(|operation| match operation.what {
-            OperationKind::Commit { isolation, .. } => Some(isolation),
-            _ => None,
-        });
-        let isolation = asked.max().unwrap_or_default();
+        let isolation = isolation_of(attempt);
         let is_checked = |key: &Key| match isolation {
             Isolation::ReadAtomic => false,
             Isolation::UpdateAtomic => is_written(key),
@@ -242,6 +252,15 @@ impl<'a> Judge<'a> {
             })
             .map(|(landed, _)| *landed)
     }
+}
+
+/// The strongest level that a commit request of the attempt has asked for.
+fn isolation_of(attempt: &Attempt) -> Isolation {
+    let asked = attempt.operations.iter().filter_map(|operation| match operation.what {
+        OperationKind::Commit { isolation, .. } => Some(isolation),
+        _ => None,
+    });
+    asked.max().unwrap_or_default()
 }
 
 fn stored(landed: &DurableCommit) -> BTreeMap<&Key, Value> {

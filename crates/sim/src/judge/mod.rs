@@ -2,6 +2,7 @@
 //! node finds its answers.
 
 mod commits;
+mod cycles;
 mod depth;
 mod lost;
 mod needed;
@@ -49,6 +50,7 @@ pub fn judge(history: &History) -> Vec<Violation> {
         judge.verdicts(attempt);
         judge.reads(attempt);
     }
+    judge.cycles();
     if history.is_fair {
         judge.deletions();
     }
@@ -64,6 +66,7 @@ struct Judge<'a> {
     /// have been made again with another timestamp.
     lost_by_value: BTreeMap<Value, (&'a DurableCommit, &'a Key)>,
     excused: BTreeSet<TransactionId>,
+    graph: cycles::Graph<'a>,
     violations: Vec<Violation>,
 }
 
@@ -124,6 +127,7 @@ impl<'a> Judge<'a> {
             by_value,
             lost_by_value,
             excused,
+            graph: cycles::Graph::new(),
             violations: Vec::new(),
         }
     }

@@ -89,6 +89,10 @@ impl Drive {
         state.faults = Faults::draw(&mut state.rng, is_fair);
     }
 
+    pub fn is_full(&self) -> bool {
+        self.0.lock().full.is_some()
+    }
+
     pub fn end_faults(&self) {
         let state = &mut *self.0.lock();
         (state.faults, state.full) = (Faults::default(), None);

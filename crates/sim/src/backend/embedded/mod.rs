@@ -92,6 +92,10 @@ impl SimulatedStore for Embedded {
         false
     }
 
+    fn is_full(&self) -> bool {
+        self.drive.is_full()
+    }
+
     fn end_faults(&self) {
         self.drive.end_faults();
     }

@@ -33,12 +33,6 @@ impl Keyspace {
         Ok(Reply::List(fields.iter().map(|field| found(hash, field)).collect()))
     }
 
-    pub fn hexists(&mut self, args: &[&[u8]]) -> Answer {
-        let [key, field] = args else { return Err(wrong_arguments()) };
-        let is_there = self.read::<Hash>(key)?.is_some_and(|hash| hash.contains_key(*field));
-        Ok(Reply::Int(is_there.into()))
-    }
-
     pub fn hlen(&mut self, args: &[&[u8]]) -> Answer {
         let [key] = args else { return Err(wrong_arguments()) };
         Ok(count(self.read::<Hash>(key)?.map_or(0, Hash::len)))

@@ -2,6 +2,7 @@
 //!
 //! [`Server`] is a model of one Redis server. A test compares it with a real server: `tests/storage_redis_model.rs`.
 
+mod cluster;
 mod connection;
 mod cursor;
 mod hashes;
@@ -24,7 +25,7 @@ use parking_lot::Mutex;
 
 use super::{Incarnation, Live, News, Opening, Restore, SimulatedStore};
 use crate::fault_profile::StoreFault;
-use crate::{Flaw, Options};
+use crate::{Flaw, Options, StoreKind};
 use connection::Address;
 use restriction::{Condition, Restriction};
 pub use server::{Server, Settings};
@@ -35,6 +36,9 @@ const PREFIX: &str = "aft:";
 pub(super) struct Redis {
     service: Arc<Mutex<Service>>,
     stored: StoredData,
+    is_cluster: bool,
+    /// Whether the store in a cluster has isolation levels.
+    has_claims: bool,
 }
 
 struct Service {
@@ -67,7 +71,11 @@ impl Service {
             replies = replies.or_else(|| restriction.replies(commands));
         }
         let replies = replies.unwrap_or_else(|| {
-            commands.iter().map(|command| self.server.execute(command.words())).collect()
+            let execute = |command: &Command| match healthy.is_in_cluster {
+                true => cluster::execute(&mut self.server, command),
+                false => self.server.execute(command.words()),
+            };
+            commands.iter().map(execute).collect()
         });
         *self.server.settings() = healthy;
         replies
@@ -78,9 +86,18 @@ impl Redis {
     pub(super) fn new(options: &Options, seed: u64) -> Self {
         let mut server = Server::default();
         server.settings().finds_everything = options.flaw == Some(Flaw::Unwritten);
+        let is_cluster = options.store == StoreKind::RedisCluster;
+        if is_cluster {
+            cluster::found(&mut server, PREFIX);
+        }
         let (condition, rng) = (Condition::default(), Rng::with_seed(seed));
         let service = Service { server, condition, rng, met: Vec::new() };
-        Self { service: Arc::new(Mutex::new(service)), stored: StoredData::new(PREFIX, 1) }
+        Self {
+            service: Arc::new(Mutex::new(service)),
+            stored: StoredData::new(PREFIX, if is_cluster { cluster::PARTITIONS } else { 1 }),
+            is_cluster,
+            has_claims: is_cluster && Rng::with_seed(seed).bool(),
+        }
     }
 
     /// Reads a string, or a field of a hash.
@@ -108,6 +125,7 @@ impl SimulatedStore for Redis {
             wait_within: Duration::ZERO,
             replica_reads: false,
             original: false,
+            isolation: self.has_claims,
             accept_risk: false,
             check_interval: Duration::from_secs(1),
             instance: name.parse().unwrap_or_default(),
@@ -148,8 +166,12 @@ impl SimulatedStore for Redis {
         live.is_all(&Usage { versions, uncommitted: 0, ..*usage })
     }
 
-    /// A replica that lacks the last writes takes over.
+    /// A replica that lacks the last writes takes over. Not in a cluster: there, a failover can also take the values of a later
+    /// commit, and the judge has no rule for that.
     fn snapshot(&self) -> Option<Restore> {
+        if self.is_cluster {
+            return None;
+        }
         let (service, keys) = (self.service.clone(), self.service.lock().server.backup());
         Some(Box::new(move || service.lock().server.restore(keys)))
     }

@@ -65,7 +65,6 @@ const COMMANDS: &[CommandKind] = &[
     command("DBSIZE", Effect::Reads, Keyspace::size),
     command("EXISTS", Effect::Reads, Keyspace::exists),
     command("HDEL", Effect::Shrinks, Keyspace::hdel),
-    command("HEXISTS", Effect::Reads, Keyspace::hexists),
     command("HGET", Effect::Reads, Keyspace::hget),
     command("HLEN", Effect::Reads, Keyspace::hlen),
     command("HMGET", Effect::Reads, Keyspace::hmget),
