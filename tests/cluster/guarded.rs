@@ -1,7 +1,12 @@
-//! Commits with an isolation level above read-atomic.
+//! Commits with an isolation level above read-atomic. The schedules of a store's own steps are tested with that store: in
+//! `crates/storage/src/conformance/guards.rs` and `crates/storage/src/claims`.
 
-use aft_core::AttemptId;
-use aft_node::{ClientReply, Isolation, NodeConfig, Refusal};
+use std::time::Duration;
+
+use aft_core::{AttemptId, Timestamp};
+use aft_node::{
+    ClientReply, Event, Isolation, NewValue, NodeConfig, PeerMessage, Refusal, RequestId,
+};
 use aft_storage::GuardSupport;
 
 use super::harness::{Cluster, decided, key, some};
@@ -29,6 +34,39 @@ fn conflict(answer: &ClientReply) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// Asks for a commit, and keeps the node's request from the store. Returns the function that lets the request through, and
+/// returns the answer to the client.
+fn delay_commit(
+    cluster: &mut Cluster,
+    number: usize,
+    txn: &AttemptId,
+    isolation: Isolation,
+) -> impl FnOnce(&mut Cluster) -> ClientReply + use<> {
+    cluster.holds_store = true;
+    let request = cluster.send_request(number, commit_event(txn, isolation));
+    let late = cluster.take_held();
+    cluster.holds_store = false;
+    cluster.sleep(Duration::from_millis(1));
+    move |cluster| {
+        cluster.put_back(late);
+        cluster.release();
+        cluster.answer(request)
+    }
+}
+
+fn commit_event(txn: &AttemptId, isolation: Isolation) -> impl FnOnce(RequestId) -> Event + use<> {
+    let txn = txn.clone();
+    move |request_id| Event::Commit { request_id, txn, addresses: Vec::new(), isolation }
+}
+
+/// The timestamp with which the store has a commit.
+fn place(cluster: &Cluster, answer: ClientReply) -> Timestamp {
+    let ClientReply::Decided { committed: true, token: Some(token), .. } = answer else {
+        panic!("{answer:?}")
+    };
+    cluster.stored(&token).version.timestamp
 }
 
 #[test]
@@ -121,20 +159,10 @@ fn a_read_atomic_commit_is_never_refused_and_never_lands_under_a_guarded_one() {
     // The plain commit has drawn its timestamp, and reaches the store after the guarded one.
     let plain = cluster.begin(1);
     cluster.put(1, &plain, "k", "plain");
-    cluster.holds_store = true;
-    let request = cluster.send_request(1, Cluster::commit_event(&plain, &[]));
-    let late = cluster.take_held();
-    cluster.holds_store = false;
-    cluster.sleep(std::time::Duration::from_millis(1));
-    let answer = cluster.commit_at(0, &guarded, Isolation::Serializable);
-    let ClientReply::Decided { token: Some(token), .. } = answer else { panic!("{answer:?}") };
-    cluster.put_back(late);
-    cluster.release();
-    let answer = cluster.answer(request);
-    let ClientReply::Decided { committed: true, token: Some(plain), .. } = answer else {
-        panic!("{answer:?}")
-    };
-    let [guarded, plain] = [token, plain].map(|token| cluster.stored(&token).version.timestamp);
+    let land = delay_commit(&mut cluster, 1, &plain, Isolation::ReadAtomic);
+    let guarded = cluster.commit_at(0, &guarded, Isolation::Serializable);
+    let plain = land(&mut cluster);
+    let [guarded, plain] = [guarded, plain].map(|answer| place(&cluster, answer));
     assert!(
         plain > guarded,
         "the guarded transaction has read k, so a later version must be newer"
@@ -165,4 +193,123 @@ fn a_guarded_transaction_may_have_read_on_several_nodes() {
     cluster.write(0, &[("k", "2")]);
     let answer = cluster.commit_at(1, &txn, Isolation::Serializable);
     assert_eq!(conflict(&answer), Some(key("k").as_str().to_owned()));
+}
+
+/// U would come before V by the key m, V before G by the key n, and G before U by the key k.
+#[test]
+fn a_late_commit_closes_no_cycle_through_a_key_that_the_guarded_one_never_touched() {
+    let mut cluster = guarded(2);
+    cluster.write(0, &[("k", "old")]);
+    cluster.settle();
+    let u = cluster.begin(1);
+    assert!(cluster.put(1, &u, "k", "u") && cluster.put(1, &u, "m", "u"));
+    let land = delay_commit(&mut cluster, 1, &u, Isolation::ReadAtomic);
+    cluster.write(0, &[("m", "v"), ("n", "v")]);
+    let g = reader(&mut cluster, 0, &["k", "n"]);
+    cluster.put(0, &g, "result", "g");
+    assert_eq!(decided(&cluster.commit_at(0, &g, Isolation::Serializable)), Some(true));
+    assert_eq!(decided(&land(&mut cluster)), Some(true));
+    cluster.settle();
+    assert_eq!(cluster.read(0, "m"), some("u"), "U comes after V");
+}
+
+#[test]
+fn a_late_commit_does_not_land_under_a_transaction_that_only_read() {
+    let mut cluster = guarded(2);
+    let u = cluster.begin(1);
+    cluster.put(1, &u, "y", "u");
+    let land = delay_commit(&mut cluster, 1, &u, Isolation::ReadAtomic);
+    let x = cluster.write(0, &[("x", "1")]).expect("a token");
+    let txn = reader(&mut cluster, 0, &["x", "y"]);
+    assert_eq!(decided(&cluster.commit_at(0, &txn, Isolation::Serializable)), Some(true));
+    let u = land(&mut cluster);
+    assert!(place(&cluster, u) > x.at, "the reader saw x, and did not see y");
+}
+
+#[test]
+fn a_commit_without_an_answer_is_no_conflict_with_itself() {
+    let mut cluster = guarded(2);
+    cluster.write(0, &[("k", "1")]);
+    let txn = reader(&mut cluster, 0, &["k"]);
+    cluster.put(0, &txn, "k", "2");
+    cluster.holds_store = true;
+    let request = cluster.send_request(0, commit_event(&txn, Isolation::UpdateAtomic));
+    let sent = cluster.take_held();
+    // The store does the request, but its answer is for no living node. The node finds the commit in the log.
+    cluster.put_back(
+        sent.iter().cloned().map(|(number, _, op, request)| (number, 0, op, request)).collect(),
+    );
+    cluster.release();
+    let found = cluster.begin_reading(0);
+    cluster.end_reading(0, found);
+    cluster.put_back(sent);
+    cluster.fail_held();
+    cluster.holds_store = false;
+    assert_eq!(decided(&cluster.answer(request)), Some(true));
+}
+
+#[test]
+fn a_read_on_a_node_that_the_transaction_has_left_is_guarded() {
+    let mut cluster = guarded(2);
+    cluster.write(0, &[("k", "1"), ("late", "1")]);
+    cluster.settle();
+    let txn = reader(&mut cluster, 0, &["k"]);
+    cluster.go_on(1, &txn, 0).expect("a migration");
+    cluster.get(0, &txn, &["late"]).expect("a value");
+    cluster.put(1, &txn, "m", "2");
+    cluster.write(0, &[("late", "2")]);
+    assert_eq!(decided(&cluster.commit_at(1, &txn, Isolation::Serializable)), Some(false));
+}
+
+#[test]
+fn a_silent_node_without_writes_aborts_a_guarded_transaction_only() {
+    for (isolation, expected) in [(Isolation::ReadAtomic, true), (Isolation::Serializable, false)] {
+        let mut cluster = guarded(2);
+        let txn = reader(&mut cluster, 0, &["k"]);
+        cluster.go_on(1, &txn, 0).expect("a migration");
+        cluster.put(1, &txn, "m", "2");
+        cluster.kill(0);
+        assert_eq!(
+            decided(&cluster.commit_at(1, &txn, isolation)),
+            Some(expected),
+            "{isolation:?}"
+        );
+    }
+}
+
+#[test]
+fn a_key_that_was_written_and_deleted_meanwhile_is_one_conflict() {
+    let mut cluster = guarded(2);
+    cluster.network(|_, message| !matches!(message, PeerMessage::Commits(_)));
+    let mut answers = Vec::new();
+    for is_first in [true, false] {
+        let txn = reader(&mut cluster, 0, &["lock"]);
+        cluster.put(0, &txn, "lock", "mine");
+        if is_first {
+            cluster.write(1, &[("lock", "other")]);
+            let release = cluster.begin(1);
+            cluster.put_new(1, &release, "lock", NewValue::DELETION);
+            cluster.commit(1, &release);
+        }
+        answers.push(decided(&cluster.commit_at(0, &txn, Isolation::UpdateAtomic)));
+    }
+    assert_eq!(answers, [Some(false), Some(true)]);
+}
+
+/// In each round, all transactions read the counter before any of them commits.
+#[test]
+fn one_of_the_transactions_that_conflict_commits_in_each_round() {
+    let mut cluster = guarded(3);
+    cluster.network(|_, _| false);
+    for round in 0..6 {
+        let txns = [0, 1, 2].map(|number| reader(&mut cluster, number, &["counter"]));
+        let commits = txns.iter().enumerate().map(|(number, txn)| {
+            cluster.put(number, txn, "counter", &round.to_string());
+            delay_commit(&mut cluster, number, txn, Isolation::UpdateAtomic)
+        });
+        let mut commits: Vec<_> = commits.collect();
+        commits.rotate_left(round % 3);
+        let answers = commits.into_iter().map(|land| decided(&land(&mut cluster)));
+        assert_eq!(answers.filter(|answer| *answer == Some(true)).count(), 1, "round {round}");
+    }
 }

@@ -1,4 +1,4 @@
-"""Checks a history for read atomicity, without using timestamps.
+"""Checks a history for read atomicity, and for higher isolation levels, without using timestamps.
 
 The method is that of Biswas and Enea, "On the Complexity of Checking Transactional Consistency" (OOPSLA
 2019). SO is the order of transactions in a session. WR leads from the writer of a value to each
@@ -14,13 +14,14 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-LINE = re.compile(r"([rw])\((\d+),(\d+),(\d+),(\d+)\)")
+LINE = re.compile(r"([rw])\((\d+),(\d+),(\d+),(\d+)(?:,(update-atomic|serializable))?\)")
 INITIAL = 0
 
 
 @dataclass
 class Transaction:
     session: int
+    level: str = "read-atomic"
     writes: dict[int, int] = field(default_factory=dict)
     reads: list[tuple[int, int]] = field(default_factory=list)
 
@@ -33,8 +34,8 @@ def parse(lines: Iterable[str]) -> dict[int, Transaction]:
     for line in lines:
         match = LINE.fullmatch(line.strip())
         assert match, f"not an operation: {line!r}"
-        letter, (key, value, session, number) = match[1], map(int, match.groups()[1:])
-        transaction = transactions.setdefault(number, Transaction(session))
+        letter, (key, value, session, number) = match[1], map(int, match.groups()[1:5])
+        transaction = transactions.setdefault(number, Transaction(session, match[6] or "read-atomic"))
         assert transaction.session == session
         if letter == "w":
             transaction.writes[key] = value
@@ -72,6 +73,38 @@ def is_read_atomic(transactions: dict[int, Transaction]) -> bool:
                 before[source].add(other)
     # The initial state comes before all transactions.
     return INITIAL not in before and not has_cycle(before)
+
+
+def overwriters(transactions: dict[int, Transaction]) -> dict[tuple[int, int], set[int]]:
+    """For each version, the transactions that have read it and then written its key."""
+    found = defaultdict(set)
+    for number, transaction in transactions.items():
+        for key, value in transaction.reads:
+            if key in transaction.writes:
+                found[key, value].add(number)
+    return found
+
+
+def loses_updates(transactions: dict[int, Transaction]) -> bool:
+    """Whether two transactions have overwritten the same version."""
+    return any(len(numbers) > 1 for numbers in overwriters(transactions).values())
+
+
+def is_serializable(transactions: dict[int, Transaction]) -> bool:
+    """Whether the serialization graph has no cycle (Adya, 1999).
+
+    Each transaction must have read the keys that it writes. Then the reads tell the order of the versions.
+    """
+    writer = {(k, v): n for n, t in transactions.items() for k, v in t.writes.items()}
+    following = overwriters(transactions)
+    before: dict[int, set[int]] = defaultdict(set)
+    for number, transaction in transactions.items():
+        assert transaction.writes.keys() <= dict(transaction.reads).keys(), f"{number} writes blindly"
+        for read in transaction.reads:
+            before[number].add(writer.get(read, INITIAL))
+            for later in following.get(read, set()) - {number}:
+                before[later].add(number)
+    return not has_cycle(before)
 
 
 def has_cycle(before: dict[int, set[int]]) -> bool:

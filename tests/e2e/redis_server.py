@@ -9,6 +9,8 @@ from pathlib import Path
 from daemon import until
 from ports import free_port
 
+SLOTS = 16_384
+
 
 class Redis:
     """A Redis server. With `sentinel`, it is a sentinel that watches a master."""
@@ -39,6 +41,13 @@ class Redis:
             until(lambda: self.cli("PING") == "PONG")
         else:
             until(lambda: "Ready to accept" in (self.place / "log").read_text())
+        return self
+
+    def start_cluster(self) -> Redis:
+        """Start the server as the only master of a cluster."""
+        self.options += ["--cluster-enabled", "yes", "--cluster-port", str(free_port())]
+        self.start().cli("CLUSTER", "ADDSLOTS", *map(str, range(SLOTS)))
+        until(lambda: "cluster_state:ok" in self.cli("CLUSTER", "INFO"), 60)
         return self
 
     def cli(self, *arguments: str) -> str:

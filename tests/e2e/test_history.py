@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 import threading
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+import aft
+import pytest
+
 from daemon import Daemon, until
-from isolation import INITIAL, Transaction, is_read_atomic, parse
+from isolation import INITIAL, Transaction, is_read_atomic, is_serializable, loses_updates, parse
 from wire import COMMITTED, Failed, Raw
 
 
@@ -121,3 +125,31 @@ def test_last_writer_wins_is_not_read_atomic(start: Callable[..., Daemon], place
         )
 
     until(fractures, 60)
+
+
+@pytest.mark.parametrize(
+    ("level", "has_lost_updates", "has_serial_order"),
+    [("read-atomic", True, False), ("update-atomic", False, False), ("serializable", False, True)],
+)
+def test_each_level_has_its_own_anomalies_and_no_others(
+    start: Callable[..., Daemon], place: Path, level: aft.Isolation, has_lost_updates: bool, has_serial_order: bool
+) -> None:
+    """In each round, four transactions read two keys each before any of them writes one of its keys."""
+    daemon = start("--history", str(place / "history"))
+    dice = random.Random(1)
+    with aft.Client(daemon.ipc, isolation=level) as client:
+        for _ in range(30):
+            with contextlib.ExitStack() as running:
+                for _ in range(4):
+                    running.enter_context(contextlib.suppress(aft.Conflict))
+                    txn = running.enter_context(client.transaction())
+                    read, written = dice.sample(["a", "b", "c"], 2)
+                    txn.get_many([read, written])
+                    txn.put(written, b"")
+    assert daemon.terminate() == 0
+    transactions = parse((place / "history").read_text().splitlines())
+    assert len(transactions) >= 30
+    assert {transaction.level for transaction in transactions.values()} == {level}
+    assert is_read_atomic(transactions)
+    assert loses_updates(transactions) == has_lost_updates
+    assert is_serializable(transactions) == has_serial_order

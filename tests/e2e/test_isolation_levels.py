@@ -17,28 +17,31 @@ from daemon import Daemon, until
 from ministack import CREDENTIALS, DynamoDb
 from ports import free_offset
 from postgres_server import Postgres
+from redis_server import Redis
 
 NODES = 3
 ACCOUNTS = [f"account/{number:02}" for number in range(20)]
 TRANSFERS = 30
-INCREMENTS = 15
+INCREMENTS = 40
 KILLS = 3
+WORKERS = 16
 FAILED = (aft.OutcomeUnknown, aft.SidecarUnavailable, aft.RetryableError)
 
 
 class Sidecars:
     """Sidecars on one store. The last one is killed while the others work."""
 
-    def __init__(self, store: Sequence[str], start: Callable[..., Daemon]) -> None:
-        ports = [free_offset() for _ in range(NODES)]
+    def __init__(self, store: Sequence[str], start: Callable[..., Daemon], nodes: int = NODES) -> None:
+        ports = [free_offset() for _ in range(nodes)]
 
         def launch(number: int) -> Daemon:
             peers = ",".join(f"127.0.0.1:{port}" for port in ports if port != ports[number])
-            return start(*store, "--port-offset", ports[number], "--peer", peers, name=f"node-{number}")
+            cluster = ["--port-offset", ports[number], "--peer", peers] if peers else []
+            return start(*store, *cluster, name=f"node-{number}")
 
         self._launch = launch
-        self.daemons = [launch(number) for number in range(NODES)]
-        self.clients = [aft.Client(daemon.ipc) for daemon in self.daemons]
+        self.daemons = [launch(number) for number in range(nodes)]
+        self.clients = [aft.Client(self.daemons[number % nodes].ipc) for number in range(NODES)]
 
     def work(self, jobs: Sequence[Callable[[], None]]) -> None:
         """Run the jobs at once, and kill the last sidecar meanwhile."""
@@ -50,19 +53,44 @@ class Sidecars:
             finally:
                 done.release()
 
-        with ThreadPoolExecutor(NODES * 2) as pool:
+        with ThreadPoolExecutor(WORKERS) as pool:
             running = [pool.submit(run, job) for job in jobs]
             for _ in range(KILLS):
                 for _ in range(len(jobs) // (KILLS + 1)):
                     assert done.acquire(timeout=60)
                 self.daemons[-1].kill()
-                self.daemons[-1] = self._launch(NODES - 1)
+                self.daemons[-1] = self._launch(len(self.daemons) - 1)
             for job in running:
                 job.result(120)
 
     def close(self) -> None:
         for client in self.clients:
             client.close()
+
+
+@pytest.fixture
+def on_embedded(start: Callable[..., Daemon]) -> Iterator[Sidecars]:
+    with contextlib.closing(Sidecars([], start, nodes=1)) as made:
+        yield made
+
+
+def on_server(redis: Redis, start: Callable[..., Daemon], *options: str) -> Iterator[Sidecars]:
+    try:
+        store = ["--storage", "redis", "--redis-url", redis.url, *options]
+        with contextlib.closing(Sidecars(store, start)) as made:
+            yield made
+    finally:
+        redis.kill()
+
+
+@pytest.fixture
+def on_redis(start: Callable[..., Daemon], place: Path) -> Iterator[Sidecars]:
+    yield from on_server(Redis(place).start(), start)
+
+
+@pytest.fixture
+def on_redis_cluster(start: Callable[..., Daemon], place: Path) -> Iterator[Sidecars]:
+    yield from on_server(Redis(place).start_cluster(), start, "--redis-isolation")
 
 
 @pytest.fixture
@@ -92,30 +120,32 @@ def on_dynamodb(
         server.kill()
 
 
-@pytest.mark.parametrize("store", ["on_postgres", "on_dynamodb"])
-def test_no_increment_of_a_contended_counter_is_lost(store: str, request: pytest.FixtureRequest) -> None:
+@pytest.mark.parametrize("counters", [1, 10])
+@pytest.mark.parametrize("store", ["on_embedded", "on_redis", "on_redis_cluster", "on_postgres", "on_dynamodb"])
+def test_no_increment_of_a_contended_counter_is_lost(
+    store: str, counters: int, request: pytest.FixtureRequest
+) -> None:
     sidecars: Sidecars = request.getfixturevalue(store)
-    sums: list[int] = []
+    sums: dict[str, list[int]] = {f"count/{number}": [] for number in range(counters)}
 
-    def increment(client: aft.Client, event: str) -> None:
+    def increment(number: int) -> None:
+        client, key = sidecars.clients[number % NODES], f"count/{number % counters}"
         while True:
             with contextlib.suppress(*FAILED):
-                sums.append(client.increment("count", id=event))
+                sums[key].append(client.increment(key, id=f"event-{number}"))
                 return
 
-    events = [
-        partial(increment, client, f"event-{number}-{node}")
-        for number in range(INCREMENTS)
-        for node, client in enumerate(sidecars.clients)
-    ]
-    sidecars.work(events)
-    assert sorted(sums) == list(range(1, len(events) + 1))
-    # A sidecar may hear of the last increment a moment later. An update does not rely on that.
-    assert sidecars.clients[0].increment("count", by=0) == len(events)
+    sidecars.work([partial(increment, number) for number in range(INCREMENTS)])
+    each = INCREMENTS // counters
+    for key, found in sums.items():
+        assert sorted(found) == list(range(1, each + 1))
+        # A sidecar may hear of the last increment a moment later. An update does not rely on that.
+        assert sidecars.clients[0].increment(key, by=0) == each
 
 
-def test_a_serializable_bank_always_has_the_same_total(on_postgres: Sidecars) -> None:
-    sidecars = on_postgres
+@pytest.mark.parametrize("store", ["on_embedded", "on_redis", "on_postgres"])
+def test_a_serializable_bank_always_has_the_same_total(store: str, request: pytest.FixtureRequest) -> None:
+    sidecars: Sidecars = request.getfixturevalue(store)
     first = sidecars.clients[0]
     first.put_many(dict.fromkeys(ACCOUNTS, b"100"))
     for client in sidecars.clients:

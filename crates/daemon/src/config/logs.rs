@@ -23,7 +23,7 @@ pub struct Logs {
     pub format: LogFormat,
     /// File that records what committed transactions read and wrote, for isolation checkers
     ///
-    /// Each line is one operation: r(key,value,session,txn) or w(…).
+    /// Each line is one operation: r(key,value,session,txn) or w(…). An isolation level above read-atomic is a fifth field.
     #[arg(long, value_name = "FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
     pub history: Option<PathBuf>,
 }

@@ -1,7 +1,8 @@
 //! Writes a file with the reads and writes of committed transactions, for independent isolation checkers.
 //!
 //! Each line is one operation: `r(key,value,session,transaction)` for a read, or `w(…)` with the same fields for a
-//! write. All fields are integers.
+//! write. These fields are integers. The lines of a transaction with a higher isolation level have the level as a fifth field:
+//! `update-atomic` or `serializable`.
 //!
 //! - A value stands for a version. 0 means that the key was missing. A transaction that finds a value later has no line
 //!   for the earlier reads of the missing key.
@@ -15,7 +16,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 
 use aft_core::{AttemptId, Commit, Key};
-use aft_node::{AttemptEnd, ClientReply, Event, ReadValue, RequestId, ValueSource};
+use aft_node::{AttemptEnd, ClientReply, Event, Isolation, ReadValue, RequestId, ValueSource};
 
 /// Records one worker's history.
 pub(super) struct HistoryWriter {
@@ -35,6 +36,7 @@ pub(super) struct HistoryWriter {
 #[derive(Default)]
 struct Running {
     session: u64,
+    isolation: Isolation,
     operations: Vec<Operation>,
     own: HashMap<Key, u64>,
 }
@@ -79,6 +81,11 @@ impl HistoryWriter {
             Event::Put { request_id, txn: Some(txn), writes } => {
                 let keys = writes.iter().map(|(key, _)| key.clone()).collect();
                 self.asked.insert(*request_id, (Some(txn.clone()), keys));
+            }
+            Event::Commit { txn, isolation, .. } => {
+                if let Some(running) = self.running.get_mut(txn) {
+                    running.isolation = *isolation;
+                }
             }
             _ => {}
         }
@@ -208,12 +215,17 @@ impl HistoryWriter {
             return;
         }
         self.last_transaction += 1;
+        let level = match running.isolation {
+            Isolation::ReadAtomic => "",
+            Isolation::UpdateAtomic => ",update-atomic",
+            Isolation::Serializable => ",serializable",
+        };
         for Operation { is_write, key, value } in &running.operations {
             let letter = if *is_write { 'w' } else { 'r' };
             let key = self.keys.of(key.clone());
             let (session, transaction) = (running.session, self.last_transaction);
             // An error is noticed when the buffer is flushed.
-            let _ = writeln!(self.out, "{letter}({key},{value},{session},{transaction})");
+            let _ = writeln!(self.out, "{letter}({key},{value},{session},{transaction}{level})");
         }
     }
 
