@@ -9,10 +9,18 @@ Other modules: `aft.aio` has the asyncio client, `aft.cloudburst` replaces Cloud
 `aft.testing` has an in-memory sidecar for your tests.
 """
 
+from aft._abilities import SidecarInfo
+from aft._any_decorator import transactional
+from aft._defaults import use
 from aft._isolation import Isolation
+from aft._map import Map
+from aft._nesting import Nested
 from aft._outbox import Message
+from aft._stored_results import Serializer
+from aft._version import VERSION as _VERSION
 from aft.client import Client
-from aft.decorator import Transactional, transactional
+from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
+from aft.decorator import Transactional, default_client
 from aft.errors import (
     AftError,
     AlreadyCommitted,
@@ -20,31 +28,48 @@ from aft.errors import (
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
+    SidecarAway,
     SidecarUnavailable,
     StoreUnavailable,
     TransactionAborted,
     UnexpectedValue,
     Unsupported,
+    WrongType,
 )
 from aft.ids import base_of, new_id
-from aft.policy import RetryPolicy
+from aft.policy import Retry, RetryPolicy
 from aft.results import Outcome, Result, Uncommitted
 from aft.tokens import Token
 from aft.transaction import Transaction
 
+__version__ = _VERSION
+
 __all__ = [
+    "BYTES",
+    "JSON",
+    "MSGPACK",
+    "NUMPY",
+    "PICKLE",
+    "TEXT",
     "AftError",
     "AlreadyCommitted",
     "Client",
+    "Codec",
     "Conflict",
     "InvalidRequest",
     "Isolation",
+    "Map",
     "Message",
+    "Nested",
     "Outcome",
     "OutcomeUnknown",
     "Result",
+    "Retry",
     "RetryPolicy",
     "RetryableError",
+    "Serializer",
+    "SidecarAway",
+    "SidecarInfo",
     "SidecarUnavailable",
     "StoreUnavailable",
     "Token",
@@ -54,7 +79,10 @@ __all__ = [
     "Uncommitted",
     "UnexpectedValue",
     "Unsupported",
+    "WrongType",
     "base_of",
+    "default_client",
     "new_id",
     "transactional",
+    "use",
 ]

@@ -15,13 +15,15 @@ from aft._lifetime import DELETION, UNLIMITED, Lifetime
 from aft._requests import Tag, Value
 from aft._scans import Scanner
 from aft._stored_results import ResultStore
-from aft.errors import AftError, AlreadyCommitted, InvalidRequest, OutcomeUnknown
+from aft.codecs import BYTES, Codec, decoded, encoded
+from aft.errors import AftError, AlreadyCommitted, InvalidRequest, OutcomeUnknown, quoted
 from aft.ids import id_of_attempt
 from aft.tokens import (
     Token,
     Tokens,
     as_tuple,
     attempt_of_commit,
+    commits_of,
     session_of_commit,
     tokens_of_one_transaction,
 )
@@ -73,6 +75,15 @@ class Attempt:
         #: Writes that the sidecar may hold in part, with their errors. ``None`` while a write is in
         #: progress.
         self._doubtful_writes: dict[object, BaseException | None] = {}
+        #: The same for nested calls: those that run, and those that have failed after a write.
+        self._doubtful_calls: dict[object, BaseException | None] = {}
+        #: Number of writes that have begun.
+        self._writes = 0
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the attempt takes reads and writes."""
+        return self.phase is Phase.RUNNING
 
     @property
     def id(self) -> str:
@@ -99,10 +110,10 @@ class Attempt:
             why = f"{self.phase.value}, so there is nothing to hand on"
         raise InvalidRequest(f"the transaction {why}", self.id)
 
-    def get(self, keys: Iterable[str]) -> Flow[dict[str, bytes | None]]:
+    def get(self, keys: Iterable[str], codec: Codec[Any] = BYTES) -> Flow[dict[str, Any]]:
         """Read keys."""
         self._check_running()
-        return (yield from _key_values.read(self.settings, self.attempt_id, keys, self._isolation))
+        return _key_values.read(self.settings, self.attempt_id, keys, self._isolation, codec)
 
     def scan(self, scanner: Scanner) -> Flow[list[Any]]:
         """List the next page of keys."""
@@ -111,18 +122,24 @@ class Attempt:
 
     def delete(self, keys: Iterable[str]) -> Flow[None]:
         """Delete keys."""
-        yield from self.put(dict.fromkeys(keys, b""), DELETION)
+        # A text is refused here. Other wrong keys are failed writes.
+        listed = _key_values.distinct_keys(keys) if isinstance(keys, str) else keys
+        yield from self.put(dict.fromkeys(listed, b""), DELETION)
 
     def put_if(
-        self, key: str, value: Value, expected: Value | None, lifetime: Lifetime = UNLIMITED
+        self, key: str, value: Any, expected: Any, lifetime: Lifetime, codec: Codec[Any]
     ) -> Flow[bool]:
         """Write a key if it has the expected value. The commit checks that it still has that value."""
         self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
-        wanted = None if expected is None else bytes(_key_values.checked_value(key, expected))
-        found = yield from self.get([key])
-        if found[key] != wanted:
+        wanted = None if expected is None else bytes(encoded(codec, key, expected))
+        found = (yield from self.get([key]))[key]
+        # Equal values can have different bytes, as a `dict` in another order has.
+        is_expected = found == wanted or (
+            None not in (found, wanted) and (decoded(codec, key, found) == expected) is True
+        )
+        if not is_expected:
             return False
-        yield from self.put({key: value}, lifetime)
+        yield from self.put({key: value}, lifetime, codec)
         return True
 
     def emit(self, topic: str, payload: Value) -> Flow[str]:
@@ -130,14 +147,17 @@ class Attempt:
         emit = _outbox.emit(self.settings, self.attempt_id, topic, payload)
         return (yield from self._write(emit, 1))
 
-    def put(self, writes: Mapping[str, Value], lifetime: Lifetime = UNLIMITED) -> Flow[None]:
+    def put(
+        self, writes: Mapping[str, Any], lifetime: Lifetime = UNLIMITED, codec: Codec[Any] = BYTES
+    ) -> Flow[None]:
         """Write keys. Other transactions see the writes after the commit."""
-        write = _key_values.write(self.settings, self.attempt_id, writes, lifetime)
-        yield from self._write(write, len(writes))
+        write = _key_values.write(self.settings, self.attempt_id, writes, lifetime, codec)
+        return self._write(write, len(writes))
 
     def _write(self, write: Flow[T], keys: int) -> Flow[T]:
         self._check_running()
         this = object()
+        self._writes += 1
         self._doubtful_writes[this] = None
         try:
             result = yield from write
@@ -149,6 +169,30 @@ class Attempt:
             raise
         del self._doubtful_writes[this]
         return result
+
+    def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
+        """Run a nested function as a part of this attempt.
+
+        The sidecar cannot take back a part of an attempt. So the attempt does not commit while the
+        function runs, or if the function has failed after a write.
+        """
+        self._isolation = max(self._isolation, isolation)
+        this, writes_before = object(), self._writes
+        self._doubtful_calls[this] = None
+        try:
+            yield from _flows.catch_up(self.settings, commits_of(after))
+            self._session = Token.merge((self._session, *after))
+            value = yield from call
+        except BaseException as error:
+            self._doubtful_calls[this] = error
+            if self._writes == writes_before:
+                del self._doubtful_calls[this]
+            raise
+        del self._doubtful_calls[this]
+        if not self.is_running:
+            why = f"the transaction that the nested call has joined {self.phase.value}"
+            raise InvalidRequest(f"{why}: let the outermost function end it", self.id)
+        return value
 
     def commit(self, also: Tokens = (), until: float | None = None) -> Flow[Token]:
         """Commit, together with the branches that the tokens ``also`` name."""
@@ -232,7 +276,7 @@ class Attempt:
             # The function has ignored that its commit failed. The caller must not take this for success.
             raise self._commit_error
         if self.phase is Phase.RUNNING:
-            for failed in self._doubtful_writes.values():
+            for failed in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
                 # The function has ignored that a write failed. A retry repeats all writes.
                 if failed is not None and _flows.is_retryable(failed, begun=True):
                     raise failed
@@ -280,13 +324,16 @@ class Attempt:
         yield from _flows.abort_quietly(self.attempt_id, error)
 
     def _check_writes(self) -> None:
-        """Raise if a write has failed or is still in progress."""
+        """Raise if a write or a nested call has failed or is still in progress."""
         for error in self._doubtful_writes.values():
-            why = error.message if isinstance(error, AftError) else error and repr(error)
+            why = error.message if isinstance(error, AftError) else error and quoted(error)
             why = why or "the write has not ended"
             raise InvalidRequest(
                 f"a write failed, so the transaction cannot commit the others: {why}", self.id
             )
+        for error in self._doubtful_calls.values():
+            why = f"failed after a write ({quoted(error)})" if error else "still runs"
+            raise InvalidRequest(f"a nested call {why}, so the transaction cannot commit", self.id)
 
     def _check_running(self) -> None:
         if self.phase is not Phase.RUNNING:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
-from aft._effects import Ask, CallFunction, Effect, Flow, Pause
+from aft._effects import Ask, Effect, Flow, Pause
 from aft._requests import Request
 from aft._user_functions import ShieldedError, call_function
 
@@ -16,10 +16,14 @@ R = TypeVar("R")
 
 
 class Exchange(Protocol):
-    """Carries requests to a sidecar, and answers back."""
+    """Carries requests to a sidecar, and answers back.
+
+    An exchange may have an ``address``: a text that is equal for all exchanges with the same sidecar.
+    """
 
     def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
+        ...
 
     def close(self) -> None:
         """Close all sockets."""
@@ -35,6 +39,11 @@ class Driver:
     ) -> None:
         self.exchange = exchange
         self._sleep = sleep
+
+    @property
+    def address(self) -> object:
+        """Names the sidecar: clients with equal addresses can share a transaction."""
+        return getattr(self.exchange, "address", self.exchange)
 
     def drive(self, flow: Flow[T]) -> T:
         """Run a flow to its end and return its result."""
@@ -55,10 +64,9 @@ class Driver:
                 error = raised
 
     def _perform(self, effect: Effect) -> Any:
-        match effect:
-            case Ask(request, within_s):
-                return self.exchange.ask(request, within_s)
-            case Pause(seconds):
-                return self._sleep(seconds)
-            case CallFunction(function):
-                return call_function(function)
+        # `match` takes several times as long, and this runs for each request.
+        if isinstance(effect, Ask):
+            return self.exchange.ask(effect.request, effect.within_s)
+        if isinstance(effect, Pause):
+            return self._sleep(effect.seconds)
+        return call_function(effect.function)

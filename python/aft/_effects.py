@@ -12,12 +12,13 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from aft._requests import Request
+from aft.errors import SidecarAway, SidecarUnavailable
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Ask(Generic[R]):
     """Send a request. The result is the answer; the driver may raise ``SidecarUnavailable``."""
 
@@ -25,14 +26,14 @@ class Ask(Generic[R]):
     within_s: float
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Pause:
     """Wait. There is no result."""
 
     seconds: float
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class CallFunction:
     """Call the user's function. The result is what the function returns or raises."""
 
@@ -45,7 +46,12 @@ Flow: TypeAlias = Generator[Effect, Any, T]
 
 def ask(request: Request[R], within_s: float) -> Flow[R]:
     """Send a request and wait for the answer."""
-    answer: R = yield Ask(request, within_s)
+    try:
+        answer: R = yield Ask(request, within_s)
+    except SidecarUnavailable as error:
+        if error.sent and request.can_take_effect:
+            raise
+        raise SidecarAway(error.message, error.id, error.sent) from error.__cause__
     return answer
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from aft._version import VERSION
 from aft._wire import anna_pb2 as anna
 from aft.errors import (
     AftError,
@@ -10,6 +11,7 @@ from aft.errors import (
     OutcomeUnknown,
     StoreUnavailable,
     TransactionAborted,
+    Unsupported,
 )
 
 _EXCEPTIONS: dict[int, type[AftError]] = {
@@ -40,6 +42,12 @@ def exception_for(
     attempt: str | None = None,
 ) -> AftError:
     """Make the exception for an error code. ``detail`` is the sidecar's own message, or empty."""
+    if error not in anna.AnnaError.values():
+        why = f"the sidecar answered with unknown error code {error}, so it is newer than this client"
+        return Unsupported(f"{why} ({VERSION}): update the client. {detail}".rstrip(), id)
     kind = _EXCEPTIONS.get(error, InvalidRequest)
-    message = detail or _MESSAGES.get(error) or f"the sidecar answered with unknown error code {error}"
-    return OutcomeUnknown(message, id, attempt) if kind is OutcomeUnknown else kind(message, id)
+    message = detail or _MESSAGES.get(error) or f"the sidecar answered with the error code {error}"
+    made = OutcomeUnknown(message, id, attempt) if kind is OutcomeUnknown else kind(message, id)
+    if error == anna.TIMEOUT:
+        made.code = "STORE_TIMEOUT"
+    return made

@@ -6,15 +6,18 @@ import builtins
 import random
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
+from aft import _telemetry
 from aft._attempt_id import AttemptId, transaction_id_of
-from aft._effects import Flow, ask, call_function, pause
+from aft._effects import Flow, ask, pause
 from aft._error_codes import exception_for
 from aft._isolation import Level
+from aft._nesting import Nested
 from aft._requests import Abort, Commit, Continue, Start, Status, Tag
 from aft._wire import anna_pb2 as anna
+from aft.codecs import BYTES, Codec
 from aft.errors import (
     AftError,
     AlreadyCommitted,
@@ -26,9 +29,9 @@ from aft.errors import (
     TransactionAborted,
 )
 from aft.ids import id_of_attempt, name_of_id, successor
-from aft.policy import RetryPolicy
-from aft.results import Outcome, Uncommitted
-from aft.tokens import Token, as_tuple, session_of_commit
+from aft.policy import Retry, RetryPolicy
+from aft.results import Outcome
+from aft.tokens import Token, session_of_commit
 
 SUCCESSORS_MAX = 1024
 """How many successors of an aborted id are tried."""
@@ -46,9 +49,14 @@ _PEEK = "look"
 """A commit of the attempt ``<id>.look`` returns the id's outcome. An open id stays open."""
 
 
+def _draw() -> float:
+    # A pickled `random.random` would carry its state along, and all receivers would pause alike.
+    return random.random()
+
+
 @dataclass
 class Settings:
-    """The deadlines, clock, random numbers and retry policy of a client."""
+    """The options, clock, random numbers and retry policy of a client."""
 
     #: How long to wait for one answer.
     deadline_s: float
@@ -59,8 +67,11 @@ class Settings:
     #: The isolation of transactions that name none.
     isolation: Level = Level.READ_ATOMIC
     clock: Callable[[], float] = time.monotonic
-    draw: Callable[[], float] = field(default=random.random)
+    draw: Callable[[], float] = field(default=_draw)
     policy: RetryPolicy = field(default_factory=RetryPolicy)
+    codec: Codec[Any] = BYTES
+    nested: Nested = "join"
+    on_retry: Callable[[Retry], object] | None = None
 
     def level(self, isolation: str | None) -> Level:
         """Check the isolation that a call names, or give the default."""
@@ -199,6 +210,7 @@ def _decide(settings: Settings, request: Commit | Abort, until: float | None) ->
         if settings.clock() + wait_s >= until:
             is_repeatable = isinstance(request, Commit) and request.is_repeatable
             raise OutcomeUnknown(reason or why, transaction_id, str(request.attempt), is_repeatable)
+        _telemetry.log.info("asking again for the outcome of %s: %s", request.attempt, reason or why)
         yield from pause(wait_s)
 
 
@@ -247,6 +259,7 @@ class RunResult:
     replayed: bool
     attempts: int
     token: Token | None
+    joined: bool = False
 
 
 def run(
@@ -288,10 +301,12 @@ def run(
             took_s = settings.clock() - began
             wait_s = pause_s(settings, policy, failures, until, took_s, error)
             if wait_s is None or not is_retryable(error, begun=tag is not None):
+                count_tries(error, failures)
                 yield from _abort_last(last)
                 raise
+            retry = Retry(id, failures, error, wait_s)
         try:
-            yield from pause(wait_s)
+            yield from retry_after(settings, retry)
         except GeneratorExit:
             raise
         except BaseException:
@@ -299,103 +314,22 @@ def run(
             raise
 
 
+def retry_after(settings: Settings, retry: Retry) -> Flow[None]:
+    """Report a retry, and wait until it may begin."""
+    _telemetry.report_retry(retry, settings.on_retry)
+    yield from pause(retry.pause_s)
+
+
+def count_tries(error: BaseException, tries: int) -> None:
+    """Note the number of tries in the error that may end a run."""
+    if isinstance(error, AftError):
+        error.attempts = tries
+
+
 def _abort_last(last: tuple[str, BaseException] | None) -> Flow[None]:
     """Free what the sidecar holds for the last attempt, since no new attempt fences it."""
     if last is not None:
         yield from abort_quietly(*last)
-
-
-def run_dag(
-    settings: Settings,
-    policy: RetryPolicy,
-    id: str,  # noqa: A002
-    until: float,
-    call: Callable[[str], Any],
-    commit_dag: Callable[[Uncommitted[Any]], Flow[RunResult]],
-    must_commit: bool,
-) -> Flow[RunResult]:
-    """Call the function that runs a DAG, and retry until the transaction id has taken effect.
-
-    ``commit_dag`` commits what the functions leave uncommitted. With ``must_commit``, they must do so.
-
-    An unknown outcome is retried, too: the id takes effect at most once, and the next attempt learns the
-    outcome.
-    """
-    failures = 0
-    #: An earlier try may have committed.
-    is_unknown = False
-    while True:
-        began = settings.clock()
-        try:
-            value = yield from call_function(lambda: call(id))
-            if isinstance(value, Uncommitted):
-                _check_is_of(value, id)
-                committed = yield from commit_dag(value)
-                return replace(committed, attempts=failures + 1)
-            if must_commit:
-                raise InvalidRequest(
-                    "the functions have committed, and run_dag can guard only what it commits itself: "
-                    "return aft.Uncommitted, or give isolation to the first step, and not to run_dag",
-                    id,
-                )
-        except BaseException as error:
-            done = _find_already_committed(error, id)
-            if done is not None:
-                return RunResult(done.id or id, None, True, failures + 1, done.token)
-            if not is_retryable(error, begun=False):
-                if is_unknown and isinstance(error, Exception):
-                    raise _unknown_after(error, id) from error
-                raise
-            failures += 1
-            is_unknown = is_unknown or _contains(error, OutcomeUnknown)
-            wait_s = pause_s(settings, policy, failures, until, settings.clock() - began, error)
-            if wait_s is None:
-                if is_unknown and not isinstance(error, OutcomeUnknown):
-                    raise _unknown_after(error, id) from error
-                raise
-        else:
-            try:
-                done = yield from _find_commit(settings, id, until)
-            except InvalidRequest as error:
-                if is_unknown:
-                    raise _unknown_after(error, id) from error
-                raise
-            return RunResult(done.id or id, value, False, failures + 1, done.token)
-        yield from pause(wait_s)
-
-
-def _check_is_of(dag: Uncommitted[Any], id: str) -> None:  # noqa: A002
-    """Refuse the tokens of another transaction: it would take effect again with each retry."""
-    for token in as_tuple(dag.tokens):
-        of = token.id or id_of_attempt(token.attempt)
-        if token.attempt and not _is_successor(of, id):
-            raise InvalidRequest(
-                "the functions began another transaction: begin it with step(id=id)", id
-            )
-
-
-def _unknown_after(error: BaseException, id: str) -> OutcomeUnknown:  # noqa: A002
-    """Make the error for a failed last try, if an earlier try may still take effect."""
-    return OutcomeUnknown(f"an earlier try may have committed, and the last one failed: {error}", id)
-
-
-def _find_commit(settings: Settings, id: str, until: float) -> Flow[AlreadyCommitted]:  # noqa: A002
-    """Find the commit of a DAG whose functions have ended. Without one, raise ``InvalidRequest``."""
-    failures = 0
-    while True:
-        try:
-            tag = yield from begin(settings, id)
-        except AlreadyCommitted as done:
-            return done
-        except (RetryableError, SidecarUnavailable, OutcomeUnknown) as error:
-            failures += 1
-            wait_s = pause_s(settings, RetryPolicy(), failures, until)
-            if wait_s is None:
-                raise OutcomeUnknown(f"the functions are done, but: {error.message}", id) from error
-        else:
-            yield from abort_quietly(tag.id, None)
-            raise InvalidRequest("the functions are done, and none of them has committed", id)
-        yield from pause(wait_s)
 
 
 def pause_s(
@@ -427,32 +361,16 @@ def pause_s(
     return min(max(policy.pause_s(failures, draw), try_s), left_s)
 
 
-def _is_successor(found: str | None, id: str) -> bool:  # noqa: A002
-    """Whether ``found`` is ``id`` or one of its successors."""
-    for _ in range(SUCCESSORS_MAX):
-        if found == id:
-            return True
-        id = successor(id)  # noqa: A001
-    return False
-
-
 _GROUP: Any = vars(builtins).get("BaseExceptionGroup", ())
 """The exception of ``asyncio.TaskGroup``. Python 3.10 has neither."""
 
 
-def _find_already_committed(error: BaseException, id: str) -> AlreadyCommitted | None:  # noqa: A002
-    """Find the error which says that ``id`` has taken effect, also inside an exception group."""
+def single_errors(error: BaseException) -> list[BaseException]:
+    """Give the errors in an exception group and in its groups, or else the error itself."""
+    group: Any = error
     if isinstance(error, _GROUP):
-        found = (_find_already_committed(one, id) for one in error.exceptions)
-        return next((done for done in found if done is not None), None)
-    return error if isinstance(error, AlreadyCommitted) and _is_successor(error.id, id) else None
-
-
-def _contains(error: BaseException, kind: type[BaseException]) -> bool:
-    """Whether an error, or an error in its exception group, is of a kind."""
-    if isinstance(error, _GROUP):
-        return any(_contains(one, kind) for one in error.exceptions)
-    return isinstance(error, kind)
+        return [single for one in group.exceptions for single in single_errors(one)]
+    return [error]
 
 
 def is_retryable(error: BaseException, begun: bool) -> bool:
@@ -461,7 +379,5 @@ def is_retryable(error: BaseException, begun: bool) -> bool:
     Before an attempt has begun, ``OutcomeUnknown`` is retryable: the sidecar begins no attempt before it
     knows the outcome of the earlier ones.
     """
-    if isinstance(error, _GROUP):
-        return all(is_retryable(one, begun) for one in error.exceptions)
-    kinds = (RetryableError, SidecarUnavailable)
-    return isinstance(error, kinds if begun else (*kinds, OutcomeUnknown))
+    kinds = (RetryableError, SidecarUnavailable, *(() if begun else (OutcomeUnknown,)))
+    return all(isinstance(one, kinds) for one in single_errors(error))

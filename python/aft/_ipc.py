@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import itertools
 import os
-import secrets
 import socket
+import sys
 import time
 from typing import Any, NamedTuple
 
@@ -50,6 +50,7 @@ class IpcDir:
             self.path = os.path.realpath(chosen)
         except (OSError, ValueError) as error:
             raise InvalidRequest(f"{quoted(chosen)} is no path of a directory: {error}") from None
+        self._is_default = path is None
         #: The socket `call` of a sidecar that was killed. A sidecar without this socket may serve now.
         self._dead_call: Endpoint | None = None
         #: When a sidecar with the socket `call` was last there.
@@ -62,6 +63,10 @@ class IpcDir:
                 "use a shorter one"
             )
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the path. The default stays the default: another machine may have another one."""
+        return IpcDir, (None if self._is_default else self.path,)
+
     def path_of(self, name: str) -> str:
         """Give the path of a socket of the sidecar."""
         return f"{self.path}/{name}"
@@ -70,7 +75,7 @@ class IpcDir:
         """Make a unique path for a socket of this client."""
         # Processes in different containers can have the same process id, so the name has a random part.
         number = next(_reply_numbers) % 0x1000000
-        return f"{self.path}/reply_{os.getpid():x}_{secrets.token_hex(4)}{number:x}"
+        return f"{self.path}/reply_{os.getpid():x}_{os.urandom(4).hex()}{number:x}"
 
     def why_unusable(self) -> str | None:
         """Say what is wrong with the directory itself; ``None`` if nothing is."""
@@ -155,6 +160,11 @@ class IpcDir:
                 "times larger than --message-bytes-max"
             )
         return not_sent(why or f"the request cannot be sent: {error}", transaction_id)
+
+
+def socket_errors() -> tuple[type[Exception], ...]:
+    """Give the exceptions of sockets. ZeroMQ can raise only after it was imported."""
+    return OSError, getattr(sys.modules.get("zmq"), "ZMQError", OSError)
 
 
 def is_from_signal_handler(error: OSError, until: float) -> bool:

@@ -32,9 +32,8 @@ class Level(enum.IntEnum):
     @classmethod
     def parse(cls, isolation: str) -> Level:
         """Find the level of a text; raises ``InvalidRequest`` if there is none."""
-        for level in cls:
-            if str(level) == isolation:
-                return level
+        if isolation in _TEXTS:
+            return cls(_TEXTS.index(isolation))
         names = ", ".join(repr(str(level)) for level in cls)
         raise InvalidRequest(f"isolation is {quoted(isolation)}, and must be one of {names}")
 

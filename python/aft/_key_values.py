@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import Any
 
 from aft._attempt_id import transaction_id_of
 from aft._effects import Flow, ask
@@ -13,15 +14,22 @@ from aft._lifetime import DELETION, UNLIMITED, Lifetime
 from aft._requests import TRANSACTION_ID, Get, Items, Put, Value
 from aft._reserved_keys import RESERVED
 from aft._wire import anna_pb2 as anna
-from aft.errors import InvalidRequest, quoted
+from aft.codecs import BYTES, Codec, decoded, encoded
+from aft.errors import InvalidRequest, WrongType, about_key, quoted
 
 
 def read(
-    settings: Settings, attempt: str | None, keys: Iterable[str], isolation: Level = Level.READ_ATOMIC
-) -> Flow[dict[str, bytes | None]]:
+    settings: Settings,
+    attempt: str | None,
+    keys: Iterable[str],
+    isolation: Level = Level.READ_ATOMIC,
+    codec: Codec[Any] = BYTES,
+) -> Flow[dict[str, Any]]:
     """Read a user's keys, without a transaction if ``attempt`` is ``None``."""
-    wanted = list(dict.fromkeys(checked_key(key) for key in keys))
-    return (yield from read_any(settings, attempt, wanted, isolation))
+    found = yield from read_any(settings, attempt, distinct_keys(keys), isolation)
+    if codec is BYTES:
+        return found
+    return {key: None if data is None else decoded(codec, key, data) for key, data in found.items()}
 
 
 def read_any(
@@ -38,17 +46,18 @@ def read_any(
 def write(
     settings: Settings,
     attempt: str | None,
-    writes: Mapping[str, Value],
+    writes: Mapping[str, Any],
     lifetime: Lifetime = UNLIMITED,
+    codec: Codec[Any] = BYTES,
 ) -> Flow[None]:
     """Write a user's keys, and commit at once if ``attempt`` is ``None``."""
-    checked_writes = {checked_key(key): checked_value(key, writes[key]) for key in writes}
+    checked_writes = {checked_key(key): encoded(codec, key, writes[key]) for key in writes}
     yield from write_any(settings, attempt, checked_writes, lifetime)
 
 
 def delete(settings: Settings, keys: Iterable[str]) -> Flow[None]:
     """Delete a user's keys without a transaction."""
-    yield from write(settings, None, dict.fromkeys(keys, b""), DELETION)
+    yield from write(settings, None, dict.fromkeys(distinct_keys(keys), b""), DELETION)
 
 
 def write_any(
@@ -80,7 +89,15 @@ def raise_if_failed(items: Items, wanted: Iterable[str], attempt: str | None) ->
             )
         if error != anna.NO_ERROR:
             detail = items.detail and f"{items.detail} (key {quoted(key)})"
-            raise exception_for(error, detail, transaction_id, attempt)
+            raise about_key(exception_for(error, detail, transaction_id, attempt), key)
+
+
+def distinct_keys(keys: Iterable[str]) -> list[str]:
+    """Check a user's keys, and leave out repeated ones."""
+    if isinstance(keys, str):
+        # Its letters would be taken for keys.
+        raise WrongType(f"keys must be a list of keys, not the one key {quoted(keys)}")
+    return list(dict.fromkeys(map(checked_key, keys)))
 
 
 def checked_key(key: str) -> str:
@@ -98,16 +115,9 @@ def checked_key(key: str) -> str:
 def checked_text(text: str, what: str) -> str:
     """Return a text, or raise if it cannot be a part of a key. ``what`` names the text in the error."""
     if not isinstance(text, str):
-        raise TypeError(f"{what} must be a str, not {type(text).__name__}")
+        raise WrongType(f"{what} must be a str, not {type(text).__name__}")
     try:
         text.encode()
     except UnicodeEncodeError:
         raise InvalidRequest(f"{what} cannot be written as UTF-8: {quoted(text)}") from None
     return text
-
-
-def checked_value(key: str, value: Value) -> Value:
-    """Refuse a value that is not bytes. The value is copied only when it is sent."""
-    if not isinstance(value, (bytes, bytearray, memoryview)):
-        raise TypeError(f"the value of {quoted(key)} must be bytes, not {type(value).__name__}")
-    return value

@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 from datetime import datetime, timezone
 
-from aft.errors import InvalidRequest
+from aft.errors import InvalidRequest, WrongType
 
 TTL_MAX_S = 100 * 365 * 86_400
 """The longest time to live that the sidecar accepts, in seconds: 100 years."""
@@ -40,7 +40,7 @@ def lifetime_of(ttl: float | None, expires_at: datetime | None) -> Lifetime:
     if expires_at is not None:
         raise InvalidRequest("a write takes ttl or expires_at, not both")
     if isinstance(ttl, bool) or not isinstance(ttl, (int, float)):
-        raise TypeError(f"ttl must be a number of seconds, not {type(ttl).__name__}")
+        raise WrongType(f"ttl must be a number of seconds, not {type(ttl).__name__}")
     # Written so that NaN is refused, too.
     if not 0 < ttl <= TTL_MAX_S:
         raise InvalidRequest(f"ttl is {ttl:g} s, and must be more than 0 s and at most 100 years")
@@ -49,7 +49,7 @@ def lifetime_of(ttl: float | None, expires_at: datetime | None) -> Lifetime:
 
 def _checked_time(expires_at: datetime) -> int:
     if not isinstance(expires_at, datetime):
-        raise TypeError(f"expires_at must be a datetime, not {type(expires_at).__name__}")
+        raise WrongType(f"expires_at must be a datetime, not {type(expires_at).__name__}")
     if expires_at.tzinfo is None:
         raise InvalidRequest(
             "expires_at has no time zone: machines with other time zones would read another time from it"

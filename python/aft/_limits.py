@@ -5,10 +5,22 @@ from __future__ import annotations
 from typing import Any
 
 from aft._ipc import CALL, Endpoint
-from aft._requests import Limits, Request
+from aft._requests import AskLimits, Limits, Request
 
 WITHOUT_CALL = Limits(isolation_detail="the sidecar has no socket `call`")
 """The limits of the original AFT, which cannot be asked for them."""
+
+
+class AskInfo(AskLimits):
+    """Ask for the limits on behalf of a user. Raises ``Unsupported`` if the sidecar cannot be asked."""
+
+    @property
+    def needs_limits(self) -> bool:
+        return True
+
+    def check_limits(self, limits: Limits) -> None:
+        if limits is WITHOUT_CALL:
+            raise limits.unsupported(limits.isolation_detail, None)
 
 
 class KnownLimits:

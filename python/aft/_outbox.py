@@ -11,7 +11,7 @@ deletes the message and these keys.
 from __future__ import annotations
 
 import itertools
-import secrets
+import os
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -23,7 +23,8 @@ from aft._lifetime import DELETION, Lifetime
 from aft._requests import Limits, Page, Put, Scan, Value
 from aft._reserved_keys import acknowledgement_key, groups_prefix, messages_prefix
 from aft._scans import scan_page
-from aft.errors import InvalidRequest, Unsupported
+from aft.codecs import BYTES, encoded
+from aft.errors import InvalidRequest
 from aft.ids import escaped
 
 __all__ = ["Message"]
@@ -66,13 +67,13 @@ class Emit(Put):
         super().check_limits(limits)
         if not limits.scans:
             why = "the sidecar cannot list the keys of this store, so no consumer would find the message"
-            raise Unsupported(why, self.transaction_id)
+            raise limits.unsupported(why, self.transaction_id)
 
 
 def emit(settings: Settings, attempt: str, topic: str, payload: Value) -> Flow[str]:
     """Write a message in an attempt. Returns the message's id."""
     message_id, key = _new_message(topic)
-    request = Emit(attempt, {key: _key_values.checked_value(topic, payload)})
+    request = Emit(attempt, {key: encoded(BYTES, topic, payload)})
     yield from _key_values.put(settings, request)
     return message_id
 
@@ -81,7 +82,7 @@ def _new_message(topic: str) -> tuple[str, str]:
     """Make the id and the key of a message."""
     # The number keeps the order of messages for which the clock shows the same time.
     order = f"{time.time_ns():020d}-{next(_numbers) % 1_000_000:06d}"
-    message_id = f"{order}-{secrets.token_hex(4)}"
+    message_id = f"{order}-{os.urandom(4).hex()}"
     return message_id, messages_prefix(_checked_name(topic, "topic")) + message_id
 
 

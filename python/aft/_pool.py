@@ -12,18 +12,18 @@ import os
 import threading
 import time
 import weakref
-from typing import TypeVar
-
-import zmq
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from aft import _ipc
-from aft._channels import CallChannel, Channel, RequestSockets, ZmqChannel
+from aft._channels import CallChannel, Channel
 from aft._ipc import CALL, Endpoint, IpcDir
 from aft._limits import KnownLimits
 from aft._requests import Request
 from aft._round_trip import RoundTrip
-from aft._zmq_sockets import with_max_sockets
 from aft.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from aft._zmq_channels import RequestSockets
 
 R = TypeVar("R")
 
@@ -50,6 +50,15 @@ class Pool:
         self._inherited: list[object] = []
         self._reset()
         _open_pools.add(self)
+
+    @property
+    def address(self) -> str:
+        """The IPC directory."""
+        return self._directory.path
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the channels: the receiver opens its own."""
+        return type(self), (self._directory,)
 
     def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
@@ -126,8 +135,11 @@ class Pool:
     def _open(self, endpoint: Endpoint) -> Channel:
         if endpoint.name == CALL:
             return CallChannel(self._directory, endpoint)
+        # Only the original AFT needs ZeroMQ, whose import takes long.
+        from aft._zmq_channels import RequestSockets, ZmqChannel
+
         if self._request_sockets is None:
-            self._request_sockets = RequestSockets(with_max_sockets(zmq.Context()), self._directory)
+            self._request_sockets = RequestSockets(self._directory)
         return ZmqChannel(self._directory, self._request_sockets)
 
     def _release(self, channel: Channel, is_reusable: bool) -> None:

@@ -11,23 +11,23 @@ import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from google.protobuf.message import DecodeError
 
 from aft import _framing
+from aft._abilities import Limits as Limits
 from aft._attempt_id import AttemptId, transaction_id_of
 from aft._isolation import Level
 from aft._lifetime import UNLIMITED, Lifetime
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
-from aft.errors import InvalidRequest, Unsupported, quoted
+from aft.codecs import Value as Value
+from aft.errors import InvalidRequest, about_key, quoted
 from aft.ids import escaped, id_of_attempt, name_of_attempt, name_of_id
 from aft.tokens import encoded_for_start
 
 R = TypeVar("R")
-
-Value: TypeAlias = bytes | bytearray | memoryview
 
 TRANSACTION_ID = "TRANSACTION_ID"
 """The key of the tuple that carries the attempt id. Users cannot use this key."""
@@ -124,6 +124,11 @@ class Request(ABC, Generic[R]):
         return None
 
     @property
+    def can_take_effect(self) -> bool:
+        """Whether the request may have committed something, if it was sent and got no answer."""
+        return self.kind in (Kind.COMMIT, Kind.ABORT)
+
+    @property
     def isolation(self) -> Level:
         """The isolation that the transaction needs. Only a commit names it to the sidecar."""
         return Level.READ_ATOMIC
@@ -137,7 +142,7 @@ class Request(ABC, Generic[R]):
         """Raise ``InvalidRequest`` if the request exceeds the sidecar's limits."""
         if self.isolation > limits.isolation:
             why = limits.isolation_detail or "the sidecar is too old"
-            raise Unsupported(f"isolation={str(self.isolation)!r}: {why}", self.transaction_id)
+            raise limits.unsupported(f"isolation={str(self.isolation)!r}: {why}", self.transaction_id)
 
     def framed(self, number: int) -> bytes:
         """Encode the request for the socket ``call``, which answers on the same connection."""
@@ -309,6 +314,10 @@ class Put(_KeyRequest):
     kind = Kind.PUT
 
     @property
+    def can_take_effect(self) -> bool:
+        return self.attempt is None
+
+    @property
     def _bytes(self) -> int:
         return sum(map(_size, self.writes.values()))
 
@@ -320,15 +329,12 @@ class Put(_KeyRequest):
         if self.lifetime is not UNLIMITED and not limits.version:
             # It would ignore the lifetime, and write a value that stays.
             why = "the sidecar is too old to delete keys and to let values expire"
-            raise Unsupported(why, self.transaction_id)
+            raise limits.unsupported(why, self.transaction_id)
         largest = max(self.writes, key=lambda key: _size(self.writes[key]))
         size, size_max = _size(self.writes[largest]), limits.value_bytes
         if 0 < size_max < size:
-            raise InvalidRequest(
-                f"the value of {quoted(largest)} has {size} bytes, at most {size_max} are allowed "
-                "(value-bytes-max)",
-                self.transaction_id,
-            )
+            why = f"the value of {quoted(largest)} has {size} bytes, at most {size_max} are allowed"
+            raise about_key(InvalidRequest(f"{why} (value-bytes-max)", self.transaction_id), largest)
         if 0 < limits.message_bytes < self._bytes:
             raise InvalidRequest(
                 f"the values have {self._bytes} bytes, at most {limits.message_bytes} are allowed in "
@@ -386,7 +392,7 @@ class Scan(Request[Page]):
     def check_limits(self, limits: Limits) -> None:
         if not limits.scans:
             why = "the sidecar cannot list the keys of this store"
-            raise Unsupported(why, self.transaction_id)
+            raise limits.unsupported(why, self.transaction_id)
 
     def encode(self, reply_to: str) -> bytes:
         request = wire.ScanRequest(
@@ -405,29 +411,6 @@ class Scan(Request[Page]):
             return None
         items = [(found.key, found.value) for found in answer.keys]
         return Page(items, answer.next, answer.error, answer.detail)
-
-
-@dataclass(frozen=True)
-class Limits:
-    """What the sidecar and its store can do. The default is a sidecar that does not tell it."""
-
-    message_bytes: int = 0
-    """The largest request, in bytes. 0 if it is not known."""
-
-    value_bytes: int = 0
-    """The largest value, in bytes. 0 if it is not known."""
-
-    isolation: int = Level.READ_ATOMIC
-    """The strongest isolation, as a number of `Level`."""
-
-    isolation_detail: str = ""
-    """Why there is no stronger isolation."""
-
-    scans: bool = False
-    """Whether keys can be listed."""
-
-    version: str = ""
-    """The sidecar's version. Empty before 0.2, and such a sidecar knows no deletes."""
 
 
 @dataclass(frozen=True)
@@ -455,6 +438,7 @@ class AskLimits(Request[Limits]):
             limits.isolation_detail,
             limits.scans,
             limits.version,
+            limits.keys,
         )
 
 

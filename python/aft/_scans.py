@@ -12,7 +12,8 @@ from aft._key_values import checked_key, checked_text
 from aft._requests import Page, Scan
 from aft._reserved_keys import LAST_RESERVED, RESERVED
 from aft._wire import anna_pb2 as anna
-from aft.errors import InvalidRequest, quoted
+from aft.codecs import BYTES, Codec, decoded
+from aft.errors import InvalidRequest, WrongType, quoted
 
 PAGE_KEYS = 1000
 """The most keys that one request lists."""
@@ -24,10 +25,11 @@ LIMIT_MAX = 1_000_000
 class Scanner:
     """The position of a scan, with the options that the user chose."""
 
-    def __init__(self, prefix: str, start_after: str | None, limit: int | None, values: bool) -> None:
-        self._prefix = checked_text(prefix, "prefix")
-        if prefix.startswith(RESERVED):
-            raise InvalidRequest(f"prefix is {quoted(prefix)}, and keys that begin so are reserved")
+    def __init__(
+        self, prefix: str, start_after: str | None, limit: int | None, values: bool, codec: Codec[Any]
+    ) -> None:
+        self._prefix = checked_prefix(prefix)
+        self._codec = codec
         self._after = "" if start_after is None else _checked_start(start_after, prefix)
         self._left = None if limit is None else _checked_limit(limit)
         self._values = values
@@ -43,7 +45,11 @@ class Scanner:
         if self._left is not None:
             self._left -= len(found)
         self.is_done = not page.next or self._left == 0
-        return found if self._values else [key for key, _ in found]
+        if not self._values:
+            return [key for key, _ in found]
+        if self._codec is BYTES:
+            return found
+        return [(key, decoded(self._codec, key, data)) for key, data in found]
 
 
 def scan_page(settings: Settings, scan: Scan) -> Flow[Page]:
@@ -54,11 +60,18 @@ def scan_page(settings: Settings, scan: Scan) -> Flow[Page]:
     return page
 
 
+def checked_prefix(prefix: str) -> str:
+    """Return a prefix, or raise if users cannot use it."""
+    if checked_text(prefix, "prefix").startswith(RESERVED):
+        raise InvalidRequest(f"prefix is {quoted(prefix)}, and keys that begin so are reserved")
+    return prefix
+
+
 def _checked_start(start_after: str, prefix: str) -> str:
     try:
         checked_key(start_after)
     except InvalidRequest as error:
-        raise InvalidRequest(f"start_after must be a key: {error.message}") from None
+        raise type(error)(f"start_after must be a key: {error.message}") from None
     if not start_after.startswith(prefix):
         raise InvalidRequest(
             f"start_after is {quoted(start_after)}, and must be a key with the prefix {quoted(prefix)}"
@@ -68,7 +81,7 @@ def _checked_start(start_after: str, prefix: str) -> str:
 
 def _checked_limit(limit: int) -> int:
     if isinstance(limit, bool) or not isinstance(limit, int):
-        raise TypeError(f"limit must be an int, not {type(limit).__name__}")
+        raise WrongType(f"limit must be an int, not {type(limit).__name__}")
     if not 1 <= limit <= LIMIT_MAX:
         raise InvalidRequest(f"limit is {limit}, and must be from 1 to {LIMIT_MAX}; None lists all keys")
     return limit

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import pickle
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias
@@ -19,6 +18,7 @@ from aft._effects import Flow, pause
 from aft._flows import RunResult, Settings
 from aft._lifetime import Lifetime
 from aft._reserved_keys import result_key
+from aft.codecs import PICKLE
 from aft.errors import (
     AlreadyCommitted,
     InvalidRequest,
@@ -26,7 +26,9 @@ from aft.errors import (
     RetryableError,
     SidecarUnavailable,
     Unsupported,
+    WrongType,
     quoted,
+    shortened,
 )
 from aft.policy import RetryPolicy
 from aft.tokens import commits_of
@@ -67,7 +69,7 @@ def _bytes_of(value: Any) -> bytes:
 
 _FORMATS: dict[str, Format] = {
     "json": Format(b"j", _json_of, json.loads),
-    "pickle": Format(b"p", pickle.dumps, pickle.loads),
+    "pickle": Format(b"p", lambda value: bytes(PICKLE.encode(value)), PICKLE.decode),
     "bytes": Format(b"b", _bytes_of, bytes),
 }
 
@@ -117,7 +119,8 @@ class ResultStore:
         except Exception as error:
             raise InvalidRequest(
                 f"the function returned {type(value).__name__!r}, which serializer={self._serializer!r} "
-                f"cannot store for replays: {error}. Choose another serializer, or None to store nothing"
+                f"cannot store for replays: {shortened(str(error))}. Choose another serializer, or None "
+                "to store nothing"
             ) from error
         if len(body) > RESULT_BYTES_MAX:
             raise InvalidRequest(
@@ -141,12 +144,16 @@ class ResultStore:
                 f"the first run stored its value with serializer={stored!r}, not {self._serializer!r}",
                 id,
             )
-        return _FORMATS[self._serializer].load(body)
+        try:
+            return _FORMATS[self._serializer].load(body)
+        except Exception as error:
+            why = f"the transaction has taken effect, and its value cannot be loaded: {quoted(error)}"
+            raise AlreadyCommitted(why, id) from error
 
 
 def _digest(fingerprint: str | bytes) -> bytes:
     if not isinstance(fingerprint, (str, bytes)):
-        raise TypeError(f"fingerprint must be str or bytes, not {type(fingerprint).__name__}")
+        raise WrongType(f"fingerprint must be str or bytes, not {type(fingerprint).__name__}")
     text = fingerprint.encode() if isinstance(fingerprint, str) else fingerprint
     return hashlib.sha256(text).digest()
 

@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Iterator
+import types
+from collections.abc import Callable
 from typing import Any
+
+from aft.errors import WrongType, quoted
+
+_DEFERRING = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+"""Flags of code that does nothing yet when it is called."""
 
 
 class ShieldedError(Exception):
@@ -21,10 +27,11 @@ class ShieldedError(Exception):
 
 def check_function(function: Callable[..., Any]) -> None:
     """Refuse generator functions and coroutine functions: calling them does no work yet."""
-    callables = _callables_of(function)
-    _refuse_generators(callables, function)
-    if any(map(inspect.iscoroutinefunction, callables)):
-        raise TypeError(
+    if type(function) is types.FunctionType and not function.__code__.co_flags & _DEFERRING:
+        return
+    check_coroutine_function(function)
+    if is_coroutine_function(function):
+        raise WrongType(
             f"{_name(function)} is a coroutine function, and calling it does nothing yet: use aft.aio, "
             "or give a plain function"
         )
@@ -35,15 +42,24 @@ def check_coroutine_function(function: Callable[..., Any]) -> None:
     _refuse_generators(_callables_of(function), function)
 
 
+def is_coroutine_function(function: Callable[..., Any]) -> bool:
+    """Whether a call of a function, a partial or an object gives a coroutine."""
+    return any(map(inspect.iscoroutinefunction, _callables_of(function)))
+
+
 def _callables_of(function: Callable[..., Any]) -> tuple[Any, Any]:
     """Find the function itself and, for an object of a user's class, the ``__call__`` of the class."""
+    if not callable(function):
+        raise WrongType(f"a function is needed, not {quoted(function)}")
     function = _unwrap(function)
+    if isinstance(function, (types.FunctionType, types.MethodType)):
+        return function, None
     return function, inspect.getattr_static(type(function), "__call__", None)
 
 
 def _refuse_generators(callables: tuple[Any, Any], function: Callable[..., Any]) -> None:
     if any(inspect.isgeneratorfunction(one) or inspect.isasyncgenfunction(one) for one in callables):
-        raise TypeError(
+        raise WrongType(
             f"{_name(function)} is a generator function, and calling it does nothing yet: give a "
             "function that does its work and returns"
         )
@@ -57,7 +73,7 @@ def _unwrap(function: Callable[..., Any]) -> Callable[..., Any]:
 
 def _name(function: Callable[..., Any]) -> str:
     function = _unwrap(function)
-    return getattr(function, "__qualname__", None) or repr(function)
+    return getattr(function, "__qualname__", None) or quoted(function)
 
 
 def call_function(function: Callable[[], Any]) -> Any:
@@ -70,7 +86,7 @@ async def call_coroutine_function(function: Callable[[], Any]) -> Any:
     value = _shield(function)
     if not inspect.isawaitable(value):
         _finished(value)
-        raise TypeError(
+        raise WrongType(
             f"the function returned {type(value).__name__!r}, which cannot be awaited, so the "
             "transaction was aborted: give a coroutine function, or use aft.Client"
         )
@@ -93,7 +109,7 @@ def _finished(value: Any) -> Any:
             # A future that has ended. If its work has failed, this raises the error.
             value.result()
         return value
-    raise TypeError(
+    raise WrongType(
         f"the function returned {type(value).__name__!r}, whose work would be done after the "
         "transaction, so it was aborted: do the work in the function, and return what came of it"
     )
@@ -106,7 +122,7 @@ def _is_pending(value: Any) -> bool:
     module = type(value).__module__
     # Python's own iterators are lazy. Other iterators, such as a database cursor, may have done their
     # work.
-    if isinstance(value, Iterator) and module in {"builtins", "itertools"}:
+    if module in {"builtins", "itertools"} and hasattr(value, "__next__"):
         return True
     is_context_manager = module == "contextlib" and hasattr(value, "gen")
     return is_context_manager or (hasattr(value, "add_done_callback") and not value.done())

@@ -8,11 +8,12 @@ from __future__ import annotations
 import socket
 import threading
 import time
-from typing import Any
-
-import zmq
+from typing import TYPE_CHECKING, Any
 
 from aft._ipc import is_from_signal_handler
+
+if TYPE_CHECKING:
+    import zmq
 
 SOCKET_WAIT_MIN_S = 0.001
 """A socket time-out of 0 would mean not to wait at all."""
@@ -51,6 +52,8 @@ def send_all(connection: socket.socket, data: bytes, until: float) -> None:
 
 def receive(socket: zmq.Socket[Any], until: float) -> bytes | None:
     """Receive a message; ``None`` if none arrives in time."""
+    import zmq
+
     socket.rcvtimeo = _left_ms(until)
     try:
         return socket.recv()
@@ -60,6 +63,8 @@ def receive(socket: zmq.Socket[Any], until: float) -> bytes | None:
 
 def send(socket: zmq.Socket[Any], message: bytes, until: float) -> bool:
     """Send a message to a connected peer; ``False`` if there is none in time."""
+    import zmq
+
     while True:
         try:
             socket.send(message, zmq.NOBLOCK)

@@ -18,9 +18,6 @@ CONNECT_GRACE_S = 0.05
 LIVENESS_CHECK_S = 0.2
 """Interval of the checks whether the sidecar still runs, while a request waits, in seconds."""
 
-CONNECT_RETRY_S = 0.002
-"""Pause before the next try to connect while the sidecar's queue of connections is full, in seconds."""
-
 _SOCKET_MODE = 0o660
 """The sidecar may run as another user of the same group, and must be able to connect."""
 

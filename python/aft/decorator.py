@@ -6,15 +6,16 @@ from __future__ import annotations
 import functools
 import types
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from aft import _user_functions
+from aft import _defaults, _user_functions
+from aft._decorated import Decorated, Options
 from aft._isolation import Isolation
+from aft._nesting import Nested
 from aft._operations import RUN_DEADLINE_S
 from aft._stored_results import Serializer
 from aft.client import Client
-from aft.errors import AlreadyCommitted
+from aft.errors import AlreadyCommitted, WrongType
 from aft.ids import checked_id
 from aft.policy import RetryPolicy
 from aft.results import Result
@@ -26,44 +27,24 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-@functools.cache
-def default_client() -> Client:
-    """Give the process's client of the sidecar that ``AFT_IPC_DIR`` names."""
-    return Client()
+def default_client() -> Client[Any]:
+    """Give the client of `aft.use`, or else the process's client of the sidecar in ``AFT_IPC_DIR``."""
+    return _defaults.client_of(Client)
 
 
-@dataclass(frozen=True)
-class Options:
-    """The options of a decorated function, which `transactional` explains."""
-
-    client: Client | Callable[[], Client] | None = None
-    retries: int | RetryPolicy | None = None
-    deadline: float = RUN_DEADLINE_S
-    isolation: Isolation | None = None
-    serializer: Serializer | None = "json"
-    fingerprint: Callable[..., str | bytes] | None = None
-
-
-class Transactional(Generic[P, T]):
+class Transactional(Decorated, Generic[P, T]):
     """A decorated function. Callers leave out its first argument, the transaction."""
 
     def __init__(
         self,
-        function: Callable[Concatenate[Transaction, P], T],
+        function: Callable[Concatenate[Transaction[Any], P], T],
         options: Options,
     ) -> None:
-        given: Any = function
-        self._is_class_method = isinstance(given, classmethod)
-        function = given.__func__ if self._is_class_method else given
-        _user_functions.check_function(function)
-        functools.update_wrapper(self, function)
-        self._function: Callable[Concatenate[Transaction, P], T] = function
-        self._options = options
-        #: The class in whose body the function was defined, if any.
-        self._owner_class: type | None = None
+        super().__init__(function, options)
+        _user_functions.check_function(self._function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run the function in a new transaction and return its value."""
+        """Run the function in a transaction, or in the one that runs already, and return its value."""
         result = self._run(None, *args, **kwargs)
         if result.replayed:
             raise AlreadyCommitted("the function ended its transaction and then failed", result.id)
@@ -82,30 +63,28 @@ class Transactional(Generic[P, T]):
             instance = owner
         if instance is None:
             return self._unbound
-        method = types.MethodType(self._function, instance)
-        return Transactional(method, self._options)
+        bound: Transactional[P, T]
+        bound = Transactional(types.MethodType(self._function, instance), self._options)
+        bound._taken_from = instance, self._attribute
+        return bound
 
     @functools.cached_property
     def _unbound(self) -> Transactional[P, T]:
         """The method as an attribute of its class: callers pass the instance first."""
 
         @functools.wraps(self._function)
-        def method(txn: Transaction, /, *args: Any, **kwargs: Any) -> T:
+        def method(txn: Transaction[Any], /, *args: Any, **kwargs: Any) -> T:
             if args and self._owner_class is not None and isinstance(args[0], self._owner_class):
                 args = (args[0], txn, *args[1:])
             else:
                 args = (txn, *args)
-            return self._function(*args, **kwargs)
+            value: T = self._function(*args, **kwargs)
+            return value
 
-        return Transactional(method, self._options)
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        """Learn the class whose method this is."""
-        self._owner_class = owner
-
-    def __reduce__(self) -> str:
-        # Pickled by name, as a plain function is.
-        return self._function.__qualname__
+        unbound: Transactional[P, T] = Transactional(method, self._options)
+        if self._owner_class is not None:
+            unbound._taken_from = self._owner_class, self._attribute
+        return unbound
 
     def _run(
         self,
@@ -126,19 +105,23 @@ class Transactional(Generic[P, T]):
             isolation=options.isolation,
             serializer=options.serializer,
             fingerprint=fingerprint,
+            nested=options.nested,
         )
 
-    def _call(self, txn: Transaction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
+    def _call(self, txn: Transaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
         is_class_method_call = _user_functions.is_class_method_call(self, args)
         args = (args[0], txn, *args[1:]) if is_class_method_call else (txn, *args)
         call: Callable[..., T] = self._function
         return call(*args, **kwargs)
 
-    def _chosen_client(self) -> Client:
-        client = self._options.client
-        if client is None:
+    def _chosen_client(self) -> Client[Any]:
+        given = self._options.client
+        if given is None:
             return default_client()
-        return client if isinstance(client, Client) else client()
+        client = given() if callable(given) else given
+        if not isinstance(client, Client):
+            raise WrongType(f"{self!r} needs an aft.Client, not {type(client).__name__}")
+        return client
 
 
 class TransactionalMethod(Protocol[P, T]):
@@ -161,44 +144,47 @@ class Decorator(Protocol):
     """The type of ``transactional(...)`` with options."""
 
     @overload
-    def __call__(self, function: Callable[Concatenate[Transaction, P], T], /) -> Transactional[P, T]: ...
+    def __call__(
+        self, function: Callable[Concatenate[Transaction[Any], P], T], /
+    ) -> Transactional[P, T]: ...
 
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Any, Transaction, P], T], /
+        self, function: Callable[Concatenate[Any, Transaction[Any], P], T], /
     ) -> TransactionalMethod[P, T]: ...
 
     @overload
     def __call__(
-        self, function: classmethod[Any, Concatenate[Transaction, P], T], /
+        self, function: classmethod[Any, Concatenate[Transaction[Any], P], T], /
     ) -> TransactionalClassMethod[P, T]: ...
 
 
 @overload
-def transactional(function: Callable[Concatenate[Transaction, P], T], /) -> Transactional[P, T]: ...
+def transactional(function: Callable[Concatenate[Transaction[Any], P], T], /) -> Transactional[P, T]: ...
 
 
 @overload
 def transactional(
-    function: Callable[Concatenate[Any, Transaction, P], T], /
+    function: Callable[Concatenate[Any, Transaction[Any], P], T], /
 ) -> TransactionalMethod[P, T]: ...
 
 
 @overload
 def transactional(
-    function: classmethod[Any, Concatenate[Transaction, P], T], /
+    function: classmethod[Any, Concatenate[Transaction[Any], P], T], /
 ) -> TransactionalClassMethod[P, T]: ...
 
 
 @overload
 def transactional(
     *,
-    client: Client | Callable[[], Client] | None = None,
+    client: Client[Any] | Callable[[], Client[Any]] | None = None,
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
     serializer: Serializer | None = "json",
     fingerprint: Callable[..., str | bytes] | None = None,
+    nested: Nested | None = None,
 ) -> Decorator: ...
 
 
@@ -206,24 +192,24 @@ def transactional(
     function: Any = None,
     /,
     *,
-    client: Client | Callable[[], Client] | None = None,
+    client: Client[Any] | Callable[[], Client[Any]] | None = None,
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
     serializer: Serializer | None = "json",
     fingerprint: Callable[..., str | bytes] | None = None,
+    nested: Nested | None = None,
 ) -> Any:
     """Make a function run in a transaction at each call, as `Client.run` does.
 
     The function takes the transaction as its first argument; callers leave this argument out. ``client``
-    is a client or a function that returns one. The default is a client of the sidecar that
-    ``AFT_IPC_DIR`` names.
+    is a client or a function that returns one. The default is `default_client`.
 
     ``fingerprint`` makes a text of the arguments that callers pass to ``once``. If the id has taken
     effect with another text, ``InvalidRequest`` is raised. The other options are those of
     `Client.run`.
     """
-    options = Options(client, retries, deadline, isolation, serializer, fingerprint)
+    options = Options(client, retries, deadline, isolation, serializer, fingerprint, nested)
     if function is not None:
         return Transactional(function, options)
     return lambda wrapped: Transactional(wrapped, options)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 if TYPE_CHECKING:
     from aft.tokens import Token
@@ -14,12 +14,16 @@ __all__ = [
     "InvalidRequest",
     "OutcomeUnknown",
     "RetryableError",
+    "SidecarAway",
     "SidecarUnavailable",
     "StoreUnavailable",
     "TransactionAborted",
     "UnexpectedValue",
     "Unsupported",
+    "WrongType",
 ]
+
+E = TypeVar("E", bound="AftError")
 
 
 QUOTED_LENGTH_MAX = 100
@@ -28,10 +32,24 @@ QUOTED_LENGTH_MAX = 100
 
 def quoted(given: object) -> str:
     """Quote an input for an error message, shortened if it is long."""
-    if not isinstance(given, (str, bytes)) or len(given) <= QUOTED_LENGTH_MAX:
+    if not isinstance(given, (str, bytes)):
+        return shortened(repr(given))
+    if len(given) <= QUOTED_LENGTH_MAX:
         return repr(given)
     unit = "characters" if isinstance(given, str) else "bytes"
     return f"{given[:QUOTED_LENGTH_MAX]!r}... ({len(given)} {unit})"
+
+
+def shortened(text: str) -> str:
+    """Shorten a text of another library, which can contain a whole value."""
+    length_max = 2 * QUOTED_LENGTH_MAX
+    return text if len(text) <= length_max else f"{text[:length_max]}... ({len(text)} characters)"
+
+
+def about_key(error: E, key: str) -> E:
+    """Note the key that an error concerns."""
+    error.key = key
+    return error
 
 
 def _printable(id: str) -> str:  # noqa: A002
@@ -44,24 +62,35 @@ class AftError(RuntimeError):
     It is a ``RuntimeError`` because users of Cloudburst's client catch that class.
     """
 
-    hint: ClassVar[str] = ""
+    code: str = "INTERNAL"
+    """Names the error for programs and metrics. gRPC and HTTP have the same codes."""
+
+    hint: ClassVar[str] = "see the message and the sidecar's log"
     """What the caller should do."""
+
+    key: str | None = None
+    """The key that the error concerns, if the client knows one."""
+
+    attempts: int | None = None
+    """Number of tries, if ``run`` or ``run_dag`` has raised the error."""
 
     def __init__(self, message: str, id: str | None = None) -> None:  # noqa: A002
         super().__init__(message, id)
         self.message = message
-        #: The transaction id; ``None`` if the error concerns no transaction.
+        """What has happened, without the id and the hint."""
         self.id = id
+        """The transaction id; ``None`` if the error concerns no transaction."""
 
     def __str__(self) -> str:
         about = f" [transaction {_printable(self.id)}]" if self.id else ""
-        hint = f" ({self.hint})" if self.hint else ""
-        return f"{self.message}{about}{hint}"
+        tries = f" after {self.attempts} tries" if self.attempts and self.attempts > 1 else ""
+        return f"{self.message}{about}{tries} ({self.hint})"
 
 
 class RetryableError(AftError):
     """The transaction took no effect. A retry may succeed."""
 
+    code = "ABORTED"
     hint = "nothing took effect: run the transaction again, as Client.run does"
 
 
@@ -75,34 +104,48 @@ class Conflict(TransactionAborted):
     The next attempt reads the new value.
     """
 
+    code = "CONFLICT"
+
 
 class StoreUnavailable(RetryableError):
-    """The sidecar could not reach its store in time."""
+    """The sidecar could not reach its store, or begins no transactions now.
 
+    The code is ``STORE_TIMEOUT`` if the store did not answer in time.
+    """
+
+    code = "STORE_UNAVAILABLE"
     hint = "nothing took effect: run the transaction again a little later, as Client.run does"
 
 
 class InvalidRequest(AftError):
     """The call is wrong. A retry cannot succeed."""
 
+    code = "INVALID"
     hint = "correct the call: repeating it cannot help"
+
+
+class WrongType(InvalidRequest, TypeError):
+    """An argument has the wrong type."""
 
 
 class Unsupported(InvalidRequest):
     """The sidecar or its store cannot do this."""
 
+    code = "UNSUPPORTED"
     hint = "do without it, or use a newer sidecar or another store"
 
 
 class UnexpectedValue(AftError):
     """A key does not have the value that a write expected."""
 
+    code = "PRECONDITION_FAILED"
     hint = "read the key, and decide again"
 
 
 class OutcomeUnknown(AftError):
     """The commit was sent, and its outcome is not known yet."""
 
+    code = "OUTCOME_UNKNOWN"
     hint = "ask later with Client.resolve: do not run the transaction again under another id"
 
     def __init__(
@@ -114,28 +157,38 @@ class OutcomeUnknown(AftError):
     ) -> None:
         super().__init__(message, id)
         self.args = (message, id, attempt, is_repeatable)
-        #: The attempt id of the commit; ``None`` if only the transaction id is known.
         self.attempt = attempt
-        #: Whether the attempt id is enough to repeat the commit. It is not if the commit named branches
-        #: on other nodes or an isolation level.
+        """The attempt id of the commit; ``None`` if only the transaction id is known."""
         self.is_repeatable = is_repeatable
+        """Whether the attempt id is enough to repeat the commit. It is not if the commit named branches
+        on other nodes or an isolation level."""
 
 
 class SidecarUnavailable(AftError):
     """No sidecar answers in the IPC directory."""
 
+    code = "SIDECAR_UNAVAILABLE"
     hint = "start `aft sidecar` with the same --ipc-dir, or set AFT_IPC_DIR to its directory"
 
     def __init__(self, message: str, id: str | None = None, sent: bool = False) -> None:  # noqa: A002
         super().__init__(message, id)
         self.args = (message, id, sent)
-        #: Whether the sidecar may have received the request. If not, the request has no effect.
         self.sent = sent
+        """Whether the sidecar may have received the request. If not, the request has no effect."""
+
+
+class SidecarAway(SidecarUnavailable, RetryableError):
+    """No sidecar answers, and nothing took effect.
+
+    A plain ``SidecarUnavailable`` remains for requests that may have taken effect, such as a write
+    without a transaction that got no answer.
+    """
 
 
 class AlreadyCommitted(AftError):
     """The transaction id has taken effect already, perhaps in an attempt whose caller crashed."""
 
+    code = "ALREADY_COMMITTED"
     hint = "do not run the transaction again: read its results from the store"
 
     def __init__(
@@ -146,5 +199,5 @@ class AlreadyCommitted(AftError):
     ) -> None:
         super().__init__(message, id)
         self.args = (message, id, token)
-        #: The session token of the commit, to read its writes on any node; ``None`` if not known.
         self.token = token
+        """The session token of the commit, to read its writes on any node; ``None`` if not known."""

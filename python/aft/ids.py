@@ -17,7 +17,7 @@ import re
 import time
 import uuid
 
-from aft.errors import InvalidRequest, quoted
+from aft.errors import InvalidRequest, WrongType, quoted
 
 __all__ = ["base_of", "new_id"]
 
@@ -100,7 +100,7 @@ def id_from_request(text: str) -> str:
 def checked_id(id: str) -> str:  # noqa: A002
     """Return a transaction id, or raise if it is not valid."""
     if not isinstance(id, str):
-        raise TypeError(f"a transaction id must be a str, not {type(id).__name__}")
+        raise WrongType(f"a transaction id must be a str, not {type(id).__name__}")
     try:
         size = len(id.encode())
     except UnicodeEncodeError:
@@ -125,13 +125,14 @@ def successor(id: str) -> str:  # noqa: A002
     together.
     """
     digest = hashlib.sha256(b"aft successor " + id.encode()).digest()
-    created = _created_ms(id)
+    created = created_ms(id)
     if created is None:
         return f"next-{digest[:16].hex()}"
     return _uuid7(created, digest[:_RANDOM_BYTES])
 
 
-def _created_ms(id: str) -> int | None:  # noqa: A002
+def created_ms(id: str) -> int | None:  # noqa: A002
+    """Give the time in an id, in milliseconds since the Unix epoch; ``None`` if the id has none."""
     return uuid.UUID(id).int >> 80 if _UUID7.fullmatch(id) else None
 
 

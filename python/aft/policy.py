@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["RetryPolicy"]
+__all__ = ["Retry", "RetryPolicy"]
 
 
 @dataclass(frozen=True)
@@ -31,3 +31,20 @@ class RetryPolicy:
         """Pause after this number of failures, in seconds. ``draw`` is random, from 0 to 1."""
         doublings = min(failures - 1, 60)
         return draw * min(self.longest_pause_s, self.first_pause_s * 2.0**doublings)
+
+
+@dataclass(frozen=True)
+class Retry:
+    """A failed try that another one follows. The hook ``on_retry`` receives it before the pause."""
+
+    id: str | None
+    """The transaction id; ``None`` if the caller gave none, and no attempt has begun yet."""
+
+    failures: int
+    """Number of failed tries in this call, including this one."""
+
+    error: BaseException
+    """Why the try failed: an `AftError`, or an exception group of them."""
+
+    pause_s: float
+    """Time until the next try, in seconds."""

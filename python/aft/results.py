@@ -42,6 +42,9 @@ class Result(Generic[T]):
     """The session token: give it as ``after`` to read the writes on any node. ``None`` if the token is
     not known. In a DAG, let the function that commits return its token."""
 
+    joined: bool = False
+    """The call has joined a running transaction. Its writes take effect only if that one commits."""
+
 
 @dataclass(frozen=True)
 class Uncommitted(Generic[T]):

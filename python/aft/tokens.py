@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 from aft import ids
 from aft._isolation import Isolation, Level
 from aft._wire import aft_pb2 as wire
-from aft.errors import InvalidRequest, quoted
+from aft.errors import InvalidRequest, WrongType, quoted
 
 __all__ = ["Token", "Tokens"]
 
@@ -124,11 +124,11 @@ Tokens: TypeAlias = Token | Iterable[Token] | None
 def as_tuple(tokens: Tokens) -> tuple[Token, ...]:
     """Turn one token, several or ``None`` into a tuple; raises ``TypeError`` for anything else."""
     if not isinstance(tokens, (Token, Iterable, type(None))) or isinstance(tokens, (str, bytes)):
-        raise TypeError(f"a token must be an aft.Token, not {type(tokens).__name__}: use Token.parse")
+        raise WrongType(f"a token must be an aft.Token, not {type(tokens).__name__}: use Token.parse")
     given = (tokens,) if isinstance(tokens, Token) else tuple(tokens or ())
     for one in given:
         if not isinstance(one, Token):
-            raise TypeError(f"a token must be an aft.Token, not {type(one).__name__}: use Token.parse")
+            raise WrongType(f"a token must be an aft.Token, not {type(one).__name__}: use Token.parse")
     return given
 
 

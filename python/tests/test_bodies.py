@@ -76,9 +76,9 @@ def test_the_blocking_half_refuses_them_before_an_id_is_used(function: Callable[
     uses: list[Callable[[], object]] = [
         lambda: client.run(function, id="x"),
         lambda: client.run_dag(function, id="x"),
-        lambda: aft.transactional(function),
-        lambda: aft.transactional(client=client)(function),
     ]
+    if function in GENERATORS:
+        uses += [lambda: aft.transactional(function), lambda: aft.transactional(client=client)(function)]
     for use in uses:
         with pytest.raises(TypeError, match="does nothing yet"):
             use()

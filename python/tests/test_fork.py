@@ -11,6 +11,7 @@ import pytest
 
 import aft
 import aft.aio
+from aft._nesting import Block
 from tests.responder import Responder
 
 
@@ -74,7 +75,7 @@ def test_nothing_else_of_it_works_in_a_child(client: aft.Client, responder: Resp
 
 def scope_of(txn: aft.Transaction) -> aft.transaction.TransactionScope:
     scope = aft.transaction.TransactionScope(txn._driver, lambda: None, hands_on=True)  # type: ignore[arg-type, return-value]
-    scope._attempt = txn._attempt
+    scope._block = Block(txn._attempt, None)
     assert scope._is_open.acquire()
     return scope
 

@@ -41,12 +41,21 @@ def test_the_blocking_client_is_that_of_the_asyncio_client(tmp_path: Path) -> No
     subprocess.run([sys.executable, PYTHON / "tools/generate_blocking.py", tmp_path], check=True)
     made = sorted(tmp_path.iterdir())
     names = [
+        "_autocommit.py",
         "_channels.py",
         "_driver.py",
         "_round_trip.py",
+        "_zmq_channels.py",
         "client.py",
         "decorator.py",
         "transaction.py",
     ]
     assert [path.name for path in made] == names
     assert_current(PYTHON / "aft", made, "tools/generate_blocking.py")
+
+
+@in_repository
+def test_the_reference_is_that_of_the_docstrings(tmp_path: Path) -> None:
+    page = tmp_path / "python-api.md"
+    subprocess.run([sys.executable, PYTHON / "tools/generate_reference.py", page], check=True)
+    assert_current(PYTHON.parent / "docs", [page], "tools/generate_reference.py")

@@ -306,7 +306,8 @@ class Interrupted(BaseException):
 def test_a_start_that_is_interrupted_leaves_nothing(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch, kind: type[BaseException]
 ) -> None:
-    from aft._channels import CallChannel, ZmqChannel
+    from aft._channels import CallChannel
+    from aft._zmq_channels import ZmqChannel
 
     for channel in (CallChannel, ZmqChannel):
 
@@ -354,7 +355,8 @@ def test_an_alarm_is_not_taken_for_an_error_of_the_socket(
 def test_a_signal_handler_may_use_the_client_that_it_interrupts(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from aft._channels import CallChannel, ZmqChannel
+    from aft._channels import CallChannel
+    from aft._zmq_channels import ZmqChannel
 
     client.put("a", b"1")
     for channel in (CallChannel, ZmqChannel):

@@ -26,6 +26,7 @@ from aft.errors import (
     OutcomeUnknown,
     StoreUnavailable,
     TransactionAborted,
+    Unsupported,
 )
 
 REPLY = "ipc:///requests/reply_1"
@@ -124,7 +125,7 @@ def test_tuples_are_read(tuple_: anna.KeyTuple, item: Item) -> None:
         (anna.RETRY, TransactionAborted),
         (anna.INVALID, InvalidRequest),
         (anna.UNDECIDED, OutcomeUnknown),
-        (99, InvalidRequest),
+        (99, Unsupported),
     ],
 )
 def test_each_code_says_what_to_do(code: int, kind: type[AftError]) -> None:

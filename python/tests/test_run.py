@@ -370,9 +370,7 @@ def test_a_decorator_without_arguments_uses_the_sidecar_of_the_environment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("AFT_IPC_DIR", "/nonexistent/aft")
-    from aft.decorator import default_client
-
-    default_client.cache_clear()
+    aft.use()
 
     @aft.transactional
     def nothing(txn: aft.Transaction) -> None:
@@ -380,7 +378,7 @@ def test_a_decorator_without_arguments_uses_the_sidecar_of_the_environment(
 
     with pytest.raises(aft.SidecarUnavailable, match="directory /nonexistent/aft does not exist"):
         nothing._chosen_client().run(nothing._function, retries=0)
-    default_client.cache_clear()
+    aft.use()
 
 
 def test_pauses_grow_within_their_ceiling_and_are_drawn_in_full() -> None:
@@ -588,9 +586,8 @@ class Store:
         return item
 
 
-def test_methods_have_types(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_methods_have_types() -> None:
     fake = FakeAft()
-    monkeypatch.setattr("aft.decorator.default_client", fake.client)
-    monkeypatch.setattr("aft.aio._decorator.default_client", fake.async_client)
-    names: list[str] = [Store().order("a"), Store.opened("b"), asyncio.run(Store().order_soon("c"))]
+    with aft.use(fake.client(), fake.async_client()):
+        names: list[str] = [Store().order("a"), Store.opened("b"), asyncio.run(Store().order_soon("c"))]
     assert sorted(fake.values) == names

@@ -23,13 +23,13 @@ class World(contextlib.ExitStack):
         super().__init__()
         self._fake = fake
         self._ipc_dir = ipc_dir
-        self.client = self.client_with()
+        self.client: aft.Client = self.client_with()
 
-    def client_with(self, isolation: aft.Isolation = "read-atomic") -> aft.Client:
+    def client_with(self, **options: Any) -> aft.Client[Any]:
         """Make a client with options."""
         if self._fake is not None:
-            return self._fake.client(isolation=isolation)
-        return self.enter_context(aft.Client(self._ipc_dir, isolation=isolation))
+            return self._fake.client(**options)
+        return self.enter_context(aft.Client(self._ipc_dir, **options))
 
     def awaited(self, use: Callable[[aft.aio.AsyncClient], Coroutine[Any, Any, T]]) -> T:
         """Use an asyncio client."""

@@ -4,7 +4,8 @@
 Change a module in aft/aio, run this program, and commit both files. An argument names another folder for
 the result; tests/test_generated.py uses it to compare the files.
 
-What differs between threads and tasks is written by hand: `_wait.py` and `_pool.py` in both packages.
+What differs between threads and tasks is written by hand in both packages: `_wait.py`, `_pool.py`,
+`_subscripts.py` and `_map.py`.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ MODULES = {
     "_driver": "_driver",
     "_round_trip": "_round_trip",
     "_channels": "_channels",
+    "_zmq_channels": "_zmq_channels",
+    "_autocommit": "_autocommit",
 }
 """Names of the modules in aft/aio, and in aft."""
 

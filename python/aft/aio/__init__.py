@@ -7,7 +7,15 @@
 """
 
 from aft.aio._client import AsyncClient
-from aft.aio._decorator import AsyncTransactional, transactional
+from aft.aio._decorator import AsyncTransactional, default_client, transactional
+from aft.aio._map import AsyncMap
 from aft.aio._transaction import AsyncTransaction
 
-__all__ = ["AsyncClient", "AsyncTransaction", "AsyncTransactional", "transactional"]
+__all__ = [
+    "AsyncClient",
+    "AsyncMap",
+    "AsyncTransaction",
+    "AsyncTransactional",
+    "default_client",
+    "transactional",
+]

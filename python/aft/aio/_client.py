@@ -2,42 +2,46 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from datetime import datetime
+from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Any, TypeVar, overload
 
-from aft import _counters, _key_values, _operations, _user_functions
+from aft import _nesting, _operations, _user_functions
+from aft._abilities import SidecarInfo
 from aft._attempt import Attempt
 from aft._effects import Flow
 from aft._flows import Settings
 from aft._ipc import IpcDir
-from aft._isolation import Isolation, Level
-from aft._lifetime import lifetime_of
+from aft._isolation import Isolation
+from aft._nesting import Nested
 from aft._operations import RunOptions
-from aft._outbox import Consumer, Message
-from aft._requests import Value
-from aft._scans import Scanner
 from aft._stored_results import Serializer
+from aft.aio._autocommit import AsyncAutocommit
 from aft.aio._driver import AsyncDriver
+from aft.aio._map import AsyncMap
 from aft.aio._pool import AsyncPool
-from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction, AsyncTransactionScope
-from aft.errors import AlreadyCommitted, OutcomeUnknown
-from aft.policy import RetryPolicy
+from aft.aio._transaction import AsyncTransaction, AsyncTransactionScope
+from aft.codecs import BYTES, Codec, V, checked_codec
+from aft.errors import OutcomeUnknown
+from aft.policy import Retry, RetryPolicy
 from aft.results import Outcome, Result, Uncommitted
 from aft.tokens import Tokens, as_tuple
 
 __all__ = ["AsyncClient"]
 
 T = TypeVar("T")
+W = TypeVar("W")
 
 
-class AsyncClient:
+class AsyncClient(AsyncAutocommit[V]):
     """Asyncio client of the sidecar on this machine.
 
     One client serves all tasks of an event loop, and keeps working in a forked process. The constructor
     opens no socket; the first request does.
+
+    A client can be pickled: the copy has the same options, and sockets of its own.
     """
 
     def __init__(
@@ -47,6 +51,9 @@ class AsyncClient:
         deadline: float = _operations.DEADLINE_S,
         commit_deadline: float | None = None,
         isolation: Isolation = "read-atomic",
+        codec: Codec[V] | None = None,
+        nested: Nested = "join",
+        on_retry: Callable[[Retry], object] | None = None,
     ) -> None:
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
@@ -54,17 +61,53 @@ class AsyncClient:
         ``deadline`` is the longest wait for one answer, in seconds. ``commit_deadline`` is how long the
         client repeats a commit whose outcome is not known, in seconds; the default is 15. ``isolation``
         is the isolation of transactions that name none.
+
+        ``codec`` turns values into bytes and back; the default is `BYTES`. ``nested`` is the default of
+        `run`. ``on_retry`` is a plain function that receives a `Retry` before each retry; its exceptions
+        are only logged.
         """
-        self._settings = _operations.settings_for(deadline, commit_deadline, isolation)
+        self._settings = _operations.settings_for(
+            deadline, commit_deadline, isolation, codec, nested, on_retry
+        )
         self._driver = AsyncDriver(AsyncPool(IpcDir(ipc_dir)))
 
     @classmethod
-    def _with_driver(cls, driver: AsyncDriver, settings: Settings) -> AsyncClient:
+    def _with_driver(cls, driver: AsyncDriver, settings: Settings) -> AsyncClient[Any]:
         """Make a client that uses another driver, such as that of the in-memory sidecar."""
         client = cls.__new__(cls)
         client._settings = settings
         client._driver = driver
         return client
+
+    def __repr__(self) -> str:
+        settings = self._settings
+        codec = "" if settings.codec is BYTES else f", codec={settings.codec!r}"
+        options = f"deadline={settings.deadline_s:g}, isolation={settings.isolation.isolation!r}{codec}"
+        return f"{type(self).__name__}({self._driver.address!r}, {options})"
+
+    def with_codec(self, codec: Codec[W]) -> AsyncClient[W]:
+        """Give a client with another codec. Both clients share their sockets, and close together."""
+        settings = dataclasses.replace(self._settings, codec=checked_codec(codec))
+        return self._with_driver(self._driver, settings)
+
+    @overload
+    def map(self, prefix: str, *, codec: None = None) -> AsyncMap[V]: ...
+
+    @overload
+    def map(self, prefix: str, *, codec: Codec[W]) -> AsyncMap[W]: ...
+
+    def map(self, prefix: str, *, codec: Codec[Any] | None = None) -> AsyncMap[Any]:
+        """Give the keys that begin with ``prefix`` as a mapping. The default codec is the client's."""
+        return AsyncMap(self, prefix, self._settings.codec if codec is None else checked_codec(codec))
+
+    def _enclosing_or_self(self) -> AsyncTransaction[V] | AsyncClient[V]:
+        """Give the transaction that runs in this context, or else this client."""
+        attempt = _nesting.enclosing(self._driver.address)
+        return self if attempt is None else AsyncTransaction(self._driver, attempt, self._settings.codec)
+
+    async def info(self) -> SidecarInfo:
+        """Ask the sidecar for its version, and for what it and its store can do."""
+        return await self._driver.drive(_operations.info(self._settings))
 
     def transaction(
         self,
@@ -72,7 +115,7 @@ class AsyncClient:
         *,
         after: Tokens = (),
         isolation: Isolation | None = None,
-    ) -> AsyncTransactionScope:
+    ) -> AsyncTransactionScope[V]:
         """Begin a transaction: ``async with client.transaction() as txn``.
 
         The transaction commits at the end of the block, and aborts if the block raises.
@@ -107,7 +150,7 @@ class AsyncClient:
         id: str | None = None,  # noqa: A002
         after: Tokens = (),
         isolation: Isolation | None = None,
-    ) -> AsyncTransactionScope:
+    ) -> AsyncTransactionScope[V]:
         """Run one function of a DAG: ``async with client.step(token) as txn``.
 
         Without a token the step begins a transaction; ``id`` and ``after`` mean the same as for
@@ -125,7 +168,7 @@ class AsyncClient:
 
         return AsyncTransactionScope(self._driver, begin, hands_on=True)
 
-    def join(self, tokens: Tokens, *, isolation: Isolation | None = None) -> AsyncTransactionScope:
+    def join(self, tokens: Tokens, *, isolation: Isolation | None = None) -> AsyncTransactionScope[V]:
         """Run the last function of a DAG: ``async with client.join(tokens) as txn``.
 
         The transaction continues as in `step`, and commits at the end of the block.
@@ -137,7 +180,7 @@ class AsyncClient:
 
     async def run(
         self,
-        function: Callable[[AsyncTransaction], Awaitable[T]],
+        function: Callable[[AsyncTransaction[V]], Awaitable[T]],
         *,
         retries: int | RetryPolicy | None = None,
         id: str | None = None,  # noqa: A002
@@ -146,6 +189,7 @@ class AsyncClient:
         isolation: Isolation | None = None,
         serializer: Serializer | None = "json",
         fingerprint: str | bytes | None = None,
+        nested: Nested | None = None,
     ) -> Result[T]:
         """Run a coroutine function in a transaction, and retry until the transaction has committed.
 
@@ -164,20 +208,18 @@ class AsyncClient:
         is ``None``. ``fingerprint`` stands for the function's arguments: if the id has taken effect with
         another fingerprint, ``InvalidRequest`` is raised.
 
+        ``nested`` says what the call does inside a running transaction of the same sidecar:
+
+        - ``"join"``: the function runs once, as a part of that transaction, which commits with the
+          stronger isolation of both. A call with an ``id`` is a transaction of its own.
+        - ``"refuse"``: raises ``InvalidRequest``.
+        - ``"separate"``: the function runs in a transaction of its own.
+
         Raises ``OutcomeUnknown`` if the commit was sent and its outcome did not become known in time.
         """
         _user_functions.check_coroutine_function(function)
-        options = RunOptions(retries, id, after, deadline, isolation, serializer, fingerprint)
+        options = RunOptions(retries, id, after, deadline, isolation, serializer, fingerprint, nested)
         return await self._run(function, options)
-
-    async def _run(
-        self, function: Callable[[AsyncTransaction], Awaitable[T]], options: RunOptions
-    ) -> Result[T]:
-        def call(attempt: Attempt) -> Awaitable[T]:
-            return function(AsyncTransaction(self._driver, attempt))
-
-        done = await self._driver.drive(_operations.run(self._settings, call, options))
-        return Result(done.id, done.value, done.replayed, done.attempts, done.token)
 
     @overload
     async def run_dag(
@@ -243,200 +285,11 @@ class AsyncClient:
         """
         return await self._driver.drive(_operations.resolve(self._settings, what, deadline))
 
-    async def get(self, key: str) -> bytes | None:
-        """Read one key without a transaction; ``None`` if the key has no value."""
-        values = await self.get_many([key])
-        return values[key]
-
-    async def get_many(self, keys: Iterable[str]) -> dict[str, bytes | None]:
-        """Read several keys without a transaction; the result is read-atomic."""
-        return await self._driver.drive(_key_values.read(self._settings, None, keys))
-
-    async def put(
-        self,
-        key: str,
-        value: Value,
-        *,
-        ttl: float | None = None,
-        expires_at: datetime | None = None,
-        expected: Value | AnyValue | None = ANY_VALUE,
-    ) -> None:
-        """Write one key and commit at once. The options are those of `AsyncTransaction.put`."""
-        if isinstance(expected, AnyValue):
-            await self.put_many({key: value}, ttl=ttl, expires_at=expires_at)
-            return
-
-        async def write(txn: AsyncTransaction) -> None:
-            await txn.put(key, value, ttl=ttl, expires_at=expires_at, expected=expected)
-
-        await self._run(write, RunOptions())
-
-    async def put_if_absent(
-        self,
-        key: str,
-        value: Value,
-        *,
-        ttl: float | None = None,
-        expires_at: datetime | None = None,
-    ) -> bool:
-        """Write a key if it is missing, and commit at once. Returns whether it was missing."""
-
-        async def write(txn: AsyncTransaction) -> bool:
-            return await txn.put_if_absent(key, value, ttl=ttl, expires_at=expires_at)
-
-        return cast(bool, (await self._run(write, RunOptions())).value)
-
-    async def put_many(
-        self,
-        writes: Mapping[str, Value],
-        *,
-        ttl: float | None = None,
-        expires_at: datetime | None = None,
-    ) -> None:
-        """Write several keys and commit them together, at once.
-
-        If the answer is lost, it is not known whether the writes took effect. Use a transaction where
-        that matters.
-        """
-        lifetime = lifetime_of(ttl, expires_at)
-        await self._driver.drive(_key_values.write(self._settings, None, writes, lifetime))
-
-    async def delete(self, key: str) -> None:
-        """Delete one key and commit at once."""
-        await self.delete_many([key])
-
-    async def delete_many(self, keys: Iterable[str]) -> None:
-        """Delete several keys together, and commit at once."""
-        await self._driver.drive(_key_values.delete(self._settings, keys))
-
-    async def update(
-        self,
-        key: str,
-        function: Callable[[bytes | None], bytes | None],
-        *,
-        ttl: float | None = None,
-        id: str | None = None,  # noqa: A002
-        deadline: float = _operations.RUN_DEADLINE_S,
-    ) -> bytes | None:
-        """Replace a key's value by what a plain function makes of it, and lose no other update.
-
-        ``None`` stands for a missing key, also as the function's result. The function runs again if the
-        value has changed meanwhile. Returns the new value. ``id`` and ``deadline`` are those of `run`.
-        """
-
-        async def change(txn: AsyncTransaction) -> bytes | None:
-            old = await txn.get(key)
-            new = function(old)
-            if new is not None:
-                await txn.put(key, new, ttl=ttl)
-            elif old is not None:
-                await txn.delete(key)
-            return new
-
-        return (await self._run(change, self._guarded(id, deadline, "bytes"))).value
-
-    async def increment(
-        self,
-        key: str,
-        by: int = 1,
-        *,
-        ttl: float | None = None,
-        id: str | None = None,  # noqa: A002
-        deadline: float = _operations.RUN_DEADLINE_S,
-    ) -> int:
-        """Add to a number that is stored as decimal text, such as ``b"42"``, and lose no other update.
-
-        A missing key counts as 0. Returns the sum. An increment with an ``id`` counts once, however
-        often it is tried; ``id`` and ``deadline`` are those of `run`.
-        """
-
-        async def add(txn: AsyncTransaction) -> int:
-            total = _counters.total(key, await txn.get(key), by)
-            await txn.put(key, b"%d" % total, ttl=ttl)
-            return total
-
-        done = await self._run(add, self._guarded(id, deadline, "json"))
-        if done.value is None:
-            raise AlreadyCommitted("the increment has taken effect, and its sum was not stored", done.id)
-        return done.value
-
-    def _guarded(self, chosen_id: str | None, deadline: float, serializer: Serializer) -> RunOptions:
-        """Make the options of a run that loses no update."""
-        level = max(self._settings.isolation, Level.UPDATE_ATOMIC)
-        return RunOptions(
-            id=chosen_id, deadline=deadline, isolation=level.isolation, serializer=serializer
-        )
-
-    @overload
-    def scan(
-        self,
-        prefix: str = "",
-        *,
-        start_after: str | None = None,
-        limit: int | None = None,
-        values: Literal[False] = False,
-    ) -> AsyncIterator[str]: ...
-
-    @overload
-    def scan(
-        self,
-        prefix: str = "",
-        *,
-        start_after: str | None = None,
-        limit: int | None = None,
-        values: Literal[True],
-    ) -> AsyncIterator[tuple[str, bytes]]: ...
-
-    def scan(
-        self,
-        prefix: str = "",
-        *,
-        start_after: str | None = None,
-        limit: int | None = None,
-        values: bool = False,
-    ) -> AsyncIterator[Any]:
-        """Iterate over keys as `AsyncTransaction.scan` does, without a transaction.
-
-        The scan reads up to 1,000 keys at once. Each of these pages is read-atomic, and later ones can
-        show newer commits.
-        """
-        return self._scan(Scanner(prefix, start_after, limit, values))
-
-    async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
-        while not scanner.is_done:
-            for found in await self._driver.drive(scanner.next_page(self._settings, None)):
-                yield found
-
-    def consume(self, topic: str, group: str, *, poll: float | None = None) -> AsyncIterator[Message]:
-        """Iterate over the messages that committed transactions have emitted to a topic.
-
-        A message is acknowledged when the loop asks for the next one. If the loop ends before that, the
-        group receives the message again. So each message arrives at least once. Its ``id`` lets the
-        receiver take it once.
-
-        Messages come in the order in which they were emitted. A message can come after later ones if its
-        transaction committed after theirs.
-
-        Each group receives all messages. A group begins to exist when it first consumes, and ends when
-        it has not consumed for 7 days. If several consumers of one group run at once, they can receive
-        the same messages.
-
-        The iteration ends when there are no more messages. With ``poll``, it never ends, and looks for
-        new messages after this number of seconds.
-        """
-        return self._consume(Consumer(self._settings, topic, group, poll))
-
-    async def _consume(self, consumer: Consumer) -> AsyncIterator[Message]:
-        while messages := await self._driver.drive(consumer.take()):
-            for message in messages:
-                yield message
-                await self._driver.drive(consumer.acknowledge(message))
-
     async def aclose(self) -> None:
         """Close the sockets and remove their files."""
         self._driver.exchange.close()
 
-    async def __aenter__(self) -> AsyncClient:
+    async def __aenter__(self) -> AsyncClient[V]:
         return self
 
     async def __aexit__(

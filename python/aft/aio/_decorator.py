@@ -5,16 +5,17 @@ from __future__ import annotations
 import functools
 import types
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from aft import _user_functions
+from aft import _defaults, _user_functions
+from aft._decorated import Decorated, Options
 from aft._isolation import Isolation
+from aft._nesting import Nested
 from aft._operations import RUN_DEADLINE_S
 from aft._stored_results import Serializer
 from aft.aio._client import AsyncClient
 from aft.aio._transaction import AsyncTransaction
-from aft.errors import AlreadyCommitted
+from aft.errors import AlreadyCommitted, WrongType
 from aft.ids import checked_id
 from aft.policy import RetryPolicy
 from aft.results import Result
@@ -25,44 +26,24 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-@functools.cache
-def default_client() -> AsyncClient:
-    """Give the process's client of the sidecar that ``AFT_IPC_DIR`` names."""
-    return AsyncClient()
+def default_client() -> AsyncClient[Any]:
+    """Give the client of `aft.use`, or else the process's client of the sidecar in ``AFT_IPC_DIR``."""
+    return _defaults.client_of(AsyncClient)
 
 
-@dataclass(frozen=True)
-class AsyncOptions:
-    """The options of a decorated function, which `transactional` explains."""
-
-    client: AsyncClient | Callable[[], AsyncClient] | None = None
-    retries: int | RetryPolicy | None = None
-    deadline: float = RUN_DEADLINE_S
-    isolation: Isolation | None = None
-    serializer: Serializer | None = "json"
-    fingerprint: Callable[..., str | bytes] | None = None
-
-
-class AsyncTransactional(Generic[P, T]):
+class AsyncTransactional(Decorated, Generic[P, T]):
     """A decorated coroutine function. Callers leave out its first argument, the transaction."""
 
     def __init__(
         self,
-        function: Callable[Concatenate[AsyncTransaction, P], Awaitable[T]],
-        options: AsyncOptions,
+        function: Callable[Concatenate[AsyncTransaction[Any], P], Awaitable[T]],
+        options: Options,
     ) -> None:
-        given: Any = function
-        self._is_class_method = isinstance(given, classmethod)
-        function = given.__func__ if self._is_class_method else given
-        _user_functions.check_coroutine_function(function)
-        functools.update_wrapper(self, function)
-        self._function: Callable[Concatenate[AsyncTransaction, P], Awaitable[T]] = function
-        self._options = options
-        #: The class in whose body the function was defined, if any.
-        self._owner_class: type | None = None
+        super().__init__(function, options)
+        _user_functions.check_coroutine_function(self._function)
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run the function in a new transaction and return its value."""
+        """Run the function in a transaction, or in the one that runs already, and return its value."""
         result = await self._run(None, *args, **kwargs)
         if result.replayed:
             raise AlreadyCommitted("the function ended its transaction and then failed", result.id)
@@ -81,30 +62,28 @@ class AsyncTransactional(Generic[P, T]):
             instance = owner
         if instance is None:
             return self._unbound
-        method = types.MethodType(self._function, instance)
-        return AsyncTransactional(method, self._options)
+        bound: AsyncTransactional[P, T]
+        bound = AsyncTransactional(types.MethodType(self._function, instance), self._options)
+        bound._taken_from = instance, self._attribute
+        return bound
 
     @functools.cached_property
     def _unbound(self) -> AsyncTransactional[P, T]:
         """The method as an attribute of its class: callers pass the instance first."""
 
         @functools.wraps(self._function)
-        async def method(txn: AsyncTransaction, /, *args: Any, **kwargs: Any) -> T:
+        async def method(txn: AsyncTransaction[Any], /, *args: Any, **kwargs: Any) -> T:
             if args and self._owner_class is not None and isinstance(args[0], self._owner_class):
                 args = (args[0], txn, *args[1:])
             else:
                 args = (txn, *args)
-            return await self._function(*args, **kwargs)
+            value: T = await self._function(*args, **kwargs)
+            return value
 
-        return AsyncTransactional(method, self._options)
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        """Learn the class whose method this is."""
-        self._owner_class = owner
-
-    def __reduce__(self) -> str:
-        # Pickled by name, as a plain function is.
-        return self._function.__qualname__
+        unbound: AsyncTransactional[P, T] = AsyncTransactional(method, self._options)
+        if self._owner_class is not None:
+            unbound._taken_from = self._owner_class, self._attribute
+        return unbound
 
     async def _run(
         self,
@@ -125,21 +104,25 @@ class AsyncTransactional(Generic[P, T]):
             isolation=options.isolation,
             serializer=options.serializer,
             fingerprint=fingerprint,
+            nested=options.nested,
         )
 
     def _call(
-        self, txn: AsyncTransaction, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self, txn: AsyncTransaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[T]:
         is_class_method_call = _user_functions.is_class_method_call(self, args)
         args = (args[0], txn, *args[1:]) if is_class_method_call else (txn, *args)
         call: Callable[..., Awaitable[T]] = self._function
         return call(*args, **kwargs)
 
-    def _chosen_client(self) -> AsyncClient:
-        client = self._options.client
-        if client is None:
+    def _chosen_client(self) -> AsyncClient[Any]:
+        given = self._options.client
+        if given is None:
             return default_client()
-        return client if isinstance(client, AsyncClient) else client()
+        client = given() if callable(given) else given
+        if not isinstance(client, AsyncClient):
+            raise WrongType(f"{self!r} needs an aft.aio.AsyncClient, not {type(client).__name__}")
+        return client
 
 
 class AsyncTransactionalMethod(Protocol[P, T]):
@@ -163,47 +146,48 @@ class AsyncDecorator(Protocol):
 
     @overload
     def __call__(
-        self, function: Callable[Concatenate[AsyncTransaction, P], Awaitable[T]], /
+        self, function: Callable[Concatenate[AsyncTransaction[Any], P], Awaitable[T]], /
     ) -> AsyncTransactional[P, T]: ...
 
     @overload
     def __call__(
-        self, function: Callable[Concatenate[Any, AsyncTransaction, P], Awaitable[T]], /
+        self, function: Callable[Concatenate[Any, AsyncTransaction[Any], P], Awaitable[T]], /
     ) -> AsyncTransactionalMethod[P, T]: ...
 
     @overload
     def __call__(
-        self, function: classmethod[Any, Concatenate[AsyncTransaction, P], Awaitable[T]], /
+        self, function: classmethod[Any, Concatenate[AsyncTransaction[Any], P], Awaitable[T]], /
     ) -> AsyncTransactionalClassMethod[P, T]: ...
 
 
 @overload
 def transactional(
-    function: Callable[Concatenate[AsyncTransaction, P], Awaitable[T]], /
+    function: Callable[Concatenate[AsyncTransaction[Any], P], Awaitable[T]], /
 ) -> AsyncTransactional[P, T]: ...
 
 
 @overload
 def transactional(
-    function: Callable[Concatenate[Any, AsyncTransaction, P], Awaitable[T]], /
+    function: Callable[Concatenate[Any, AsyncTransaction[Any], P], Awaitable[T]], /
 ) -> AsyncTransactionalMethod[P, T]: ...
 
 
 @overload
 def transactional(
-    function: classmethod[Any, Concatenate[AsyncTransaction, P], Awaitable[T]], /
+    function: classmethod[Any, Concatenate[AsyncTransaction[Any], P], Awaitable[T]], /
 ) -> AsyncTransactionalClassMethod[P, T]: ...
 
 
 @overload
 def transactional(
     *,
-    client: AsyncClient | Callable[[], AsyncClient] | None = None,
+    client: AsyncClient[Any] | Callable[[], AsyncClient[Any]] | None = None,
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
     serializer: Serializer | None = "json",
     fingerprint: Callable[..., str | bytes] | None = None,
+    nested: Nested | None = None,
 ) -> AsyncDecorator: ...
 
 
@@ -211,24 +195,24 @@ def transactional(
     function: Any = None,
     /,
     *,
-    client: AsyncClient | Callable[[], AsyncClient] | None = None,
+    client: AsyncClient[Any] | Callable[[], AsyncClient[Any]] | None = None,
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
     serializer: Serializer | None = "json",
     fingerprint: Callable[..., str | bytes] | None = None,
+    nested: Nested | None = None,
 ) -> Any:
     """Make a coroutine function run in a transaction at each call, as `AsyncClient.run` does.
 
     The function takes the transaction as its first argument; callers leave this argument out. ``client``
-    is a client or a function that returns one. The default is a client of the sidecar that
-    ``AFT_IPC_DIR`` names.
+    is a client or a function that returns one. The default is `default_client`.
 
     ``fingerprint`` makes a text of the arguments that callers pass to ``once``. If the id has taken
     effect with another text, ``InvalidRequest`` is raised. The other options are those of
     `AsyncClient.run`.
     """
-    options = AsyncOptions(client, retries, deadline, isolation, serializer, fingerprint)
+    options = Options(client, retries, deadline, isolation, serializer, fingerprint, nested)
     if function is not None:
         return AsyncTransactional(function, options)
     return lambda wrapped: AsyncTransactional(wrapped, options)

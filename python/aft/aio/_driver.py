@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar
 
-from aft._effects import Ask, CallFunction, Effect, Flow, Pause
+from aft._effects import Ask, Effect, Flow, Pause
 from aft._requests import Request
 from aft._user_functions import ShieldedError, call_coroutine_function
 
@@ -15,10 +15,14 @@ R = TypeVar("R")
 
 
 class AsyncExchange(Protocol):
-    """Carries requests to a sidecar, and answers back."""
+    """Carries requests to a sidecar, and answers back.
+
+    An exchange may have an ``address``: a text that is equal for all exchanges with the same sidecar.
+    """
 
     async def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
+        ...
 
     def close(self) -> None:
         """Close all sockets."""
@@ -34,6 +38,11 @@ class AsyncDriver:
     ) -> None:
         self.exchange = exchange
         self._sleep = sleep
+
+    @property
+    def address(self) -> object:
+        """Names the sidecar: clients with equal addresses can share a transaction."""
+        return getattr(self.exchange, "address", self.exchange)
 
     async def drive(self, flow: Flow[T]) -> T:
         """Run a flow to its end and return its result."""
@@ -54,10 +63,9 @@ class AsyncDriver:
                 error = raised
 
     async def _perform(self, effect: Effect) -> Any:
-        match effect:
-            case Ask(request, within_s):
-                return await self.exchange.ask(request, within_s)
-            case Pause(seconds):
-                return await self._sleep(seconds)
-            case CallFunction(function):
-                return await call_coroutine_function(function)
+        # `match` takes several times as long, and this runs for each request.
+        if isinstance(effect, Ask):
+            return await self.exchange.ask(effect.request, effect.within_s)
+        if isinstance(effect, Pause):
+            return await self._sleep(effect.seconds)
+        return await call_coroutine_function(effect.function)

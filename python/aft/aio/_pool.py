@@ -6,19 +6,19 @@ import asyncio
 import os
 import time
 import weakref
-from typing import TypeVar
-
-import zmq
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from aft import _ipc
 from aft._ipc import CALL, Endpoint, IpcDir
 from aft._limits import KnownLimits
 from aft._requests import Request
-from aft._zmq_sockets import with_max_sockets
 from aft.aio import _wait
-from aft.aio._channels import CallChannel, Channel, RequestSockets, ZmqChannel
+from aft.aio._channels import CallChannel, Channel
 from aft.aio._round_trip import RoundTrip
 from aft.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from aft.aio._zmq_channels import RequestSockets
 
 R = TypeVar("R")
 
@@ -87,9 +87,11 @@ class _Channels:
         if endpoint.name == CALL:
             channel = CallChannel(self._directory, endpoint)
         else:
+            # Only the original AFT needs ZeroMQ, whose import takes long.
+            from aft.aio._zmq_channels import RequestSockets, ZmqChannel
+
             if self._request_sockets is None:
-                context = with_max_sockets(zmq.Context())
-                self._request_sockets = RequestSockets(context, self._directory)
+                self._request_sockets = RequestSockets(self._directory)
             channel = ZmqChannel(self._directory, self._request_sockets)
         self._all.add(channel)
         return channel
@@ -114,6 +116,15 @@ class AsyncPool:
         self._is_closed = False
         self._limits = KnownLimits()
         self._channels: _Channels | None = None
+
+    @property
+    def address(self) -> str:
+        """The IPC directory."""
+        return self._directory.path
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the channels: the receiver opens its own."""
+        return type(self), (self._directory,)
 
     async def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""

@@ -7,8 +7,6 @@ import time
 from collections.abc import Iterator
 from typing import Any, Generic, TypeVar
 
-import zmq
-
 from aft import _ipc
 from aft._ipc import Endpoint
 from aft._limits import KnownLimits
@@ -60,7 +58,7 @@ class RoundTrip(Generic[R]):
         except TimeoutError:
             # Channels handle the time-outs of their sockets. This one comes from a signal handler.
             raise
-        except (OSError, zmq.ZMQError) as error:
+        except _ipc.socket_errors() as error:
             if _ipc.is_raised_by_python(error):
                 raise
             raise _ipc.system_error(
@@ -96,7 +94,7 @@ class RoundTrip(Generic[R]):
         if not self._is_sent or self.is_complete or self._request.kind is not Kind.START:
             return
         until = time.monotonic() + UNDO_S
-        with contextlib.suppress(AftError, OSError, zmq.ZMQError):
+        with contextlib.suppress(AftError, *_ipc.socket_errors()):
             answer = await self._receive_despite_cancellation(channel, until)
             abort: Request[Any] | None = None if answer is None else self._request.undo(answer)
             if abort is not None:

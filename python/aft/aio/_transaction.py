@@ -7,18 +7,24 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Literal, overload
+from typing import Any, Generic, Literal, TypeVar, overload
 
+from aft import _telemetry
 from aft._attempt import Attempt
 from aft._effects import Flow
 from aft._lifetime import lifetime_of
+from aft._nesting import Block
 from aft._requests import Value
 from aft._scans import Scanner
 from aft.aio._driver import AsyncDriver
-from aft.errors import InvalidRequest, UnexpectedValue, quoted
+from aft.aio._subscripts import AsyncSubscripts
+from aft.codecs import Codec, V, checked_codec
+from aft.errors import InvalidRequest, UnexpectedValue, about_key, quoted
 from aft.tokens import Token, Tokens
 
 __all__ = ["ANY_VALUE", "AnyValue", "AsyncTransaction", "AsyncTransactionScope"]
+
+W = TypeVar("W")
 
 
 class AnyValue(enum.Enum):
@@ -31,17 +37,27 @@ ANY_VALUE = AnyValue.ANY_VALUE
 """The default of ``expected``: the key may have any value. ``None`` stands for a missing key."""
 
 
-class AsyncTransaction:
+class AsyncTransaction(AsyncSubscripts[V]):
     """Reads and writes that take effect together or not at all.
 
     Reads are read-atomic: they show all writes of another transaction or none. This transaction sees its
     own writes at once; others see them after the commit. Transactions never wait for each other. What
     happens if two transactions read a key and then write it depends on their ``isolation``.
+
+    Values are those of the client's codec, by default ``bytes``.
     """
 
-    def __init__(self, driver: AsyncDriver, attempt: Attempt) -> None:
+    def __init__(self, driver: AsyncDriver, attempt: Attempt, codec: Codec[V]) -> None:
         self._driver = driver
         self._attempt = attempt
+        self._codec = codec
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {quoted(self.id)} {self._attempt.phase.value}>"
+
+    def with_codec(self, codec: Codec[W]) -> AsyncTransaction[W]:
+        """Give the same transaction with another codec, for keys whose values have another form."""
+        return AsyncTransaction(self._driver, self._attempt, checked_codec(codec))
 
     @property
     def id(self) -> str:
@@ -68,23 +84,23 @@ class AsyncTransaction:
         """
         return self._attempt.token
 
-    async def get(self, key: str) -> bytes | None:
+    async def get(self, key: str) -> V | None:
         """Read one key; ``None`` if the key has no value."""
         values = await self.get_many([key])
         return values[key]
 
-    async def get_many(self, keys: Iterable[str]) -> dict[str, bytes | None]:
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
         """Read several keys in one round trip."""
-        return await self._driver.drive(self._attempt.get(keys))
+        return await self._driver.drive(self._attempt.get(keys, self._codec))
 
     async def put(
         self,
         key: str,
-        value: Value,
+        value: V | Value,
         *,
         ttl: float | None = None,
         expires_at: datetime | None = None,
-        expected: Value | AnyValue | None = ANY_VALUE,
+        expected: V | Value | AnyValue | None = ANY_VALUE,
     ) -> None:
         """Write one key.
 
@@ -97,13 +113,15 @@ class AsyncTransaction:
             await self.put_many({key: value}, ttl=ttl, expires_at=expires_at)
             return
         lifetime = lifetime_of(ttl, expires_at)
-        if not await self._driver.drive(self._attempt.put_if(key, value, expected, lifetime)):
-            raise UnexpectedValue(f"the key {quoted(key)} does not have the expected value", self.id)
+        write = self._attempt.put_if(key, value, expected, lifetime, self._codec)
+        if not await self._driver.drive(write):
+            why = f"the key {quoted(key)} does not have the expected value"
+            raise about_key(UnexpectedValue(why, self.id), key)
 
     async def put_if_absent(
         self,
         key: str,
-        value: Value,
+        value: V | Value,
         *,
         ttl: float | None = None,
         expires_at: datetime | None = None,
@@ -113,11 +131,11 @@ class AsyncTransaction:
         The commit raises ``Conflict`` if the key has got a value since.
         """
         lifetime = lifetime_of(ttl, expires_at)
-        return await self._driver.drive(self._attempt.put_if(key, value, None, lifetime))
+        return await self._driver.drive(self._attempt.put_if(key, value, None, lifetime, self._codec))
 
     async def put_many(
         self,
-        writes: Mapping[str, Value],
+        writes: Mapping[str, V | Value],
         *,
         ttl: float | None = None,
         expires_at: datetime | None = None,
@@ -127,7 +145,7 @@ class AsyncTransaction:
         If the call raises, the sidecar may hold some of the writes, and the transaction refuses to
         commit.
         """
-        await self._driver.drive(self._attempt.put(writes, lifetime_of(ttl, expires_at)))
+        await self._driver.drive(self._attempt.put(writes, lifetime_of(ttl, expires_at), self._codec))
 
     async def delete(self, key: str) -> None:
         """Delete one key. Afterwards it reads as if it never had a value."""
@@ -155,7 +173,7 @@ class AsyncTransaction:
         start_after: str | None = None,
         limit: int | None = None,
         values: Literal[True],
-    ) -> AsyncIterator[tuple[str, bytes]]: ...
+    ) -> AsyncIterator[tuple[str, V]]: ...
 
     def scan(
         self,
@@ -171,7 +189,11 @@ class AsyncTransaction:
         the prefix or none. It shows the transaction's own writes and deletes. ``start_after`` is a key:
         the scan continues behind it. ``limit`` is the most keys that the scan shows.
         """
-        return self._scan(Scanner(prefix, start_after, limit, values))
+        return self._scan(Scanner(prefix, start_after, limit, values, self._codec))
+
+    def items(self, prefix: str = "") -> AsyncIterator[tuple[str, V]]:
+        """Iterate over the keys that begin with ``prefix`` and their values, as `scan` does."""
+        return self.scan(prefix, values=True)
 
     async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
         while not scanner.is_done:
@@ -181,7 +203,7 @@ class AsyncTransaction:
     async def emit(self, topic: str, payload: Value) -> str:
         """Send a message if the transaction commits. `AsyncClient.consume` receives the message.
 
-        Returns the id of the message.
+        The payload is bytes with every codec. Returns the id of the message.
         """
         return await self._driver.drive(self._attempt.emit(topic, payload))
 
@@ -198,7 +220,7 @@ class AsyncTransaction:
         await self._driver.drive(self._attempt.abort())
 
 
-class AsyncTransactionScope:
+class AsyncTransactionScope(Generic[V]):
     """The context manager behind ``async with client.transaction() as txn``."""
 
     def __init__(
@@ -207,22 +229,30 @@ class AsyncTransactionScope:
         self._driver = driver
         self._begin = begin
         self._hands_on = hands_on
-        self._attempt: Attempt | None = None
+        self._block: Block | None = None
+        self._span: Any = None
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
         self._is_open = threading.Lock()
 
-    async def __aenter__(self) -> AsyncTransaction:
+    async def __aenter__(self) -> AsyncTransaction[V]:
         if not self._is_open.acquire(blocking=False):
             raise InvalidRequest(
                 "this transaction is open already: call `transaction`, `step` or `join` once for each "
                 "`with` block that runs at the same time"
             )
+        span = None
         try:
-            self._attempt = await self._driver.drive(self._begin())
-        except BaseException:
+            span = self._span = _telemetry.begin_span(
+                "aft.step" if self._hands_on else "aft.transaction"
+            )
+            attempt = await self._driver.drive(self._begin())
+        except BaseException as error:
             self._is_open.release()
+            if span is not None:
+                _telemetry.end_span(span, None, error)
             raise
-        return AsyncTransaction(self._driver, self._attempt)
+        self._block = Block(attempt, self._driver.address)
+        return AsyncTransaction(self._driver, attempt, attempt.settings.codec)
 
     async def __aexit__(
         self,
@@ -230,7 +260,16 @@ class AsyncTransactionScope:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        attempt, self._attempt = self._attempt, None
+        block, span, self._block = self._block, self._span, None
         self._is_open.release()
-        if attempt is not None:
-            await self._driver.drive(attempt.leave(error, self._hands_on))
+        if block is None:
+            return
+        block.close(has_failed=error is not None)
+        try:
+            await self._driver.drive(block.attempt.leave(error, self._hands_on))
+        except BaseException as refused:
+            if span is not None:
+                _telemetry.end_span(span, block.attempt.id, refused)
+            raise
+        if span is not None:
+            _telemetry.end_span(span, block.attempt.id, error)

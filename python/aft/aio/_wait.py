@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
-import zmq
+if TYPE_CHECKING:
+    import zmq
 
 Lock: TypeAlias = asyncio.Lock
 """Guards a socket that several tasks use."""
@@ -71,6 +72,8 @@ async def send_all(connection: socket.socket, data: bytes, until: float) -> None
 
 async def receive(socket: zmq.Socket[Any], until: float) -> bytes | None:
     """Receive a message; ``None`` if none arrives in time."""
+    import zmq
+
     while True:
         try:
             message: bytes = socket.recv(zmq.NOBLOCK)
@@ -83,6 +86,8 @@ async def receive(socket: zmq.Socket[Any], until: float) -> bytes | None:
 
 async def send(socket: zmq.Socket[Any], message: bytes, until: float) -> bool:
     """Send a message to a connected peer; ``False`` if there is none in time."""
+    import zmq
+
     while True:
         try:
             socket.send(message, zmq.NOBLOCK)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Mapping
-from typing import Any, TypeVar
+from collections.abc import Callable, Mapping
+from typing import Any, NoReturn, TypeVar
 
 from aft import _ipc, _operations
 from aft._driver import Driver
 from aft._flows import Settings
 from aft._isolation import Isolation, Level
+from aft._nesting import Nested
 from aft._requests import Continue, Get, Kind, Put, Request, Scan, Start
 from aft._reserved_keys import RESERVED
 from aft._wire import aft_pb2 as wire
@@ -18,12 +19,15 @@ from aft._wire import anna_pb2 as anna
 from aft.aio import AsyncClient
 from aft.aio._driver import AsyncDriver
 from aft.client import Client
-from aft.errors import InvalidRequest
+from aft.codecs import Codec, V
+from aft.errors import InvalidRequest, WrongType
 from aft.ids import name_of_id
+from aft.policy import Retry
 from aft.results import Outcome
 from aft.testing._cluster import Cluster
 from aft.testing._faults import Fault, Killed, Plan
 from aft.testing._node import Node, tag
+from aft.testing._refusals import default_limits
 
 R = TypeVar("R")
 
@@ -67,19 +71,14 @@ class FakeAft:
         self._lock = threading.RLock()
         began_s = time.time()
         self._cluster = Cluster(lambda: began_s + self._now_s)
-        limits = anna.Limits(
-            isolation=Level.parse(isolation),
-            isolation_detail="" if isolation == "serializable" else "planned by the test",
-            scans=scans,
-            version="fake",
-        )
+        limits = default_limits(Level.parse(isolation), scans)
         addresses = [f"127.0.0.{number}" for number in range(1, nodes + 1)]
         self._nodes = [Node(self._cluster, address, limits) for address in addresses]
         self._plans: list[Plan] = []
         self._dead: set[str | None] = set()
         self._now_s = 0.0
-        #: Number of received requests by kind, such as ``requests["commit"]``.
         self.requests = {kind.value: 0 for kind in Kind}
+        """Number of received requests by kind, such as ``requests["commit"]``."""
         if values:
             self._cluster.versions.commit(dict(values))
 
@@ -88,22 +87,39 @@ class FakeAft:
         node: int = 0,
         *,
         deadline: float = _operations.DEADLINE_S,
+        commit_deadline: float | None = None,
         isolation: Isolation = "read-atomic",
-    ) -> Client:
-        """Make a client of a node; nodes count from 0."""
-        exchange = _Exchange(self, self._nodes[node])
-        return Client._with_driver(Driver(exchange, self._pass), self._settings(deadline, isolation))
+        codec: Codec[V] | None = None,
+        nested: Nested = "join",
+        on_retry: Callable[[Retry], object] | None = None,
+    ) -> Client[V]:
+        """Make a client of a node; nodes count from 0. The options are those of `Client`."""
+        settings = _operations.settings_for(
+            deadline, commit_deadline, isolation, codec, nested, on_retry
+        )
+        driver = Driver(_Exchange(self, self._nodes[node]), self._pass)
+        return Client._with_driver(driver, self._with_clock(settings))
 
     def async_client(
         self,
         node: int = 0,
         *,
         deadline: float = _operations.DEADLINE_S,
+        commit_deadline: float | None = None,
         isolation: Isolation = "read-atomic",
-    ) -> AsyncClient:
-        """Make an asyncio client of a node; nodes count from 0."""
+        codec: Codec[V] | None = None,
+        nested: Nested = "join",
+        on_retry: Callable[[Retry], object] | None = None,
+    ) -> AsyncClient[V]:
+        """Make an asyncio client of a node, with the options of `client`."""
+        settings = _operations.settings_for(
+            deadline, commit_deadline, isolation, codec, nested, on_retry
+        )
         driver = AsyncDriver(_AsyncExchange(self, self._nodes[node]), self._pass_async)
-        return AsyncClient._with_driver(driver, self._settings(deadline, isolation))
+        return AsyncClient._with_driver(driver, self._with_clock(settings))
+
+    def __reduce__(self) -> NoReturn:
+        raise WrongType("a FakeAft and its clients work in one process only: use a MemorySidecar")
 
     @property
     def values(self) -> dict[str, bytes]:
@@ -211,9 +227,11 @@ class FakeAft:
         status = wire.ABORTED if fault in _ABORTS else wire.RUNNING
         return tag(attempt, status, error, detail)
 
-    def _settings(self, deadline: float, isolation: Isolation) -> Settings:
-        settings = _operations.settings_for(deadline, None, isolation)
-        settings.clock = lambda: self._now_s
+    def _clock(self) -> float:
+        return self._now_s
+
+    def _with_clock(self, settings: Settings) -> Settings:
+        settings.clock = self._clock
         settings.draw = lambda: 0.5
         return settings
 
@@ -235,6 +253,7 @@ class _Exchange:
     def __init__(self, fake: FakeAft, node: Node) -> None:
         self._fake = fake
         self._node = node
+        self.address = f"fake {id(fake):x} at {node.address}"
         self._is_closed = False
 
     def ask(self, request: Request[R], within_s: float) -> R:
@@ -251,6 +270,7 @@ class _AsyncExchange:
 
     def __init__(self, fake: FakeAft, node: Node) -> None:
         self._exchange = _Exchange(fake, node)
+        self.address = self._exchange.address
 
     async def ask(self, request: Request[R], within_s: float) -> R:
         return self._exchange.ask(request, within_s)

@@ -11,12 +11,13 @@ from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.errors import InvalidRequest
 from aft.ids import id_from_request, name_of_attempt, name_of_id, new_id
+from aft.testing import _refusals
 from aft.testing._cluster import ClockEntry, Cluster, Conflict, View, Write
 from aft.testing._versions import NoFittingVersion, Range, Stored
 
 ADDRESS = "127.0.0.1"
 
-LIMITS = anna.Limits(isolation=Level.SERIALIZABLE, scans=True, version="fake")
+LIMITS = _refusals.default_limits()
 
 
 class Node:
@@ -74,9 +75,12 @@ class Node:
         if not brought:
             return reply_to, self._begin(f"{new_id()}.0")
         try:
-            name = name_of_id(id_from_request(brought))
+            transaction_id = id_from_request(brought)
         except InvalidRequest as refused:
             return reply_to, self._tag("", wire.RUNNING, anna.INVALID, refused.message)
+        name = name_of_id(transaction_id)
+        if why := _refusals.of_id(transaction_id):
+            return reply_to, self._tag("", wire.RUNNING, anna.INVALID, why)
         if name in self.outcomes:
             return reply_to, self._tag(name, self.outcomes[name])
         # Attempts on other nodes are not fenced: the first to commit takes effect.
@@ -143,6 +147,8 @@ class Node:
         view = self._new_view() if attempt is None else self.running.get(attempt)
         if view is None:
             return _refused(request, anna.GET, tuples, anna.RETRY, "no such transaction runs here")
+        if why := _refusals.of_keys([tuple_.key for tuple_ in tuples], self.limits):
+            return _refused(request, anna.GET, tuples, anna.INVALID, why)
         stored = [tuple_.key for tuple_ in tuples if tuple_.key not in view.writes]
         try:
             values = self.versions.read(stored, view.reads, view.began_ms)
@@ -167,6 +173,9 @@ class Node:
         view = self._new_view() if attempt is None else self.running.get(attempt)
         if view is None:
             return _refused(request, anna.PUT, tuples, anna.RETRY, "no such transaction runs here")
+        why = _refusals.of_keys([tuple_.key for tuple_ in tuples], self.limits)
+        if why := why or _refusals.of_written_bytes(_bytes_after(view, tuples)):
+            return _refused(request, anna.PUT, tuples, anna.INVALID, why)
         entry = self._clock_entry(view)
         entry.steps, entry.puts = entry.steps + 1, entry.puts + 1
         response = anna.KeyResponse(type=anna.PUT, response_id=request.request_id)
@@ -257,6 +266,12 @@ def _split(request: anna.KeyRequest) -> tuple[str | None, list[anna.KeyTuple]]:
     ids = [tuple_ for tuple_ in request.tuples if tuple_.key == TRANSACTION_ID]
     tuples = [tuple_ for tuple_ in request.tuples if tuple_.key != TRANSACTION_ID]
     return (ids[0].payload.decode() if ids else None), tuples
+
+
+def _bytes_after(view: View, tuples: list[anna.KeyTuple]) -> int:
+    """Give the size of an attempt's writes after a put."""
+    sizes = {key: len(write.stored.value or b"") for key, write in view.writes.items()}
+    return sum((sizes | {tuple_.key: len(tuple_.payload) for tuple_ in tuples}).values())
 
 
 def _refused(

@@ -1,0 +1,137 @@
+"""Makes a decorated function look like a function: its name, its signature, and how it is pickled."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from aft._isolation import Isolation
+from aft._nesting import Nested
+from aft._operations import RUN_DEADLINE_S
+from aft._stored_results import Serializer
+from aft.policy import RetryPolicy
+
+_COPIED = ("__module__", "__name__", "__qualname__", "__doc__")
+
+
+@dataclass(frozen=True)
+class Options:
+    """The options of a decorated function, which `transactional` explains."""
+
+    client: Any = None
+    retries: int | RetryPolicy | None = None
+    deadline: float = RUN_DEADLINE_S
+    isolation: Isolation | None = None
+    serializer: Serializer | None = "json"
+    fingerprint: Callable[..., str | bytes] | None = None
+    nested: Nested | None = None
+
+
+class Decorated:
+    """The part of a decorated function that is the same with and without asyncio."""
+
+    def __init__(self, function: Callable[..., Any], options: Options) -> None:
+        given: Any = function
+        is_class_method = isinstance(given, classmethod)
+        self._wrap(given.__func__ if is_class_method else given, options, is_class_method, None, "")
+
+    def _wrap(
+        self,
+        function: Callable[..., Any],
+        options: Options,
+        is_class_method: bool,
+        owner_class: type | None,
+        attribute: str,
+    ) -> None:
+        functools.update_wrapper(self, function, _COPIED)  # type: ignore[arg-type]
+        # Another decorator may have left a signature that shows the transaction.
+        vars(self).pop("__signature__", None)
+        self._function = function
+        self._options = options
+        self._is_class_method = is_class_method
+        #: The class in whose body the function was defined, if any, and the function's name there.
+        self._owner_class = owner_class
+        self._attribute = attribute or getattr(function, "__name__", "")
+        #: The instance or class from which this method was taken, and the name of the attribute.
+        self._taken_from: tuple[object, str] | None = None
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        """Learn the class whose method this is."""
+        self._owner_class, self._attribute = owner, name
+
+    def __repr__(self) -> str:
+        return f"<transactional {getattr(self, '__qualname__', self._function)}>"
+
+    if not TYPE_CHECKING:
+        # Hidden from type checkers, which would accept every attribute otherwise.
+        def __getattr__(self, name):
+            """Give the attributes by which `inspect` and web frameworks recognize a function."""
+            if name == "__signature__":
+                return _without_transaction(inspect.signature(self._function))
+            if name == "__annotations__":
+                return _annotations_of(self.__signature__)
+            if name == "__globals__":
+                return inspect.unwrap(self._function).__globals__
+            if name in ("__code__", "__defaults__", "__kwdefaults__"):
+                return getattr(type(self).__call__, name)
+            raise AttributeError(f"a transactional function has no attribute {name!r}")
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """Pickle by name where a plain function is pickled by name, and by value elsewhere."""
+        if self._taken_from is not None:
+            return getattr, self._taken_from
+        name: str = getattr(self, "__qualname__", "")
+        has_name = _find(self.__module__, name) is self
+        if has_name and self.__module__ != "__main__":
+            return name
+        # As state, and not as arguments: the function may refer to itself.
+        return object.__new__, (type(self),), self._carrier if has_name else self._parts
+
+    def __setstate__(self, state: Any) -> None:
+        parts: Any = state if isinstance(state, tuple) else state()
+        self._wrap(*parts)
+
+    @property
+    def _parts(self) -> tuple[Any, ...]:
+        return self._function, self._options, self._is_class_method, self._owner_class, self._attribute
+
+    @functools.cached_property
+    def _carrier(self) -> Callable[[], tuple[Any, ...]]:
+        """A plain function of the main program that returns the parts.
+
+        ``pickle`` has to write a function of the main program by name, and ``cloudpickle`` by value.
+        `__reduce__` does not know which of them calls it, but each treats this function in its own way.
+        """
+        parts = self._parts
+
+        def carrier() -> tuple[Any, ...]:
+            return parts
+
+        carrier.__module__ = self.__module__
+        carrier.__qualname__ = f"{self._function.__qualname__}._carrier"
+        return carrier
+
+
+def _find(module: str, name: str) -> object:
+    found: object = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found
+
+
+def _without_transaction(signature: inspect.Signature) -> inspect.Signature:
+    parameters = list(signature.parameters.values())
+    at = 1 if parameters and parameters[0].name in ("self", "cls") else 0
+    if at < len(parameters) and parameters[at].kind is not inspect.Parameter.VAR_POSITIONAL:
+        del parameters[at]
+    return signature.replace(parameters=parameters)
+
+
+def _annotations_of(signature: inspect.Signature) -> dict[str, Any]:
+    found = {name: parameter.annotation for name, parameter in signature.parameters.items()}
+    found["return"] = signature.return_annotation
+    return {name: one for name, one in found.items() if one is not signature.empty}

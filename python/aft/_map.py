@@ -1,0 +1,153 @@
+"""The keys below a prefix, as a ``MutableMapping``. `aft.aio._map` has the same as coroutines."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, ItemsView, Iterator, MutableMapping, ValuesView
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from aft._key_values import checked_text
+from aft._scans import checked_prefix
+from aft.codecs import BYTES, Codec, V, decoded, encoded
+
+if TYPE_CHECKING:
+    from aft.client import Client
+    from aft.transaction import Transaction
+
+__all__ = ["Map"]
+
+T = TypeVar("T")
+
+_MISSING: Any = object()
+
+
+class Map(MutableMapping[str, V]):
+    """The keys that begin with a prefix, without the prefix. `Client.map` makes a map.
+
+    Inside a transaction, each operation is a part of that transaction. Elsewhere, each operation is a
+    transaction of its own: ``update`` writes all keys or none, and ``pop``, ``popitem``, ``setdefault``
+    and ``del`` are update-atomic. Iteration and ``len`` scan the prefix.
+
+    A value that was read is a copy: assign it again after a change.
+    """
+
+    def __init__(self, client: Client[Any], prefix: str, codec: Codec[V]) -> None:
+        self._client = client.with_codec(BYTES)
+        self._prefix = checked_prefix(prefix)
+        self._codec = codec
+
+    def __repr__(self) -> str:
+        return f"Map({self._prefix!r}, codec={self._codec!r})"
+
+    def __getitem__(self, name: str) -> V:
+        key = self._key(name)
+        data = self._client._enclosing_or_self().get(key)
+        if data is None:
+            raise KeyError(name)
+        return decoded(self._codec, key, data)
+
+    def __contains__(self, name: object) -> bool:
+        source = self._client._enclosing_or_self()
+        return isinstance(name, str) and source.get(self._key(name)) is not None
+
+    def __setitem__(self, name: str, value: V) -> None:
+        self.update({name: value})
+
+    def __delitem__(self, name: str) -> None:
+        if self._take(name, bytes) is _MISSING:
+            raise KeyError(name)
+
+    def __iter__(self) -> Iterator[str]:
+        keys = self._client._enclosing_or_self().scan(self._prefix)
+        return (key.removeprefix(self._prefix) for key in keys)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def __bool__(self) -> bool:
+        return any(self._client._enclosing_or_self().scan(self._prefix, limit=1))
+
+    def items(self) -> ItemsView[str, V]:
+        return _Items(self)
+
+    def values(self) -> ValuesView[V]:
+        return _Values(self)
+
+    def update(self, other: Any = (), /, **more: V) -> None:
+        values = {self._key(name): value for name, value in dict(other, **more).items()}
+        writes = {key: encoded(self._codec, key, value) for key, value in values.items()}
+        self._client._enclosing_or_self().put_many(writes)
+
+    def pop(self, key: str, default: Any = _MISSING) -> Any:
+        value = self._take(key, lambda data: decoded(self._codec, self._key(key), data))
+        if value is _MISSING and default is _MISSING:
+            raise KeyError(key)
+        return default if value is _MISSING else value
+
+    def popitem(self) -> tuple[str, V]:
+        def take_first(txn: Transaction) -> tuple[str, V] | None:
+            for key, data in txn.scan(self._prefix, limit=1, values=True):
+                value = decoded(self._codec, key, data)
+                txn.delete(key)
+                return key.removeprefix(self._prefix), value
+            return None
+
+        item = self._guarded(take_first)
+        if item is None:
+            raise KeyError("the map is empty")
+        return item
+
+    def setdefault(self, key: str, default: Any = None) -> Any:
+        whole = self._key(key)
+
+        def write_if_missing(txn: Transaction) -> Any:
+            data = txn.get(whole)
+            if data is not None:
+                return decoded(self._codec, whole, data)
+            txn.put(whole, encoded(self._codec, whole, default))
+            return default
+
+        return self._guarded(write_if_missing)
+
+    def clear(self) -> None:
+        self._client.run(lambda txn: txn.delete_many(list(txn.scan(self._prefix))), nested="join")
+
+    def _pairs(self) -> Iterator[tuple[str, V]]:
+        for key, data in self._client._enclosing_or_self().items(self._prefix):
+            yield key.removeprefix(self._prefix), decoded(self._codec, key, data)
+
+    def _take(self, name: str, decode: Callable[[bytes], Any]) -> Any:
+        """Delete a key and give its value; ``_MISSING`` if there is none."""
+        key = self._key(name)
+
+        def take(txn: Transaction) -> Any:
+            data = txn.get(key)
+            if data is None:
+                return _MISSING
+            value = decode(data)
+            txn.delete(key)
+            return value
+
+        return self._guarded(take)
+
+    def _guarded(self, function: Callable[[Transaction], T]) -> T:
+        isolation = self._client._guarded_isolation()
+        return cast(T, self._client.run(function, isolation=isolation, nested="join").value)
+
+    def _key(self, name: str) -> str:
+        return self._prefix + checked_text(name, "a key")
+
+
+class _Items(ItemsView[str, V]):
+    """Reads keys and values in one scan. The inherited view would read each key again."""
+
+    _mapping: Map[V]
+
+    def __iter__(self) -> Iterator[tuple[str, V]]:
+        return self._mapping._pairs()
+
+
+class _Values(ValuesView[V]):
+    _mapping: Map[V]
+
+    def __iter__(self) -> Iterator[V]:
+        return (value for _, value in self._mapping._pairs())

@@ -1,0 +1,95 @@
+"""Reports retries and transactions: to the logger ``aft``, to the client's hook, and to OpenTelemetry.
+
+The client never imports OpenTelemetry first. A program that has not imported it has no exporter, either.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import logging
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from aft._version import VERSION
+from aft.errors import AftError, Conflict, quoted
+from aft.policy import Retry
+
+if TYPE_CHECKING:
+    from aft._effects import Flow
+    from aft._flows import RunResult
+
+log = logging.getLogger("aft")
+
+_API = "opentelemetry.trace"
+
+
+def report_retry(retry: Retry, hook: Callable[[Retry], object] | None) -> None:
+    """Report that a try has failed, and that another one follows."""
+    # Conflicts are a part of normal work.
+    level = logging.DEBUG if isinstance(retry.error, Conflict) else logging.INFO
+    if log.isEnabledFor(level):
+        why = retry.error.message if isinstance(retry.error, AftError) else retry.error
+        which = "a new transaction" if retry.id is None else f"transaction {quoted(retry.id)}"
+        text = "try %d of %s has failed, the next one begins in %.3f s: %s"
+        log.log(level, text, retry.failures, which, retry.pause_s, why)
+    if _API in sys.modules:
+        facts = {"error.type": _code_of(retry.error), "aft.pause_s": retry.pause_s}
+        _api().get_current_span().add_event("aft.retry", facts)
+    if hook is not None:
+        try:
+            hook(retry)
+        except Exception:
+            # A broken counter must not change the outcome of a transaction.
+            log.exception("on_retry has raised")
+
+
+def traced(name: str, run: Flow[RunResult]) -> Flow[RunResult]:
+    """Give a run one span for all its tries. The span is the parent of the function's own spans."""
+    return _in_span(name, run) if _API in sys.modules else run
+
+
+def _in_span(name: str, run: Flow[RunResult]) -> Flow[RunResult]:
+    with _tracer().start_as_current_span(name) as span:
+        try:
+            done = yield from run
+        except Exception as error:
+            span.set_attribute("error.type", _code_of(error))
+            raise
+        span.set_attributes(
+            {"aft.id": done.id, "aft.attempts": done.attempts, "aft.replayed": done.replayed}
+        )
+        return done
+
+
+def begin_span(name: str) -> Any:
+    """Begin the span of a ``with`` block; ``None`` without OpenTelemetry.
+
+    The span does not become the current one: frameworks enter and leave blocks in different contexts.
+    """
+    return _tracer().start_span(name) if _API in sys.modules else None
+
+
+def end_span(span: Any, transaction_id: str | None, error: BaseException | None) -> None:
+    """End a span of `begin_span`."""
+    if transaction_id is not None:
+        span.set_attribute("aft.id", transaction_id)
+    if error is not None:
+        span.set_attribute("error.type", _code_of(error))
+        span.set_status(_api().StatusCode.ERROR)
+    span.end()
+
+
+def _code_of(error: BaseException) -> str:
+    return error.code if isinstance(error, AftError) else type(error).__name__
+
+
+def _api() -> Any:
+    return importlib.import_module(_API)
+
+
+@functools.cache
+def _tracer() -> Any:
+    # This tracer also follows a provider that the program sets later.
+    return _api().get_tracer("aft", VERSION)

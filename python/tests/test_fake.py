@@ -1,0 +1,87 @@
+"""The fake refuses what the sidecar refuses, and the plug-in of pytest offers both."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import aft
+from aft.testing import MemorySidecar
+from tests.sidecar import BINARY
+from tests.world import World
+
+
+def test_a_key_has_a_limit(world: World) -> None:
+    longest = "ü" * (16 << 10)
+    world.client.put(longest, b"1")
+    for call in (world.client.get, world.client.delete, lambda key: world.client.put(key, b"1")):
+        with pytest.raises(aft.InvalidRequest, match="32769 bytes, at most 32768"):
+            call(longest + "x")
+
+
+def test_a_request_has_a_limit_of_keys(world: World) -> None:
+    with pytest.raises(aft.InvalidRequest, match="65537 keys, at most 65536"):
+        world.client.get_many(map(str, range(65_537)))
+
+
+def test_a_value_has_a_limit(world: World) -> None:
+    with pytest.raises(aft.InvalidRequest, match="value-bytes-max"):
+        world.client.put("a", bytes((64 << 20) + 1))
+
+
+def test_an_id_from_before_the_retry_window(world: World) -> None:
+    with pytest.raises(aft.InvalidRequest, match="was made more than 7200s ago"):
+        world.client.run(lambda txn: None, id="01700000-0000-7000-8000-000000000000")
+
+
+USER_TESTS = """
+import asyncio
+import pytest
+from aft import transactional
+
+@transactional
+def order(txn, item):
+    txn[item] = b"ordered"
+
+@transactional
+async def order_soon(txn, item):
+    await txn.put(item, b"ordered")
+
+@pytest.mark.parametrize("item", ["lamp", "desk"])
+def test_order(aft, item):
+    order(item)
+    asyncio.run(order_soon("chair"))
+    assert aft.values == {item: b"ordered", "chair": b"ordered"}
+    print("ran on", type(aft).__name__)
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "kinds"),
+    [([], ["FakeAft"] * 2), (["--aft", "both"], ["FakeAft"] * 2 + ["MemorySidecar"] * 2)],
+)
+def test_the_fixture_is_an_empty_default_sidecar(
+    tmp_path: Path, options: list[str], kinds: list[str]
+) -> None:
+    if options and BINARY is None:
+        pytest.skip("the daemon is not built")
+    (tmp_path / "test_shop.py").write_text(USER_TESTS)
+    command = [sys.executable, "-m", "pytest", "-qs", "-W", "error", *options]
+    environment = {**os.environ, "AFT_BIN": BINARY or ""}
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert sorted(line.split()[-1] for line in done.stdout.splitlines() if "ran on" in line) == kinds
+
+
+def test_a_sidecar_that_cannot_start_says_why() -> None:
+    with pytest.raises(aft.SidecarUnavailable, match="set AFT_BIN"):
+        MemorySidecar(program="/nonexistent/aft")
+    if BINARY is not None:
+        with pytest.raises(aft.SidecarUnavailable, match="--no-such-option"):
+            MemorySidecar("--no-such-option", program=BINARY)
