@@ -18,7 +18,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Ask(Generic[R]):
     """Send a request. The result is the answer; the driver may raise ``SidecarUnavailable``."""
 
@@ -26,14 +26,14 @@ class Ask(Generic[R]):
     within_s: float
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Pause:
     """Wait. There is no result."""
 
     seconds: float
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class CallFunction:
     """Call the user's function. The result is what the function returns or raises."""
 

@@ -210,7 +210,7 @@ def _decide(settings: Settings, request: Commit | Abort, until: float | None) ->
         if settings.clock() + wait_s >= until:
             is_repeatable = isinstance(request, Commit) and request.is_repeatable
             raise OutcomeUnknown(reason or why, transaction_id, str(request.attempt), is_repeatable)
-        _telemetry.log.info("asking again for the outcome of %s: %s", request.attempt, reason or why)
+        _telemetry.report_repeated_commit(request.attempt, reason or why)
         yield from pause(wait_s)
 
 

@@ -126,7 +126,7 @@ def step(
 
 def resolve(settings: Settings, what: str | OutcomeUnknown, deadline: float | None) -> Flow[Outcome]:
     """Find the outcome of a transaction, given its id or its ``OutcomeUnknown``."""
-    until = None if deadline is None else settings.clock() + _checked_deadline(deadline)
+    until = None if deadline is None else settings.clock() + checked_deadline(deadline)
     if isinstance(what, str):
         return _flows.resolve_id(settings, checked_id(what), until)
     if not isinstance(what, OutcomeUnknown):
@@ -149,7 +149,7 @@ def _resolve_attempt(
     return outcome
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class RunOptions:
     """The options of `run` and `run_dag`, which explain them."""
 
@@ -224,7 +224,7 @@ def _run_new(
     settings: Settings, address: object, call: Callable[[Attempt], Any], options: RunOptions
 ) -> Flow[RunResult]:
     """Run a function in a transaction, and retry until the transaction has committed."""
-    until = settings.clock() + _checked_deadline(options.deadline)
+    until = settings.clock() + checked_deadline(options.deadline)
     level, results = settings.level(options.isolation), options.results()
     after = as_tuple(options.after)
     session = Token.merge(after)
@@ -244,7 +244,7 @@ def run_dag(settings: Settings, call: Callable[[str], Any], options: RunOptions)
 
 
 def _run_dag(settings: Settings, call: Callable[[str], Any], options: RunOptions) -> Flow[RunResult]:
-    until = settings.clock() + _checked_deadline(options.deadline)
+    until = settings.clock() + checked_deadline(options.deadline)
     level, results = settings.level(options.isolation), options.results()
 
     def commit_dag(dag: Uncommitted[Any]) -> Flow[RunResult]:
@@ -258,7 +258,7 @@ def _run_dag(settings: Settings, call: Callable[[str], Any], options: RunOptions
     return done if results is None else (yield from results.add_to(settings, done, until))
 
 
-def _checked_deadline(deadline: float) -> float:
+def checked_deadline(deadline: float) -> float:
     """Refuse NaN: such a deadline would never pass. A deadline in the past is allowed."""
     _check_is_number(deadline)
     if math.isnan(deadline):

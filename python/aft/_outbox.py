@@ -55,7 +55,6 @@ class Message:
     payload: bytes
 
 
-@dataclass(frozen=True)
 class Emit(Put):
     """Writes a message."""
 

@@ -102,7 +102,11 @@ class Items:
 
 
 class Request(ABC, Generic[R]):
-    """A request, answered with one message."""
+    """A request, answered with one message.
+
+    Requests are not changed, but their classes are not frozen and not comparable: each method that
+    `dataclass` generates makes the import slower.
+    """
 
     kind: ClassVar[Kind]
 
@@ -149,7 +153,7 @@ class Request(ABC, Generic[R]):
         return _framing.request_frame(number, self.kind.code, self.encode(""))
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Start(Request[Tag]):
     """Begin a transaction, or a new attempt under the given transaction id.
 
@@ -182,7 +186,7 @@ class Start(Request[Tag]):
         return Abort(answer.id) if answer.status is Status.RUNNING and answer.id else None
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class _AttemptRequest(Request[Tag]):
     attempt: str
 
@@ -197,7 +201,7 @@ class _AttemptRequest(Request[Tag]):
         return tag if is_own else None
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Commit(_AttemptRequest):
     """Commit an attempt, or ask for its outcome again."""
 
@@ -221,7 +225,6 @@ class Commit(_AttemptRequest):
         return request.SerializeToString()
 
 
-@dataclass(frozen=True)
 class Abort(_AttemptRequest):
     """Abort an attempt."""
 
@@ -231,7 +234,7 @@ class Abort(_AttemptRequest):
         return f"{self.attempt}~{reply_to}".encode()
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Continue(Request[Tag]):
     """Continue a transaction that ran on the node ``upstream``."""
 
@@ -257,7 +260,7 @@ class Continue(Request[Tag]):
         return Tag(self.attempt, Status.RUNNING, address, error, detail)
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class _KeyRequest(Request[Items]):
     attempt: str | None
     number: str = field(default_factory=lambda: str(next(_request_numbers)), kw_only=True)
@@ -288,7 +291,7 @@ class _KeyRequest(Request[Items]):
         return request
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Get(_KeyRequest):
     """Read keys."""
 
@@ -304,7 +307,7 @@ class Get(_KeyRequest):
         return request.SerializeToString()
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Put(_KeyRequest):
     """Write keys. A value is plain bytes, or a lattice type with a serialized lattice value."""
 
@@ -369,7 +372,7 @@ class Page:
     detail: str = ""
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Scan(Request[Page]):
     """List keys in order. Only the socket ``call`` takes this request."""
 
@@ -413,7 +416,6 @@ class Scan(Request[Page]):
         return Page(items, answer.next, answer.error, answer.detail)
 
 
-@dataclass(frozen=True)
 class AskLimits(Request[Limits]):
     """Ask for the sidecar's limits. Only the socket ``call`` answers this request."""
 

@@ -7,7 +7,6 @@ value.
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -30,6 +29,7 @@ from aft.errors import (
     quoted,
     shortened,
 )
+from aft.ids import sha256
 from aft.policy import RetryPolicy
 from aft.tokens import commits_of
 
@@ -155,7 +155,7 @@ def _digest(fingerprint: str | bytes) -> bytes:
     if not isinstance(fingerprint, (str, bytes)):
         raise WrongType(f"fingerprint must be str or bytes, not {type(fingerprint).__name__}")
     text = fingerprint.encode() if isinstance(fingerprint, str) else fingerprint
-    return hashlib.sha256(text).digest()
+    return sha256(text)
 
 
 def _find(settings: Settings, done: RunResult, until: float) -> Flow[bytes | None]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 import importlib
-import logging
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -17,23 +16,31 @@ from aft.errors import AftError, Conflict, quoted
 from aft.policy import Retry
 
 if TYPE_CHECKING:
+    import logging
+
     from aft._effects import Flow
     from aft._flows import RunResult
-
-log = logging.getLogger("aft")
 
 _API = "opentelemetry.trace"
 
 
+def logger() -> logging.Logger:
+    """Give the client's logger. A program without failures does not pay for the import."""
+    import logging
+
+    return logging.getLogger("aft")
+
+
 def report_retry(retry: Retry, hook: Callable[[Retry], object] | None) -> None:
     """Report that a try has failed, and that another one follows."""
-    # Conflicts are a part of normal work.
-    level = logging.DEBUG if isinstance(retry.error, Conflict) else logging.INFO
-    if log.isEnabledFor(level):
+    # A program that has not imported `logging` has no handler for these levels.
+    if "logging" in sys.modules:
         why = retry.error.message if isinstance(retry.error, AftError) else retry.error
         which = "a new transaction" if retry.id is None else f"transaction {quoted(retry.id)}"
         text = "try %d of %s has failed, the next one begins in %.3f s: %s"
-        log.log(level, text, retry.failures, which, retry.pause_s, why)
+        # Conflicts are a part of normal work.
+        log = logger().debug if isinstance(retry.error, Conflict) else logger().info
+        log(text, retry.failures, which, retry.pause_s, why)
     if _API in sys.modules:
         facts = {"error.type": _code_of(retry.error), "aft.pause_s": retry.pause_s}
         _api().get_current_span().add_event("aft.retry", facts)
@@ -42,7 +49,13 @@ def report_retry(retry: Retry, hook: Callable[[Retry], object] | None) -> None:
             hook(retry)
         except Exception:
             # A broken counter must not change the outcome of a transaction.
-            log.exception("on_retry has raised")
+            logger().exception("on_retry has raised")
+
+
+def report_repeated_commit(attempt: str, why: str) -> None:
+    """Report that the outcome of a commit is not known, and that the client asks again."""
+    if "logging" in sys.modules:
+        logger().info("asking again for the outcome of %s: %s", attempt, why)
 
 
 def traced(name: str, run: Flow[RunResult]) -> Flow[RunResult]:

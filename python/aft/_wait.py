@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from aft._ipc import is_from_signal_handler
 
@@ -18,12 +18,17 @@ if TYPE_CHECKING:
 SOCKET_WAIT_MIN_S = 0.001
 """A socket time-out of 0 would mean not to wait at all."""
 
-Lock = threading.RLock
+Lock: TypeAlias = threading.RLock
 """Guards a socket that several threads use, and signal handlers that interrupt them."""
 
 
 CANCELLED: tuple[type[BaseException], ...] = ()
 """Only asyncio tasks can be cancelled."""
+
+
+def lock_domain() -> object:
+    """Name the callers that can share a lock: all threads."""
+    return None
 
 
 def acquire(lock: threading.RLock, until: float) -> bool:

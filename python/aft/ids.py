@@ -11,11 +11,9 @@ time and refuses an older id.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import time
-import uuid
 
 from aft.errors import InvalidRequest, WrongType, quoted
 
@@ -84,7 +82,7 @@ def name_of_id(id: str) -> str:  # noqa: A002
     readable = whole[:_READABLE_BYTES_MAX]
     # Do not cut an escaped byte in two.
     cut = readable.rfind("=", _READABLE_BYTES_MAX - 2)
-    return f"{readable[:cut] if cut >= 0 else readable}=x{hashlib.sha256(id.encode()).hexdigest()}"
+    return f"{readable[:cut] if cut >= 0 else readable}=x{sha256(id.encode()).hex()}"
 
 
 def id_from_request(text: str) -> str:
@@ -124,7 +122,7 @@ def successor(id: str) -> str:  # noqa: A002
     the transaction still takes effect once. The successor has the age of ``id``, so both expire
     together.
     """
-    digest = hashlib.sha256(b"aft successor " + id.encode()).digest()
+    digest = sha256(b"aft successor " + id.encode())
     created = created_ms(id)
     if created is None:
         return f"next-{digest[:16].hex()}"
@@ -133,7 +131,7 @@ def successor(id: str) -> str:  # noqa: A002
 
 def created_ms(id: str) -> int | None:  # noqa: A002
     """Give the time in an id, in milliseconds since the Unix epoch; ``None`` if the id has none."""
-    return uuid.UUID(id).int >> 80 if _UUID7.fullmatch(id) else None
+    return int(id[:8] + id[9:13], 16) if _UUID7.fullmatch(id) else None
 
 
 def _uuid7(unix_ms: int, random: bytes) -> str:
@@ -141,4 +139,13 @@ def _uuid7(unix_ms: int, random: bytes) -> str:
     # 48 bits of time, 4 of version, 12 random, 2 of variant, 62 random.
     number = (unix_ms & (1 << 48) - 1) << 80 | 7 << 76 | (tail >> 62 & 0xFFF) << 64
     number |= 0b10 << 62 | tail & (1 << 62) - 1
-    return str(uuid.UUID(int=number))
+    digits = f"{number:032x}"
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+
+
+def sha256(data: bytes) -> bytes:
+    """Hash data."""
+    # Few programs need a hash, and the import loads OpenSSL.
+    import hashlib
+
+    return hashlib.sha256(data).digest()

@@ -45,6 +45,7 @@ def test_the_blocking_client_is_that_of_the_asyncio_client(tmp_path: Path) -> No
         "_channels.py",
         "_driver.py",
         "_round_trip.py",
+        "_turns.py",
         "_zmq_channels.py",
         "client.py",
         "decorator.py",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -11,6 +13,7 @@ from typing import Any
 import pytest
 
 import aft
+import aft.aio
 from aft.testing import FakeAft, Fault
 from tests.world import World
 
@@ -87,6 +90,37 @@ def test_a_counter_loses_nothing(world: World) -> None:
         sums = list(pool.map(lambda _: world.client.increment("count"), range(60)))
     assert sorted(sums) == list(range(1, 61))
     assert world.client.get("count") == b"60"
+
+
+def test_updates_of_one_process_take_turns(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("aft.aio._turns.TURN_WAIT_S", 600)
+    calls = []
+
+    def append(old: bytes | None) -> bytes:
+        calls.append(old)
+        return (old or b"") + b"x"
+
+    async def use(client: aft.aio.AsyncClient) -> None:
+        await asyncio.gather(*(client.update("a", append, deadline=600) for _ in range(20)))
+
+    world.awaited(use)
+    assert calls == [None, *(b"x" * count for count in range(1, 20))]
+
+
+def test_an_update_that_hangs_does_not_hold_up_the_others(world: World) -> None:
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def hangs(old: bytes | None) -> bytes:
+        has_begun.set()
+        may_end.wait(120)
+        return b"%d" % (int(old or 0) + 10)
+
+    with ThreadPoolExecutor(1) as pool:
+        slow = pool.submit(world.client.update, "count", hangs, deadline=600)
+        assert has_begun.wait(120)
+        assert world.client.increment("count") == 1
+        may_end.set()
+        assert slow.result() == b"11"
 
 
 def test_runs_retry_conflicts(world: World) -> None:

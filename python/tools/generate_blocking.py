@@ -26,6 +26,7 @@ MODULES = {
     "_channels": "_channels",
     "_zmq_channels": "_zmq_channels",
     "_autocommit": "_autocommit",
+    "_turns": "_turns",
 }
 """Names of the modules in aft/aio, and in aft."""
 
@@ -41,6 +42,7 @@ REPLACEMENTS = (
     (r"\b__a(enter|exit)__", r"__\1__"),
     # Names and types.
     (r"\bAsync(?=[A-Z])", ""),
+    (r"\basynccontextmanager\b", "contextmanager"),
     (r"\baclose\b", "close"),
     (r"_coroutine_function\b", "_function"),
     (r"\bAwaitable, ", ""),

@@ -29,6 +29,9 @@ default `bytes`. `Value` is `bytes`, `bytearray` or `memoryview`. Durations are 
 MODULES: dict[str, list[str] | None] = {"aft": None, "aft.aio": ["AsyncMap"], "aft.testing": None}
 """The modules of the page, with their names. ``None`` stands for all public names."""
 
+FIRST = ("Client", "Transaction", "transactional", "Transactional", "use", "Map", "Result")
+"""The names that most readers look for."""
+
 OPERATORS = ("__call__", "__getitem__", "__setitem__", "__delitem__", "__contains__")
 LINE_LENGTH = 100
 
@@ -163,7 +166,8 @@ def paragraphs() -> Iterator[str]:
     yield HEAD
     for public, names in MODULES.items():
         yield f"## `{public}`"
-        for name in names or public_names(public):
+        every = names or public_names(public)
+        for name in dict.fromkeys([*(name for name in FIRST if name in every), *every]):
             found = definition(public, name)
             assert found, f"{public}.{name} is not defined"
             module, node = found

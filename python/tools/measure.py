@@ -45,8 +45,11 @@ for _ in range({count}):
 def import_time() -> None:
     """Print the median of 21 imports, each in a new process."""
     program = "import time; t = time.process_time(); import aft; print(time.process_time() - t)"
-    times_s = [float(subprocess.check_output([sys.executable, "-c", program])) for _ in range(21)]
-    print(f"import aft: {statistics.median(times_s) * 1000:.0f} ms")
+    # An installed package has its bytecode.
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
+    command = [sys.executable, "-c", program]
+    times_ms = [float(subprocess.check_output(command, env=environment)) * 1000 for _ in range(21)]
+    print(f"import aft: median {statistics.median(times_ms):.0f} ms, least {min(times_ms):.0f} ms")
 
 
 def instructions() -> None:

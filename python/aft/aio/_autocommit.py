@@ -14,9 +14,9 @@ from aft._lifetime import lifetime_of
 from aft._operations import RunOptions
 from aft._outbox import Consumer, Message
 from aft._scans import Scanner
-from aft._stored_results import Serializer
 from aft.aio._driver import AsyncDriver
 from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction
+from aft.aio._turns import turn
 from aft.codecs import BYTES, V, Value, decoded, encoded
 from aft.errors import AlreadyCommitted
 from aft.results import Result
@@ -136,7 +136,11 @@ class AsyncAutocommit(Generic[V]):
             await stored.put(key, data, ttl=ttl)
             return data
 
-        data = (await self._run(change, self._guarded(id, deadline, "bytes"))).value
+        data = (
+            await self._run_guarded(
+                key, change, RunOptions(id=id, deadline=deadline, serializer="bytes")
+            )
+        ).value
         return None if data is None else decoded(codec, key, bytes(data))
 
     async def increment(
@@ -160,16 +164,20 @@ class AsyncAutocommit(Generic[V]):
             await stored.put(key, b"%d" % total, ttl=ttl)
             return total
 
-        done = await self._run(add, self._guarded(id, deadline, "json"))
+        done = await self._run_guarded(key, add, RunOptions(id=id, deadline=deadline))
         if done.value is None:
             raise AlreadyCommitted("the increment has taken effect, and its sum was not stored", done.id)
         return done.value
 
-    def _guarded(self, chosen_id: str | None, deadline: float, serializer: Serializer) -> RunOptions:
-        """Make the options of a run that loses no update."""
-        return RunOptions(
-            id=chosen_id, deadline=deadline, isolation=self._guarded_isolation(), serializer=serializer
-        )
+    async def _run_guarded(
+        self, key: str, function: Callable[[AsyncTransaction[V]], Awaitable[T]], options: RunOptions
+    ) -> Result[T]:
+        """Run a function that reads and writes one key, and lose no other update."""
+        key, deadline = _key_values.checked_key(key), _operations.checked_deadline(options.deadline)
+        options.isolation = self._guarded_isolation()
+        async with turn(self._driver.address, key, deadline) as left_s:
+            options.deadline = left_s
+            return await self._run(function, options)
 
     def _guarded_isolation(self) -> Isolation:
         return max(self._settings.isolation, Level.UPDATE_ATOMIC).isolation

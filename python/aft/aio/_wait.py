@@ -23,6 +23,11 @@ CANCELLED = (asyncio.CancelledError,)
 """What a cancelled task raises where it waits."""
 
 
+def lock_domain() -> object:
+    """Name the callers that can share a lock: the tasks of one event loop."""
+    return asyncio.get_running_loop()
+
+
 async def acquire(lock: asyncio.Lock | asyncio.Semaphore, until: float) -> bool:
     """Acquire a lock; ``False`` if that takes too long.
 
