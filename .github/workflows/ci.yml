@@ -27,6 +27,23 @@ jobs:
       - run: rustup toolchain install stable --profile default && rustup default stable
       - run: .ci/run
 
+  # The job above tests the client with the real sidecar, on one version of Python.
+  pythons:
+    name: Python ${{ matrix.python }}
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.10", "3.11", "3.13", "3.14"]
+    steps:
+      - uses: actions/checkout@v7.0.1
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python/tools/test-pythons python
+
   minimum-rust:
     name: Oldest supported Rust
     if: github.event_name != 'schedule'

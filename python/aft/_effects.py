@@ -51,7 +51,9 @@ def ask(request: Request[R], within_s: float) -> Flow[R]:
     except SidecarUnavailable as error:
         if error.sent and request.can_take_effect:
             raise
-        raise SidecarAway(error.message, error.id, error.sent) from error.__cause__
+        away = SidecarAway(error.message, error.id, error.sent)
+        away.hint = error.hint
+        raise away from error.__cause__
     return answer
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 if TYPE_CHECKING:
     from aft.tokens import Token
@@ -65,7 +65,7 @@ class AftError(RuntimeError):
     code: str = "INTERNAL"
     """Names the error for programs and metrics. gRPC and HTTP have the same codes."""
 
-    hint: ClassVar[str] = "see the message and the sidecar's log"
+    hint: str = "see the message and the sidecar's log"
     """What the caller should do."""
 
     key: str | None = None

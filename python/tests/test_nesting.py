@@ -136,6 +136,12 @@ def test_blocks_may_end_in_any_order_and_context() -> None:
     assert not client.run(write).joined
 
 
+def test_no_call_joins_a_block_that_can_never_end() -> None:
+    client = FakeAft().client()
+    client.transaction().__enter__()
+    assert not client.run(write).joined
+
+
 def test_tasks_and_their_threads_join(world: World) -> None:
     async def use(client: aft.aio.AsyncClient) -> None:
         inner = aft.transactional(client=client)(write_soon)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.metadata
 import json
 import logging
 import pickle
@@ -10,6 +9,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -163,7 +163,10 @@ def test_a_run_is_one_span_with_its_retries() -> None:
 
 
 def test_the_version_is_that_of_the_package() -> None:
-    assert aft.__version__ == importlib.metadata.version("aft")
+    assert (
+        f'\nversion = "{aft.__version__}"\n'
+        in (Path(__file__).parents[1] / "pyproject.toml").read_text()
+    )
 
 
 def test_the_sidecar_says_what_it_can_do(world: World) -> None:

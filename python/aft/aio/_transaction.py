@@ -273,3 +273,8 @@ class AsyncTransactionScope(Generic[V]):
             raise
         if span is not None:
             _telemetry.end_span(span, block.attempt.id, error)
+
+    def __del__(self) -> None:
+        # The block was entered and can never end, so later calls must not join its transaction.
+        if self._block is not None:
+            self._block.is_open = False
