@@ -79,6 +79,8 @@ class Attempt:
         self._doubtful_calls: dict[object, BaseException | None] = {}
         #: Number of writes that have begun.
         self._writes = 0
+        #: Keys whose last write here was a delete. A scan may have read them before.
+        self.deleted_keys: set[str] = set()
 
     @property
     def is_running(self) -> bool:
@@ -152,7 +154,11 @@ class Attempt:
     ) -> Flow[None]:
         """Write keys. Other transactions see the writes after the commit."""
         write = _key_values.write(self.settings, self.attempt_id, writes, lifetime, codec)
-        return self._write(write, len(writes))
+        yield from self._write(write, len(writes))
+        if lifetime.deletes:
+            self.deleted_keys.update(writes)
+        elif self.deleted_keys:
+            self.deleted_keys.difference_update(writes)
 
     def _write(self, write: Flow[T], keys: int) -> Flow[T]:
         self._check_running()

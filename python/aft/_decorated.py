@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import sys
@@ -16,6 +17,8 @@ from aft._stored_results import Serializer
 from aft.policy import RetryPolicy
 
 _COPIED = ("__module__", "__name__", "__qualname__", "__doc__")
+_RECEIVERS = ("self", "cls")
+"""A function whose first parameter has such a name takes the transaction second."""
 
 
 @dataclass(frozen=True)
@@ -50,6 +53,9 @@ class Decorated:
         functools.update_wrapper(self, function, _COPIED)  # type: ignore[arg-type]
         # Another decorator may have left a signature that shows the transaction.
         vars(self).pop("__signature__", None)
+        # From Python 3.14 on, annotations can name what does not exist yet. `__getattr__` serves these.
+        with contextlib.suppress(NameError, AttributeError):
+            self.__annotations__ = _annotations_of(function)
         self._function = function
         self._options = options
         self._is_class_method = is_class_method
@@ -73,7 +79,7 @@ class Decorated:
             if name == "__signature__":
                 return _without_transaction(inspect.signature(self._function))
             if name == "__annotations__":
-                return _annotations_of(self.__signature__)
+                return _annotations_of(self._function)
             if name == "__globals__":
                 return inspect.unwrap(self._function).__globals__
             if name in ("__code__", "__defaults__", "__kwdefaults__"):
@@ -125,13 +131,16 @@ def _find(module: str, name: str) -> object:
 
 def _without_transaction(signature: inspect.Signature) -> inspect.Signature:
     parameters = list(signature.parameters.values())
-    at = 1 if parameters and parameters[0].name in ("self", "cls") else 0
+    at = 1 if parameters and parameters[0].name in _RECEIVERS else 0
     if at < len(parameters) and parameters[at].kind is not inspect.Parameter.VAR_POSITIONAL:
         del parameters[at]
     return signature.replace(parameters=parameters)
 
 
-def _annotations_of(signature: inspect.Signature) -> dict[str, Any]:
-    found = {name: parameter.annotation for name, parameter in signature.parameters.items()}
-    found["return"] = signature.return_annotation
-    return {name: one for name, one in found.items() if one is not signature.empty}
+def _annotations_of(function: Any) -> dict[str, Any]:
+    """Leave out the transaction. This runs for each bound method, so it makes no signature."""
+    code = inspect.unwrap(function).__code__
+    names = code.co_varnames[: code.co_argcount]
+    is_method = inspect.ismethod(function) or (names and names[0] in _RECEIVERS)
+    hidden = names[1:2] if is_method else names[:1]
+    return {name: one for name, one in function.__annotations__.items() if name not in hidden}

@@ -189,6 +189,9 @@ class Transaction(Subscripts[V]):
         The scan is a part of the transaction's reads: it shows all writes of another transaction below
         the prefix or none. It shows the transaction's own writes and deletes. ``start_after`` is a key:
         the scan continues behind it. ``limit`` is the most keys that the scan shows.
+
+        The loop may delete keys, and the scan does not show them afterwards. The scan reads ahead, so it
+        can miss the loop's other writes.
         """
         return self._scan(Scanner(prefix, start_after, limit, values, self._codec))
 
@@ -198,7 +201,9 @@ class Transaction(Subscripts[V]):
 
     def _scan(self, scanner: Scanner) -> Iterator[Any]:
         while not scanner.is_done:
-            yield from self._driver.drive(self._attempt.scan(scanner))
+            for found in self._driver.drive(self._attempt.scan(scanner)):
+                if (found if isinstance(found, str) else found[0]) not in self._attempt.deleted_keys:
+                    yield found
 
     def emit(self, topic: str, payload: Value) -> str:
         """Send a message if the transaction commits. `Client.consume` receives the message.

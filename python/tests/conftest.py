@@ -8,6 +8,10 @@ from pathlib import Path
 import pytest
 
 import aft
+
+# The client imports these at its first request to the original AFT. Some tests have short deadlines.
+import aft._zmq_channels
+import aft.aio._zmq_channels
 from aft.testing import FakeAft
 from tests.responder import Responder
 from tests.sidecar import BINARY, Sidecar

@@ -25,7 +25,7 @@ def test_a_key_has_a_limit(world: World) -> None:
 
 def test_a_request_has_a_limit_of_keys(world: World) -> None:
     with pytest.raises(aft.InvalidRequest, match="65537 keys, at most 65536"):
-        world.client.get_many(map(str, range(65_537)))
+        world.client_with(deadline=120).get_many(map(str, range(65_537)))
 
 
 def test_a_value_has_a_limit(world: World) -> None:

@@ -111,6 +111,18 @@ def test_a_scan_shows_the_transactions_own_writes_and_deletes(world: World) -> N
     assert list(client.scan("k/")) == []
 
 
+def test_a_scan_does_not_show_what_its_loop_has_deleted(world: World) -> None:
+    world.client.put_many(dict.fromkeys("abcd", b"1"))
+    seen = []
+    with world.client.transaction() as txn:
+        for key in txn.scan():
+            seen.append(key)
+            if key == "a":
+                txn.delete_many(["a", "b", "d"])
+                txn.put("d", b"1")
+    assert seen == ["a", "c", "d"]
+
+
 def test_a_scan_shows_all_of_a_transaction_or_nothing(world: World) -> None:
     client = world.client
     keys = [f"k/{number:04}" for number in range(PAGE_KEYS + 10)]

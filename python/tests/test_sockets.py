@@ -21,7 +21,7 @@ from aft._requests import ORIGINAL_KINDS, Kind
 from aft._wire import anna_pb2 as anna
 from tests.responder import Responder, forked, until
 
-SOON = 0.05
+SOON = 0.4
 
 
 def nothing(address: str, reply: bytes) -> list[tuple[str, bytes]]:

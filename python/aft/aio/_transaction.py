@@ -188,6 +188,9 @@ class AsyncTransaction(AsyncSubscripts[V]):
         The scan is a part of the transaction's reads: it shows all writes of another transaction below
         the prefix or none. It shows the transaction's own writes and deletes. ``start_after`` is a key:
         the scan continues behind it. ``limit`` is the most keys that the scan shows.
+
+        The loop may delete keys, and the scan does not show them afterwards. The scan reads ahead, so it
+        can miss the loop's other writes.
         """
         return self._scan(Scanner(prefix, start_after, limit, values, self._codec))
 
@@ -198,7 +201,8 @@ class AsyncTransaction(AsyncSubscripts[V]):
     async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
         while not scanner.is_done:
             for found in await self._driver.drive(self._attempt.scan(scanner)):
-                yield found
+                if (found if isinstance(found, str) else found[0]) not in self._attempt.deleted_keys:
+                    yield found
 
     async def emit(self, topic: str, payload: Value) -> str:
         """Send a message if the transaction commits. `AsyncClient.consume` receives the message.
