@@ -32,6 +32,7 @@ from aft.transaction import ANY_VALUE, AnyValue, Transaction, TransactionScope
 __all__ = ["Client"]
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Client:
@@ -230,6 +231,12 @@ class Client:
         options = RunOptions(retries, id, (), deadline, isolation, serializer, fingerprint)
         done = self._driver.drive(_operations.run_dag(self._settings, dag, options))
         return Result(done.id, done.value, done.replayed, done.attempts, done.token)
+
+    def function(self, body: F, /) -> F:
+        """Let DAGs call a function, which then uses this client. See `aft.dag.function`."""
+        from aft import dag  # It imports this module, and most programs do not need it.
+
+        return dag.function(body, client=self)
 
     def resolve(self, what: str | OutcomeUnknown, *, deadline: float | None = None) -> Outcome:
         """Find the outcome of a transaction, given its ``OutcomeUnknown`` or its id.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import itertools
+import re
 import struct
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -26,7 +27,11 @@ _WITH_ID = b"\x02"
 _WITH_ISOLATION = b"\x03"
 """The token has an id, which may be empty, and an isolation."""
 
-_VERSIONS = (_VERSION, _WITH_ID, _WITH_ISOLATION)
+_WITH_TRACE = b"\x04"
+"""The token has an id, which may be empty, an isolation and a traceparent."""
+
+_VERSIONS = (_VERSION, _WITH_ID, _WITH_ISOLATION, _WITH_TRACE)
+_TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _LENGTH = struct.Struct(">H")
 
 
@@ -53,6 +58,9 @@ class Token:
     isolation: Isolation = "read-atomic"
     """The isolation with which the running transaction must commit."""
 
+    traceparent: str = ""
+    """The trace of the running transaction, as W3C's header of this name. `aft.dag` sets it."""
+
     def __post_init__(self) -> None:
         if len(self.commits) > COMMITS_MAX:
             object.__setattr__(self, "commits", self.commits[-COMMITS_MAX:])
@@ -65,8 +73,11 @@ class Token:
             body = text if text.startswith(_VERSIONS) else _from_base64(text)
             attempt, node, *rest = _fields(body)
             id = "" if body.startswith(_VERSION) else rest.pop(0).decode()  # noqa: A001
-            level = Level.parse(rest.pop(0).decode()) if body.startswith(_WITH_ISOLATION) else Level(0)
-            token = cls(attempt.decode("ascii"), node.decode("ascii"), tuple(rest), id, level.isolation)
+            has_isolation = body.startswith((_WITH_ISOLATION, _WITH_TRACE))
+            level = Level.parse(rest.pop(0).decode()) if has_isolation else Level(0)
+            trace = rest.pop(0).decode() if body.startswith(_WITH_TRACE) else ""
+            names = attempt.decode("ascii"), node.decode("ascii")
+            token = cls(*names, tuple(rest), id, level.isolation, trace)
             token._check()
         except (ValueError, LookupError, DecodeError, InvalidRequest):
             raise InvalidRequest(
@@ -94,6 +105,8 @@ class Token:
         version = _WITH_ID if self.id else _VERSION
         if self.isolation != "read-atomic":
             own, version = (self.id, self.isolation), _WITH_ISOLATION
+        if self.traceparent:
+            own, version = (self.id, self.isolation, self.traceparent), _WITH_TRACE
         texts = (self.attempt, self.node, *own)
         fields = (*(text.encode() for text in texts), *self.commits)
         return version + b"".join(_LENGTH.pack(len(field)) + field for field in fields)
@@ -112,6 +125,8 @@ class Token:
         if self.attempt:
             ids.checked_attempt_id(self.attempt)
         if self.id and ids.name_of_id(ids.checked_id(self.id)) != ids.name_of_attempt(self.attempt):
+            raise ValueError
+        if self.traceparent and not _TRACEPARENT.fullmatch(self.traceparent):
             raise ValueError
         for commit in self.commits:
             ids.checked_attempt_id(attempt_of_commit(commit))

@@ -23,6 +23,7 @@ TOKENS = [
     aft.Token("order:17.3f", "10.0.0.7:200"),
     aft.Token("x.1", "[::1]:7", (commit("a"), commit("b.1"))),
     aft.Token(commits=(commit("a"),)),
+    aft.Token("x.1", "n", (commit("a"),), traceparent=f"00-{'a' * 32}-{'b' * 16}-01"),
 ]
 
 
@@ -44,6 +45,7 @@ def test_it_comes_back_from_every_form(token: aft.Token) -> None:
         *(b"", b"\x01\x00", b"\x01\x00\x05abc"),
         bytes(aft.Token("x.1", "")),
         bytes(aft.Token("a b", "n")),
+        bytes(aft.Token("x.1", "n", traceparent="no\r\ntrace")),
         bytes(aft.Token("", "", (b"\xff",))),
     ],
 )

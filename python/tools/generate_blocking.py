@@ -27,6 +27,8 @@ MODULES = {
 """Names of the modules in aft/aio, and in aft."""
 
 REPLACEMENTS = (
+    # Lines that only the blocking module has.
+    (r"# blocking: ?", ""),
     # Modules.
     *((rf"\baft\.aio\.{source}\b", f"aft.{target}") for source, target in MODULES.items()),
     (r"\baft\.aio\b", "aft"),

@@ -31,6 +31,7 @@ from aft.tokens import Tokens, as_tuple
 __all__ = ["AsyncClient"]
 
 T = TypeVar("T")
+# blocking: F = TypeVar("F", bound=Callable[..., Any])
 
 
 class AsyncClient:
@@ -233,6 +234,12 @@ class AsyncClient:
         options = RunOptions(retries, id, (), deadline, isolation, serializer, fingerprint)
         done = await self._driver.drive(_operations.run_dag(self._settings, dag, options))
         return Result(done.id, done.value, done.replayed, done.attempts, done.token)
+
+    # blocking: def function(self, body: F, /) -> F:
+    # blocking:     """Let DAGs call a function, which then uses this client. See `aft.dag.function`."""
+    # blocking:     from aft import dag  # It imports this module, and most programs do not need it.
+    # blocking:
+    # blocking:     return dag.function(body, client=self)
 
     async def resolve(self, what: str | OutcomeUnknown, *, deadline: float | None = None) -> Outcome:
         """Find the outcome of a transaction, given its ``OutcomeUnknown`` or its id.

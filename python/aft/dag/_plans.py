@@ -1,0 +1,275 @@
+"""One try at a plan: starts each call when its inputs are there, and tracks which branches are joined.
+
+All of this runs in the thread of the plan, so there are no locks.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import functools
+import operator
+import time
+from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from queue import Empty, SimpleQueue
+from typing import Any, Concatenate, Generic, NoReturn, TypeVar
+
+from aft import _user_functions
+from aft.dag._errors import FunctionLost, RemoteTraceback, UnjoinedBranch
+from aft.dag._functions import AnyFunction, check_is_function, name_of
+from aft.dag._platforms import Platform
+from aft.dag._tasks import Reply, Task, is_in_function
+from aft.errors import InvalidRequest
+from aft.results import Uncommitted
+from aft.tokens import Token
+from aft.transaction import Transaction
+
+T = TypeVar("T")
+
+CALLS_MAX = 10_000
+"""How many calls one try at a plan may make."""
+
+NAMED_MAX = 5
+"""How many branches an error names."""
+
+_current: contextvars.ContextVar[Schedule] = contextvars.ContextVar("aft.dag.schedule")
+
+
+class Branch(Generic[T]):
+    """The future value of a call, together with the reads and writes of its function."""
+
+    def __init__(self, schedule: Schedule, called: _Call) -> None:
+        self._schedule = schedule
+        self._call = called
+
+    def result(self) -> T:
+        """Wait for the value, and join the branch: later calls see its writes."""
+        value: T = gather(self)[0]
+        return value
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("a branch is not its value: use its result()")
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a branch is replaced by its value only in a plain list, tuple or dict")
+
+    def __repr__(self) -> str:
+        return f"<Branch {self._call.number} of {name_of(self._call.function)}>"
+
+
+def call(
+    function: Callable[Concatenate[Transaction, ...], T], /, *args: Any, **kwargs: Any
+) -> Branch[T]:
+    """Call a function as a part of the running DAG, without waiting for it.
+
+    An argument can be a `Branch`, also inside lists, tuples and the values of dicts. Then the function
+    starts after that branch, receives its value, and sees its writes. The function also sees the writes
+    of all branches that the plan has gathered before.
+    """
+    check_is_function(function)
+    return _schedule().add(function, args, kwargs)
+
+
+def gather(*branches: Branch[Any] | list[Branch[Any]]) -> list[Any]:
+    """Wait for branches and return their values. Later calls see the writes of these branches.
+
+    Raises the exception of the first function of the DAG that has failed. Then the DAG cannot commit,
+    even if the plan handles the exception.
+    """
+    for one in branches:
+        if not isinstance(one, (Branch, list)):
+            raise TypeError(
+                f"gather takes branches, not {type(one).__name__!r}: write gather(*branches)"
+            )
+    values: list[Any] = _schedule().join(list(branches))
+    return values
+
+
+def _schedule() -> Schedule:
+    schedule = _current.get(None)
+    if schedule is None or is_in_function.get():
+        raise InvalidRequest(
+            "only a plan can call and gather, in the thread of aft.dag.run; "
+            "a function calls another one directly, with its transaction"
+        )
+    return schedule
+
+
+@dataclass(eq=False)
+class _Call:
+    """A call of a function. The call with the number 0 is the start of the transaction."""
+
+    number: int
+    function: AnyFunction
+    arguments: tuple[tuple[Any, ...], Mapping[str, Any]] = field(default_factory=lambda: ((), {}))
+    #: The calls whose branches this call continues. None of them is an ancestor of another one.
+    parents: list[_Call] = field(default_factory=list)
+    #: The calls that wait for this call.
+    children: list[_Call] = field(default_factory=list)
+    #: Bit n is set if the call with the number n comes before this call.
+    ancestors: int = 0
+    value: Any = None
+    #: The token of the branch; ``None`` until the function has ended.
+    token: Token | None = None
+
+
+class Schedule:
+    """The calls of one try at a plan."""
+
+    def __init__(self, token: Token, id: str, on: Platform, timeout_s: float) -> None:  # noqa: A002
+        self._id = id
+        self._platform = on
+        self._timeout_s = timeout_s
+        self._calls = [_Call(0, lambda: None, token=token)]
+        #: The last calls that the plan has joined. Each new call continues them.
+        self._joined = self._calls[:]
+        #: The started calls with their futures and deadlines, the earliest first.
+        self._running: dict[_Call, tuple[Future[Reply], float]] = {}
+        self._ended: SimpleQueue[_Call] = SimpleQueue()
+        self._failure: BaseException | None = None
+
+    def run(self, plan: Callable[[], Any]) -> Uncommitted[Any]:
+        """Run the plan. Returns its value and the tokens of the branches to commit."""
+        outer = _current.set(self), is_in_function.set(False)
+        try:
+            value = self.join(_user_functions.call_function(plan))
+            self._check_all_joined()
+            return Uncommitted(value, _tokens_of(self._joined))
+        finally:
+            _current.reset(outer[0])
+            is_in_function.reset(outer[1])
+            for future, _ in self._running.values():
+                future.cancel()
+
+    def add(self, function: AnyFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Branch[Any]:
+        """Add a call, and start it if its inputs are there."""
+        if len(self._calls) > CALLS_MAX:
+            raise InvalidRequest(f"a plan may make at most {CALLS_MAX} calls", self._id)
+        # A copy, since the plan may change a list before the call starts.
+        arguments = _replaced((args, kwargs), lambda branch: branch)
+        parents = _latest([*self._joined, *self._calls_in(arguments)])
+        added = _Call(len(self._calls), function, arguments, parents, ancestors=_history(parents))
+        self._calls.append(added)
+        for parent in parents:
+            parent.children.append(added)
+        self._advance(lambda: self._start_if_ready(added))
+        return Branch(self, added)
+
+    def join(self, given: Any) -> Any:
+        """Wait for the branches in a value, and replace them by their values."""
+        calls = self._calls_in(given)
+        self._advance(lambda: self._wait_for(calls))
+        self._joined = _one_for_each_token(_latest([*self._joined, *calls]))
+        return _with_values(given)
+
+    def _advance(self, action: Callable[[], None]) -> None:
+        """Start or await calls. The first failure is final: its function may have left some writes."""
+        if self._failure is not None:
+            raise self._failure
+        try:
+            action()
+            while not self._ended.empty():
+                self._receive()
+        except BaseException as error:
+            self._failure = error
+            raise
+
+    def _calls_in(self, given: Any) -> list[_Call]:
+        found: list[Branch[Any]] = []
+        _replaced(given, found.append)
+        for branch in found:
+            if branch._schedule is not self:
+                raise InvalidRequest(f"{branch!r} belongs to another DAG or an earlier try", self._id)
+        return [branch._call for branch in found]
+
+    def _start_if_ready(self, waiting: _Call) -> None:
+        if any(parent.token is None for parent in waiting.parents):
+            return
+        args, kwargs = _with_values(waiting.arguments)
+        tokens = _tokens_of(waiting.parents)
+        task = Task(waiting.function, args, kwargs, tokens, waiting.number, self._timeout_s)
+        future = self._platform.start(task)
+        self._running[waiting] = future, time.monotonic() + self._timeout_s
+        future.add_done_callback(lambda _: self._ended.put(waiting))
+
+    def _wait_for(self, calls: Iterable[_Call]) -> None:
+        for one in calls:
+            while one.token is None:
+                self._receive()
+
+    def _receive(self) -> None:
+        """Wait for the next reply, and start the calls that have waited for it."""
+        earliest, (_, deadline) = next(iter(self._running.items()))
+        try:
+            ended = self._ended.get(timeout=max(deadline - time.monotonic(), 0))
+        except Empty:
+            why = (
+                f"{name_of(earliest.function)} gave no reply within timeout={self._timeout_s:g} seconds"
+            )
+            raise FunctionLost(why, self._id) from None
+        future, _ = self._running.pop(ended)
+        reply = future.result()
+        if reply.error is not None:
+            if reply.error.__traceback__ is None and reply.traceback:
+                raise reply.error from RemoteTraceback(f"\n{reply.traceback}")
+            raise reply.error
+        ended.value, ended.token = reply.value, reply.token
+        for child in ended.children:
+            self._start_if_ready(child)
+
+    def _check_all_joined(self) -> None:
+        joined = _history(self._joined)
+        left = _latest(one for one in self._calls if not joined >> one.number & 1)
+        if not left:
+            return
+        # Only the reply tells the node. An error of the function comes first.
+        self._advance(lambda: self._wait_for(left))
+        named = [
+            f"{name_of(one.function)} (call {one.number}) on node {_tokens_of([one])[0].node}"
+            for one in left[:NAMED_MAX]
+        ]
+        more = f" and {len(left) - NAMED_MAX} more" if len(left) > NAMED_MAX else ""
+        why = f"the DAG was not committed, since a branch was joined nowhere: {', '.join(named)}{more}"
+        raise UnjoinedBranch(why, self._id)
+
+
+def _history(calls: Iterable[_Call]) -> int:
+    """Give the bits of the calls and of their ancestors."""
+    return functools.reduce(operator.or_, (one.ancestors | 1 << one.number for one in calls), 0)
+
+
+def _latest(calls: Iterable[_Call]) -> list[_Call]:
+    """Leave out each call that comes before another one: the later branch contains the earlier one."""
+    distinct = list(dict.fromkeys(calls))
+    earlier = functools.reduce(operator.or_, (one.ancestors for one in distinct), 0)
+    return [one for one in distinct if not earlier >> one.number & 1]
+
+
+def _one_for_each_token(ended: list[_Call]) -> list[_Call]:
+    """Let one call stand for all ended calls with its token, so that later calls have few parents."""
+    kept: dict[Token | None, _Call] = {}
+    for one in ended:
+        first = kept.setdefault(one.token, one)
+        if first is not one:
+            first.ancestors |= _history([one])
+    return list(kept.values())
+
+
+def _tokens_of(calls: Iterable[_Call]) -> tuple[Token, ...]:
+    return tuple(dict.fromkeys(one.token for one in calls if one.token is not None))
+
+
+def _with_values(given: Any) -> Any:
+    return _replaced(given, lambda branch: branch._call.value)
+
+
+def _replaced(given: Any, replace: Callable[[Branch[Any]], Any]) -> Any:
+    """Copy lists, tuples and dicts, with each branch replaced."""
+    if isinstance(given, Branch):
+        return replace(given)
+    if type(given) in (list, tuple):
+        return type(given)(_replaced(one, replace) for one in given)
+    if type(given) is dict:
+        return {key: _replaced(one, replace) for key, one in given.items()}
+    return given

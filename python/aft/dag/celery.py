@@ -1,0 +1,58 @@
+"""Runs the functions of DAGs as tasks of Celery. Needs ``pip install 'aft[celery]'``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import celery
+import celery.backends.base
+import celery.exceptions
+
+from aft.client import Client
+from aft.dag._events import CONCURRENCY, Handler, Json, ThreadedPlatform, reply_in
+from aft.dag._functions import Source
+from aft.dag._tasks import Reply, Task
+from aft.errors import InvalidRequest
+
+__all__ = ["Celery", "serve"]
+
+TASK = "aft.dag.run"
+"""The name of the one task of Celery that runs all functions."""
+
+_LOST = (
+    celery.exceptions.WorkerLostError,
+    celery.exceptions.TimeoutError,
+    celery.exceptions.TimeLimitExceeded,
+    celery.exceptions.TaskRevokedError,
+    celery.exceptions.OperationalError,
+    OSError,
+)
+
+
+def serve(app: celery.Celery, *functions: Source, client: Client | None = None) -> None:
+    """Let the workers of an application run functions. The arguments are those of `aft.dag.Handler`."""
+    handler = Handler(*functions, client=client)
+
+    def run(event: object) -> Json:
+        return handler(event)
+
+    app.task(run, name=TASK, ignore_result=False, shared=False)
+
+
+class Celery(ThreadedPlatform):
+    """The platform for an application of Celery. Each machine with workers needs a sidecar.
+
+    ``options`` are those of Celery's ``send_task``, such as ``queue``. At most ``concurrency`` calls are
+    in progress at once.
+    """
+
+    def __init__(self, app: celery.Celery, *, concurrency: int = CONCURRENCY, **options: Any) -> None:
+        if isinstance(app.backend, celery.backends.base.DisabledBackend):
+            raise InvalidRequest("the plan needs the replies of functions: set Celery's result_backend")
+        super().__init__(concurrency, _LOST)
+        self._app = app
+        self._options = options
+
+    def _deliver(self, task: Task, event: Json) -> Reply:
+        result = self._app.send_task(TASK, (event,), shadow=task.name, **self._options)
+        return reply_in(result.get(task.timeout_s, interval=0.02), task)

@@ -1,0 +1,35 @@
+"""Runs the functions of DAGs on a cluster of Dask. Needs ``pip install 'aft[dask]'``."""
+
+from __future__ import annotations
+
+import functools
+from concurrent.futures import CancelledError, Future
+from typing import Any
+
+import distributed
+
+from aft.dag._platforms import watched
+from aft.dag._tasks import Reply, Task
+from aft.ids import new_id
+
+__all__ = ["Dask"]
+
+_LOST = (distributed.KilledWorker, CancelledError, OSError)
+
+
+class Dask:
+    """The platform for a ``distributed.Client``. Each machine of the cluster needs a sidecar.
+
+    ``options`` are those of Dask's ``submit``, such as ``resources``. If a worker dies, Dask delivers
+    its tasks again. The second delivery does not run the function, and the whole DAG is retried.
+    """
+
+    def __init__(self, client: distributed.Client, **options: Any) -> None:
+        self._client = client
+        self._options = options
+
+    def start(self, task: Task) -> Future[Reply]:
+        # Dask would take apart an argument that is a dataclass, and evaluate tuples inside it.
+        opaque = functools.partial(Task.run, task)
+        future = self._client.submit(opaque, key=f"{task.name}-{new_id()}", **self._options)
+        return watched(future, task, _LOST)

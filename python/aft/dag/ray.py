@@ -1,0 +1,43 @@
+"""Runs the functions of DAGs as tasks of Ray. Needs ``pip install 'aft[ray]'``."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from typing import Any
+
+import ray
+
+from aft.dag._platforms import watched
+from aft.dag._tasks import Reply, Task
+
+__all__ = ["Ray"]
+
+_LOST = (
+    ray.exceptions.WorkerCrashedError,
+    ray.exceptions.NodeDiedError,
+    ray.exceptions.LocalRayletDiedError,
+    ray.exceptions.ObjectLostError,
+    ray.exceptions.OutOfMemoryError,
+)
+
+
+@ray.remote(max_retries=0)  # type: ignore[untyped-decorator]
+def _run(task: Task) -> Reply:
+    # Without retries, Ray runs a task at most once. The whole DAG is retried instead.
+    return task.run(may_repeat=False)
+
+
+class Ray:
+    """The platform for the cluster of ``ray.init``. Each machine of the cluster needs a sidecar.
+
+    ``options`` are Ray's options for each task, such as ``num_cpus``.
+    """
+
+    def __init__(self, **options: Any) -> None:
+        if "max_retries" in options:
+            raise TypeError("Ray may not retry a single function: give `retries` to aft.dag.run")
+        self._options = options
+
+    def start(self, task: Task) -> Future[Reply]:
+        reference = _run.options(**{"name": task.name, **self._options}).remote(task)
+        return watched(reference.future(), task, _LOST, lambda: ray.cancel(reference))

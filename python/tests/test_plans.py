@@ -1,0 +1,279 @@
+"""`aft.dag`: plans, branches and failures, with the in-memory sidecar and with the daemon."""
+
+from __future__ import annotations
+
+import pickle
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+import aft
+from aft import dag
+from aft.dag import _plans, _tracing
+from aft.testing import FakeAft, Fault
+from tests.world import World
+
+PATIENCE_S = 120
+
+
+@dag.function
+def add(txn: aft.Transaction, key: str, amount: int = 1, *_after: object) -> int:
+    total = int(txn.get(key) or b"0") + amount
+    txn.put(key, b"%d" % total)
+    return total
+
+
+@dag.function
+def echo(txn: aft.Transaction, value: Any) -> Any:
+    return value
+
+
+@dag.function
+def fail(txn: aft.Transaction, *_after: object) -> None:
+    txn.put("half", b"done")
+    raise KeyError("unicorn")
+
+
+@dag.function
+def do(txn: aft.Transaction, action: Callable[[aft.Transaction], Any]) -> Any:
+    return action(txn)
+
+
+def diamond() -> dag.Branch[int]:
+    source = dag.call(add, "source", 2)
+    left, right = dag.call(add, "left", source), dag.call(add, "right", amount=source)
+    return dag.call(add, "left", right, left)
+
+
+DIAMOND = {"source": b"2", "left": b"4", "right": b"2"}
+
+
+def on_all_nodes(fake: FakeAft) -> dict[str, Any]:
+    return {"client": fake.client(0), "on": dag.Local(fake.client(1), fake.client(2), fake.client(0))}
+
+
+@pytest.fixture
+def fake() -> FakeAft:
+    return FakeAft(nodes=3)
+
+
+@pytest.fixture
+def threads() -> Iterator[ThreadPoolExecutor]:
+    with ThreadPoolExecutor(4) as pool:
+        yield pool
+
+
+def test_a_dag_takes_effect_once(world: World, threads: ThreadPoolExecutor) -> None:
+    results = [dag.run(diamond, on=threads, client=world.client, id="one") for _ in range(2)]
+    assert [(one.value, one.replayed) for one in results] == [(4, False), (4, True)]
+    assert world.client.get_many(DIAMOND) == DIAMOND
+
+
+def test_branches_on_several_nodes_are_joined(fake: FakeAft) -> None:
+    assert dag.run(diamond, **on_all_nodes(fake)).value == 4
+    assert (fake.values, fake.running) == (DIAMOND, [])
+
+
+def test_calls_after_a_gather_see_its_writes(fake: FakeAft) -> None:
+    def plan() -> list[int]:
+        dag.gather(dag.call(add, "a"), dag.call(add, "b"))
+        return [dag.call(add, key).result() for key in "abab"]
+
+    assert dag.run(plan, **on_all_nodes(fake)).value == [2, 2, 3, 3]
+
+
+def test_branches_are_found_in_lists_tuples_and_dicts(fake: FakeAft) -> None:
+    def plan() -> object:
+        one, two = dag.call(add, "a", 1), dag.call(add, "b", 2)
+        return {"echo": dag.call(echo, {"in": [one, (two,)]})}
+
+    assert dag.run(plan, **on_all_nodes(fake)).value == {"echo": {"in": [1, (2,)]}}
+    assert fake.values == {"a": b"1", "b": b"2"}
+
+
+def test_functions_run_in_parallel_and_unseen(world: World, threads: ThreadPoolExecutor) -> None:
+    both = threading.Barrier(2, timeout=PATIENCE_S)
+
+    def plan() -> None:
+        dag.call(add, "a").result()
+        dag.gather(*(dag.call(do, lambda _: both.wait()) for _ in range(2)))
+        assert threads.submit(world.client.get, "a").result() is None
+
+    dag.run(plan, on=threads, client=world.client)
+    assert world.client.get("a") == b"1"
+
+
+def test_an_exception_aborts_all_functions(fake: FakeAft) -> None:
+    with pytest.raises(KeyError, match="unicorn"):
+        dag.run(lambda: dag.call(fail, dag.call(add, "a")), **on_all_nodes(fake))
+    assert (fake.values, fake.running) == ({}, [])
+
+
+def test_a_plan_cannot_ignore_a_failed_function(world: World, threads: ThreadPoolExecutor) -> None:
+    def plan() -> str:
+        try:
+            dag.call(fail).result()
+        except KeyError:
+            return "all is well"
+        return ""
+
+    with pytest.raises(KeyError):
+        dag.run(plan, on=threads, client=world.client)
+    assert world.client.get("half") is None
+
+
+def test_a_failure_is_not_hidden_by_a_parallel_function(fake: FakeAft) -> None:
+    class LastFirst:
+        """Runs two tasks in order, and lets the second reply arrive first."""
+
+        def __init__(self) -> None:
+            self.held: list[tuple[Future[dag.Reply], dag.Reply]] = []
+
+        def start(self, task: dag.Task) -> Future[dag.Reply]:
+            future: Future[dag.Reply] = Future()
+            reply = task.run(fake.client(1))
+            if task.number == 1:
+                self.held.append((future, reply))
+            else:
+                future.set_result(reply)
+                threading.Thread(target=self.held[-1][0].set_result, args=[self.held[-1][1]]).start()
+            return future
+
+    with pytest.raises(KeyError):
+        dag.run(
+            lambda: [dag.call(fail), dag.call(add, "a")], on=LastFirst(), client=fake.client(), retries=0
+        )
+
+
+def test_a_branch_that_is_joined_nowhere_is_named(fake: FakeAft) -> None:
+    tries = []
+
+    def plan() -> dag.Branch[int]:
+        tries.append(1)
+        source = dag.call(add, "a")
+        dag.call(echo, source)
+        return dag.call(add, "b", source)
+
+    with pytest.raises(dag.UnjoinedBranch, match=r"test_plans\.echo \(call 2\) on node 127\.0\.0\.3"):
+        dag.run(plan, **on_all_nodes(fake))
+    assert (tries, fake.values, fake.running) == ([1], {}, [])
+
+
+def test_the_error_names_few_branches(fake: FakeAft) -> None:
+    def plan() -> None:
+        for _ in range(100):
+            dag.call(echo, 1)
+
+    with pytest.raises(dag.UnjoinedBranch, match=r"\(call 5\) on node \S+ and 95 more"):
+        dag.run(plan, client=fake.client())
+
+
+@pytest.mark.parametrize("kind", ["start", "continue", "get", "put", "commit"])
+@pytest.mark.parametrize("fault", [Fault.ABORT, Fault.STORE_DOWN, Fault.LOSE_ANSWER, Fault.NO_SIDECAR])
+def test_each_fault_is_outlasted(kind: str, fault: Fault) -> None:
+    for after in range(6):
+        fake = FakeAft(nodes=3)
+        fake.fail_next(kind, fault, after=after)
+        assert dag.run(diamond, id="one", **on_all_nodes(fake)).value == 4
+        assert fake.values == DIAMOND
+
+
+def test_a_silent_function_is_given_up(fake: FakeAft) -> None:
+    futures: list[Future[dag.Reply]] = []
+
+    class Silent:
+        def start(self, task: dag.Task) -> Future[dag.Reply]:
+            futures.append(Future())
+            return futures[-1]
+
+    with pytest.raises(dag.FunctionLost, match=r"add gave no reply within timeout=0\.01"):
+        dag.run(diamond, on=Silent(), client=fake.client(), timeout=0.01, retries=1)
+    assert [future.cancelled() for future in futures] == [True, True]
+
+
+def test_the_isolation_covers_all_functions(fake: FakeAft) -> None:
+    others = iter([lambda: fake.client().put("a", b"10")])
+
+    def plan() -> int:
+        total = dag.call(add, "a").result()
+        next(others, lambda: None)()
+        return total
+
+    result = dag.run(plan, isolation="update-atomic", **on_all_nodes(fake))
+    assert (result.value, result.attempts) == (11, 2)
+
+
+def test_a_function_cannot_commit_a_part(fake: FakeAft) -> None:
+    def plan() -> object:
+        return [dag.call(add, "a").result(), dag.call(do, lambda txn: txn.commit())]
+
+    with pytest.raises(aft.InvalidRequest, match="may not commit"):
+        dag.run(plan, client=fake.client())
+    assert fake.values == {}
+
+
+def test_a_function_uses_the_client_that_marked_it(fake: FakeAft) -> None:
+    @fake.client(2).function
+    def where(txn: aft.Transaction) -> str:
+        return txn.node
+
+    with dag.Invoker(dag.Handler(where)) as platform:
+        assert dag.run(lambda: dag.call(where), on=platform, client=fake.client()).value == "127.0.0.3"
+
+
+def test_mistakes_are_explained(fake: FakeAft, monkeypatch: pytest.MonkeyPatch) -> None:
+    def generator(txn: aft.Transaction) -> Iterator[int]:
+        yield 1
+
+    kept: list[dag.Branch[int]] = []
+    dag.run(lambda: kept.append(dag.call(add, "a")) or kept, client=fake.client())  # type: ignore[func-returns-value]
+    monkeypatch.setattr(_plans, "CALLS_MAX", 3)
+    mistakes: list[tuple[Callable[[], object], str]] = [
+        (lambda: dag.call(lambda txn: 1), "add @client.function"),
+        (lambda: dag.function(generator), "generator function"),
+        (lambda: bool(dag.call(echo, 1)), r"use its result\(\)"),
+        (lambda: pickle.dumps({dag.call(echo, 1)}), "only in a plain list"),
+        (lambda: dag.gather(dag.call(echo, 1) for _ in "a"), r"gather\(\*branches\)"),  # type: ignore[arg-type]
+        (lambda: dag.call(do, lambda _: dag.call(echo, 1)), "only a plan can call"),
+        (lambda: kept[0].result(), "belongs to another DAG"),
+        (lambda: [dag.call(echo, 1) for _ in range(4)], "at most 3 calls"),
+        (lambda: dag.run(diamond, timeout=float("nan")), "timeout must be"),
+        (lambda: dag.run(diamond, on=object()), "cannot run on 'object'"),  # type: ignore[arg-type]
+    ]
+    for plan, says in mistakes:
+        with pytest.raises((TypeError, aft.InvalidRequest), match=says):
+            dag.run(plan, client=fake.client())
+    with pytest.raises(aft.InvalidRequest, match="only a plan can call"):
+        dag.call(echo, 1)
+
+
+def test_an_exception_that_pickle_cannot_restore_is_replaced() -> None:
+    class Local(Exception):
+        pass
+
+    error = pickle.loads(pickle.dumps(dag.Reply.failed(Local("oh")))).error
+    assert (type(error), error.kind, error.message) == (dag.FunctionFailed, "Local", "Local: oh")
+
+
+def test_a_dag_is_one_trace(fake: FakeAft, monkeypatch: pytest.MonkeyPatch) -> None:
+    spans, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(spans))
+    library = _tracing._library()
+    assert library is not None
+    # A process can set the global provider only once.
+    monkeypatch.setattr(_tracing, "_library", lambda: (provider.get_tracer("test"), library[1]))
+    fake.abort_next_commit()
+    # The threads of an invoker have no context, and its events are text: only the token links the spans.
+    with dag.Invoker(dag.Handler(add, client=fake.client(1))) as platform:
+        dag.run(diamond, on=platform, client=fake.client())
+    *functions, whole = spans.get_finished_spans()
+    assert whole.name == "aft.dag diamond"
+    assert len(functions) > 4, "the failed try is in the trace, too"
+    parents = {(one.context.trace_id, one.parent and one.parent.span_id) for one in functions}
+    assert parents == {(whole.context.trace_id, whole.context.span_id)}
