@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import random
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -78,6 +79,30 @@ def test_a_dag_takes_effect_once(world: World, threads: ThreadPoolExecutor) -> N
 def test_branches_on_several_nodes_are_joined(fake: FakeAft) -> None:
     assert dag.run(diamond, **on_all_nodes(fake)).value == 4
     assert (fake.values, fake.running) == (DIAMOND, [])
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_dags_of_any_shape_commit_all_writes(seed: int) -> None:
+    fake, dice = FakeAft(nodes=4), random.Random(seed)
+
+    def plan() -> list[dag.Branch[int]]:
+        branches: list[dag.Branch[int]] = []
+        for number in range(12):
+            inputs = dice.sample(branches, min(dice.randrange(4), len(branches)))
+            branches.append(dag.call(add, str(number), 1, *inputs))
+        return branches
+
+    nodes = dag.Local(*(fake.client(dice.randrange(4)) for _ in range(12)))
+    dag.run(plan, on=nodes, client=fake.client(), retries=0)
+    assert fake.values == {str(number): b"1" for number in range(12)}
+
+
+def test_a_dag_commits_on_a_node_that_it_has_left_and_come_back_to(fake: FakeAft) -> None:
+    def plan() -> object:
+        return [dag.call(add, "b", dag.call(add, "a")), dag.call(add, "c")]
+
+    dag.run(plan, retries=0, **on_all_nodes(fake))
+    assert fake.values == {"a": b"1", "b": b"1", "c": b"1"}
 
 
 def test_calls_after_a_gather_see_its_writes(fake: FakeAft) -> None:
@@ -232,14 +257,19 @@ def test_mistakes_are_explained(fake: FakeAft, monkeypatch: pytest.MonkeyPatch) 
         yield 1
 
     kept: list[dag.Branch[int]] = []
-    dag.run(lambda: kept.append(dag.call(add, "a")) or kept, client=fake.client())  # type: ignore[func-returns-value]
+
+    def keep() -> object:
+        kept.append(dag.call(add, "a"))
+        return kept
+
+    dag.run(keep, client=fake.client())
     monkeypatch.setattr(_plans, "CALLS_MAX", 3)
     mistakes: list[tuple[Callable[[], object], str]] = [
-        (lambda: dag.call(lambda txn: 1), "add @client.function"),
+        (lambda: dag.call(aft.Transaction.abort), "add @client.function"),
         (lambda: dag.function(generator), "generator function"),
         (lambda: bool(dag.call(echo, 1)), r"use its result\(\)"),
         (lambda: pickle.dumps({dag.call(echo, 1)}), "only in a plain list"),
-        (lambda: dag.gather(dag.call(echo, 1) for _ in "a"), r"gather\(\*branches\)"),  # type: ignore[arg-type]
+        (lambda: dag.gather(iter([])), r"gather\(\*branches\)"),  # type: ignore[arg-type]
         (lambda: dag.call(do, lambda _: dag.call(echo, 1)), "only a plan can call"),
         (lambda: kept[0].result(), "belongs to another DAG"),
         (lambda: [dag.call(echo, 1) for _ in range(4)], "at most 3 calls"),

@@ -179,7 +179,8 @@ def reply_in(response: object, task: Task) -> Reply:
         case {"aft": 1, "error": {"kind": str(kind), "message": str(message), **rest}}:
             error: AftError = FunctionFailed(f"{task.name} raised {kind}: {message}", task.id, kind)
             if restored := _RESTORED.get(str(rest.get("aft_kind"))):
-                error = restored(message, rest.get("id"))
+                of = rest.get("id")
+                error = restored(message, of if isinstance(of, str) else None)
             return Reply(error=error, traceback=str(rest.get("traceback", "")))
     raise InvalidRequest(f"{task.name} got no response of aft.dag, but {quoted(str(response))}", task.id)
 

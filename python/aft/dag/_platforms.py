@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import multiprocessing
 import threading
@@ -68,7 +69,7 @@ class Processes:
 
     def __init__(self, max_workers: int | None = None, **options: Any) -> None:
         options.setdefault("mp_context", multiprocessing.get_context("spawn"))
-        self._new_pool = lambda: ProcessPoolExecutor(max_workers, **options)
+        self._new_pool = functools.partial(ProcessPoolExecutor, max_workers, **options)
         self._pool = self._new_pool()
         self._lock = threading.Lock()
 

@@ -132,6 +132,8 @@ class Cluster:
             except NoFittingVersion:
                 self.end(attempt)
                 return "the branches of this transaction show a fraction of another one"
+        # The attempt is back, so a commit on this node is not forwarded any more.
+        self.attempts[here][attempt].migrated_to = None
         return ""
 
     def commit(self, attempt: str, here: str, addresses: list[str], isolation: Level) -> str:
