@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from pathlib import Path
+from typing import Any
 
 import aft
 from aft import dag
@@ -49,8 +50,12 @@ def diamond(prefix: str, trouble: str, mark: str) -> list[dag.Branch[str]]:
     return [source, left, right, dag.call(add, f"{prefix}source", left, right)]
 
 
-def check_diamond(client: aft.Client, prefix: str, result: aft.Result[object]) -> None:
+def read(client: aft.Client, keys: list[str], after: aft.Result[Any]) -> object:
+    """Read keys after a DAG, with retries."""
+    return client.run(lambda txn: txn.get_many(keys), after=after.token, deadline=PATIENCE_S).value
+
+
+def check_diamond(client: aft.Client, prefix: str, result: aft.Result[Any]) -> None:
     """Check that each function of the diamond has taken effect once."""
     keys = [f"{prefix}{name}" for name in ("source", "left", "right")]
-    found = client.run(lambda txn: txn.get_many(keys), after=result.token, deadline=PATIENCE_S).value
-    assert found == dict(zip(keys, (b"2", b"1", b"1"), strict=True))
+    assert read(client, keys, result) == dict(zip(keys, (b"2", b"1", b"1"), strict=True))

@@ -15,7 +15,8 @@ def environment(ipc: Path) -> dict[str, str]:
     """The environment of a process that runs functions beside a sidecar."""
     path = [str(Path(__file__).parent), str(EXAMPLES), *filter(None, [os.environ.get("PYTHONPATH")])]
     own = {"AFT_IPC_DIR": str(ipc), "AFT_DAG_SECRET": SECRET, "PYTHONPATH": os.pathsep.join(path)}
-    return {**os.environ, **own}
+    platforms = {"DASK_DISTRIBUTED__COMM__TIMEOUTS__CONNECT": "240s", "RAY_USAGE_STATS_ENABLED": "0"}
+    return {**os.environ, **own, **platforms}
 
 
 class Worker:

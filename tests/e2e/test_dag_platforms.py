@@ -84,8 +84,8 @@ Outlast = Callable[[dag.Platform], None]
 @pytest.fixture
 def outlast(cluster: Cluster, place: Path, prefix: str, monkeypatch: pytest.MonkeyPatch) -> Outlast:
     """Runs a DAG in which a worker dies. Processes that start from now on use the second node."""
-    for name in ("AFT_IPC_DIR", "PYTHONPATH"):
-        monkeypatch.setenv(name, environment(cluster[1].daemon.ipc)[name])
+    for name, value in environment(cluster[1].daemon.ipc).items():
+        monkeypatch.setenv(name, value)
 
     def run(platform: dag.Platform) -> None:
         client, mark = cluster[0].client, str(place / "mark")

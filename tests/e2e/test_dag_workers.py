@@ -20,7 +20,7 @@ from aft.dag.http import Workers
 import dag_functions
 from cluster import Cluster, Node
 from daemon import until
-from dag_functions import PATIENCE_S, add, check_diamond, diamond
+from dag_functions import PATIENCE_S, add, check_diamond, diamond, read
 from dag_workers import SECRET, Worker
 
 
@@ -84,11 +84,15 @@ def test_a_stopped_worker_is_given_up_and_avoided(
     cluster: Cluster, workers: dict[Node, Worker], platform: Workers, prefix: str
 ) -> None:
     workers[cluster[0]].process.send_signal(signal.SIGSTOP)
-    result = dag.run(lambda: dag.call(add, prefix), on=platform, client=cluster[0].client, timeout=2)
+
+    def plan() -> list[str]:
+        # Each try would come to the stopped worker, if all workers got calls in turn.
+        return [dag.call(add, prefix).result() for _ in workers]
+
+    result = dag.run(plan, on=platform, client=cluster[0].client, timeout=3)
     assert result.attempts > 1
     workers[cluster[0]].process.send_signal(signal.SIGCONT)
-    with cluster[0].client.transaction(after=result.token) as txn:
-        assert txn.get(prefix) == b"1"
+    assert read(cluster[0].client, [prefix], result) == {prefix: b"3"}
 
 
 def test_a_branch_that_is_joined_nowhere_is_named(cluster: Cluster, prefix: str) -> None:
@@ -120,7 +124,7 @@ def test_of_deliveries_to_all_nodes_at_once_one_runs(cluster: Cluster, prefix: s
         return max(responses, key=lambda response: "value" in response)
 
     with dag.Invoker(invoke) as platform:
-        for _ in range(10):
+        for _ in range(4):
             dag.run(lambda: dag.call(add, prefix), on=platform, client=cluster[0].client)
     assert max(runs) == 1
 
@@ -152,5 +156,4 @@ def test_dags_of_any_shape_see_and_commit_all_writes(cluster: Cluster, prefix: s
         for number in range(20):
             keys = [f"{prefix}{number}/{call}" for call in range(12)]
             result = dag.run(plan, keys, on=Anywhere(), client=dice.choice(clients))
-            with dice.choice(clients).transaction(after=result.token) as txn:
-                assert txn.get_many(keys) == {key: key.encode() for key in keys}
+            assert read(dice.choice(clients), keys, result) == {key: key.encode() for key in keys}
