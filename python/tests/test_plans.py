@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import pickle
 import random
+import re
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import aft
 from aft import dag
-from aft.dag import _plans, _tracing
+from aft.dag import _plans
 from aft.testing import FakeAft, Fault
 from tests.world import World
 
@@ -291,19 +291,82 @@ def test_an_exception_that_pickle_cannot_restore_is_replaced() -> None:
     assert (type(error), error.kind, error.message) == (dag.FunctionFailed, "Local", "Local: oh")
 
 
-def test_a_dag_is_one_trace(fake: FakeAft, monkeypatch: pytest.MonkeyPatch) -> None:
-    spans, provider = InMemorySpanExporter(), TracerProvider()
-    provider.add_span_processor(SimpleSpanProcessor(spans))
-    library = _tracing._library()
-    assert library is not None
-    # A process can set the global provider only once.
-    monkeypatch.setattr(_tracing, "_library", lambda: (provider.get_tracer("test"), library[1]))
-    fake.abort_next_commit()
-    # The threads of an invoker have no context, and its events are text: only the token links the spans.
-    with dag.Invoker(dag.Handler(add, client=fake.client(1))) as platform:
-        dag.run(diamond, on=platform, client=fake.client())
-    *functions, whole = spans.get_finished_spans()
-    assert whole.name == "aft.dag diamond"
-    assert len(functions) > 4, "the failed try is in the trace, too"
-    parents = {(one.context.trace_id, one.parent and one.parent.span_id) for one in functions}
-    assert parents == {(whole.context.trace_id, whole.context.span_id)}
+def test_a_function_keeps_its_codec_on_another_node(fake: FakeAft) -> None:
+    @FakeAft().client().with_codec(aft.JSON).function
+    def store(txn: aft.Transaction[Any]) -> None:
+        txn.put("a", [1])
+
+    dag.run(lambda: dag.call(store), **on_all_nodes(fake))
+    assert fake.values == {"a": b"[1]"}
+
+
+def test_a_decorated_function_becomes_a_part_of_the_dag(fake: FakeAft) -> None:
+    inner = aft.transactional(lambda txn: txn.put("inner", b"1"))
+
+    def plan(last: Any) -> object:
+        return dag.call(last, dag.call(do, lambda _: inner()))
+
+    with aft.use(fake.client()):
+        with pytest.raises(KeyError):
+            dag.run(plan, fail)
+        assert fake.values == {}
+        dag.run(plan, echo)
+    assert fake.values == {"inner": b"1"}
+
+
+def output_of(program: str) -> str:
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert not done.stderr
+    return done.stdout
+
+
+FROM_A_NOTEBOOK = """
+import aft, cloudpickle, pickle
+from aft import dag
+
+@aft.Client("/there").function
+def double(txn, number):
+    return 2 * number
+
+frozen = cloudpickle.dumps(dag.Task(double, (), {}, (), 1))
+del double
+function = pickle.loads(frozen).function
+print(function(None, 2), dag.Handler(function).names, vars(function))
+"""
+
+
+def test_a_function_of_the_main_script_travels_with_its_client() -> None:
+    pytest.importorskip("cloudpickle")
+    assert re.match(r"4 \['__main__.double'\] .*Client\('/there'", output_of(FROM_A_NOTEBOOK))
+
+
+# A process can set the provider of OpenTelemetry only once.
+TRACED = """
+from aft import dag
+from aft.testing import FakeAft
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+fake, exporter, provider = FakeAft(nodes=2), InMemorySpanExporter(), TracerProvider()
+provider.add_span_processor(SimpleSpanProcessor(exporter))
+trace.set_tracer_provider(provider)
+
+@dag.function
+def work(txn, *before):
+    pass
+
+# The threads of an invoker have no context, and its events are text: only the token links the spans.
+with dag.Invoker(dag.Handler(work, client=fake.client(1))) as platform:
+    dag.run(lambda: dag.call(work, dag.call(work)), on=platform, client=fake.client())
+spans = exporter.get_finished_spans()
+names = {span.context.span_id: span.name for span in spans}
+print(len({span.context.trace_id for span in spans}), "trace")
+print(*(span.parent and names[span.parent.span_id] for span in spans if span.name == "__main__.work"))
+"""
+
+
+def test_a_dag_is_one_trace() -> None:
+    pytest.importorskip("opentelemetry.sdk")
+    assert output_of(TRACED) == "1 trace\naft.run_dag aft.run_dag\n"

@@ -20,6 +20,7 @@ class FunctionLost(TransactionAborted):
 class FunctionFailed(AftError):
     """A function has raised an exception that cannot travel to the plan as an object."""
 
+    code = "FUNCTION_FAILED"
     hint = "nothing took effect"
 
     def __init__(self, message: str, id: str | None = None, kind: str = "") -> None:  # noqa: A002

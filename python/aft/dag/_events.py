@@ -43,6 +43,7 @@ _BYTES = "$bytes"
 _RESTORED: dict[str, type[AftError]] = {
     kind.__name__: kind
     for kind in (
+        errors.SidecarAway,
         errors.Conflict,
         errors.TransactionAborted,
         errors.StoreUnavailable,
@@ -64,7 +65,7 @@ class Handler:
     The handler does not check who sends an event. The platform must, or `aft.dag.http.application`.
     """
 
-    def __init__(self, *functions: Source, client: Client | None = None) -> None:
+    def __init__(self, *functions: Source, client: Client[Any] | None = None) -> None:
         """Serve functions, and those of modules. ``client`` replaces the functions' own clients."""
         self._functions = by_name(functions)
         self._client = client

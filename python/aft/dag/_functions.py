@@ -9,28 +9,29 @@ from typing import Any, Concatenate, TypeAlias, TypeVar
 
 from aft import _user_functions
 from aft.client import Client
-from aft.errors import InvalidRequest
+from aft.decorator import default_client
+from aft.errors import InvalidRequest, WrongType
 from aft.transaction import Transaction
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 AnyFunction: TypeAlias = Callable[..., Any]
 
-Source: TypeAlias = ModuleType | str | Callable[Concatenate[Transaction, ...], Any]
+Source: TypeAlias = ModuleType | str | Callable[Concatenate[Transaction[Any], ...], Any]
 """Functions to serve: one function, a module, or the name of a module."""
 
 _CLIENT = "_aft_dag_client"
 """The attribute that marks a function. Its value is the function's client, or ``None``."""
 
 
-def function(body: F, /, *, client: Client | None = None) -> F:
+def function(body: F, /, *, client: Client[Any] | None = None) -> F:
     """Let DAGs call a function. The function takes the transaction as its first argument.
 
     The function uses ``client``, or else the default client of the process in which it runs. It stays a
     plain function: it is pickled as one, and other code can call it with a transaction.
     """
     if not isinstance(body, FunctionType):
-        raise TypeError(f"a DAG calls plain functions, not {type(body).__name__!r}")
+        raise WrongType(f"a DAG calls plain functions, not {type(body).__name__!r}")
     _user_functions.check_function(body)
     setattr(body, _CLIENT, client)
     return body
@@ -45,13 +46,15 @@ def check_is_function(given: object) -> None:
     """Refuse an object that is not marked as a function of DAGs."""
     if not is_function(given):
         name = getattr(given, "__qualname__", type(given).__name__)
-        raise TypeError(f"{name} is no function of DAGs: add @client.function or @aft.dag.function")
+        raise WrongType(f"{name} is no function of DAGs: add @client.function or @aft.dag.function")
 
 
-def client_of(marked: AnyFunction) -> Client | None:
-    """Give the client that a function was marked with."""
-    client: Client | None = getattr(marked, _CLIENT)
-    return client
+def client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Client[Any]:
+    """Give the client of a function. A platform can choose another sidecar, but not another codec."""
+    own: Client[Any] | None = getattr(marked, _CLIENT)
+    if chosen is None:
+        return own or default_client()
+    return chosen if own is None else chosen.with_codec(own._settings.codec)
 
 
 def name_of(marked: AnyFunction) -> str:

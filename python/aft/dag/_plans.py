@@ -20,7 +20,7 @@ from aft.dag._errors import FunctionLost, RemoteTraceback, UnjoinedBranch
 from aft.dag._functions import AnyFunction, check_is_function, name_of
 from aft.dag._platforms import Platform
 from aft.dag._tasks import Reply, Task, is_in_function
-from aft.errors import InvalidRequest
+from aft.errors import InvalidRequest, WrongType
 from aft.results import Uncommitted
 from aft.tokens import Token
 from aft.transaction import Transaction
@@ -49,17 +49,17 @@ class Branch(Generic[T]):
         return value
 
     def __bool__(self) -> NoReturn:
-        raise TypeError("a branch is not its value: use its result()")
+        raise WrongType("a branch is not its value: use its result()")
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("a branch is replaced by its value only in a plain list, tuple or dict")
+        raise WrongType("a branch is replaced by its value only in a plain list, tuple or dict")
 
     def __repr__(self) -> str:
         return f"<Branch {self._call.number} of {name_of(self._call.function)}>"
 
 
 def call(
-    function: Callable[Concatenate[Transaction, ...], T], /, *args: Any, **kwargs: Any
+    function: Callable[Concatenate[Transaction[Any], ...], T], /, *args: Any, **kwargs: Any
 ) -> Branch[T]:
     """Call a function as a part of the running DAG, without waiting for it.
 
@@ -79,7 +79,7 @@ def gather(*branches: Branch[Any] | list[Branch[Any]]) -> list[Any]:
     """
     for one in branches:
         if not isinstance(one, (Branch, list)):
-            raise TypeError(
+            raise WrongType(
                 f"gather takes branches, not {type(one).__name__!r}: write gather(*branches)"
             )
     values: list[Any] = _schedule().join(list(branches))

@@ -40,7 +40,7 @@ class Local:
     The functions use the given clients in turn, so a test can spread a DAG over several nodes.
     """
 
-    def __init__(self, client: Client, *more: Client) -> None:
+    def __init__(self, client: Client[Any], *more: Client[Any]) -> None:
         self._clients = itertools.cycle((client, *more))
 
     def start(self, task: Task) -> Future[Reply]:
@@ -52,7 +52,7 @@ class Local:
 class OnExecutor:
     """Runs functions on an executor of `concurrent.futures`. Threads use the client of the plan."""
 
-    def __init__(self, executor: Executor, client: Client) -> None:
+    def __init__(self, executor: Executor, client: Client[Any]) -> None:
         self._executor = executor
         self._client = client if isinstance(executor, ThreadPoolExecutor) else None
         self._may_repeat = not isinstance(executor, (ThreadPoolExecutor, ProcessPoolExecutor))

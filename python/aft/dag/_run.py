@@ -14,7 +14,7 @@ from aft.dag import _tracing
 from aft.dag._plans import Schedule
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.decorator import default_client
-from aft.errors import AftError, AlreadyCommitted, InvalidRequest
+from aft.errors import AftError, AlreadyCommitted, InvalidRequest, WrongType
 from aft.policy import RetryPolicy
 from aft.results import Result, Uncommitted
 from aft.tokens import Token, Tokens, as_tuple
@@ -34,7 +34,7 @@ def run(
     /,
     *args: Any,
     on: Platform | Executor | None = None,
-    client: Client | None = None,
+    client: Client[Any] | None = None,
     id: str | None = None,  # noqa: A002
     after: Tokens = (),
     isolation: Isolation | None = None,
@@ -67,38 +67,37 @@ def run(
         # The transaction begins here, so that a DAG can have several sources.
         with chosen.step(id=id, after=session, isolation=isolation) as txn:
             pass
-        token = replace(txn.token, traceparent=traceparent)
+        token = replace(txn.token, traceparent=_tracing.traceparent())
         try:
             return Schedule(token, txn.id, platform, timeout).run(lambda: plan(*args))
         except BaseException as error:
             _abort(chosen, token, error)
             raise
 
-    with _tracing.span(f"aft.dag {getattr(plan, '__name__', 'plan')}", {}) as traceparent:
-        return chosen.run_dag(
-            try_once,
-            id=id,
-            retries=retries,
-            deadline=deadline,
-            serializer=serializer,
-            fingerprint=fingerprint,
-        )
+    return chosen.run_dag(
+        try_once,
+        id=id,
+        retries=retries,
+        deadline=deadline,
+        serializer=serializer,
+        fingerprint=fingerprint,
+    )
 
 
-def _platform_of(on: Platform | Executor | None, client: Client) -> Platform:
+def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platform:
     if on is None:
         return Local(client)
     if isinstance(on, Executor):
         return OnExecutor(on, client)
     if hasattr(on, "submit") or not hasattr(on, "start"):
-        raise TypeError(
+        raise WrongType(
             f"functions cannot run on {type(on).__name__!r}: give an executor of concurrent.futures, "
             "or a platform such as aft.dag.dask.Dask(client)"
         )
     return on
 
 
-def _abort(client: Client, token: Token, why: BaseException) -> None:
+def _abort(client: Client[Any], token: Token, why: BaseException) -> None:
     """Free what the nodes hold for a failed try. If this fails, their time-outs do it."""
     try:
         with client.step(token) as txn:

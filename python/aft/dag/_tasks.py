@@ -14,8 +14,7 @@ from aft import _user_functions
 from aft.client import Client
 from aft.dag import _tracing
 from aft.dag._errors import FunctionFailed
-from aft.dag._functions import AnyFunction, client_of, name_of
-from aft.decorator import default_client
+from aft.dag._functions import AnyFunction, client_for, name_of
 from aft.errors import AlreadyCommitted, InvalidRequest, OutcomeUnknown, TransactionAborted
 from aft.ids import id_of_attempt
 from aft.tokens import Token
@@ -75,16 +74,17 @@ class Task:
         """The transaction id."""
         return self.tokens[0].id or id_of_attempt(self.tokens[0].attempt)
 
-    def run(self, client: Client | None = None, *, may_repeat: bool = True) -> Reply:
+    def run(self, client: Client[Any] | None = None, *, may_repeat: bool = True) -> Reply:
         """Run the function on this machine. The reply holds the function's exception, if there is one.
 
-        ``client`` replaces the function's own client. ``may_repeat`` says whether the platform can
-        deliver a task twice. Then the task costs one more commit, and only its first delivery runs.
+        ``client`` names another sidecar than the function's own client. ``may_repeat`` says whether the
+        platform can deliver a task twice. Then the task costs one more commit, and only its first
+        delivery runs.
         """
         first, outer = self.tokens[0], is_in_function.set(True)
         try:
-            with _tracing.span(self.name, {"aft.attempt": first.attempt}, first.traceparent):
-                client = client or client_of(self.function) or default_client()
+            with _tracing.span(self.name, first.traceparent):
+                client = client_for(self.function, client)
                 if may_repeat:
                     self._record_delivery(client)
                 value, token = self._step(client)
@@ -94,7 +94,7 @@ class Task:
             is_in_function.reset(outer)
         return Reply(value, replace(token, traceparent=first.traceparent))
 
-    def _record_delivery(self, client: Client) -> None:
+    def _record_delivery(self, client: Client[Any]) -> None:
         """Commit an empty transaction under an id of this task, which succeeds once in the cluster.
 
         A second run would read the writes of the first, and add an amount twice, for example.
@@ -110,7 +110,7 @@ class Task:
             why = f"the delivery of a call of {self.name} could not be recorded: {unknown.message}"
             raise TransactionAborted(why, self.id) from None
 
-    def _step(self, client: Client) -> tuple[Any, Token]:
+    def _step(self, client: Client[Any]) -> tuple[Any, Token]:
         failure: Exception | None = None
         try:
             with client.step(self.tokens) as txn:
@@ -128,7 +128,7 @@ class Task:
             raise failure
         return value, txn.token
 
-    def _call(self, txn: Transaction) -> Any:
+    def _call(self, txn: Transaction[Any]) -> Any:
         def refuse(*_: object, **__: object) -> NoReturn:
             raise InvalidRequest(f"{self.name} may not commit a part of its DAG: run commits", txn.id)
 

@@ -1,38 +1,36 @@
-"""One trace for a DAG, if OpenTelemetry is installed."""
+"""Carries the trace of a DAG from its plan to its functions.
+
+As the client does, this module uses OpenTelemetry only if the program has imported it.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib
-from collections.abc import Iterator, Mapping
+import sys
 from typing import Any
 
-
-@functools.cache
-def _library() -> tuple[Any, Any] | None:
-    """Import the tracer and the codec of traceparents at the first use: the import is slow."""
-    try:
-        trace = importlib.import_module("opentelemetry.trace")
-        codec = importlib.import_module("opentelemetry.trace.propagation.tracecontext")
-    except ImportError:
-        return None
-    return trace.get_tracer("aft.dag"), codec.TraceContextTextMapPropagator()
+_API = "opentelemetry.trace"
 
 
-@contextlib.contextmanager
-def span(name: str, attributes: Mapping[str, str], parent: str = "") -> Iterator[str]:
-    """Record a span below the traceparent ``parent``, or else below the current span.
+def traceparent() -> str:
+    """Give the traceparent of the current span; empty if there is none."""
+    headers: dict[str, str] = {}
+    if _API in sys.modules:
+        _propagator().inject(headers)
+    return headers.get("traceparent", "")
 
-    Yields the traceparent of the new span, which is empty if no trace is recorded.
-    """
-    library = _library()
-    if library is None:
-        yield ""
-        return
-    tracer, codec = library
-    context = codec.extract({"traceparent": parent}) if parent else None
-    with tracer.start_as_current_span(name, context, attributes=attributes):
-        headers: dict[str, str] = {}
-        codec.inject(headers)
-        yield headers.get("traceparent", "")
+
+def span(name: str, parent: str) -> contextlib.AbstractContextManager[object]:
+    """Record a span below the traceparent ``parent``, or else below the current span."""
+    if _API not in sys.modules:
+        return contextlib.nullcontext()
+    context = _propagator().extract({"traceparent": parent}) if parent else None
+    tracer = importlib.import_module(_API).get_tracer("aft.dag")
+    scope: contextlib.AbstractContextManager[object] = tracer.start_as_current_span(name, context)
+    return scope
+
+
+def _propagator() -> Any:
+    # Not the program's global propagator, which may write other headers.
+    return importlib.import_module(f"{_API}.propagation.tracecontext").TraceContextTextMapPropagator()

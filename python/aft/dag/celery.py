@@ -29,7 +29,7 @@ _LOST = (
 )
 
 
-def serve(app: celery.Celery, *functions: Source, client: Client | None = None) -> None:
+def serve(app: celery.Celery, *functions: Source, client: Client[Any] | None = None) -> None:
     """Let the workers of an application run functions. The arguments are those of `aft.dag.Handler`."""
     handler = Handler(*functions, client=client)
 

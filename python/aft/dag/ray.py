@@ -9,6 +9,7 @@ import ray
 
 from aft.dag._platforms import watched
 from aft.dag._tasks import Reply, Task
+from aft.errors import WrongType
 
 __all__ = ["Ray"]
 
@@ -35,7 +36,7 @@ class Ray:
 
     def __init__(self, **options: Any) -> None:
         if "max_retries" in options:
-            raise TypeError("Ray may not retry a single function: give `retries` to aft.dag.run")
+            raise WrongType("Ray may not retry a single function: give `retries` to aft.dag.run")
         self._options = options
 
     def start(self, task: Task) -> Future[Reply]:

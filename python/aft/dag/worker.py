@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import os
 import signal
 import socket
 import socketserver
@@ -17,7 +18,6 @@ from collections.abc import Sequence
 from typing import Any
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
-from aft.client import Client
 from aft.dag._events import Handler
 from aft.dag.http import Application, application
 from aft.errors import InvalidRequest
@@ -95,7 +95,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
         help="IP address and port for requests; port 0 takes a free port (default: %(default)s)",
     )
     parser.add_argument(
-        "--ipc-dir", help="socket directory of the sidecar (default: that of each function's client)"
+        "--ipc-dir", help="socket directory of the sidecar (default: AFT_IPC_DIR, or else /requests)"
     )
     parser.add_argument(
         "--threads", type=_count, default=32, help="most functions at once (default: %(default)s)"
@@ -119,8 +119,11 @@ def _stop_on_signals(server: _Server) -> None:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Serve until a signal arrives. Returns the exit status."""
     options = _options(arguments)
+    if options.ipc_dir:
+        # Before the import, so that the clients which the modules make use this sidecar, too.
+        os.environ["AFT_IPC_DIR"] = options.ipc_dir
     try:
-        handler = Handler(*options.modules, client=Client(options.ipc_dir) if options.ipc_dir else None)
+        handler = Handler(*options.modules)
         server = _Server(options.listen, application(handler), options.threads)
     except (InvalidRequest, ImportError, OSError) as error:
         why = error.message if isinstance(error, InvalidRequest) else error
