@@ -26,7 +26,12 @@ default `bytes`. `Value` is `bytes`, `bytearray` or `memoryview`. Durations are 
 `aft.aio` has `AsyncClient`, `AsyncTransaction`, `AsyncTransactional`, `transactional` and
 `default_client`. They have the methods below as coroutines, and `aclose` in place of `close`."""
 
-MODULES: dict[str, list[str] | None] = {"aft": None, "aft.aio": ["AsyncMap"], "aft.testing": None}
+MODULES: dict[str, list[str] | None] = {
+    "aft": None,
+    "aft.aio": ["AsyncMap"],
+    "aft.dag": None,
+    "aft.testing": None,
+}
 """The modules of the page, with their names. ``None`` stands for all public names."""
 
 OPERATORS = ("__call__", "__getitem__", "__setitem__", "__delitem__", "__contains__")

@@ -129,6 +129,18 @@ def test_of_deliveries_to_all_nodes_at_once_one_runs(cluster: Cluster, prefix: s
     assert max(runs) == 1
 
 
+def test_a_worker_that_finds_a_rival_commit_hands_on_its_session(cluster: Cluster, prefix: str) -> None:
+    def plan() -> dag.Branch[str]:
+        dag.call(add, prefix).result()
+        dag.run(lambda: dag.call(add, prefix), client=cluster[2].client, id=prefix)
+        return dag.call(add, prefix)
+
+    with dag.Invoker(dag.Handler(add, client=cluster[1].client)) as platform:
+        result = dag.run(plan, on=platform, client=cluster[0].client, id=prefix)
+    assert (result.replayed, result.value) == (True, cluster[2].name)
+    assert result.token is not None
+
+
 @dag.function
 def check_and_write(txn: aft.Transaction, key: str, *earlier: list[str]) -> list[str]:
     """Returns the keys that this function and all functions before it have written."""

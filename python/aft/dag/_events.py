@@ -18,7 +18,7 @@ from aft.dag._errors import FunctionFailed
 from aft.dag._functions import Source, by_name
 from aft.dag._platforms import lost_because
 from aft.dag._tasks import Reply, Task
-from aft.errors import AftError, InvalidRequest, quoted
+from aft.errors import AftError, AlreadyCommitted, InvalidRequest, quoted
 from aft.tokens import Token, tokens_of_one_transaction
 
 Json: TypeAlias = dict[str, Any]
@@ -182,6 +182,9 @@ def reply_in(response: object, task: Task) -> Reply:
             if restored := _RESTORED.get(str(rest.get("aft_kind"))):
                 of = rest.get("id")
                 error = restored(message, of if isinstance(of, str) else None)
+            if isinstance(error, AlreadyCommitted) and isinstance(session := rest.get("token"), str):
+                # Without the token, the plan's node may not see the value that the commit has stored.
+                error = AlreadyCommitted(message, error.id, Token.parse(session))
             return Reply(error=error, traceback=str(rest.get("traceback", "")))
     raise InvalidRequest(f"{task.name} got no response of aft.dag, but {quoted(str(response))}", task.id)
 
@@ -194,6 +197,7 @@ def _described(reply: Reply) -> Json:
         "aft_kind": next((name for name, kind in _RESTORED.items() if isinstance(error, kind)), None),
         "message": message[:MESSAGE_LENGTH_MAX],
         "id": error.id if isinstance(error, AftError) else None,
+        "token": str(error.token) if isinstance(error, AlreadyCommitted) and error.token else None,
         "traceback": reply.traceback,
     }
 
