@@ -58,6 +58,18 @@ def test_an_error_of_the_sidecar_is_retried() -> None:
     assert (run(diamond, fake.client()).attempts, fake.values) == (2, DIAMOND)
 
 
+def test_a_worker_that_finds_the_commit_hands_on_its_session() -> None:
+    client = FakeAft().client()
+    session = client.run(lambda txn: txn.put("k", b"v")).token
+
+    @dag.function
+    def too_late(txn: aft.Transaction) -> None:
+        raise aft.AlreadyCommitted("by another process", txn.id, session)
+
+    result = run(lambda: dag.call(too_late), client, dag.Handler(too_late, client=client))
+    assert (result.replayed, result.token) == (True, session)
+
+
 def test_a_second_delivery_does_not_run_the_function(world: World) -> None:
     handler, repeats = dag.Handler(add, client=world.client), [True]
 

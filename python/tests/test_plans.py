@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import pickle
 import random
 import re
@@ -154,26 +155,23 @@ def test_a_plan_cannot_ignore_a_failed_function(world: World, threads: ThreadPoo
 
 
 def test_a_failure_is_not_hidden_by_a_parallel_function(fake: FakeAft) -> None:
-    class LastFirst:
-        """Runs two tasks in order, and lets the second reply arrive first."""
+    late: list[Callable[[], None]] = []
 
-        def __init__(self) -> None:
-            self.held: list[tuple[Future[dag.Reply], dag.Reply]] = []
-
+    class FirstReplyIsLate:
         def start(self, task: dag.Task) -> Future[dag.Reply]:
             future: Future[dag.Reply] = Future()
-            reply = task.run(fake.client(1))
-            if task.number == 1:
-                self.held.append((future, reply))
-            else:
-                future.set_result(reply)
-                threading.Thread(target=self.held[-1][0].set_result, args=[self.held[-1][1]]).start()
+            late.append(functools.partial(future.set_result, task.run(fake.client(1))))
+            if task.number > 1:
+                late.pop()()
             return future
 
+    def plan() -> object:
+        branches = [dag.call(fail), dag.call(add, "a")]
+        late.pop()()
+        return branches
+
     with pytest.raises(KeyError):
-        dag.run(
-            lambda: [dag.call(fail), dag.call(add, "a")], on=LastFirst(), client=fake.client(), retries=0
-        )
+        dag.run(plan, on=FirstReplyIsLate(), client=fake.client(), retries=0)
 
 
 def test_a_branch_that_is_joined_nowhere_is_named(fake: FakeAft) -> None:
