@@ -18,7 +18,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Ask(Generic[R]):
     """Send a request. The result is the answer; the driver may raise ``SidecarUnavailable``."""
 
@@ -26,14 +26,14 @@ class Ask(Generic[R]):
     within_s: float
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Pause:
     """Wait. There is no result."""
 
     seconds: float
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class CallFunction:
     """Call the user's function. The result is what the function returns or raises."""
 
@@ -51,7 +51,9 @@ def ask(request: Request[R], within_s: float) -> Flow[R]:
     except SidecarUnavailable as error:
         if error.sent and request.can_take_effect:
             raise
-        raise SidecarAway(error.message, error.id, error.sent) from error.__cause__
+        away = SidecarAway(error.message, error.id, error.sent)
+        away.hint = error.hint
+        raise away from error.__cause__
     return answer
 
 

@@ -184,7 +184,8 @@ class Schedule:
         return [branch._call for branch in found]
 
     def _start_if_ready(self, waiting: _Call) -> None:
-        if any(parent.token is None for parent in waiting.parents):
+        # The last parent usually ends last, so a wide join is checked in few steps.
+        if any(parent.token is None for parent in reversed(waiting.parents)):
             return
         args, kwargs = _with_values(waiting.arguments)
         tokens = _tokens_of(waiting.parents)
