@@ -129,7 +129,9 @@ def test_of_deliveries_to_all_nodes_at_once_one_runs(cluster: Cluster, prefix: s
     assert max(runs) == 1
 
 
-def test_a_dag_that_loses_to_a_rival_returns_the_value_of_the_rival(cluster: Cluster, prefix: str) -> None:
+def test_a_dag_that_loses_to_a_rival_returns_the_value_of_the_rival(
+    cluster: Cluster, prefix: str
+) -> None:
     def plan() -> dag.Branch[str]:
         dag.call(add, prefix).result()
         dag.run(lambda: dag.call(add, prefix), client=cluster[2].client, id=prefix)

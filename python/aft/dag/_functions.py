@@ -5,19 +5,18 @@ from __future__ import annotations
 import importlib
 from collections.abc import Callable, Iterable
 from types import FunctionType, ModuleType
-from typing import Any, Concatenate, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from aft import _user_functions
 from aft.client import Client
 from aft.decorator import default_client
 from aft.errors import InvalidRequest, WrongType
-from aft.transaction import Transaction
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 AnyFunction: TypeAlias = Callable[..., Any]
 
-Source: TypeAlias = ModuleType | str | Callable[Concatenate[Transaction[Any], ...], Any]
+Source: TypeAlias = ModuleType | str | AnyFunction
 """Functions to serve: one function, a module, or the name of a module."""
 
 _CLIENT = "_aft_dag_client"

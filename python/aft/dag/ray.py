@@ -22,10 +22,12 @@ _LOST = (
 )
 
 
-@ray.remote(max_retries=0)  # type: ignore[untyped-decorator]
 def _run(task: Task) -> Reply:
     # Without retries, Ray runs a task at most once. The whole DAG is retried instead.
     return task.run(may_repeat=False)
+
+
+_remote_run = ray.remote(max_retries=0)(_run)
 
 
 class Ray:
@@ -40,5 +42,5 @@ class Ray:
         self._options = options
 
     def start(self, task: Task) -> Future[Reply]:
-        reference = _run.options(**{"name": task.name, **self._options}).remote(task)
+        reference = _remote_run.options(**{"name": task.name, **self._options}).remote(task)
         return watched(reference.future(), task, _LOST, lambda: ray.cancel(reference))
