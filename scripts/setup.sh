@@ -112,6 +112,20 @@ need_python() {
     "$venv/bin/pip" install -q --disable-pip-version-check -e "$root/python${1:-}"
 }
 
+# The Python and the libraries of Cloudburst's images, if this machine has that Python. Tests do without it otherwise.
+want_python36() {
+    local python made=$target/venv36
+    for python in python3.6 "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.6*/bin/python; do
+        "$python" -c '' 2>/dev/null || continue
+        say "Installing protobuf 3.6.1 and pyzmq 17.1.2 for Python 3.6 into $made (pip)"
+        "$python" -m venv --clear "$made" || continue
+        "$made/bin/pip" install -q --disable-pip-version-check --only-binary :all: protobuf==3.6.1 pyzmq==17.1.2 || continue
+        export AFT_TEST_PYTHON36=$made/bin/python
+        return
+    done
+    say "No usable Python 3.6: the tests of Cloudburst run under the newer Python only"
+}
+
 # The server that tests of the stores in DynamoDB and S3 use.
 need_dynamodb_server() {
     say "Installing ministack (a server of DynamoDB and S3 for tests) into $venv (pip)"

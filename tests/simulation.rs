@@ -331,6 +331,8 @@ const ANNA: &[(&str, u64)] = &[
     ("anna: fails before", 5_000),
     ("anna: lands later", 5_000),
     ("anna: refuses", 3_000),
+    ("anna: a process publishes bytes", 50),
+    ("anna: a process publishes pairs", 50),
     ("anna: a server dies", 70),
     ("anna: a server hangs", 80),
     ("anna: a server restarts empty", 25),
@@ -403,6 +405,13 @@ fn a_store_that_forgets_is_caught() {
 fn newest_versions_that_are_lost_are_caught() {
     let options = Options { flaw: Some(Flaw::Headless), ..on_anna() };
     assert_caught("what a node told of is read there", &options);
+}
+
+/// Only a node that lags behind a commit reads the plain value of that commit.
+#[test]
+fn published_values_that_look_foreign_are_caught() {
+    let options = Options { nodes: 3, flaw: Some(Flaw::Unmarked), ..on_anna() };
+    assert_caught("no fractured reads", &options);
 }
 
 #[test]

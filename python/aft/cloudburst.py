@@ -1,4 +1,8 @@
-"""Replaces Cloudburst's ``AnnaIpcClient``, with the same methods.
+"""Cloudburst on aft.
+
+``python -m aft.cloudburst executor|scheduler`` runs Cloudburst in transactions: see docs/cloudburst.md.
+
+For code that manages its transactions itself, `AftIpcClient` replaces Cloudburst's ``AnnaIpcClient``:
 
     from aft.cloudburst import AftIpcClient
     kvs = AftIpcClient(thread_id, context)
@@ -200,3 +204,9 @@ def _serialized(value: Any) -> tuple[anna.LatticeType, bytes]:
         return last_writer_wins(value)
     message, lattice_type = value.serialize()
     return lattice_type, message.SerializeToString()
+
+
+if __name__ == "__main__":
+    from aft_cloudburst.__main__ import main
+
+    main("python -m aft.cloudburst")

@@ -31,6 +31,8 @@ EXTERNAL = os.environ.get("AFT_TEST_ANNA")
 IP = os.environ.get("AFT_TEST_IP", "127.0.0.1")
 #: Number of storage threads of one server.
 THREADS = 3
+#: The end of a value that is published as bytes: see docs/formats.md.
+MARK_PREFIX, MARK_BYTES = b"\xfa\x7f\x0caft1", 15
 _numbers = itertools.count()
 ours = pytest.mark.skipif(
     bool(EXTERNAL), reason="needs a store that can be stopped and told to misbehave"
@@ -47,9 +49,11 @@ class Server:
         ip: str = IP,
         offset: str = "free",
         more: Sequence[str] = (),
+        routing_threads: int = 2,
     ) -> None:
         self.on = on
-        self.options = ["--threads", str(THREADS), "--routing-threads", "2", "--admin", "127.0.0.1:0"]
+        self.options = ["--threads", str(THREADS), "--routing-threads", str(routing_threads)]
+        self.options += ["--admin", "127.0.0.1:0"]
         self.options += [] if EXTERNAL else ["--ip", ip]
         if data:
             self.options += ["--data-dir", str(data)]
@@ -179,7 +183,7 @@ class Reader:
         return anna.LWWValue.FromString(found.payload)
 
     def pair(self, key: str) -> aft.KeyValuePair | None:
-        """The value that a sidecar published for a key. Checks the other fields, too."""
+        """The value that a sidecar published for a key as a pair. Checks the other fields, too."""
         stored = self.lww(key)
         if stored is None:
             return None
@@ -193,8 +197,10 @@ class Reader:
         return pair
 
     def published(self, key: str) -> bytes | None:
-        pair = self.pair(key)
-        return pair.value if pair else None
+        """The value that a sidecar published for a key as bytes, without the mark."""
+        stored = self.lww(key)
+        has_mark = stored and stored.value[-MARK_BYTES:].startswith(MARK_PREFIX)
+        return stored.value[:-MARK_BYTES] if stored and has_mark else None
 
     def until_published(self, values: Mapping[str, bytes], seconds: float = 10) -> None:
         """Wait until exactly these values are published as plain values."""

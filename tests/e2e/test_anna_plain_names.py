@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import threading
 import time
 from collections.abc import Callable
@@ -18,13 +19,24 @@ def test_a_committed_value_is_found_under_its_plain_name(
 ) -> None:
     a, b = prefix + "a", prefix + "b"
     before = time.time_ns()
-    tid = executor.write({a: b"1", b: b""})
-    pair = until(lambda: store.pair(a))
-    assert (pair.key, pair.value, pair.tid) == (a, b"1", tid)
-    assert before - 10**9 < pair.timestamp < time.time_ns() + 10**9
-    other = until(lambda: store.pair(b))
-    assert (other.value, other.timestamp, other.mark) == (b"", pair.timestamp, pair.mark)
-    assert executor.payloads([a])[a].timestamp == pair.timestamp
+    executor.write({a: b"1", b: b""})
+    store.until_published({a: b"1", b: b""})
+    (timestamp,) = {until(functools.partial(store.lww, key)).timestamp for key in (a, b)}
+    assert before - 10**9 < timestamp < time.time_ns() + 10**9
+    assert executor.payloads([a])[a].timestamp == timestamp
+
+
+def test_a_committed_value_is_published_as_a_pair_on_request(
+    serve: Callable[..., Daemon], store: Reader, prefix: str
+) -> None:
+    a, b = prefix + "a", prefix + "b"
+    with Raw(serve("--anna-publish", "KeyValuePair").ipc) as executor:
+        tid = executor.write({a: b"1", b: b""})
+        pair = until(lambda: store.pair(a))
+        assert (pair.key, pair.value, pair.tid) == (a, b"1", tid)
+        other = until(lambda: store.pair(b))
+        assert (other.value, other.timestamp, other.mark) == (b"", pair.timestamp, pair.mark)
+        assert executor.payloads([a])[a].timestamp == pair.timestamp
 
 
 def test_the_plain_name_of_a_key_never_goes_back(sidecar: Daemon, store: Reader, prefix: str) -> None:
@@ -42,8 +54,8 @@ def test_the_plain_name_of_a_key_never_goes_back(sidecar: Daemon, store: Reader,
         thread.start()
     seen = [0]
     while any(thread.is_alive() for thread in writers):
-        pair = store.pair(key)
-        seen.append(pair.timestamp if pair else 0)
+        stored = store.lww(key)
+        seen.append(stored.timestamp if stored else 0)
     for thread in writers:
         thread.join()
     assert seen == sorted(seen)
@@ -51,9 +63,9 @@ def test_the_plain_name_of_a_key_never_goes_back(sidecar: Daemon, store: Reader,
     with Raw(sidecar.ipc) as raw:
         newest = raw.payloads([key])[key]
     until(lambda: store.published(key) == newest.value)
-    pair = store.pair(key)
-    assert pair
-    assert pair.timestamp == newest.timestamp
+    stored = store.lww(key)
+    assert stored
+    assert stored.timestamp == newest.timestamp
 
 
 def test_nothing_is_published_before_the_commit(executor: Raw, store: Reader, prefix: str) -> None:

@@ -158,6 +158,13 @@ def test_reply_addresses_elsewhere_are_not_answered(daemon: Daemon, raw: Raw, pl
     listener.close()
 
 
+def test_a_client_that_sees_the_directory_under_another_path_is_answered(raw: Raw) -> None:
+    start, get = (f"ipc:///mounted/elsewhere/{kind}_{raw.name}" for kind in ("start", "get"))
+    assert tag(raw.call("start", f"{start}~chosen".encode())).id.startswith("chosen.")
+    request = anna.KeyRequest(response_address=get, request_id="r", tuples=[anna.KeyTuple(key="k")])
+    assert response(raw.call("get", request.SerializeToString())).response_id == "r"
+
+
 def test_nobody_listens(daemon: Daemon, raw: Raw) -> None:
     for number in range(200):
         raw.push["start"].send(f"ipc://{daemon.ipc}/nobody_{number % 3}".encode())

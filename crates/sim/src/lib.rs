@@ -129,6 +129,8 @@ pub enum Flaw {
     Forgetful,
     /// Anna does not keep which version of a key is the latest.
     Headless,
+    /// On Anna, published values have no mark, so they look like the values of other programs.
+    Unmarked,
     /// A transaction that migrates to another node loses its read set.
     Amnesic,
     /// The read sets of two branches are not compared when the branches are merged.

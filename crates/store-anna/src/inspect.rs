@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::names;
 use super::objects::lww;
 use super::pack::DecodedOutcome;
+use super::plain::{self, PlainObject};
 
 /// Returns the outcome of a transaction id, if it is decided. `find` returns an object as it is stored.
 pub fn stored_outcome(
@@ -39,4 +40,13 @@ pub fn stored_values(
         }
     };
     commit.keys.iter().map(|written| value(&written.key)).collect()
+}
+
+/// Returns the committed value in an object, if the object is a plain value that a sidecar has published.
+pub fn published_value(name: &str, object: &Lattice) -> Option<Bytes> {
+    let key = Key::parse(name).ok().filter(plain::may_be_written)?;
+    match plain::found(&key, object.clone()) {
+        PlainObject::Value(found) if found.published => Some(found.value),
+        PlainObject::Value(_) | PlainObject::ByOriginal(..) => None,
+    }
 }

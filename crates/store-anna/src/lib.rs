@@ -35,7 +35,7 @@
 //! | `aft~nodes` | the nodes (a set) |
 //! | `aft~a~<node>` | the lease: which incarnation of a node is alive |
 //! | `aft~format` | the number of this format (the object's timestamp) |
-//! | a user key | the newest committed value of the key (`KeyValuePair`), or a value of another program |
+//! | a user key | the newest committed value of the key ([`PublishedForm`]), or a value of another program |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod adopt;
@@ -73,10 +73,10 @@ use parking_lot::Mutex;
 
 pub use connection::Connection;
 pub use format::check_format;
-pub use inspect::{stored_outcome, stored_values};
+pub use inspect::{published_value, stored_outcome, stored_values};
 pub use kv::KeyValue;
 pub use names::{RESERVED, is_head, is_promise, outcome_id};
-pub use plain::Publication;
+pub use plain::{Publication, PublishedForm};
 
 use adopt::Sightings;
 use aft_core::{Commit, Key, Outcome, TransactionId, Version};

@@ -1,11 +1,15 @@
 //! Plain keys: user keys that other programs read and write directly in Anna.
 //!
 //! A Cloudburst client reads results directly from Anna. So the sidecar publishes the newest committed value of each
-//! key under the key itself. The value is a `KeyValuePair` in a last-writer-wins object. The object's timestamp is that
-//! of the commit, so the newest value stays, also if the writes arrive in another order.
+//! key under the key itself. The value is in a last-writer-wins object. The object's timestamp is that of the commit, so
+//! the newest value stays, also if the writes arrive in another order.
+//!
+//! Each [`PublishedForm`] has a mark, so that no node takes a published value for a foreign value. ALGORITHM.md has the
+//! argument in "Publishing plain values".
 
 use bytes::Bytes;
 use prost::Message;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::names::RESERVED;
 use super::original;
@@ -20,12 +24,26 @@ use aft_wire::lattice::Lattice;
 const CACHED_KEYS_MAX: usize = 50_000;
 /// Common prefix of the names that Anna uses for itself.
 const ANNAS_OWN: &str = "ANNA_METADATA";
+/// The beginning of a mark: the tag of the protobuf field 2047, its length of 12 bytes, and a constant.
+const MARK_PREFIX: &[u8] = b"\xfa\x7f\x0caft1";
 
-/// Selects the user keys whose committed values are published as plain values.
+/// The form of published values. A sidecar reads both forms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PublishedForm {
+    /// The bytes of the value, and then a mark. Protobuf parsers skip the mark as an unknown field.
+    #[default]
+    Bytes,
+    /// A `KeyValuePair` that contains the value, as the original AFT wrote it.
+    KeyValuePair,
+}
+
+/// Selects the user keys whose committed values are published as plain values, and the form of these values.
 #[derive(Debug, Clone, Default)]
 pub struct Publication {
     /// Prefixes of the keys that are not published. Default: none.
     pub except: Vec<String>,
+    /// The form in which this sidecar publishes values.
+    pub form: PublishedForm,
 }
 
 impl Publication {
@@ -60,10 +78,27 @@ pub(super) fn cached(keys: Vec<Key>, timestamp: u64) -> Lattice {
 }
 
 /// Encodes a committed value as a plain value.
-pub(super) fn published(key: &Key, version: &Version, value: &Bytes) -> Lattice {
-    let mut encoder = codec::VersionEncoder::new(version);
-    let value = Bytes::copy_from_slice(encoder.encode(key, value));
-    Lattice::Lww { timestamp: version.timestamp.0, value }
+pub(super) fn published(
+    form: PublishedForm,
+    key: &Key,
+    version: &Version,
+    value: &Bytes,
+) -> Lattice {
+    let timestamp = version.timestamp.0;
+    let value = match form {
+        PublishedForm::Bytes => [&value[..], &mark(key, timestamp)[..]].concat(),
+        PublishedForm::KeyValuePair => {
+            codec::VersionEncoder::new(version).encode(key, value).to_vec()
+        }
+    };
+    Lattice::Lww { timestamp, value: value.into() }
+}
+
+/// The end of a value in the form [`PublishedForm::Bytes`]. The mark depends on key and timestamp. So a copy that
+/// another program makes of the value is a foreign value.
+fn mark(key: &Key, timestamp: u64) -> Vec<u8> {
+    let hash = xxh3_64_with_seed(key.as_str().as_bytes(), timestamp);
+    [MARK_PREFIX, &hash.to_be_bytes()[..]].concat()
 }
 
 /// The contents of a plain key.
@@ -92,6 +127,10 @@ pub(super) fn found(key: &Key, lattice: Lattice) -> PlainObject {
     let plain = |value, published| {
         PlainObject::Value(PlainValue { timestamp, value, published, lattice: LatticeType::Lww })
     };
+    // The mark comes first, because the bytes of a user may be a pair.
+    if let Some(bytes) = value.strip_suffix(&mark(key, timestamp)[..]) {
+        return plain(value.slice(..bytes.len()), true);
+    }
     match KeyValuePair::decode(value.clone()) {
         Ok(pair) if pair.mark == codec::SIDECAR_MAGIC && pair.key == key.as_str() => {
             plain(pair.value, true)

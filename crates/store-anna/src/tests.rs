@@ -7,6 +7,7 @@ mod contest;
 mod damage;
 mod garbage;
 mod newer_format;
+mod published;
 mod registration;
 
 use super::*;

@@ -94,7 +94,8 @@ impl<K: KeyValue> AnnaStore<K> {
         if !self.options.publication.covers(key) {
             return Ok(());
         }
-        self.kv.put(key.as_str(), plain::published(key, version, value)).await
+        let object = plain::published(self.options.publication.form, key, version, value);
+        self.kv.put(key.as_str(), object).await
     }
 
     pub(super) async fn read_plain(&self, key: &Key) -> Result<Option<PlainValue>, StorageError> {

@@ -31,6 +31,17 @@ pub struct Anna {
         default_value = "any"
     )]
     pub durability: AnnaDurability,
+    /// Form of the committed values that the sidecar publishes in Anna under their plain keys
+    ///
+    /// The sidecar reads both forms.
+    #[arg(
+        id = "anna-publish",
+        long = "anna-publish",
+        value_name = "FORM",
+        value_enum,
+        default_value = "bytes"
+    )]
+    pub publish: AnnaPublish,
     /// Key prefixes whose values the sidecar does not publish in Anna under their plain keys
     ///
     /// Functions (funcs:) are read through sidecars only.
@@ -58,6 +69,16 @@ pub enum AnnaDurability {
     Living,
     /// All replicas. While one is dead, nothing is committed until Anna's routing drops that replica
     All,
+}
+
+/// Form of the values that the sidecar publishes under plain keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum AnnaPublish {
+    /// The bytes of the value, and then 15 bytes that protobuf parsers skip. All clients of Cloudburst read this form
+    Bytes,
+    /// The value inside a protobuf message, as the original AFT wrote it. Only Cloudburst's branch aft-support reads this form
+    #[value(name = "KeyValuePair")]
+    KeyValuePair,
 }
 
 impl Anna {
@@ -101,10 +122,14 @@ pub(super) use with_client::{open, open_to_read, probe};
 mod with_client {
     use aft_anna::client::{Acks, Client, ClientConfig, parse_routing};
     use aft_storage::StorageError;
-    use aft_store_anna::{AnnaOptions, AnnaStore, Connection, Publication, check_format};
+    use aft_store_anna::{
+        AnnaOptions, AnnaStore, Connection, Publication, PublishedForm, check_format,
+    };
 
     use super::super::wait;
-    use super::{Anna, AnnaDurability, Arc, Config, Duration, IpAddr, Storage, StoreError};
+    use super::{
+        Anna, AnnaDurability, AnnaPublish, Arc, Config, Duration, IpAddr, Storage, StoreError,
+    };
 
     /// Largest number of concurrent operations on Anna.
     const REQUESTS_MAX: usize = 65_536;
@@ -128,13 +153,17 @@ mod with_client {
             AnnaDurability::Living => Acks::Living,
             AnnaDurability::All => Acks::All,
         };
+        let form = match anna.publish {
+            AnnaPublish::Bytes => PublishedForm::Bytes,
+            AnnaPublish::KeyValuePair => PublishedForm::KeyValuePair,
+        };
         let kv = Arc::new(Connection::new(client, acks));
         let unpublished = anna.unpublished.iter().filter(|prefix| !prefix.is_empty());
         let options = AnnaOptions {
             node: config.node_address(),
             host: config.serving.ip.to_string(),
             incarnation: format!("{:016x}", super::super::incarnation()?),
-            publication: Publication { except: unpublished.cloned().collect() },
+            publication: Publication { except: unpublished.cloned().collect(), form },
             collects: config.garbage.collect_garbage,
             write_delay_max: anna.lands_within,
             ..AnnaOptions::default()

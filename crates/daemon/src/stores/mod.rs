@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 
 use crate::config::{Config, ConfigError};
 
-pub use anna::{Anna, AnnaDurability};
+pub use anna::{Anna, AnnaDurability, AnnaPublish};
 pub use dynamodb::DynamoDb;
 pub use postgres::Postgres;
 pub use redis::{Redis, Secret};

@@ -1,5 +1,10 @@
 //! Checks reply addresses. Only sockets in the sidecar's own directory are accepted, so no client can make the sidecar
 //! connect elsewhere.
+//!
+//! A client in a container may see the directory under another path. So an address with another path stands for the
+//! socket with the same name in the directory, if this socket exists.
+
+use std::os::unix::fs::FileTypeExt;
 
 use super::{RequestKind, SocketDirectory, UNIX_SOCKET_NAME};
 
@@ -13,7 +18,9 @@ pub enum AddressError {
     #[error("the reply address {0:?} does not begin with ipc://")]
     NotIpc(String),
     /// The address is not a socket directly in the sidecar's directory.
-    #[error("the reply address {0:?} is not a socket directly in the sidecar's directory")]
+    #[error(
+        "the reply address {0:?} names no socket directly in the sidecar's directory; let the client bind its socket in --ipc-dir"
+    )]
     Outside(String),
     /// The address is one of the sidecar's own sockets.
     #[error("the reply address {0:?} is one of the sidecar's own sockets")]
@@ -38,7 +45,7 @@ pub(super) fn shown(address: &str) -> String {
 
 const ADDRESS_BYTES_MAX: usize = 128;
 
-/// Returns the reply address if it is allowed.
+/// Returns the endpoint for the reply, if the reply address is allowed.
 pub(super) fn check(address: &str, directory: &SocketDirectory) -> Result<String, AddressError> {
     if address.is_empty() {
         return Err(AddressError::Missing);
@@ -46,8 +53,8 @@ pub(super) fn check(address: &str, directory: &SocketDirectory) -> Result<String
     if !address.starts_with("ipc://") {
         return Err(AddressError::NotIpc(shown(address)));
     }
-    let name = name_begins(address, directory).and_then(|begins| address.get(begins..));
-    let name = name.ok_or_else(|| AddressError::Outside(shown(address)))?;
+    let inside = name_begins(address, directory).and_then(|begins| address.get(begins..));
+    let name = inside.or_else(|| address.rsplit('/').next()).unwrap_or_default();
     let is_plain_name = !name.is_empty()
         && name != "."
         && name != ".."
@@ -59,7 +66,15 @@ pub(super) fn check(address: &str, directory: &SocketDirectory) -> Result<String
     if name == UNIX_SOCKET_NAME || RequestKind::named(name.as_bytes()).is_some() {
         return Err(AddressError::Own(shown(address)));
     }
-    Ok(address.to_owned())
+    if inside.is_some() {
+        return Ok(address.to_owned());
+    }
+    let path = directory.path_of(name);
+    // A link is not followed, because it could lead out of the directory.
+    if !path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket()) {
+        return Err(AddressError::Outside(shown(address)));
+    }
+    Ok(format!("ipc://{}", path.display()))
 }
 
 /// The position of the socket's name in an address, if the address is in the sidecar's directory.
@@ -72,6 +87,8 @@ pub(super) fn name_begins(address: &str, directory: &SocketDirectory) -> Option<
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::net::UnixListener;
+
     use super::*;
 
     #[test]
@@ -100,6 +117,21 @@ mod tests {
             assert_eq!(check(other, &directory), Err(AddressError::NotIpc(other.to_owned())));
         }
         assert_eq!(check("", &directory), Err(AddressError::Missing));
+    }
+
+    #[test]
+    fn another_path_stands_for_the_socket_of_that_name() {
+        let place = tempfile::tempdir().unwrap();
+        let directory = SocketDirectory::lock(place.path()).unwrap();
+        let path = |name: &str| place.path().join(name);
+        let _bound = ["get_0", "get"].map(|name| UnixListener::bind(path(name)).unwrap());
+        std::os::unix::fs::symlink(path("get_0"), path("link")).unwrap();
+        std::fs::write(path("file"), "").unwrap();
+        let here = format!("ipc://{}", path("get_0").display());
+        assert_eq!(check("ipc:///mounted/get_0", &directory), Ok(here));
+        for name in ["get_1", "link", "file", "get", "..", ""] {
+            assert!(check(&format!("ipc:///mounted/{name}"), &directory).is_err(), "{name}");
+        }
     }
 
     #[test]

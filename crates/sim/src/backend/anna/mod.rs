@@ -22,7 +22,10 @@ use parking_lot::Mutex;
 
 use aft_core::{Commit, Key, Outcome, TransactionId};
 use aft_storage::{StorageError, Usage};
-use aft_store_anna::{AnnaOptions, AnnaStore, Connection, KeyValue, stored_outcome, stored_values};
+use aft_store_anna::{
+    AnnaOptions, AnnaStore, Connection, KeyValue, Publication, PublishedForm, published_value,
+    stored_outcome, stored_values,
+};
 use aft_wire::lattice::Lattice;
 
 use self::cluster::Cluster;
@@ -38,12 +41,29 @@ pub(super) struct Anna {
     cluster: Arc<Mutex<Cluster>>,
     collects: bool,
     flaw: Option<Flaw>,
+    /// The forms in which the next two incarnations publish values. A third of the runs mixes the forms.
+    forms: Mutex<[PublishedForm; 2]>,
 }
 
 impl Anna {
     pub(super) fn new(options: &Options, seed: u64) -> Self {
         let cluster = Arc::new(Mutex::new(Cluster::new(seed)));
-        Self { cluster, collects: options.garbage, flaw: options.flaw }
+        let forms = Mutex::new(match seed % 3 {
+            0 => [PublishedForm::Bytes; 2],
+            1 => [PublishedForm::KeyValuePair; 2],
+            _ => [PublishedForm::Bytes, PublishedForm::KeyValuePair],
+        });
+        Self { cluster, collects: options.garbage, flaw: options.flaw, forms }
+    }
+
+    fn next_form(&self) -> PublishedForm {
+        let mut forms = self.forms.lock();
+        forms.reverse();
+        self.cluster.lock().news.events.push(match forms[0] {
+            PublishedForm::Bytes => "anna: a process publishes bytes",
+            PublishedForm::KeyValuePair => "anna: a process publishes pairs",
+        });
+        forms[0]
     }
 }
 
@@ -60,10 +80,10 @@ impl SimulatedStore for Anna {
             node: node.clone(),
             host: node,
             incarnation: name,
+            publication: Publication { form: self.next_form(), ..Publication::default() },
             write_delay_max: LANDS_WITHIN,
             collects: self.collects,
             bucket_entries: BUCKET_ENTRIES,
-            ..AnnaOptions::default()
         };
         let rng = Mutex::new(Rng::with_seed(0));
         let kv = Flawed { connection, flaw: self.flaw, rng };
@@ -131,6 +151,17 @@ impl Flawed {
         self.flaw == Some(Flaw::Trusting) && aft_store_anna::is_promise(key)
     }
 
+    /// The object that is written in place of `object`.
+    fn written(&self, key: &str, object: Lattice) -> Lattice {
+        if self.flaw == Some(Flaw::Unmarked)
+            && let Lattice::Lww { timestamp, .. } = object
+            && let Some(value) = published_value(key, &object)
+        {
+            return Lattice::Lww { timestamp, value };
+        }
+        object
+    }
+
     fn loses(&self, key: &str) -> bool {
         match self.flaw {
             Some(Flaw::Forgetful) => self.rng.lock().u32(0..20) == 0,
@@ -151,6 +182,7 @@ impl KeyValue for Flawed {
     }
 
     async fn put(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
+        let value = self.written(key, value);
         if self.loses(key) { Ok(()) } else { self.connection.put(key, value).await }
     }
 

@@ -1,0 +1,11 @@
+"""Runs Cloudburst's executors and schedulers on the aft sidecar, without a change to Cloudburst.
+
+    python -m aft_cloudburst executor conf/cloudburst-config.yml
+
+Cloudburst's images have Python 3.6 and protobuf 3.6.1. So this package imports nothing from ``aft``, and
+uses no newer syntax. docs/cloudburst.md describes its behaviour.
+"""
+
+from ._repairs import repair_serializer
+
+__all__ = ["repair_serializer"]

@@ -1,0 +1,39 @@
+"""What Cloudburst needs to run with newer libraries, and without the original AFT's repository."""
+
+import pickle
+import random
+import sys
+import types
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any, List
+
+from . import _messages as wire
+
+_AFT_MESSAGES = "cloudburst.shared.proto.aft_pb2"
+
+
+def repair_serializer() -> None:
+    """Make Cloudburst's serializer usable. Call this before the first import of Cloudburst's client.
+
+    - The branch aft-support imports a message of the original AFT, which a checkout does not contain.
+    - pyarrow 12 has no ``serialize``. Arrays and data frames are then pickled, so clients and executors
+      must be on the same side of that version.
+    """
+    if _AFT_MESSAGES not in sys.modules and find_spec(_AFT_MESSAGES) is None:
+        messages = sys.modules[_AFT_MESSAGES] = types.ModuleType(_AFT_MESSAGES)
+        vars(messages)["KeyValuePair"] = wire.KeyValuePair
+    module = import_module("cloudburst.shared.serializer")
+    if not hasattr(module.pa, "serialize"):
+        module.Serializer._dump_numpy = lambda _, array: pickle.dumps(array)
+        module.Serializer._load_numpy = lambda _, data: pickle.loads(data) if data else data
+
+
+def repair_policy() -> None:
+    """Let the scheduler draw from a set, which Python 3.11 refuses."""
+    vars(import_module("cloudburst.server.scheduler.policy.default_policy"))["sys_random"] = _Random()
+
+
+class _Random(random.SystemRandom):
+    def sample(self, population: Any, k: int, **options: Any) -> List[Any]:
+        return super().sample(list(population), k, **options)

@@ -1,0 +1,116 @@
+"""Imports Cloudburst, and recognises its variant by the version and by signatures."""
+
+import inspect
+import re
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Dict, NamedTuple, Optional
+
+from ._errors import UnknownCloudburst
+from ._repairs import repair_serializer
+
+MASTER, AFT_SUPPORT = "master", "aft-support"
+_VERSION = "0.1.0"
+_KNOWN = (
+    f"aft knows Cloudburst {_VERSION} on the branches {MASTER} (07905ae) and {AFT_SUPPORT} (689b0fa)"
+)
+
+#: The parameters of each function that this package calls or replaces, below ``cloudburst.server``.
+Signatures = Dict[str, str]
+
+_OF_VARIANT: Dict[str, Signatures] = {
+    MASTER: {
+        "executor.call._exec_func_normal": "kvs, func, args, user_lib, cache",
+        "executor.call._resolve_ref_normal": "refs, kvs, cache",
+        "executor.utils.retrieve_function": "name, kvs, user_library, consistency",
+    },
+    AFT_SUPPORT: {
+        "executor.call._exec_func_normal": "kvs, func, args, user_lib, cache, txn_tag",
+        "executor.call._resolve_ref_normal": "refs, kvs, cache, txn_tag",
+        "executor.utils.retrieve_function": "name, kvs, user_library, consistency, txn_id",
+    },
+}
+_OF_ROLE: Dict[str, Signatures] = {
+    "executor": {
+        "executor.call._construct_trigger": "sid, fname, result",
+        "executor.server.executor": "ip, mgmt_ip, schedulers, thread_id",
+        "executor.server.exec_function": "exec_socket, kvs, user_library, cache, function_cache",
+        "executor.server.exec_dag_function": "pusher_cache, kvs, trigger_sets, function, schedules, "
+        "user_library, dag_runtimes, cache, schedulers, batching",
+        "executor.utils.get_continuation_address": "schedulers",
+        "scheduler.utils.get_queue_address": "ip, tid",
+        "utils.get_dag_predecessors": "dag, fname",
+        "utils.get_dag_trigger_address": "address",
+    },
+    "scheduler": {
+        "scheduler.server.scheduler": "ip, mgmt_ip, route_addr, policy_type",
+        "scheduler.server.call_dag": "call, pusher_cache, dags, policy, request_id",
+    },
+}
+
+
+class Cloudburst(NamedTuple):
+    """The modules of a known Cloudburst."""
+
+    variant: str
+    #: The module with the main loop of the executor or the scheduler.
+    server: Any
+    call: Any
+    executor_utils: Any
+    scheduler_utils: Any
+    utils: Any
+    messages: Any
+    serializer: Any
+
+
+def load(role: str) -> Cloudburst:
+    """Import what an ``executor`` or a ``scheduler`` needs. Raises ``UnknownCloudburst``."""
+    try:
+        _check_version()
+        repair_serializer()
+        variant = _variant(role)
+        return Cloudburst(
+            variant=variant,
+            server=_module(f"{role}.server"),
+            call=_module("executor.call"),
+            executor_utils=_module("executor.utils"),
+            scheduler_utils=_module("scheduler.utils"),
+            utils=_module("utils"),
+            messages=import_module("cloudburst.shared.proto.cloudburst_pb2"),
+            serializer=import_module("cloudburst.shared.serializer").Serializer(),
+        )
+    except (ImportError, SyntaxError) as error:
+        raise UnknownCloudburst(
+            f"cannot import Cloudburst: {error}. Put a built checkout and Anna's client on PYTHONPATH"
+        ) from error
+
+
+def _module(name: str) -> Any:
+    return import_module(f"cloudburst.server.{name}")
+
+
+def _check_version() -> None:
+    """Refuse another version. Only a checkout names its version, in ``setup.py``."""
+    for package in import_module("cloudburst").__path__:
+        setup = Path(package).parent / "setup.py"
+        text = setup.read_text(encoding="utf-8") if setup.is_file() else ""
+        found = re.search(r"""\bversion\s*=\s*['"]([^'"]+)""", text)
+        if found and found[1] != _VERSION:
+            raise UnknownCloudburst(f"{setup} has the version {found[1]}, but {_KNOWN}")
+
+
+def _variant(role: str) -> str:
+    telling = "executor.call._exec_func_normal"
+    variant = AFT_SUPPORT if _parameters(telling) == _OF_VARIANT[AFT_SUPPORT][telling] else MASTER
+    for name, expected in {**_OF_VARIANT[variant], **_OF_ROLE[role]}.items():
+        found = _parameters(name)
+        if found != expected:
+            what = "is missing" if found is None else f"takes ({found}) and not ({expected})"
+            raise UnknownCloudburst(f"cloudburst.server.{name} {what}; {_KNOWN}")
+    return variant
+
+
+def _parameters(name: str) -> Optional[str]:
+    module, _, function = name.rpartition(".")
+    found = getattr(_module(module), function, None)
+    return ", ".join(inspect.signature(found).parameters) if callable(found) else None

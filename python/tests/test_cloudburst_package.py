@@ -1,0 +1,30 @@
+"""The package `aft_cloudburst` fits Cloudburst's images and the sidecar's protocol."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from aft._wire import aft_pb2, anna_pb2
+from aft_cloudburst import _messages
+
+
+def test_the_package_needs_no_more_than_python_3_6() -> None:
+    package = str(Path(_messages.__file__).parent)
+    options = ["--target=3.6-", "--eval-annotations", "--violations", "--processes=1", package]
+    command = [sys.executable, "-c", "import vermin; vermin.main()", *options]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_messages_are_those_of_the_proto_files() -> None:
+    for name in _messages.SCHEMA:
+        whole = (getattr(aft_pb2, name, None) or getattr(anna_pb2, name)).DESCRIPTOR
+        for field in _messages._CLASSES[name].DESCRIPTOR.fields:
+            expected = whole.fields_by_name[field.name]
+            kind = field.TYPE_INT32 if expected.enum_type else expected.type
+            assert (field.number, field.type) == (expected.number, kind), field.full_name
+    for name, number in vars(_messages).items():
+        if name.isupper() and isinstance(number, int):
+            assert number == getattr(aft_pb2 if hasattr(aft_pb2, name) else anna_pb2, name), name

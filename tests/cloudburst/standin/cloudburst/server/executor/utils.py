@@ -1,0 +1,23 @@
+from cloudburst import HAS_TAGS
+from cloudburst.server.utils import CONTINUATION_PORT
+from cloudburst.shared.serializer import Serializer
+
+
+def get_continuation_address(schedulers):
+    return f"tcp://{schedulers[0]}:{CONTINUATION_PORT}"
+
+
+def _retrieve(key, kvs, **options):
+    found = kvs.get(key, **options)[key]
+    return found and Serializer().load_lattice(found)
+
+
+if HAS_TAGS:
+
+    def retrieve_function(name, kvs, user_library, consistency=0, txn_id=None):
+        return _retrieve(f"funcs:{name}", kvs, txn_id=txn_id)
+
+else:
+
+    def retrieve_function(name, kvs, user_library, consistency=0):
+        return _retrieve(f"funcs/{name}", kvs)

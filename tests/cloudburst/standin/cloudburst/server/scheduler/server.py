@@ -1,0 +1,68 @@
+"""Places the functions of each call on the executors in turn. STANDIN_EXECUTORS lists the executors."""
+
+import itertools
+import os
+import time
+import uuid
+
+import zmq
+
+from cloudburst.server import utils
+from cloudburst.shared.proto import cloudburst_pb2 as messages
+
+
+def call_dag(call, pusher_cache, dags, policy, request_id=None):
+    dag, sources = dags[call.name]
+    schedule_id = request_id or str(uuid.uuid4())
+    places = {function.name: next(policy) for function in dag.functions}
+    copied = ("response_address", "output_key", "client_id", "continuation", "consistency")
+    for name, place in places.items():
+        schedule = messages.DagSchedule(
+            id=schedule_id,
+            dag=dag,
+            target_function=name,
+            triggers=utils.get_dag_predecessors(dag, name) or ["BEGIN"],
+            locations=places,
+            arguments=dict(call.function_args),
+            start_time=time.time(),
+            **{field: getattr(call, field) for field in copied},
+        )
+        pusher_cache.get(utils.endpoint(place, utils.QUEUE_PORT)).send(schedule.SerializeToString())
+    for name in sources:
+        trigger = messages.DagTrigger(id=schedule_id, source="BEGIN", target_function=name)
+        pusher_cache.get(utils.get_dag_trigger_address(places[name])).send(trigger.SerializeToString())
+    return messages.GenericResponse(success=True, response_id=call.output_key or schedule_id)
+
+
+def scheduler(ip, mgmt_ip, route_addr, policy_type):
+    sockets, dags = utils.Sockets(), {}
+    executors = itertools.cycle(os.environ["STANDIN_EXECUTORS"].split())
+
+    def call_function(socket):
+        call = messages.FunctionCall.FromString(socket.recv())
+        call.response_key = call.response_key or str(uuid.uuid4())
+        sockets.get(utils.endpoint(next(executors), utils.EXECUTE_PORT)).send(call.SerializeToString())
+        response = messages.GenericResponse(success=True, response_id=call.response_key)
+        socket.send(response.SerializeToString())
+
+    def create(socket):
+        dag = messages.Dag.FromString(socket.recv())
+        names = [function.name for function in dag.functions]
+        dags[dag.name] = dag, [name for name in names if not utils.get_dag_predecessors(dag, name)]
+        socket.send(messages.GenericResponse(success=True).SerializeToString())
+
+    def call(socket):
+        request = messages.DagCall.FromString(socket.recv())
+        socket.send(call_dag(request, sockets, dags, executors).SerializeToString())
+
+    def go_on(socket):
+        continuation = messages.Continuation.FromString(socket.recv())
+        for source in dags[continuation.name][1]:
+            continuation.call.function_args[source].values.add().ParseFromString(continuation.result)
+        call_dag(continuation.call, sockets, dags, executors, continuation.id)
+
+    sockets.listen(zmq.REP, f"tcp://{ip}:{utils.CALL_FUNCTION_PORT}", call_function)
+    sockets.listen(zmq.REP, f"tcp://{ip}:{utils.CREATE_DAG_PORT}", create)
+    sockets.listen(zmq.REP, f"tcp://{ip}:{utils.CALL_DAG_PORT}", call)
+    sockets.listen(zmq.PULL, f"tcp://{ip}:{utils.CONTINUATION_PORT}", go_on)
+    sockets.serve()

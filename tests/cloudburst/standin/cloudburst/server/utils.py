@@ -1,0 +1,49 @@
+import json
+
+import zmq
+
+EXECUTE_PORT, QUEUE_PORT, TRIGGER_PORT = 4020, 4030, 4040
+CALL_FUNCTION_PORT, CREATE_DAG_PORT, CALL_DAG_PORT, CONTINUATION_PORT = 5002, 5004, 5005, 5011
+
+
+def load_conf(filename):
+    with open(filename) as file:
+        return json.load(file)
+
+
+def endpoint(location, port):
+    ip, thread = location.split(":")
+    return f"tcp://{ip}:{port + int(thread)}"
+
+
+def get_dag_trigger_address(address):
+    return endpoint(address, TRIGGER_PORT)
+
+
+def get_dag_predecessors(dag, fname):
+    return [link.source for link in dag.connections if link.sink == fname]
+
+
+class Sockets:
+    """The sockets of one process. `get` makes this class the cache of PUSH sockets, too."""
+
+    def __init__(self):
+        self._context, self._poller = zmq.Context(), zmq.Poller()
+        self._pushers, self._handlers = {}, {}
+
+    def get(self, address):
+        if address not in self._pushers:
+            self._pushers[address] = self._context.socket(zmq.PUSH)
+            self._pushers[address].connect(address)
+        return self._pushers[address]
+
+    def listen(self, kind, address, handler):
+        socket = self._context.socket(kind)
+        socket.bind(address)
+        self._poller.register(socket, zmq.POLLIN)
+        self._handlers[socket] = handler
+
+    def serve(self):
+        while True:
+            for socket, _ in self._poller.poll():
+                self._handlers[socket](socket)

@@ -1,0 +1,1 @@
+raise SyntaxError("as on the branch aft-support, this file cannot be imported")

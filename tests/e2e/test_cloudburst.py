@@ -1,0 +1,267 @@
+"""Each call of Cloudburst is one transaction, if aft's command starts executors and scheduler."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cloudburst_cluster import (
+    OLD_PYTHON,
+    PATIENCE_S,
+    Cloudburst,
+    Installation,
+    Reference,
+    Steps,
+    checkout,
+    dump,
+    messages,
+    running,
+)
+from daemon import until
+
+#: Number of DAGs in each round of the test with failing sidecars.
+CALLS = int(os.environ.get("AFT_TEST_CLOUDBURST_CALLS", "10"))
+SHAPES = {
+    "one function": "a",
+    "chain": "ab bc",
+    "diamond": "ab ac bd cd",
+    "several sources": "ad bd cd",
+    "several sinks": "ab ac ad",
+    "unconnected": "ab c d",
+}
+
+
+@pytest.fixture(scope="module", params=["master", "aft-support", "checkout"])
+def cloudburst(request: pytest.FixtureRequest) -> Iterator[Cloudburst]:
+    python = OLD_PYTHON if OLD_PYTHON and request.param == "aft-support" else sys.executable
+    standin = Installation(variant=request.param, python=python)
+    installation = checkout() if request.param == "checkout" else standin
+    with running(installation, "--deadline", str(PATIENCE_S)) as started:
+        yield started
+
+
+def error_of(result: Any) -> str:
+    text, response = result
+    assert not messages().GenericResponse.FromString(response).success
+    assert text.startswith("ERROR: ")
+    return str(text)
+
+
+def assert_uncommitted(cloudburst: Cloudburst, *keys: str) -> None:
+    """A commit would have come before the answer to the caller, on one of the nodes."""
+    for node in cloudburst.nodes:
+        assert node.client.get_many(keys) == dict.fromkeys(keys)
+
+
+def runs(notes: Path) -> int:
+    return len(notes.read_text().splitlines()) if notes.exists() else 0
+
+
+def gate(place: Path) -> Steps:
+    """Steps that note a run in `arrived`, and then wait for the file `open`."""
+    return [["note", str(place / "arrived")], ["wait for", str(place / "open")]]
+
+
+def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefix: str) -> None:
+    future = cloudburst.single([["put", prefix, 7], ["get", prefix]])
+    assert cloudburst.result(future)["read"] == {prefix: 7}
+    assert cloudburst.result(prefix) == 7
+    assert cloudburst.stored(future).timestamp == cloudburst.stored(prefix).timestamp
+
+
+@pytest.mark.parametrize(
+    ("step", "text"),
+    [(["raise", "no luck"], "no luck"), (["exit"], "SystemExit"), (["try to put", "s", {1}], "Set")],
+    ids=["raises", "exits", "ignores a failed put"],
+)
+def test_a_function_that_fails_has_no_effect(
+    cloudburst: Cloudburst, prefix: str, step: list[object], text: str
+) -> None:
+    steps = [["put", prefix, 1], step]
+    assert text in error_of(cloudburst.result(cloudburst.single(steps)))
+    assert text in error_of(cloudburst.run(cloudburst.dag("ab").call({"a": steps})))
+    assert_uncommitted(cloudburst, prefix)
+
+
+def test_references_are_read_anew_in_each_call(cloudburst: Cloudburst, prefix: str) -> None:
+    for version in (1, 2):
+        cloudburst.store.put_lww(prefix, version, dump(version).SerializeToString())
+        for _ in range(4):
+            assert cloudburst.result(cloudburst.single([], Reference(prefix)))["inputs"] == [version]
+
+
+def test_a_reference_waits_for_its_value(cloudburst: Cloudburst, prefix: str) -> None:
+    future = cloudburst.single([], Reference(prefix))
+    until(lambda: not cloudburst.nodes.is_idle(), PATIENCE_S)
+    cloudburst.nodes[0].client.put(prefix, dump("late").SerializeToString())
+    assert cloudburst.result(future)["inputs"] == ["late"]
+
+
+@pytest.mark.parametrize("links", SHAPES.values(), ids=SHAPES)
+def test_all_functions_of_a_dag_commit_together(cloudburst: Cloudburst, prefix: str, links: str) -> None:
+    dag = cloudburst.dag(links)
+    keys = [prefix + letter for letter in dag.letters]
+    steps = {letter: [["count", prefix + letter]] for letter in dag.letters}
+    last = dag.letters[-1]
+    steps[last] += [["get", key] for key in keys]
+    future = cloudburst.submit(dag.call(steps))
+    result = cloudburst.result(future)
+    assert (result["name"], result["read"]) == (last, dict.fromkeys(keys, 1))
+    assert [one["name"] for one in result["inputs"]] == [a[0] for a in links.split() if a[1:] == last]
+    assert len({cloudburst.stored(key).timestamp for key in (future, *keys)}) == 1
+
+
+@pytest.mark.parametrize("links", SHAPES.values(), ids=SHAPES)
+def test_any_function_that_raises_aborts_the_dag(
+    cloudburst: Cloudburst, prefix: str, links: str
+) -> None:
+    dag = cloudburst.dag(links)
+    for failing in dag.letters:
+        steps = {letter: [["count", prefix + letter]] for letter in dag.letters}
+        steps[failing].append(["raise", "no luck"])
+        assert error_of(cloudburst.run(dag.call(steps))).endswith(f"{dag.name}{failing}: no luck")
+    assert_uncommitted(cloudburst, *(prefix + letter for letter in dag.letters))
+    until(cloudburst.nodes.is_idle, PATIENCE_S)
+
+
+def test_arguments_follow_the_order_of_the_links(cloudburst: Cloudburst) -> None:
+    dag = cloudburst.dag("ab bd ad ac cd")
+    steps: dict[str, Steps] = {
+        "a": [["return", (1, 2)]],
+        "b": [["return", [3, 4]]],
+        "c": [["return", 5]],
+    }
+    assert cloudburst.run(dag.call(steps))["inputs"] == [[3, 4], 1, 2, 5]
+
+
+def test_nothing_is_visible_before_the_sink_ends(
+    cloudburst: Cloudburst, prefix: str, tmp_path: Path
+) -> None:
+    future = cloudburst.submit(
+        cloudburst.dag("ab").call({"a": [["count", prefix]], "b": gate(tmp_path)})
+    )
+    try:
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        assert_uncommitted(cloudburst, prefix, future)
+    finally:
+        (tmp_path / "open").touch()
+    assert cloudburst.result(prefix) == 1
+
+
+def test_a_direct_response_follows_the_commit(cloudburst: Cloudburst, prefix: str) -> None:
+    dag = cloudburst.dag("ab")
+    result = cloudburst.run_directly(dag.call({"a": [["count", prefix]]}))
+    assert next(node for node in cloudburst.nodes if node.name == result["ip"]).client.get(prefix)
+    assert "no luck" in error_of(cloudburst.run_directly(dag.call({"a": [["raise", "no luck"]]})))
+
+
+def test_a_call_takes_effect_once_for_each_client_id(
+    cloudburst: Cloudburst, prefix: str, tmp_path: Path
+) -> None:
+    dag = cloudburst.dag("ac bc")
+
+    def call(number: int, client_id: str = "order/17 ~ä", **fields: Any) -> Any:
+        steps: dict[str, Steps] = {
+            "a": [["note", str(tmp_path / "notes")], ["put", f"{prefix}{number}", 1]],
+            "c": [["return", number] if number else ["raise", "no luck"]],
+        }
+        return dag.call(steps, client_id=client_id, **fields)
+
+    assert "no luck" in error_of(cloudburst.run(call(0))), "a failed call leaves the id open"
+    assert cloudburst.run(call(1)) == 1
+    ran = runs(tmp_path / "notes")
+    assert cloudburst.run(call(2)) == 1
+    assert cloudburst.run(call(3, output_key=prefix + "output")) == 1
+    assert cloudburst.run_directly(call(4)) == 1
+    assert runs(tmp_path / "notes") == ran
+    assert cloudburst.run(call(5, "another id")) == 5
+    assert_uncommitted(cloudburst, *(f"{prefix}{number}" for number in (0, 2, 3, 4)))
+
+
+def test_calls_with_one_client_id_at_once_have_one_answer(cloudburst: Cloudburst, prefix: str) -> None:
+    dag, keys = cloudburst.dag("ab bc"), [f"{prefix}{number}" for number in range(4)]
+    calls = [dag.call({"a": [["count", key]], "c": [["return", key]]}, client_id="one") for key in keys]
+    (winner,) = {cloudburst.result(future) for future in [cloudburst.submit(call) for call in calls]}
+    assert cloudburst.result(winner) == 1
+    assert_uncommitted(cloudburst, *(key for key in keys if key != winner))
+
+
+def test_a_continuation_is_a_transaction_of_its_own(cloudburst: Cloudburst, prefix: str) -> None:
+    first, second = cloudburst.dag("ab"), cloudburst.dag("ab")
+
+    def call(key: str, last_step: list[object], **fields: Any) -> Any:
+        then = {"name": second.name, "call": second.call({"b": [["count", key + "2"], last_step]})}
+        return first.call(
+            {"a": [["count", key + "1"]], "b": [["return", 8]]}, continuation=then, **fields
+        )
+
+    assert cloudburst.run(call(prefix, ["get", prefix + "2"], client_id="x"))["inputs"][0]["inputs"] == [
+        8
+    ]
+    replayed = cloudburst.run_directly(call(prefix, ["raise", "ran again"], client_id="x"))
+    assert replayed["read"] == {prefix + "2": 1}
+    assert "no luck" in error_of(cloudburst.run(call(prefix + "failed", ["raise", "no luck"])))
+    assert cloudburst.result(prefix + "failed1") == 1
+    assert_uncommitted(cloudburst, prefix + "failed2")
+
+
+def test_what_no_transaction_can_run_is_refused(cloudburst: Cloudburst, prefix: str) -> None:
+    steps = {"a": [["count", prefix]]}
+    assert "causal" in error_of(cloudburst.run(cloudburst.dag("ab").call(steps, consistency=2)))
+    assert "causal" in error_of(cloudburst.result(cloudburst.single(steps["a"], consistency=2)))
+    assert "invalid results" in error_of(cloudburst.run(cloudburst.dag("ac bc", type=1).call(steps)))
+    assert_uncommitted(cloudburst, prefix)
+
+
+@pytest.mark.parametrize("is_dag", [False, True], ids=["function", "DAG"])
+def test_a_call_is_retried_after_the_sidecars_were_killed(
+    cloudburst: Cloudburst, prefix: str, tmp_path: Path, is_dag: bool
+) -> None:
+    count, waiting = [["count", prefix]], [*gate(tmp_path), ["get", prefix]]
+    if is_dag:
+        future = cloudburst.submit(cloudburst.dag("ac bc cd").call({"a": count, "c": waiting}))
+    else:
+        future = cloudburst.single([*count, *waiting])
+    try:
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        for node in cloudburst.nodes:
+            node.daemon.kill()
+    finally:
+        (tmp_path / "open").touch()
+        for node in cloudburst.nodes:
+            node.restart()
+    result = cloudburst.result(future)
+    assert (result["inputs"][0] if is_dag else result)["read"] == {prefix: 1}
+    assert runs(tmp_path / "arrived") > 1
+    assert cloudburst.result(prefix) == 1
+
+
+def test_no_error_and_no_fracture_while_sidecars_fail(cloudburst: Cloudburst, prefix: str) -> None:
+    dags, left, right = [cloudburst.dag("ab ac bd cd") for _ in range(3)], prefix + "l", prefix + "r"
+    writes, reads = {}, []
+    for round_, node in enumerate([*cloudburst.nodes] * 2):
+        for number in range(round_ * CALLS, (round_ + 1) * CALLS, 2):
+            own = f"{prefix}{number}"
+            steps: dict[str, Steps] = {
+                "a": [["count", own]],
+                "b": [["put", left, number]],
+                "c": [["put", right, number]],
+            }
+            writes[own] = cloudburst.submit(dags[number % 3].call(steps))
+            reads.append(
+                cloudburst.submit(dags[number % 3].call({"a": [["get", left]], "d": [["get", right]]}))
+            )
+        if round_ < 2:
+            node.daemon.terminate(PATIENCE_S)
+        node.restart()
+    for own, future in writes.items():
+        assert isinstance(result := cloudburst.result(future), dict), result
+        assert cloudburst.result(own) == 1
+    for future in reads:
+        assert isinstance(result := cloudburst.result(future), dict), result
+        assert result["inputs"][0]["inputs"][0]["read"][left] == result["read"][right]
