@@ -18,6 +18,8 @@ FUNCTION_ERRORS = (Exception, SystemExit)
 _POLL_S = 0.005
 #: How long a new function may need to reach this node from the scheduler's node.
 _FUNCTION_ARRIVES_S = 3.0
+#: How long an error waits for the sidecar. The call's own deadline may be over, or be short.
+_ERROR_DEADLINE_S = 60.0
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -72,7 +74,7 @@ class Functions:
     def store_error(self, key: str, result: bytes) -> None:
         """Write an error where the caller waits for the result. Waits for a sidecar that restarts."""
         try:
-            retry(lambda: self._store.sidecar.put([Write(key, result)], None), self._store.deadline_s)
+            retry(lambda: self._store.sidecar.put([Write(key, result)], None), _ERROR_DEADLINE_S)
         except (TemporaryError, Refused) as error:
             _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
 

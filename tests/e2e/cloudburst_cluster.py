@@ -143,7 +143,7 @@ class Cloudburst:
         self.ip = machines[0][0]
         server = Server(ip=self.ip, offset="0", routing_threads=4)
         cleanup.callback(server.kill)
-        self.nodes = Cluster(self._launch, server, machines)
+        self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1")
         cleanup.callback(self.nodes.close)
         self.store = cleanup.enter_context(Reader(server.routing))
         self._processes: dict[Path, subprocess.Popen[bytes]] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -58,6 +59,11 @@ def assert_uncommitted(cloudburst: Cloudburst, *keys: str) -> None:
         assert node.client.get_many(keys) == dict.fromkeys(keys)
 
 
+def aborts(cloudburst: Cloudburst) -> float:
+    name = 'aft_request_seconds_count{kind="abort"}'
+    return sum(node.daemon.counter(re.escape(name)) for node in cloudburst.nodes)
+
+
 def runs(notes: Path) -> int:
     return len(notes.read_text().splitlines()) if notes.exists() else 0
 
@@ -82,10 +88,11 @@ def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefi
 def test_a_function_that_fails_has_no_effect(
     cloudburst: Cloudburst, prefix: str, step: list[object], text: str
 ) -> None:
-    steps = [["put", prefix, 1], step]
+    steps, before = [["put", prefix, 1], step], aborts(cloudburst)
     assert text in error_of(cloudburst.result(cloudburst.single(steps)))
     assert text in error_of(cloudburst.run(cloudburst.dag("ab").call({"a": steps})))
     assert_uncommitted(cloudburst, prefix)
+    until(lambda: aborts(cloudburst) >= before + 2, PATIENCE_S)
 
 
 def test_references_are_read_anew_in_each_call(cloudburst: Cloudburst, prefix: str) -> None:
@@ -126,7 +133,6 @@ def test_any_function_that_raises_aborts_the_dag(
         steps[failing].append(["raise", "no luck"])
         assert error_of(cloudburst.run(dag.call(steps))).endswith(f"{dag.name}{failing}: no luck")
     assert_uncommitted(cloudburst, *(prefix + letter for letter in dag.letters))
-    until(cloudburst.nodes.is_idle, PATIENCE_S)
 
 
 def test_arguments_follow_the_order_of_the_links(cloudburst: Cloudburst) -> None:

@@ -8,7 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from cloudburst_cluster import FILES, OLD_PYTHON, PATIENCE_S, Installation, Reference, checkout, running
+from cloudburst_cluster import (
+    FILES,
+    OLD_PYTHON,
+    PATIENCE_S,
+    Installation,
+    Reference,
+    checkout,
+    messages,
+    running,
+)
 from daemon import until
 
 
@@ -78,6 +87,19 @@ def test_the_caller_learns_what_was_not_there_in_time(prefix: str) -> None:
         text, _ = cloudburst.run_directly(dag.call({}))
         assert "gave up after" in text
         assert "no sidecar answers" in text
+
+
+def test_a_dag_from_a_scheduler_without_the_command_is_refused(prefix: str) -> None:
+    with running(Installation(), is_local=False) as cloudburst:
+        name, executor = cloudburst.function(), f"tcp://{cloudburst.nodes[0].name}"
+        step = {"id": prefix, "target_function": name}
+        schedule = messages().DagSchedule(
+            dag={"functions": [{"name": name}]}, triggers=["BEGIN"], **step
+        )
+        trigger = messages().DagTrigger(source="BEGIN", **step)
+        cloudburst.store.send(f"{executor}:4030", schedule.SerializeToString())
+        cloudburst.store.send(f"{executor}:4040", trigger.SerializeToString())
+        assert "aft_cloudburst scheduler" in cloudburst.result(prefix)[0]
 
 
 def test_a_program_with_cloudbursts_own_client() -> None:
