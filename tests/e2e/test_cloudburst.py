@@ -31,7 +31,8 @@ SHAPES = {
     "one function": "a",
     "chain": "ab bc",
     "diamond": "ab ac bd cd",
-    "several sources": "ad bd cd",
+    "two sources": "ac bc",
+    "three sources": "ad bd cd",
     "several sinks": "ab ac ad",
     "unconnected": "ab c d",
 }
