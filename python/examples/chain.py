@@ -1,6 +1,6 @@
 """One transaction in three functions on three nodes. Each function hands a token to the next.
 
-Run three nodes first:   scripts/cluster up 3
+Run three nodes first:   aft cluster up 3
 Then:                    python python/examples/chain.py
 """
 

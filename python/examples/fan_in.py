@@ -3,7 +3,7 @@
 The thread pool stands for a platform such as Ray, Dask, Lambda or Cloudburst. The platform has to pass
 on tokens and errors. The first try fails on purpose, and all functions are retried together.
 
-Run three nodes first:   scripts/cluster up 3
+Run three nodes first:   aft cluster up 3
 Then:                    python python/examples/fan_in.py
 """
 

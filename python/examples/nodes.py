@@ -1,11 +1,11 @@
-"""Clients of the nodes that `scripts/cluster up` has started, for examples with several nodes."""
+"""Clients of the nodes that `aft cluster up` has started, for examples with several nodes."""
 
 import os
 from pathlib import Path
 
 import aft
 
-DEFAULT_DIR = Path(__file__).parents[2] / "target/cluster"
+DEFAULT_DIR = Path(os.environ.get("TMPDIR", "/tmp")) / f"aft-cluster-{os.geteuid()}"
 
 
 def client_of(node: int) -> aft.Client:

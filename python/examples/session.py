@@ -2,7 +2,7 @@
 
 Without a token, another node learns of the commit by gossip, a fraction of a second later.
 
-Run three nodes first:   scripts/cluster up 3
+Run three nodes first:   aft cluster up 3
 Then:                    python python/examples/session.py
 """
 

@@ -5,9 +5,15 @@ mod anna_server;
 mod balancer;
 #[cfg(feature = "bench")]
 mod bench;
+#[cfg(feature = "anna")]
+mod cluster;
+mod dev;
 mod gc;
+mod health;
 mod inspect;
+mod keys;
 mod manager;
+mod manual;
 mod output;
 mod sidecar;
 #[cfg(feature = "sim")]
@@ -44,6 +50,17 @@ enum Command {
     ///
     /// This is aft sidecar with --grpc 127.0.0.1:7654. All options are those of aft sidecar.
     Grpc(Box<sidecar::SidecarArgs>),
+    /// Try aft: run a sidecar that keeps its data in memory
+    ///
+    /// This is aft sidecar with --storage memory, and with a socket directory that needs no special rights. The command
+    /// prints the line that points the clients in another terminal to this sidecar. Ctrl-C ends the sidecar, and all data
+    /// is then gone. All options are those of aft sidecar.
+    Dev(Box<sidecar::SidecarArgs>),
+    Get(keys::GetArgs),
+    Put(keys::PutArgs),
+    Delete(keys::DeleteArgs),
+    Scan(keys::ScanArgs),
+    Health(Box<health::HealthArgs>),
     Inspect(Box<inspect::InspectArgs>),
     Gc(Box<gc::GcArgs>),
     #[cfg(feature = "sim")]
@@ -54,14 +71,23 @@ enum Command {
     AnnaServer(Box<anna_server::AnnaServerArgs>),
     Manager(Box<manager::ManagerArgs>),
     Lb(Box<balancer::BalancerArgs>),
+    #[cfg(feature = "anna")]
+    Cluster(cluster::ClusterArgs),
+    Completions(manual::CompletionsArgs),
+    Man(manual::ManArgs),
+}
+
+/// All subcommands with their options. Some subcommands are `aft sidecar` with other defaults.
+fn command() -> clap::Command {
+    Cli::command()
+        .mut_subcommand("grpc", |grpc| grpc.mut_arg("grpc", |port| port.default_value(GRPC)))
+        .mut_subcommand("dev", dev::with_defaults)
 }
 
 /// Parses the command line and runs the subcommand.
 pub fn run() -> ExitCode {
     limits::keep_files_private();
-    let command = Cli::command()
-        .mut_subcommand("grpc", |grpc| grpc.mut_arg("grpc", |port| port.default_value(GRPC)));
-    let line = CommandLine::new(command, std::env::args_os());
+    let line = CommandLine::new(command(), std::env::args_os());
     let parsed = match line.parse() {
         Ok(parsed) => parsed,
         Err(ParseError::Usage(error)) => return output::print_usage(&error),
@@ -73,6 +99,12 @@ pub fn run() -> ExitCode {
     };
     match cli.command {
         Command::Sidecar(args) | Command::Grpc(args) => sidecar::run(*args, parsed, line),
+        Command::Dev(args) => dev::run(*args, parsed, line),
+        Command::Get(args) => keys::get(&args),
+        Command::Put(args) => keys::put(&args),
+        Command::Delete(args) => keys::delete(&args),
+        Command::Scan(args) => keys::scan(&args),
+        Command::Health(args) => health::run(&args),
         Command::Inspect(args) => inspect::run(*args),
         Command::Gc(args) => gc::run(*args),
         #[cfg(feature = "sim")]
@@ -83,6 +115,10 @@ pub fn run() -> ExitCode {
         Command::AnnaServer(args) => anna_server::run(*args),
         Command::Manager(args) => manager::run(*args, &parsed),
         Command::Lb(args) => balancer::run(*args),
+        #[cfg(feature = "anna")]
+        Command::Cluster(args) => cluster::run(args),
+        Command::Completions(args) => manual::completions(&args),
+        Command::Man(args) => manual::man(&args),
     }
 }
 

@@ -23,6 +23,14 @@ pub(super) fn print(text: impl Display) {
     }
 }
 
+/// Writes bytes to standard output, as [`print()`] writes text.
+pub(super) fn print_bytes(bytes: &[u8]) {
+    let mut out = io::stdout().lock();
+    if let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) {
+        fail_to_print(&error);
+    }
+}
+
 /// Writes a line to standard output.
 pub(super) fn print_line(text: impl Display) {
     print(format_args!("{text}\n"));

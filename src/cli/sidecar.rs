@@ -29,7 +29,7 @@ use super::{Command, output};
 #[derive(Args)]
 pub struct SidecarArgs {
     #[command(flatten)]
-    config: Config,
+    pub(super) config: Config,
     /// TOML file with options
     #[arg(
         id = "config",
@@ -49,6 +49,13 @@ pub struct SidecarArgs {
     /// Print the effective configuration as a file, without secrets, and exit
     #[arg(long, help_heading = "Configuration")]
     print_config: bool,
+}
+
+impl SidecarArgs {
+    /// Whether the command starts a sidecar, and does not only check or print the configuration.
+    pub(super) fn serves(&self) -> bool {
+        !self.print_config && self.check_config.is_none()
+    }
 }
 
 /// What `--check-config` checks.
@@ -98,7 +105,7 @@ fn load(line: &CommandLine) -> Result<Loaded, ConfigError> {
         aft_daemon::config::ParseError::Usage(error) => invalid(error),
     })?;
     match super::Cli::from_arg_matches(&parsed.matches).map_err(invalid)?.command {
-        Command::Sidecar(args) | Command::Grpc(args) => {
+        Command::Sidecar(args) | Command::Grpc(args) | Command::Dev(args) => {
             Ok(Loaded { config: args.config.checked()?, values: parsed.values })
         }
         _ => unreachable!("the same command line names the same subcommand"),

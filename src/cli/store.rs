@@ -19,7 +19,7 @@ const SIDECAR_ONLY: [&str; 2] = ["collect-garbage", "collect-each"];
 #[derive(Args)]
 pub struct StoreArgs {
     #[command(flatten)]
-    config: Config,
+    pub(super) config: Config,
     /// TOML file with options. The file of a sidecar can be used
     #[arg(
         id = "config",

@@ -29,5 +29,6 @@ mod store;
 mod store_health;
 mod store_metrics;
 mod store_tasks;
+mod systemd;
 mod work;
 mod worker;

@@ -20,6 +20,7 @@ use super::reload::{self, ConfigFile, Loaded};
 use super::signals::{self, Signals};
 use super::store_health::{self, MonitoredStore};
 use super::store_tasks;
+use super::systemd;
 use super::worker::{Command, Handle, Worker, WorkerError};
 use crate::config::{Config, ConsistencyKind, DEFAULT_ADMIN};
 use crate::frontend::ipc::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
@@ -214,6 +215,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     runtime.spawn(store_health::watch(monitored.clone()));
     let worker = Worker::new(node, frontend, peers, sockets, monitored.clone(), clock, history);
     let handle = worker.handle();
+    runtime.spawn(systemd::feed_watchdog(handle.clone()));
     let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
     if let Some((listener, _)) = admin {
         let about = serde_json::json!({

@@ -1,0 +1,46 @@
+//! `aft dev`: a sidecar for the first five minutes.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use aft_daemon::config::{CommandLine, Parsed};
+
+use super::output;
+use super::sidecar::{self, SidecarArgs};
+
+/// A directory for temporary files that has the same name at each call by this user.
+pub(super) fn directory_of_user(purpose: &str) -> PathBuf {
+    let user = rustix::process::geteuid().as_raw();
+    std::env::temp_dir().join(format!("aft-{purpose}-{user}"))
+}
+
+/// Replaces the defaults of `aft sidecar` that need special rights.
+pub fn with_defaults(command: clap::Command) -> clap::Command {
+    command.mut_args(|arg| match arg.get_long() {
+        Some("storage") => arg.default_value("memory"),
+        // The directory stays the same, so the exported variable is still right after a restart.
+        Some("ipc-dir") => arg
+            .default_value(directory_of_user("dev").into_os_string())
+            .hide_default_value(true)
+            .help("Directory of the IPC sockets [default: aft-dev-UID in TMPDIR or /tmp]")
+            .long_help(None::<&str>),
+        _ => arg,
+    })
+}
+
+pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
+    if args.serves() {
+        output::print_line(export_line(&args.config.serving.ipc_dir));
+    }
+    sidecar::run(args, parsed, line)
+}
+
+/// The shell command that points clients in any working directory to a sidecar.
+pub(super) fn export_line(ipc_dir: &Path) -> String {
+    let absolute = std::path::absolute(ipc_dir).unwrap_or_else(|_| ipc_dir.to_owned());
+    let path = absolute.to_string_lossy();
+    if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        return format!("export AFT_IPC_DIR={path}");
+    }
+    format!("export AFT_IPC_DIR='{}'", path.replace('\'', r"'\''"))
+}
