@@ -151,3 +151,22 @@ need_postgres() {
     export PATH=$target/bin:$PATH
     postgres --version >/dev/null
 }
+
+# kubectl and promtool for the tests of cluster/, and the tools that make packages. The package of Prometheus would also
+# start a service, and that of kubectl may conflict with another kubectl. So their files only go into the target directory.
+need_cluster_tools() {
+    local pair package program
+    need_packages binutils dpkg-dev iproute2
+    mkdir -p "$target/bin"
+    for pair in kubernetes-client:kubectl prometheus:promtool; do
+        package=${pair%:*} program=${pair#*:}
+        if [ -x "$target/bin/$program" ]; then continue; fi
+        say "Unpacking $program of $package into $target/bin (apt)"
+        # Ubuntu has no kubernetes-client. Tests then use the kubectl of the machine, or are skipped.
+        (
+            cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq "$package" &&
+                dpkg -x "$package"_*.deb . && mv "usr/bin/$program" "$target/bin"
+        ) || echo "warning: apt cannot get $package; try apt-get update" >&2
+    done
+    export PATH=$target/bin:$PATH
+}

@@ -1,0 +1,32 @@
+# The image of the sidecar, the manager and the load balancer. Build it from the root of the repository:
+#   docker build --file cluster/Dockerfile --tag aft-sidecar:0.1.0 .
+
+FROM rust:1.95-slim-bookworm AS build
+# libzmq is compiled from source.
+RUN apt-get update && apt-get install --yes --no-install-recommends g++
+WORKDIR /source
+COPY Cargo.toml Cargo.lock ./
+COPY benches benches
+COPY crates crates
+COPY src src
+# Leave out stores to make the build faster and the image smaller.
+ARG FEATURES=anna,redis,postgres,dynamodb,s3
+RUN cargo build --release --locked --no-default-features --features "$FEATURES" --bin aft
+
+FROM debian:bookworm-slim
+# The certificates are for stores with TLS. A new volume inherits the owner and the mode of its directory.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends ca-certificates libstdc++6 \
+    && rm -rf /var/lib/apt/lists/* \
+    && groupadd --gid 10001 aft \
+    && useradd --uid 10001 --gid aft --home-dir /var/lib/aft --no-create-home --shell /usr/sbin/nologin aft \
+    && install --directory --owner aft --group aft --mode 2770 /requests \
+    && install --directory --owner aft --group aft --mode 0700 /var/lib/aft
+COPY --from=build /source/target/release/aft /usr/local/bin/aft
+# Kubernetes can tell only from a number that the user is not root.
+USER 10001:10001
+ENV AFT_ADMIN=0.0.0.0:9464
+EXPOSE 9464
+HEALTHCHECK --interval=10s --timeout=10s --start-period=60s CMD ["aft", "health"]
+ENTRYPOINT ["aft"]
+CMD ["sidecar"]

@@ -1,0 +1,55 @@
+# The manager lists the live nodes. It has no store: sidecars know it by the address of its service, and would refuse
+# commits that it announces under the address of its pod. The sidecars find such commits in the store themselves.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: aft-manager
+  labels:
+    app.kubernetes.io/part-of: aft
+    aft/role: manager
+spec:
+  replicas: 1
+  # Two managers behind one service would each hear only some of the nodes.
+  strategy: {type: Recreate}
+  selector:
+    matchLabels: {aft/role: manager}
+  template:
+    metadata:
+      labels: {aft/role: manager}
+    spec:
+      serviceAccountName: aft
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: manager
+          image: aft-sidecar:0.1.0
+          args: [manager]
+          env:
+            - name: AFT_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: AFT_ADMIN
+              value: 0.0.0.0:9466
+            - name: AFT_LOG_FORMAT
+              value: json
+          ports:
+            - {name: members, containerPort: 7007}
+            - {name: gossip, containerPort: 7777}
+            - {name: admin, containerPort: 9466}
+          livenessProbe:
+            exec: {command: [aft, health, --live]}
+            periodSeconds: 20
+            timeoutSeconds: 10
+          readinessProbe:
+            exec: {command: [aft, health]}
+            periodSeconds: 5
+            timeoutSeconds: 10
+          resources:
+            requests: {cpu: 50m, memory: 64Mi}
+            limits: {memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}

@@ -1,0 +1,7 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: aft-sidecar
+data:
+  AFT_STORAGE: dynamodb
+  AFT_CREATE: "true"

@@ -1,0 +1,81 @@
+# Alert rules for Prometheus (rule_files). AftDown expects jobs whose names begin with "aft".
+groups:
+  - name: aft
+    rules:
+      - alert: AftDown
+        expr: up{job=~"aft.*"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus."
+          runbook: Run aft health on the machine, and read the end of the log. A sidecar that still reads the commit log does not answer yet.
+      - alert: AftStoreUnreachable
+        expr: aft_store_reachable == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach its store."
+          runbook: aft health prints the error of the store. Repair the store or the network; the sidecar needs no restart.
+      - alert: AftStoreErrors
+        expr: sum by (instance, kind) (rate(aft_store_errors_total[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests of {{ $labels.instance }} to the store fail ({{ $labels.kind }})."
+          runbook: Read the sidecar's log, and look the error up in docs/stores.md.
+      - alert: AftClockOff
+        expr: aft_clock_off_seconds != 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses commits, because its clock differs from most other clocks."
+          runbook: Repair the time synchronization of the machine. The sidecar then commits again.
+      - alert: AftPeersSilent
+        expr: aft_members_live < aft_members
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not hear all other nodes, so garbage stays longer."
+          runbook: Compare members and heard in aft health --status. Open the ports between the nodes, or remove a node that is gone from --peer.
+      - alert: AftCommitsSlow
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(aft_request_seconds_bucket{kind="commit"}[5m]))) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1 % of the commits on {{ $labels.instance }} take over a second."
+          runbook: Check the latency of the store or the disk. If aft_store_operations is low, check whether the sidecar gets enough CPU time.
+      - alert: AftRequestsLate
+        expr: sum by (instance) (rate(aft_requests_late_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer all requests in time."
+          runbook: The sidecar is overloaded, or its machine is. Give it more CPU time, or spread the functions over more nodes.
+      - alert: AftTransactionOld
+        expr: aft_oldest_transaction_seconds > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction on {{ $labels.instance }} has run for over 5 minutes, and all garbage waits for it."
+          runbook: Find the function that keeps its transaction open, or lower --txn-lifetime.
+      - alert: AftVersionsGone
+        expr: increase(aft_versions_gone_total[15m]) > 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Transactions on {{ $labels.instance }} are aborted, because versions were deleted too early."
+          runbook: Check that all nodes know each other and that their clocks are right, see docs/garbage.md.
+      - alert: AftFilesExhausted
+        expr: process_open_fds / process_max_fds > 0.8 and on (instance) aft_build_info
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80 % of its file descriptors."
+          runbook: Look for clients that leak connections (aft_callers, aft_connections), or raise the hard limit of open files.
+      - alert: AftPanicked
+        expr: aft_panics_total > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has caught a panic, which is a fault of the program."
+          runbook: Report the panic from the log. A restart ends this alert, and loses no acknowledged commit.
