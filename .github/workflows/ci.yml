@@ -41,6 +41,41 @@ jobs:
           echo "RUSTUP_TOOLCHAIN=$version" >> "$GITHUB_ENV"
       - run: cargo check --locked --workspace --all-features
 
+  image:
+    name: Image and Compose file
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      COMPOSE_FILE: cluster/compose.yaml
+    steps:
+      - uses: actions/checkout@v7.0.1
+      - run: docker compose build
+      - run: docker compose up --wait --wait-timeout 300
+      - name: A commit on one node reaches another node
+        run: |
+          docker compose exec -T node1 aft put greeting hello
+          timeout 60 sh -c 'until docker compose exec -T node2 aft get greeting; do sleep 1; done'
+      - if: failure()
+        run: docker compose logs
+
+  # The oldest system that is offered, because the packages need the glibc of their build or a newer one.
+  packages:
+    name: Packages, built twice
+    if: github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-22.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v7.0.1
+      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - run: scripts/release
+      - run: CARGO_TARGET_DIR="$RUNNER_TEMP/again" scripts/release
+      - run: diff target/dist/SHA256SUMS "$RUNNER_TEMP/again/dist/SHA256SUMS"
+      - name: The service starts, and serves
+        run: |
+          sudo apt-get install --yes ./target/dist/*.deb
+          sudo aft put --ipc-dir /run/aft greeting hello
+
   # Also at night: a new advisory can concern a dependency that did not change.
   advisories:
     name: Security advisories

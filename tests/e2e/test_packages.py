@@ -1,0 +1,115 @@
+"""`scripts/package` with the program under test: what is packed can be installed and used."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+from daemon import BINARY
+from manifests import ROOT, program
+
+
+def output(*command: str | Path, cwd: Path | None = None) -> str:
+    ended = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout + ended.stderr
+
+
+def pack(out: Path) -> str:
+    """Compression would take most of the time."""
+    script = ROOT / "scripts/package"
+    return output(sys.executable, script, "--compression", "0", BINARY, out, "--", "--all-features")
+
+
+def test_the_packages_work_and_are_reproducible(place: Path) -> None:
+    """One test, because each process of a parallel run would pack again."""
+    for name in ("cargo", "objcopy", "dpkg-shlibdeps"):
+        program(name)
+    out = place / "out"
+    sums = pack(out)
+    assert len(sums.splitlines()) == 5
+    output("sha256sum", "--check", "SHA256SUMS", cwd=out)
+    check_archive(out, place / "archive")
+    check_wheels(out, place / "wheel")
+    check_debian_package(out, place / "root")
+    check_sbom(out)
+    assert pack(place / "again") == sums
+
+
+def check_archive(out: Path, prefix: Path) -> None:
+    (archive,) = out.glob("*.tar.gz")
+    with tarfile.open(archive) as opened:
+        assert all(entry.uid == 0 and entry.mode & 0o4 for entry in opened), (
+            "all users can read the files"
+        )
+    prefix.mkdir()
+    output("tar", "-xf", archive, "--strip-components=1", "-C", prefix)
+    assert output(prefix / "bin/aft", "--version").startswith("aft ")
+    assert ".symtab" not in output("readelf", "--sections", prefix / "bin/aft")
+    assert (prefix / "share/man/man1/aft-sidecar.1.gz").exists()
+    assert (prefix / "share/bash-completion/completions/aft").exists()
+
+
+def check_wheels(out: Path, target: Path) -> None:
+    """Follow the quick start of the README with the installed wheel."""
+    assert len(list(out.glob("aft_sidecar-*-py3-none-any.whl"))) == 1
+    pip = (sys.executable, "-m", "pip", "install", "--no-index", "--no-deps", "--no-compile")
+    # pip must prefer the wheel with the program.
+    output(*pip, "--find-links", out, "--target", target, "aft-sidecar")
+    path = f"{target}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}"
+    environment = {**os.environ, "PATH": path, "PYTHONPATH": str(target), "TMPDIR": str(target)}
+    environment |= {"AFT_ADMIN": "127.0.0.1:0", "AFT_IPC_DIR": ""}
+    readme = (ROOT / "README.md").read_text()
+    (lines,) = re.findall(r"```sh\n(pip install aft_sidecar.*?)```", readme, re.DOTALL)
+    _, start, use = lines.splitlines()
+    command = ["sh", "-c", f"exec {start}"]
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as dev:
+        try:
+            assert dev.stdout
+            export = dev.stdout.readline()
+            assert dev.stdout.readline().startswith("ready")
+            script = f"set -e; {export}{use}\npython -c 'import aft; print(aft.__file__)'"
+            said = subprocess.check_output(["sh", "-c", script], env=environment, cwd=out, text=True)
+        finally:
+            dev.kill()
+    assert said.split() == ["90", "110", str(target / "aft/__init__.py")]
+
+
+def check_debian_package(out: Path, root: Path) -> None:
+    (package,) = out.glob("*.deb")
+    assert "libc6 (>= " in output("dpkg-deb", "--field", package, "Depends")
+    output("dpkg-deb", "--extract", package, root)
+    effective = output(
+        root / "usr/bin/aft", "sidecar", "--print-config", "--config", root / "etc/aft/aft.toml"
+    )
+    assert 'ipc-dir = "/run/aft"' in effective
+    if Path("/usr/bin/systemd-analyze").exists():
+        unit = (
+            (root / "lib/systemd/system/aft.service")
+            .read_text()
+            .replace("/usr/bin/", f"{root}/usr/bin/")
+        )
+        # A slim system has no /bin/kill.
+        (root / "aft.service").write_text(unit.replace("/bin/kill", "/bin/echo"))
+        verdict = output("systemd-analyze", "verify", "--man=no", root / "aft.service")
+        assert "aft.service" not in verdict
+
+
+def check_sbom(out: Path) -> None:
+    (path,) = out.glob("*.cdx.json")
+    components = {one["name"]: one for one in json.loads(path.read_text())["components"]}
+    assert {"aft-node", "aws-sdk-dynamodb", "zeromq-src"} <= components.keys()
+    assert "proptest" not in components, "tests are not a part of the program"
+    assert components["fjall"]["hashes"][0]["content"] in (ROOT / "Cargo.lock").read_text()
+
+
+def test_another_program_is_not_packed(place: Path) -> None:
+    command = [sys.executable, str(ROOT / "scripts/package"), sys.executable, str(place)]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (ended.returncode, list(place.iterdir())) == (1, [])
+    assert "but this tree is aft" in ended.stderr
