@@ -152,9 +152,10 @@ plan_new_nodes() {
 # `kubectl wait` fails while the pod does not exist yet, and `rollout status` does not wait for it.
 await_sidecar() {
     local deadline=$((SECONDS + timeout_s)) ready pod
-    while [ $SECONDS -lt $deadline ]; do
+    while true; do
         ready=$(sidecars_on "$1" 'jsonpath={.items[*].status.containerStatuses[*].ready}') || exit
         if [ "$ready" = true ]; then return; fi
+        [ $SECONDS -lt $deadline ] || break
         sleep 1
     done
     pod=$(sidecars_on "$1" name) || exit

@@ -24,6 +24,27 @@ NODES = ("one", "two", "three")
 BROKEN_NODE = "three"
 #: The user `viewer` may read everything, and change nothing.
 TOKENS = 'admin,admin,1,"system:masters"\nviewer,viewer,2\n'
+#: Lets a cluster accept service monitors with any content, as if it had the Prometheus Operator.
+MONITORS = {
+    "apiVersion": "apiextensions.k8s.io/v1",
+    "kind": "CustomResourceDefinition",
+    "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
+    "spec": {
+        "group": "monitoring.coreos.com",
+        "scope": "Namespaced",
+        "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+        "versions": [
+            {
+                "name": "v1",
+                "served": True,
+                "storage": True,
+                "schema": {
+                    "openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+                },
+            }
+        ],
+    },
+}
 
 
 @contextlib.contextmanager

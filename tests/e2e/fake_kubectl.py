@@ -1,8 +1,7 @@
-"""A stand-in for kubectl. It replays what a real kubectl has answered, or records the answers.
+"""A stand-in for kubectl. It replays what a real kubectl has answered, or asks the real one.
 
-The file that FAKE_KUBECTL_CALLS names has one call on each line, as JSON. In a replay, the calls must
-come in the order of the file, and each call removes its line.
-Commands that need no cluster go to the real kubectl.
+Each call and its answer become a line of JSON in the file that FAKE_KUBECTL_CALLS names. Such a file can
+be replayed as FAKE_KUBECTL_RECORDING. Commands that need no cluster always go to the real kubectl.
 """
 
 from __future__ import annotations
@@ -21,33 +20,30 @@ def main(arguments: list[str]) -> int:
         keep_applied(arguments[arguments.index("--filename") + 1], f"{calls}.applied")
     # Paths differ from run to run.
     call = " ".join(re.sub(r"^/.*/", ".../", argument) for argument in arguments)
-    with open(calls) as file:
-        lines = file.readlines()
-    answer = record(real, arguments, call, lines) if "FAKE_KUBECTL_RECORDS" in os.environ else None
-    if answer is None:
-        if not lines or json.loads(lines[0])[0] != call:
-            with open(f"{calls}.unexpected", "a") as file:
-                print(call, file=file)
-            return 99
-        answer = lines.pop(0)
-    with open(calls, "w") as file:
-        file.writelines(lines)
+    if "FAKE_KUBECTL_RECORDING" in os.environ:
+        answer = replay(os.environ["FAKE_KUBECTL_RECORDING"], call)
+    else:
+        answer = ask(real, arguments, call)
+    with open(calls, "a") as file:
+        file.write(answer)
     _, status, out, error = json.loads(answer)
     sys.stdout.write(out)
     sys.stderr.write(error)
     return int(status)
 
 
-def record(real: str, arguments: list[str], call: str, lines: list[str]) -> str:
-    """Ask the real kubectl. Of a poll, only the last answer stays, so that a replay does not wait."""
+def replay(recording: str, call: str) -> str:
+    with open(recording) as file:
+        answers = [line for line in file if json.loads(line)[0] == call]
+    return answers[-1] if answers else json.dumps([call, 99, "", "not in the recording"]) + "\n"
+
+
+def ask(real: str, arguments: list[str], call: str) -> str:
     # A replay starts this program very often, and does not need this slow import.
     import subprocess
 
     ended = subprocess.run([real, *arguments], capture_output=True, text=True, check=False)
-    if lines and json.loads(lines[-1])[0] == call:
-        lines.pop()
-    lines.append(json.dumps([call, ended.returncode, ended.stdout, ended.stderr]) + "\n")
-    return lines[-1]
+    return json.dumps([call, ended.returncode, ended.stdout, ended.stderr]) + "\n"
 
 
 def keep_applied(directory: str, copy: str) -> None:

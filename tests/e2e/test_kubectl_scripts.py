@@ -9,6 +9,7 @@ kube-controller-manager and kube-scheduler:
 from __future__ import annotations
 
 import base64
+import itertools
 import json
 import os
 import subprocess
@@ -20,8 +21,7 @@ from pathlib import Path
 import pytest
 from kubernetes_validate import validate  # type: ignore[import-untyped]
 
-from control_plane import BROKEN_NODE, control_plane
-from daemon import until
+from control_plane import BROKEN_NODE, MONITORS, control_plane
 from manifests import CLUSTER, TREE, named, parse, pod_of, program
 
 RECORDINGS = Path(__file__).with_name("recordings")
@@ -29,7 +29,7 @@ RECORD_WITH = os.environ.get("AFT_RECORD_WITH")
 IMAGE = "registry.example:5000/aft:1.2"
 SETTINGS = TREE / "overlays/redis/settings.env"
 CREATE = ("create", "--store", "redis", "--settings", str(SETTINGS), "--image", IMAGE)
-READING = {"get", "auth", "api-resources"}
+READING = {"get", "auth", "api-resources", "logs"}
 
 
 @dataclass
@@ -55,37 +55,37 @@ class Scripts:
             "KUBECONFIG": str(config or os.devnull),
             "FAKE_KUBECTL_REAL": self.real,
             "FAKE_KUBECTL_CALLS": str(self.calls),
-            **({"FAKE_KUBECTL_RECORDS": "1"} if config else {}),
         }
 
     def run(self, name: str | None, script: str, *arguments: str) -> Ended:
         """Without the name of a recording, the script must not ask the cluster."""
-        recording = RECORDINGS / f"{name}.jsonl"
-        self.calls.write_text(recording.read_text() if name and not self.config else "")
+        recording = RECORDINGS / f"{name}.jsonl" if name else Path(os.devnull)
+        replayed = {} if self.config else {"FAKE_KUBECTL_RECORDING": str(recording)}
+        self.calls.write_text("")
         command = [str(CLUSTER / "scripts" / script), *arguments]
         ended = subprocess.run(
-            command, env=self.environment, capture_output=True, text=True, check=False
+            command, env=self.environment | replayed, capture_output=True, text=True, check=False
         )
-        unexpected = self.calls.with_suffix(".unexpected")
-        assert not unexpected.exists(), f"not in the recording: {unexpected.read_text()}"
-        if name and self.config:
-            recording.write_text(self.calls.read_text())
-        else:
-            assert self.calls.read_text() == "", "these calls were not made"
-        calls = [json.loads(line)[0] for line in recording.read_text().splitlines()] if name else []
+        # Of a poll, only the last answer counts. So a replay does not depend on time.
+        polls = itertools.groupby(
+            self.calls.read_text().splitlines(True), lambda line: json.loads(line)[0]
+        )
+        lines = [list(poll)[-1] for _, poll in polls]
+        if self.config:
+            recording.write_text("".join(lines))
+        assert lines == recording.read_text().splitlines(True), "the calls are not the recorded ones"
+        calls = [json.loads(line)[0] for line in lines]
         own = [call.split("--namespace ")[1].split(" ", 1)[1] for call in calls]
         own = [call.removeprefix("--request-timeout 30s ") for call in own]
         changes = [call for call in own if call.split()[0] not in READING]
         return Ended(ended.returncode, ended.stdout, ended.stderr, changes)
 
-    def prepare(self, *arguments: str) -> str:
+    def prepare(self, *arguments: str) -> None:
         """Change the real cluster, if there is one."""
-        if not self.config:
-            return ""
-        command = [self.real, "--namespace", "aft", *arguments]
-        return subprocess.run(
-            command, env=self.environment, capture_output=True, text=True, check=True
-        ).stdout
+        if self.config:
+            subprocess.run(
+                [self.real, "--namespace", "aft", *arguments], env=self.environment, check=True
+            )
 
 
 @pytest.fixture(scope="module")
@@ -151,10 +151,16 @@ def test_a_cluster_is_created(scripts: Scripts, place: Path) -> None:
     assert files == named(applied, "Secret", "aft-clients")["data"].keys()
 
 
-def test_new_settings_restart_the_sidecars(scripts: Scripts) -> None:
+def test_a_second_run_restarts_the_sidecars_and_notices_prometheus(
+    scripts: Scripts, place: Path
+) -> None:
+    (place / "monitors.json").write_text(json.dumps(MONITORS))
+    scripts.prepare("apply", "--filename", str(place / "monitors.json"))
+    scripts.prepare("wait", "--for=condition=Established", "--filename", str(place / "monitors.json"))
     ended = scripts.run("create-again", *CREATE)
     assert ended.status == 0, ended.error
     assert "rollout restart daemonset/aft-sidecar" in ended.changes
+    assert "servicemonitor.monitoring.coreos.com/aft serverside-applied" in ended.out
 
 
 def test_nodes_are_added(scripts: Scripts) -> None:
@@ -170,10 +176,10 @@ def test_nodes_are_added(scripts: Scripts) -> None:
     assert (status.status, status.out.count("aft-sidecar-")) == (0, 2)
 
 
-def test_the_status_names_a_sidecar_that_is_not_ready(scripts: Scripts) -> None:
-    scripts.prepare("label", "nodes", BROKEN_NODE, "aft/sidecar=enabled")
-    if scripts.config:
-        until(lambda: scripts.prepare("get", "pods").count("aft-sidecar-") == 3)
+def test_a_sidecar_that_is_not_ready_is_named(scripts: Scripts) -> None:
+    added = scripts.run("add-nodes-not-ready", "add-nodes", "--timeout", "2", BROKEN_NODE)
+    assert added.status == 1
+    assert "The end of the log of pod/aft-sidecar-" in added.error
     ended = scripts.run("status-not-ready", "status")
     (asked,) = ended.changes
     assert asked.endswith("--container sidecar -- aft health")
@@ -205,7 +211,7 @@ def test_a_cluster_is_deleted_after_its_executors(scripts: Scripts) -> None:
     ended = scripts.run("delete", "delete")
     assert ended.status == 0, ended.error
     created = (RECORDINGS / "create.jsonl").read_text().count("serverside-applied")
-    assert ended.out.count(" deleted") == created > 10
+    assert ended.out.count(" deleted") == created + 1, "the second run has added the service monitor"
 
 
 @pytest.mark.parametrize(
