@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import json
 import os
 import re
 import shlex
@@ -179,8 +180,8 @@ def test_the_image_is_the_one_that_the_manifests_expect() -> None:
 def test_the_files_that_the_image_copies_are_a_whole_workspace(tmp_path: Path) -> None:
     """The build itself takes too long for a test. So cargo only resolves what the build step names."""
     for copy in instructions("COPY")[:-1]:
-        *sources, target = copy.split()
-        for source in sources:
+        *copied, target = copy.split()
+        for source in copied:
             if (ROOT / source).is_dir():
                 shutil.copytree(ROOT / source, tmp_path / target)
             else:
@@ -188,7 +189,14 @@ def test_the_files_that_the_image_copies_are_a_whole_workspace(tmp_path: Path) -
     features = instructions("ARG")[0].removeprefix("FEATURES=")
     (build,) = (step for step in instructions("RUN") if step.startswith("cargo build --release "))
     options = shlex.split(build.replace("$FEATURES", features).removesuffix(" --bin aft"))[3:]
-    command = [program("cargo"), "tree", "--edges=normal", *options]
-    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert ended.returncode == 0, ended.stderr
+    subprocess.run([program("cargo"), "tree", "--depth=0", *options], cwd=tmp_path, check=True)
+    described = subprocess.check_output(
+        ["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=tmp_path
+    )
+    (package,) = (one for one in json.loads(described)["packages"] if one["name"] == "aft-sidecar")
+    sources = {one["name"]: Path(one["src_path"]) for one in package["targets"]}
+    assert sources["aft"].exists()
+    # cargo refuses to build while a declared benchmark has no file.
+    for bench in re.findall(r'\[\[bench]]\nname = "(.+)"', (ROOT / "Cargo.toml").read_text()):
+        assert (tmp_path / f"benches/{bench}.rs").exists()
     assert sorted(features.split(",")) == STORES

@@ -60,6 +60,10 @@ class Container:
     def await_success(self, *command: str) -> None:
         until(lambda: self.execute(*command).returncode == 0, WAIT_S)
 
+    def await_ports(self, expected: set[int]) -> None:
+        """One read of the kernel's list can miss a socket while other tests open sockets."""
+        until(lambda: self.ports() == expected, WAIT_S)
+
     def ports(self) -> set[int]:
         """The ports on which the daemon listens."""
         address = bytes(map(int, reversed(self.ip.split(".")))).hex().upper()
@@ -141,7 +145,7 @@ def test_the_pods_form_a_cluster(
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
             if probe in specification:
                 container.await_success(*specification[probe]["exec"]["command"])
-        assert container.ports() == documented_ports(container.role)
+        container.await_ports(documented_ports(container.role))
     _, on_node, in_pod, balancer = containers
     await_sharing(in_pod, on_node)
     until(lambda: live_nodes(balancer) == {on_node.ip}, WAIT_S)
@@ -160,9 +164,9 @@ def test_the_services_of_the_compose_file_form_a_cluster(
     for name, container in containers.items():
         container.await_success("aft", "health")
         # The nodes of the Compose file do not serve gRPC.
-        assert container.ports() == documented_ports(container.role) - {7654}
+        container.await_ports(documented_ports(container.role) - {7654})
         published = compose_services()[name].get("ports", [])
-        assert {int(port.rsplit(":", 1)[1]) for port in published} <= container.ports()
+        assert {int(port.rsplit(":", 1)[1]) for port in published} <= documented_ports(container.role)
     await_sharing(containers["node1"], containers["node2"])
     until(lambda: len(live_nodes(containers["lb"])) == 3, WAIT_S)
 

@@ -17,7 +17,7 @@ from manifests import ROOT, program
 def output(*command: str | Path, cwd: Path | None = None) -> str:
     ended = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    return ended.stdout + ended.stderr
+    return ended.stdout
 
 
 def pack(out: Path) -> str:
@@ -96,7 +96,9 @@ def check_debian_package(out: Path, root: Path) -> None:
         )
         # A slim system has no /bin/kill.
         (root / "aft.service").write_text(unit.replace("/bin/kill", "/bin/echo"))
-        verdict = output("systemd-analyze", "verify", "--man=no", root / "aft.service")
+        command = ["systemd-analyze", "verify", "--man=no", str(root / "aft.service")]
+        # An unknown setting is only a warning.
+        verdict = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
         assert "aft.service" not in verdict
 
 
