@@ -1,0 +1,57 @@
+"""A stand-in for kubectl. It replays what a real kubectl has answered, or asks the real one.
+
+Each call and its answer become a line of JSON in the file that FAKE_KUBECTL_CALLS names. Such a file can
+be replayed as FAKE_KUBECTL_RECORDING. Commands that need no cluster always go to the real kubectl.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+
+
+def main(arguments: list[str]) -> int:
+    real, calls = os.environ["FAKE_KUBECTL_REAL"], os.environ["FAKE_KUBECTL_CALLS"]
+    if arguments[0] == "kustomize" or "--dry-run=client" in arguments:
+        os.execv(real, [real, *arguments])
+    if "--filename" in arguments:
+        keep_applied(arguments[arguments.index("--filename") + 1], f"{calls}.applied")
+    # Paths differ from run to run.
+    call = " ".join(re.sub(r"^/.*/", ".../", argument) for argument in arguments)
+    if "FAKE_KUBECTL_RECORDING" in os.environ:
+        answer = replay(os.environ["FAKE_KUBECTL_RECORDING"], call)
+    else:
+        answer = ask(real, arguments, call)
+    with open(calls, "a") as file:
+        file.write(answer)
+    _, status, out, error = json.loads(answer)
+    sys.stdout.write(out)
+    sys.stderr.write(error)
+    return int(status)
+
+
+def replay(recording: str, call: str) -> str:
+    with open(recording) as file:
+        answers = [line for line in file if json.loads(line)[0] == call]
+    return answers[-1] if answers else json.dumps([call, 99, "", "not in the recording"]) + "\n"
+
+
+def ask(real: str, arguments: list[str], call: str) -> str:
+    # A replay starts this program very often, and does not need this slow import.
+    import subprocess
+
+    ended = subprocess.run([real, *arguments], capture_output=True, text=True, check=False)
+    return json.dumps([call, ended.returncode, ended.stdout, ended.stderr]) + "\n"
+
+
+def keep_applied(directory: str, copy: str) -> None:
+    with open(copy, "w") as applied:
+        for name in sorted(os.listdir(directory)):
+            with open(os.path.join(directory, name)) as file:
+                applied.write(f"---\n{file.read()}")
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
