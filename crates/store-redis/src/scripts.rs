@@ -75,6 +75,7 @@ impl Script {
                 concat!(
                     include_str!("lua/raise.lua"),
                     include_str!("lua/names.lua"),
+                    include_str!("lua/record.lua"),
                     include_str!("lua/heads.lua")
                 )
             }

@@ -85,6 +85,11 @@ impl Claimant {
         if decided.as_ref().err().is_none_or(|why| is_first && why.is_refusal()) {
             *attempt.standing = Standing::Unclaimed;
         }
+        if let Ok(outcome) = &decided
+            && !matches!(outcome, Outcome::Committed(won) if won.version == batch.commit.version)
+        {
+            self.release(store, &batch.commit).await;
+        }
         decided
     }
 

@@ -16,9 +16,7 @@ local known, newer, lost = redis.call('HMGET', KEYS[1], unpack(keys)), {}, {}
 local forgotten, committed = {}, {}
 local function is_committed(id, head)
     if committed[head] == nil then
-        -- In a commit record, the tag of the timestamp follows the attempt.
-        local outcome = redis.call('HGET', KEYS[2], id) or ''
-        committed[head] = string.find(outcome, string.sub(head, 22) .. '\16', 1, true) ~= nil
+        committed[head] = read_commit(redis.call('HGET', KEYS[2], id) or '', true) == head
     end
     return committed[head]
 end

@@ -26,14 +26,18 @@ local function read_timestamp(bytes, first, last)
 end
 
 -- Reads a stored outcome: the writer (8 bytes), then a `TransactionRecord`. Returns the version as `heads` contains
--- it, and the written keys. There are no keys if the outcome is ABORTED, was collected, or cannot be read.
-local function read_commit(outcome)
+-- it, and the written keys. There are no keys if the outcome is ABORTED, was collected, or cannot be read. With
+-- `is_without_keys`, the function stops before the keys.
+local function read_commit(outcome, is_without_keys)
     local at, attempt, timestamp, keys = 9, '', string.rep('0', 20), {}
     while at <= #outcome do
         local tag, first = read_number(outcome, at)
         local number, behind = read_number(outcome, first or #outcome + 1)
         if not number then
             return nil, {}
+        end
+        if is_without_keys and tag > 16 then
+            break
         end
         local kind = tag % 8
         if kind == 2 then
