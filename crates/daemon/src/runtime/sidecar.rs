@@ -199,6 +199,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         keys_max: config.limits.keys_max,
         client_txn_max: (config.limits.txn_max / CLIENT_SHARE).max(CLIENT_TXN_MIN),
         request_timeout: ANSWERED_WITHIN,
+        retry_window: config.transactions.retry_window,
         guards: guards(config, &*store),
     };
     let frontend = Frontend::bind(directory, &mut sockets, config.node_address(), limits)?;

@@ -589,6 +589,7 @@ mod tests {
             keys_max: 10,
             client_txn_max: 10,
             request_timeout: Duration::from_secs(10),
+            retry_window: Duration::from_secs(60),
         };
         let frontend = Frontend::bind(directory, &mut sockets, "127.0.0.1".into(), limits).unwrap();
         let node = Node::new(NodeConfig::default(), Box::new(Panics), 1);

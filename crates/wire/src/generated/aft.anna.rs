@@ -85,6 +85,9 @@ pub struct Limits {
     /// The version of the sidecar, such as 0.1.0.
     #[prost(string, tag = "7")]
     pub version: ::prost::alloc::string::String,
+    /// The time during which a transaction id can be retried, in milliseconds. The sidecar keeps outcomes twice as long.
+    #[prost(uint64, tag = "8")]
+    pub retry_window_ms: u64,
 }
 /// Asks Anna's routing tier which storage threads hold a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

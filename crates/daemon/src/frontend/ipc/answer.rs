@@ -88,6 +88,7 @@ pub(super) fn limits(limits: &RequestLimits) -> Vec<u8> {
         isolation_detail,
         scans: true,
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        retry_window_ms: u64::try_from(limits.retry_window.as_millis()).unwrap_or(u64::MAX),
     };
     KeyResponse { r#type: RequestType::Get as i32, limits: Some(told), ..KeyResponse::default() }
         .encode_to_vec()

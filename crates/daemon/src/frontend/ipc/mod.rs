@@ -102,6 +102,8 @@ pub struct RequestLimits {
     /// The time in which a start, get or put is answered, counted from the request's arrival. After that, no reply is
     /// sent to a get or put, because the client may take a late reply for the reply to its next request.
     pub request_timeout: Duration,
+    /// The time during which a transaction id can be retried. Clients keep the results of their functions accordingly.
+    pub retry_window: Duration,
     /// What the store can check for guarded commits. Clients can ask for this before they begin a transaction.
     pub guards: GuardSupport,
 }

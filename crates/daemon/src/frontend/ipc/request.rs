@@ -685,6 +685,7 @@ pub fn parse(bytes: &[u8]) {
         keys_max: 1000,
         client_txn_max: 1000,
         request_timeout: std::time::Duration::from_secs(4),
+        retry_window: std::time::Duration::from_secs(60),
         guards: aft_storage::GuardSupport::KeysAndRanges,
     };
     let route = ReplyRoute::SameConnection(RequestHandle::default());
