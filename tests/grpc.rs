@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use aft_client::grpc::{Connection, connect, origin};
 use aft_client::{Client, ErrorCode};
 use aft_gateway::grpc::proto::original::aft_client::AftClient as OriginalClient;
 use aft_gateway::grpc::proto::original::aft_key_request::KeyPair;
 use aft_gateway::grpc::proto::original::{AftKeyRequest, TransactionStatus};
 use aft_gateway::grpc::proto::v1::aft_client::AftClient;
 use aft_gateway::grpc::proto::v1::{self, Change, Entry, Isolation};
-use aft_gateway::grpc::{Connection, connect, origin};
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
@@ -85,7 +85,10 @@ async fn a_transaction_over_grpc_is_seen_at_once_by_other_clients() {
     let request = v1::StartRequest { id: "order 1".into(), ..Default::default() };
     let again = client.start(request).await.unwrap_err();
     assert_failed(&again, ErrorCode::AlreadyCommitted);
-    let outcome = client.outcome(v1::OutcomeRequest { id: "order 1".into() }).await.unwrap();
+    let outcome = client
+        .outcome(v1::OutcomeRequest { id: "order 1".into(), keep_open: false })
+        .await
+        .unwrap();
     assert!(outcome.into_inner().committed);
 }
 

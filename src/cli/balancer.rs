@@ -1,12 +1,13 @@
 //! `aft lb`: names a live node to each client.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_daemon::balancer::{self, BalancerError, Options};
 use aft_daemon::config::units::seconds;
-use aft_daemon::config::{LogFormat, dns_name};
+use aft_daemon::config::{AdminOptions, LogFormat, dns_name};
 use aft_daemon::peer;
 use aft_daemon::runtime::logging;
 use clap::{ArgAction, ArgGroup, Args};
@@ -86,6 +87,12 @@ pub struct BalancerArgs {
         help_heading = "Serving"
     )]
     admin: SocketAddr,
+    #[arg(long, env = "AFT_TOKENS", value_name = "FILE", help = super::ADMIN_TOKENS_HELP, help_heading = "Serving")]
+    tokens: Option<PathBuf>,
+    #[arg(long, env = "AFT_INSECURE_LISTEN", value_name = "BOOL", default_value = "false", default_missing_value = "true",
+          num_args = 0..=1, require_equals = true, action = ArgAction::Set, help = super::ADMIN_INSECURE_HELP,
+          help_heading = "Serving")]
+    insecure_listen: bool,
     /// Log level, or directives such as aft=debug,warn
     #[arg(
         long,
@@ -131,7 +138,11 @@ pub fn run(args: BalancerArgs) -> ExitCode {
         dns: args.dns,
         node_timeout: args.node_timeout,
         http: args.http,
-        admin: args.admin,
+        admin: AdminOptions {
+            address: args.admin,
+            tokens: args.tokens,
+            insecure_listen: args.insecure_listen,
+        },
     };
     match balancer::run(&options) {
         Ok(()) => ExitCode::SUCCESS,

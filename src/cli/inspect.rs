@@ -24,6 +24,10 @@ pub struct InspectArgs {
     /// Ask the running sidecar whose --admin has this address
     #[arg(long, value_name = "ADDR:PORT")]
     node: Option<SocketAddr>,
+    /// Token for --node, if other machines can reach its --admin. Prefer the environment variable: other users can read a
+    /// command line
+    #[arg(long, env = "AFT_TOKEN", value_name = "TOKEN", hide_env_values = true)]
+    token: Option<String>,
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
@@ -58,7 +62,7 @@ pub fn run(args: InspectArgs) -> ExitCode {
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
     let found = match args.node {
-        Some(admin) => inspect::inspect_node(admin),
+        Some(admin) => inspect::inspect_node(admin, args.token.as_deref()),
         None => inspect::inspect_store(&config),
     };
     match found {

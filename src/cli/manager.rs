@@ -74,6 +74,8 @@ fn adapt_arg(arg: Arg) -> Arg {
         }
         "port_offset" => arg.help("Offset of all TCP ports").long_help(None::<&str>),
         "admin" => arg.default_value(manager::DEFAULT_ADMIN.to_string()),
+        "tokens" => arg.help(super::ADMIN_TOKENS_HELP).long_help(None::<&str>),
+        "insecure_listen" => arg.help(super::ADMIN_INSECURE_HELP).long_help(None::<&str>),
         "storage" => arg
             .help("Store that the nodes share, in which the manager looks for unannounced commits")
             .hide_default_value(true),
@@ -93,7 +95,7 @@ pub fn run(args: ManagerArgs, parsed: &Parsed) -> ExitCode {
     let (ip, port_offset) = (serving.ip, serving.port_offset);
     let options = Options { ip, port_offset, node_timeout, gossip_bound };
     let store = parsed.is_given("storage").then_some(&config);
-    match manager::run(&options, store, serving.admin) {
+    match manager::run(&options, store, &config.admin_options()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(
             error @ (ManagerError::PortOffset(_) | ManagerError::Store(OfflineError::NotShared)),

@@ -26,6 +26,10 @@ const EXIT_USAGE: u8 = 64;
 /// Where `aft grpc` serves. The original AFT has the same port.
 const GRPC: &str = "127.0.0.1:7654";
 
+/// The help of --tokens and --insecure-listen for daemons that use these options for the admin endpoint only.
+const ADMIN_TOKENS_HELP: &str = "TOML file of tokens. If other machines can reach --admin, /status needs a token with admin = true";
+const ADMIN_INSECURE_HELP: &str = "Without --tokens, open /status of --admin to other machines";
+
 /// Read-atomic transactions for serverless functions.
 ///
 /// A sidecar runs on each machine. Functions on that machine read and write through the sidecar. All writes of a

@@ -19,7 +19,7 @@ LIMITS = "--warm-up 0 --seconds 60 --transactions 100 --failures 0.05"
 def run(place: Path, options: str) -> dict[str, Any]:
     """The results of each way."""
     command = [BINARY, "bench", "workload", "--json", "--work-dir", str(place), *options.split()]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=500, check=False)
     assert done.returncode == 0, done.stderr
     assert not list(place.glob("aft-bench-*")), "the benchmark deletes its files"
     return {way["way"]: way for way in json.loads(done.stdout)["ways"]}
@@ -29,10 +29,10 @@ def run(place: Path, options: str) -> dict[str, Any]:
 def test_plain_redis_has_all_anomalies_and_aft_only_those_that_it_allows(
     place: Path, isolation: str
 ) -> None:
-    options = f"{CONTENDED} {LIMITS} --over plain,call,ipc --isolation {isolation}"
+    options = f"{CONTENDED} {LIMITS} --over plain,call,ipc,grpc,http --isolation {isolation}"
     ways = run(place, options)
     assert all(count > 0 for count in ways["plain"]["anomalies"].values()), ways["plain"]
-    for name in ("call", "ipc"):
+    for name in ("call", "ipc", "grpc", "http"):
         way = ways[name]
         assert way["transactions"] > 0, way
         assert way["failures"] > 0, way
@@ -52,6 +52,8 @@ def test_senseless_options_are_refused(place: Path) -> None:
     for options, name in (
         ("--keys 0", "--keys"),
         ("--failures 1", "--failures"),
+        ("--over program", "--program"),
+        ("--over program --program false", "without a reply"),
         ("--value-bytes 5", "at least"),
     ):
         command = [BINARY, "bench", "workload", "--work-dir", str(place), *options.split()]

@@ -1,8 +1,8 @@
 //! `aft bench grpc`: what a cached get over gRPC costs next to a gRPC server that does nothing.
 
-use aft_gateway::grpc::proto::v1::GetRequest;
-use aft_gateway::grpc::proto::v1::aft_client::AftClient;
-use aft_gateway::grpc::{connect, origin};
+use aft_client::grpc::v1::GetRequest;
+use aft_client::grpc::v1::aft_client::AftClient;
+use aft_client::grpc::{connect, origin};
 use bytes::Bytes;
 use clap::Args;
 use serde::Serialize;

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::io::Write;
 
-use aft_gateway::grpc::proto::v1::{Entry, GetRequest, GetResponse};
+use aft_client::grpc::v1::{Entry, GetRequest, GetResponse};
 use axum::Router;
 use axum::body::Body;
 use clap::Args;

@@ -74,7 +74,7 @@ impl Sidecar {
     /// What the sidecar's store contains, and what the node remembers.
     pub(crate) fn inspect(&self) -> Result<Inspection, BenchError> {
         let admin = self.address("admin").parse().map_err(cannot("read the admin address"))?;
-        inspect::inspect_node(admin).map_err(cannot("inspect the sidecar"))
+        inspect::inspect_node(admin, None).map_err(cannot("inspect the sidecar"))
     }
 }
 

@@ -5,6 +5,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::SessionToken;
+
 /// What went wrong, and what the caller can do about it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail} ({})", .code.advice())]
@@ -13,13 +15,21 @@ pub struct Error {
     pub code: ErrorCode,
     /// What went wrong, in words.
     pub detail: String,
+    /// With [`ErrorCode::AlreadyCommitted`]: the session token of the commit, if it is known.
+    pub session_token: Option<SessionToken>,
 }
 
 impl Error {
     /// Creates an error. An empty text stands for the general meaning of the code.
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {
         let detail = detail.into();
-        Self { code, detail: if detail.is_empty() { code.meaning().to_owned() } else { detail } }
+        let detail = if detail.is_empty() { code.meaning().to_owned() } else { detail };
+        Self { code, detail, session_token: None }
+    }
+
+    /// The transaction id has taken effect before, in the commit with this token.
+    pub fn already_committed(session_token: Option<SessionToken>) -> Self {
+        Self { session_token, ..Self::new(ErrorCode::AlreadyCommitted, "") }
     }
 }
 
@@ -128,6 +138,11 @@ error_codes! {
 }
 
 impl ErrorCode {
+    /// The code with this [name](Self::name).
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|code| code.name() == name)
+    }
+
     /// How long the caller should wait before it runs the transaction again. `None` if a retry cannot help.
     pub fn retry_delay(self) -> Option<Duration> {
         let delay = match self {
@@ -162,6 +177,7 @@ Every way into a sidecar names its errors by the codes on this page.
   help, the status also has a `google.rpc.RetryInfo`.
 - **HTTP:** the response is a problem (RFC 9457). Its member `code` has the code.
 - **Rust:** `Error::code`.
+- **Python:** [an exception](python-network.md#errors) for each code.
 
 *Retry* says whether the transaction had no effect, and may succeed if it runs again from its beginning.
 

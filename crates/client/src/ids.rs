@@ -1,8 +1,33 @@
 //! The texts of transaction ids in requests, and the ids that follow aborted ones.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use aft_core::TransactionId;
+use rustix::rand::{GetRandomFlags, getrandom};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
+
+use crate::{Error, ErrorCode};
+
+/// How many successors of an aborted id a client follows.
+pub(crate) const SUCCESSORS_MAX: usize = 100;
+
+/// Checks an id. The result is displayed as the name of the id.
+pub(crate) fn name_of(id: &str) -> Result<TransactionId, Error> {
+    TransactionId::of(id).map_err(|why| Error::new(ErrorCode::Invalid, why.to_string()))
+}
+
+/// Makes an id that tells its age.
+#[allow(clippy::disallowed_methods)] // A client is no part of the simulated protocol.
+pub(crate) fn new_id() -> Result<String, Error> {
+    let mut random = [0_u8; 10];
+    getrandom(&mut random[..], GetRandomFlags::empty()).map_err(|why| {
+        Error::new(ErrorCode::Internal, format!("the system gives no random bytes: {why}"))
+    })?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let unix_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+    Ok(uuid7(unix_ms, random).hyphenated().to_string())
+}
 
 /// Escapes an id, as `docs/calls.md` describes it.
 pub(crate) fn escaped(id: &str) -> String {
@@ -20,12 +45,17 @@ pub(crate) fn escaped(id: &str) -> String {
 /// effect once. The successor has the age of `id`, so the sidecar forgets both at the same time.
 pub(crate) fn successor(id: &str) -> String {
     let digest = Sha256::new().chain_update("aft successor ").chain_update(id).finalize();
+    derived("next", TransactionId::of(id).ok().and_then(|id| id.created_ns()), &digest.into())
+}
+
+/// An id that is made from the digest of another id. It keeps the age of that id, or else begins with `kind`.
+pub(crate) fn derived(kind: &str, created_ns: Option<u64>, digest: &[u8; 32]) -> String {
     let random: [u8; 10] = std::array::from_fn(|at| digest[at]);
-    match TransactionId::of(id).ok().and_then(|id| id.created_ns()) {
+    match created_ns {
         Some(created_ns) => uuid7(created_ns / 1_000_000, random).hyphenated().to_string(),
         None => {
             let digits = digest.iter().take(16).map(|byte| format!("{byte:02x}"));
-            format!("next-{}", digits.collect::<String>())
+            format!("{kind}-{}", digits.collect::<String>())
         }
     }
 }

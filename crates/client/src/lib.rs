@@ -1,90 +1,91 @@
-//! A client of the sidecar's socket `call`.
+//! A client of the sidecar: read-atomic transactions from Rust programs.
 //!
-//! The protocol of the socket is in `docs/calls.md`.
+//! [`Client::new`] reaches the sidecar on this machine by its socket `call`. [`Client::grpc`] reaches any sidecar over gRPC.
+//! All other methods are the same for both.
+//!
+//! ```no_run
+//! use aft_client::{Client, Error, Isolation, Options, Transaction};
+//!
+//! # async fn example() -> Result<(), Error> {
+//! let client = Client::new("/tmp/aft");
+//! // The id makes the work take effect once, however often it runs.
+//! let id = Some("order-17".to_owned());
+//! let options = Options { id, isolation: Isolation::UpdateAtomic, ..Options::default() };
+//! let reserve = async |transaction: Transaction| {
+//!     let is_free = transaction.get("seat/3").await?.is_none();
+//!     if is_free {
+//!         transaction.put("seat/3", "order-17").await?;
+//!     }
+//!     Ok::<_, Error>(is_free)
+//! };
+//! let has_seat = client.run(&options, reserve).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Layout
+//!
+//! - `transaction`: [`Transaction`], and the loop that retries.
+//! - `requests`: single requests. `owner` keeps the transaction ids of different owners apart.
+//! - `way`: what carries a request. `socket` with `connection` is one way, and [`grpc`] is the other one.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod connection;
 mod errors;
+pub mod grpc;
 mod ids;
+mod owner;
 mod requests;
+mod socket;
 mod token;
 mod transaction;
+mod way;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
-use bytes::Bytes;
-use parking_lot::Mutex;
 
-use connection::{Connection, Kind, NoReply};
 pub use errors::{Error, ErrorCode};
+pub use owner::Owner;
 pub use requests::{Change, Outcome, Page, Scan, Started, Value};
 pub use token::{BadToken, SessionToken};
 pub use transaction::{Begun, Options, Transaction};
-
-/// The name of the socket in the sidecar's directory.
-const SOCKET_NAME: &str = "call";
+use way::Way;
 
 /// A client of one sidecar. All clones share one connection, which any number of tasks can use at the same time.
 ///
 /// The client connects with its first request, and again after the connection has ended.
 #[derive(Clone)]
 pub struct Client {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
-    socket: PathBuf,
-    connection: Mutex<Option<Arc<Connection>>>,
+    way: Arc<dyn Way>,
+    owner: Option<Owner>,
 }
 
 impl Client {
     /// Creates a client of the sidecar that serves in this directory (`--ipc-dir`).
     pub fn new(directory: impl AsRef<Path>) -> Self {
-        let socket = directory.as_ref().join(SOCKET_NAME);
-        Self { shared: Arc::new(Shared { socket, connection: Mutex::default() }) }
+        Self { way: Arc::new(socket::Socket::new(directory.as_ref())), owner: None }
+    }
+
+    /// Creates a client of the sidecar that serves gRPC at `address` (`--grpc`), which is `HOST:PORT`.
+    ///
+    /// # Errors
+    /// If the address or the token cannot be used in a request.
+    pub fn grpc(address: &str, credentials: grpc::Credentials) -> Result<Self, Error> {
+        Ok(Self { way: Arc::new(grpc::Channel::new(address, credentials)?), owner: None })
     }
 
     /// Creates a client of the same sidecar with a connection of its own. The sidecar limits what one connection may ask
     /// for, and serves all connections in turns.
     pub fn separate(&self) -> Self {
-        let socket = self.shared.socket.clone();
-        Self { shared: Arc::new(Shared { socket, connection: Mutex::default() }) }
+        Self { way: self.way.separate(), owner: self.owner.clone() }
     }
 
-    async fn call(&self, kind: Kind, request: &[u8], within: Duration) -> Result<Bytes, Error> {
-        let unavailable = |why: &str| {
-            let socket = self.shared.socket.display();
-            Error::new(ErrorCode::SidecarUnavailable, format!("the sidecar at {socket} {why}"))
-        };
-        let connection = self.connection().await.map_err(|why| unavailable(&why))?;
-        connection.call(kind, request, within).await.map_err(|why| {
-            unavailable(match why {
-                NoReply::NotSent => "takes no more requests",
-                NoReply::Closed => "has closed the connection",
-                NoReply::Late => "did not reply in time",
-            })
-        })
-    }
-
-    /// Sends a request without waiting for its reply, if there is a connection.
-    fn tell(&self, kind: Kind, request: &[u8]) {
-        if let Some(connection) = &*self.shared.connection.lock() {
-            connection.tell(kind, request);
-        }
-    }
-
-    async fn connection(&self) -> Result<Arc<Connection>, String> {
-        let open = self.shared.connection.lock().clone();
-        if let Some(open) = open.filter(|open| !open.is_closed()) {
-            return Ok(open);
-        }
-        let opened = Connection::open(&self.shared.socket).await;
-        let opened = Arc::new(opened.map_err(|why| format!("cannot be reached: {why}"))?);
-        *self.shared.connection.lock() = Some(opened.clone());
-        Ok(opened)
+    /// Creates a client on the same connection that reaches only the transactions of an owner. With `None`, the client
+    /// reaches all transactions.
+    pub fn with_owner(&self, owner: Option<Owner>) -> Self {
+        Self { way: self.way.clone(), owner }
     }
 }

@@ -1,41 +1,32 @@
 //! The requests that a sidecar serves, one method each. None of them is repeated here.
 
-use std::collections::HashMap;
+use std::borrow::Cow;
 use std::time::Duration;
 
-use aft_core::TransactionId;
-use aft_wire::anna::{
-    AnnaError, KeyRequest, KeyResponse, KeyTuple, LatticeType, Limits, LwwValue, RequestType,
-};
-use aft_wire::{
-    CommitRequest, MetadataRequest, ScanRequest, ScanResponse, TransactionStatus, TransactionTag,
-};
 use bytes::Bytes;
-use prost::Message;
 
-use crate::connection::Kind;
-use crate::ids::escaped;
-use crate::{Client, Error, ErrorCode, Isolation, SessionToken};
-
-/// The key of the tuple that names the attempt.
-const ATTEMPT_KEY: &str = "TRANSACTION_ID";
-/// The sidecar answers a get or put within 4 s, or never.
-const KEYS_WITHIN: Duration = Duration::from_secs(5);
-/// The sidecar answers all other requests within 10 s.
-const OTHERS_WITHIN: Duration = Duration::from_secs(11);
+use crate::ids::{SUCCESSORS_MAX, new_id, successor};
+use crate::{Client, Error, Isolation, Limits, SessionToken};
 
 /// The reply to a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Started {
-    /// The transaction runs. Holds its attempt id, which all further requests need, and the address of the node.
+    /// The transaction runs.
     Running {
-        /// The attempt id.
+        /// The transaction id.
+        id: String,
+        /// The attempt id, which all further requests need.
         attempt: String,
         /// The address of the node among the nodes of its cluster.
         node: String,
     },
-    /// The id has taken effect before. Holds the session token of that commit, if it is known.
-    Committed(Option<SessionToken>),
+    /// The id has taken effect before.
+    Committed {
+        /// The transaction id.
+        id: String,
+        /// The session token of that commit, if it is known.
+        token: Option<SessionToken>,
+    },
     /// The id was aborted before, and can never take effect. Holds the reason.
     Aborted(Error),
 }
@@ -66,6 +57,8 @@ pub enum Change {
     Value(Bytes),
     /// The key gets this value, and loses it after the given time.
     ValueFor(Bytes, Duration),
+    /// The key gets this value, and loses it at the given time, in milliseconds since the Unix epoch.
+    ValueUntil(Bytes, u64),
     /// The key loses its value.
     Delete,
 }
@@ -96,25 +89,11 @@ impl Client {
     /// Begins a transaction. With an id, this is an attempt at the id. The transaction reads the commits `after` or newer
     /// versions.
     pub async fn start(&self, id: Option<&str>, after: &[SessionToken]) -> Result<Started, Error> {
-        let mut request = id.map(|id| format!("~{}", escaped(id))).unwrap_or_default();
-        if id.is_none() && !after.is_empty() {
-            request.push('~');
-        }
-        for token in after {
-            request.push('~');
-            request.push_str(&token.to_string());
-        }
-        let tag = self.tag(Kind::Start, request.as_bytes()).await?;
-        match tag.status() {
-            TransactionStatus::Running if !tag.id.is_empty() => {
-                Ok(Started::Running { attempt: tag.id, node: tag.address })
-            }
-            TransactionStatus::Committed => Ok(Started::Committed(SessionToken::of(&tag.token))),
-            TransactionStatus::Aborted if tag.error() != AnnaError::Invalid => {
-                Ok(Started::Aborted(Error::new(ErrorCode::Aborted, tag.detail)))
-            }
-            _ => Err(refused(tag.error(), tag.detail)),
-        }
+        let Some(owner) = &self.owner else { return self.way.start(id, after).await };
+        // An id that the node generates would belong to no owner.
+        let id = id.map_or_else(new_id, |id| Ok(id.to_owned()))?;
+        let started = self.way.start(Some(&owner.stored_id(&id)?), after).await?;
+        owner.shown_start(id, started)
     }
 
     /// Reads keys, in a transaction or as a transaction of its own. Returns the values in the order of the keys.
@@ -123,21 +102,15 @@ impl Client {
         attempt: Option<&str>,
         keys: &[&str],
     ) -> Result<Vec<Option<Value>>, Error> {
-        let tuples = keys.iter().map(|key| KeyTuple { key: (*key).into(), ..KeyTuple::default() });
-        let reply = self.keys(Kind::Get, attempt, tuples.collect()).await?;
-        let mut found = HashMap::with_capacity(reply.tuples.len());
-        for tuple in reply.tuples {
-            let value = match tuple.error() {
-                AnnaError::NoError => {
-                    let value = LwwValue::decode(tuple.payload).map_err(unreadable)?;
-                    Some(Value { bytes: value.value, timestamp: value.timestamp })
-                }
-                AnnaError::KeyDne => None,
-                error => return Err(refused(error, reply.detail)),
-            };
-            found.insert(tuple.key, value);
-        }
-        keys.iter().map(|key| found.get(*key).cloned().ok_or_else(no_answer)).collect()
+        let Some(owner) = &self.owner else { return self.way.get(attempt, keys).await };
+        let attempt = attempt.map(|attempt| owner.stored_attempt(attempt)).transpose()?;
+        let stored: Vec<_> = keys.iter().map(|key| owner.stored_key(key)).collect();
+        let keys: Vec<&str> = keys
+            .iter()
+            .zip(&stored)
+            .map(|(key, stored)| stored.as_deref().unwrap_or(key))
+            .collect();
+        self.way.get(attempt.as_deref(), &keys).await
     }
 
     /// Changes keys, in a transaction or as a transaction of its own. A change outside of a transaction is durable when
@@ -145,195 +118,91 @@ impl Client {
     pub async fn put(
         &self,
         attempt: Option<&str>,
-        changes: Vec<(String, Change)>,
+        mut changes: Vec<(String, Change)>,
     ) -> Result<(), Error> {
-        let tuples = changes.into_iter().map(|(key, change)| tuple(key, change)).collect();
-        let reply = self.keys(Kind::Put, attempt, tuples).await?;
-        match reply.tuples.iter().map(KeyTuple::error).find(|error| *error != AnnaError::NoError) {
-            Some(error) => Err(refused(error, reply.detail)),
-            None => Ok(()),
+        let attempt = attempt.map(|attempt| self.stored(attempt)).transpose()?;
+        for (key, _) in &mut changes {
+            if let Some(stored) = self.owner.as_ref().and_then(|owner| owner.stored_key(key)) {
+                *key = stored;
+            }
         }
+        self.way.put(attempt.as_deref(), changes).await
     }
 
     /// Lists keys, in a transaction or as a transaction of its own.
     pub async fn scan(&self, attempt: Option<&str>, scan: &Scan) -> Result<Page, Error> {
-        let request = ScanRequest {
-            tid: attempt.unwrap_or_default().to_owned(),
-            prefix: scan.prefix.clone(),
-            start_after: scan.start_after.clone().unwrap_or_default(),
-            limit: scan.keys_max,
-            values: scan.with_values,
-        };
-        let reply = self.call(Kind::Scan, &request.encode_to_vec(), OTHERS_WITHIN).await?;
-        let reply = ScanResponse::decode(reply).map_err(unreadable)?;
-        if reply.error() != AnnaError::NoError {
-            return Err(refused(reply.error(), reply.detail));
-        }
-        let keys = reply.keys.into_iter().map(|found| (found.key, found.value)).collect();
-        Ok(Page { keys, next: Some(reply.next).filter(|next| !next.is_empty()) })
+        let attempt = attempt.map(|attempt| self.stored(attempt)).transpose()?;
+        self.way.scan(attempt.as_deref(), scan).await
     }
 
     /// Continues a transaction that ran on the node `upstream`. Returns the address of this node.
     pub async fn continue_from(&self, attempt: &str, upstream: &str) -> Result<String, Error> {
-        let request = MetadataRequest {
-            tid: attempt.to_owned(),
-            address: upstream.to_owned(),
-            ..MetadataRequest::default()
-        };
-        let reply = self.call(Kind::Continue, &request.encode_to_vec(), OTHERS_WITHIN).await?;
-        let reply = String::from_utf8_lossy(&reply);
-        let mut parts = reply.splitn(3, '~');
-        let node = parts.next().unwrap_or_default().to_owned();
-        match parts.next().map(str::parse) {
-            None => Ok(node),
-            Some(number) => {
-                let error = number.ok().and_then(|number: i32| AnnaError::try_from(number).ok());
-                let detail = parts.next().unwrap_or_default().to_owned();
-                Err(refused(error.unwrap_or(AnnaError::Invalid), detail))
-            }
-        }
+        self.way.continue_from(&self.stored(attempt)?, upstream).await
     }
 
     /// Commits an attempt, together with the branches on other nodes. After [`ErrorCode::OutcomeUnknown`], send the same
-    /// commit again.
+    /// commit again. The error [`ErrorCode::AlreadyCommitted`] says that another attempt at the id has taken effect.
     pub async fn commit(
         &self,
         attempt: &str,
         branches: &[String],
         isolation: Isolation,
     ) -> Result<Option<SessionToken>, Error> {
-        let request = CommitRequest {
-            tid: attempt.to_owned(),
-            addresses: branches.to_vec(),
-            isolation: isolation.into(),
-            ..CommitRequest::default()
-        };
-        match self.outcome_of(Kind::Commit, &request.encode_to_vec()).await? {
-            (Outcome::Committed(token), _) => Ok(token),
-            (Outcome::Aborted, error) => Err(error),
+        let token = self.way.commit(&self.stored(attempt)?, branches, isolation).await?;
+        if token.as_ref().is_some_and(|token| token.is_of_another_attempt(attempt)) {
+            return Err(Error::already_committed(token));
         }
+        Ok(token)
     }
 
     /// Aborts an attempt. It may have committed before: the outcome tells.
     pub async fn abort(&self, attempt: &str) -> Result<Outcome, Error> {
-        Ok(self.outcome_of(Kind::Abort, format!("{attempt}~").as_bytes()).await?.0)
+        self.way.abort(&self.stored(attempt)?).await
     }
 
     /// Aborts an attempt without waiting for the reply.
     pub(crate) fn abandon(&self, attempt: &str) {
-        self.tell(Kind::Abort, format!("{attempt}~").as_bytes());
+        if let Ok(attempt) = self.stored(attempt) {
+            self.way.abandon(&attempt);
+        }
     }
 
-    /// Finds the outcome of a transaction id. An id without an outcome becomes aborted, unless a node still works on it.
+    /// Finds out whether the work under a transaction id has taken effect, also under a successor of the id. An id without
+    /// an outcome becomes aborted, unless a node still works on it.
     pub async fn outcome(&self, id: &str) -> Result<Outcome, Error> {
-        let id =
-            TransactionId::of(id).map_err(|why| Error::new(ErrorCode::Invalid, why.to_string()))?;
-        let request = CommitRequest { tid: id.as_str().to_owned(), ..CommitRequest::default() };
-        Ok(self.outcome_of(Kind::Commit, &request.encode_to_vec()).await?.0)
+        match self.way.decide(&self.stored_id(id)?).await? {
+            Outcome::Aborted => Ok(self.peek(&successor(id)).await?.unwrap_or(Outcome::Aborted)),
+            committed => Ok(committed),
+        }
+    }
+
+    /// Like [`outcome`](Self::outcome), but changes nothing. `None` if the work has not taken effect so far.
+    pub async fn peek(&self, id: &str) -> Result<Option<Outcome>, Error> {
+        let mut id = id.to_owned();
+        for _ in 0..SUCCESSORS_MAX {
+            match self.way.peek(&self.stored_id(&id)?).await? {
+                Some(Outcome::Aborted) => id = successor(&id),
+                found => return Ok(found),
+            }
+        }
+        Ok(Some(Outcome::Aborted))
     }
 
     /// Asks what the sidecar and its store can do.
     pub async fn limits(&self) -> Result<Limits, Error> {
-        let reply = self.call(Kind::Get, &[], KEYS_WITHIN).await?;
-        KeyResponse::decode(reply).map_err(unreadable)?.limits.ok_or_else(no_answer)
+        self.way.limits().await
     }
 
-    /// Sends a commit or an abort. With an aborted outcome comes the reason.
-    async fn outcome_of(&self, kind: Kind, request: &[u8]) -> Result<(Outcome, Error), Error> {
-        let tag = match self.tag(kind, request).await {
-            // The request may have been executed.
-            Err(error) if error.code == ErrorCode::SidecarUnavailable && kind == Kind::Commit => {
-                return Err(Error::new(ErrorCode::OutcomeUnknown, error.detail));
-            }
-            tag => tag?,
-        };
-        let (status, error) = (tag.status(), tag.error());
-        match (status, error) {
-            (TransactionStatus::Committed, _) => {
-                let token = SessionToken::of(&tag.token);
-                Ok((Outcome::Committed(token), Error::new(ErrorCode::AlreadyCommitted, "")))
-            }
-            (TransactionStatus::Aborted, AnnaError::NoError) => {
-                Ok((Outcome::Aborted, Error::new(ErrorCode::Aborted, tag.detail)))
-            }
-            (TransactionStatus::Aborted, error) => {
-                Ok((Outcome::Aborted, refused(error, tag.detail)))
-            }
-            // The sidecar does not know the attempt, so the attempt has not committed.
-            (TransactionStatus::Running, AnnaError::Retry) => {
-                Ok((Outcome::Aborted, refused(error, tag.detail)))
-            }
-            (TransactionStatus::Running, AnnaError::Invalid) => Err(refused(error, tag.detail)),
-            (TransactionStatus::Running, _) => {
-                Err(Error::new(ErrorCode::OutcomeUnknown, tag.detail))
-            }
+    /// The attempt id as the node knows it.
+    fn stored<'a>(&self, attempt: &'a str) -> Result<Cow<'a, str>, Error> {
+        match &self.owner {
+            Some(owner) => owner.stored_attempt(attempt).map(Cow::Owned),
+            None => Ok(Cow::Borrowed(attempt)),
         }
     }
 
-    async fn tag(&self, kind: Kind, request: &[u8]) -> Result<TransactionTag, Error> {
-        let reply = self.call(kind, request, OTHERS_WITHIN).await?;
-        TransactionTag::decode(reply).map_err(unreadable)
+    /// The transaction id as the node knows it.
+    fn stored_id(&self, id: &str) -> Result<String, Error> {
+        self.owner.as_ref().map_or_else(|| Ok(id.to_owned()), |owner| owner.stored_id(id))
     }
-
-    async fn keys(
-        &self,
-        kind: Kind,
-        attempt: Option<&str>,
-        mut tuples: Vec<KeyTuple>,
-    ) -> Result<KeyResponse, Error> {
-        if tuples.iter().any(|tuple| tuple.key == ATTEMPT_KEY) {
-            let why = format!("the key {ATTEMPT_KEY:?} is reserved: use another key");
-            return Err(Error::new(ErrorCode::Invalid, why));
-        }
-        if let Some(attempt) = attempt {
-            let payload = Bytes::copy_from_slice(attempt.as_bytes());
-            tuples.push(KeyTuple { key: ATTEMPT_KEY.into(), payload, ..KeyTuple::default() });
-        }
-        let request_type = if kind == Kind::Get { RequestType::Get } else { RequestType::Put };
-        let request = KeyRequest { r#type: request_type.into(), tuples, ..KeyRequest::default() };
-        let reply = self.call(kind, &request.encode_to_vec(), KEYS_WITHIN).await?;
-        let reply = KeyResponse::decode(reply).map_err(unreadable)?;
-        match reply.error() {
-            AnnaError::NoError | AnnaError::KeyDne => Ok(reply),
-            error => Err(refused(error, reply.detail)),
-        }
-    }
-}
-
-fn tuple(key: String, change: Change) -> KeyTuple {
-    let (value, ttl, deletes) = match change {
-        Change::Value(value) => (value, Duration::ZERO, false),
-        Change::ValueFor(value, ttl) => (value, ttl, false),
-        Change::Delete => (Bytes::new(), Duration::ZERO, true),
-    };
-    KeyTuple {
-        key,
-        lattice_type: LatticeType::Lww.into(),
-        payload: LwwValue { timestamp: 0, value }.encode_to_vec().into(),
-        ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-        deletes,
-        ..KeyTuple::default()
-    }
-}
-
-fn refused(error: AnnaError, detail: String) -> Error {
-    let code = match error {
-        AnnaError::Retry => ErrorCode::Aborted,
-        AnnaError::Conflict => ErrorCode::Conflict,
-        AnnaError::Timeout => ErrorCode::StoreTimeout,
-        AnnaError::NoServers => ErrorCode::StoreUnavailable,
-        AnnaError::Undecided => ErrorCode::OutcomeUnknown,
-        AnnaError::KeyDne => ErrorCode::KeyNotFound,
-        AnnaError::Invalid | AnnaError::Lattice => ErrorCode::Invalid,
-        AnnaError::NoError | AnnaError::WrongThread => ErrorCode::Internal,
-    };
-    Error::new(code, detail)
-}
-
-fn unreadable(error: prost::DecodeError) -> Error {
-    Error::new(ErrorCode::Internal, format!("the reply of the sidecar cannot be read: {error}"))
-}
-
-fn no_answer() -> Error {
-    Error::new(ErrorCode::Internal, "the reply of the sidecar lacks a part")
 }

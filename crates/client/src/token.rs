@@ -25,6 +25,17 @@ impl SessionToken {
         let token = CommitToken::decode(self.0.clone()).ok()?;
         Some(token.timestamp).filter(|timestamp| *timestamp != 0)
     }
+
+    /// Whether the commit is that of another attempt at the same transaction id. The nonces tell the attempts apart.
+    pub(crate) fn is_of_another_attempt(&self, attempt: &str) -> bool {
+        let Ok(token) = CommitToken::decode(self.0.clone()) else { return false };
+        match (token.id.split_once('.'), attempt.split_once('.')) {
+            // These two texts ask for the outcome of an id, and name no attempt.
+            (_, Some((_, "ask" | "look"))) => false,
+            (Some((_, winner)), Some((_, own))) => winner != own,
+            _ => false,
+        }
+    }
 }
 
 impl fmt::Display for SessionToken {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::ids::successor;
+use crate::ids::{SUCCESSORS_MAX, successor};
 use crate::{
     Change, Client, Error, ErrorCode, Isolation, Page, Scan, SessionToken, Started, Value,
 };
@@ -18,8 +18,6 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(30);
 /// The longest pause before the first retry. It doubles with each further retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// How many ids in a row may be aborted before [`Client::run`] gives up.
-const SUCCESSORS_MAX: usize = 100;
 
 /// A running transaction. Clones are the same transaction.
 ///
@@ -72,14 +70,14 @@ impl Client {
     pub async fn begin(&self, options: &Options) -> Result<Transaction, Error> {
         match self.begin_or_find(options).await? {
             Begun::Running(transaction) => Ok(transaction),
-            Begun::Committed(_) => Err(Error::new(ErrorCode::AlreadyCommitted, "")),
+            Begun::Committed(token) => Err(Error::already_committed(token)),
         }
     }
 
     /// Begins a transaction, or finds the commit of its id.
     pub async fn begin_or_find(&self, options: &Options) -> Result<Begun, Error> {
         match self.start_next(options.id.as_deref(), &options.after).await? {
-            Started::Running { attempt, node } => {
+            Started::Running { attempt, node, .. } => {
                 Ok(Begun::Running(Transaction(Arc::new(Running {
                     client: self.clone(),
                     attempt,
@@ -89,7 +87,7 @@ impl Client {
                     is_worth_a_retry: AtomicBool::new(false),
                 }))))
             }
-            Started::Committed(token) => Ok(Begun::Committed(token)),
+            Started::Committed { token, .. } => Ok(Begun::Committed(token)),
             Started::Aborted(why) => Err(why),
         }
     }
@@ -159,12 +157,6 @@ impl Transaction {
     /// The address of the node on which the transaction began.
     pub fn node(&self) -> &str {
         &self.0.node
-    }
-
-    /// Gives up this handle without ending the transaction. Returns the attempt id, under which the transaction goes on.
-    pub fn detach(self) -> String {
-        self.0.is_over.store(true, Ordering::Relaxed);
-        self.0.attempt.clone()
     }
 
     /// Reads a key. `None` if the key has no value.

@@ -7,13 +7,15 @@
 //! name = "billing"
 //! sha256 = "…"            # or the token itself: token = "…"
 //! prefixes = ["order/"]   # all keys if this is missing
-//! read-only = true        # false if this is missing
+//! read-only = true        # false if this is missing, as are the next two
+//! all-transactions = true # also the transactions of other names, and those of local clients
+//! admin = true            # all paths of the admin endpoint
 //! ```
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aft_client::{Error, ErrorCode};
+use aft_client::{Error, ErrorCode, Owner};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use serde::Deserialize;
@@ -45,6 +47,10 @@ struct Entry {
     prefixes: Option<Vec<String>>,
     #[serde(default)]
     read_only: bool,
+    #[serde(default)]
+    all_transactions: bool,
+    #[serde(default)]
+    admin: bool,
 }
 
 impl Tokens {
@@ -64,7 +70,9 @@ impl Tokens {
             let invalid = |why: &str| format!("the token {name:?} {why}");
             let digest = entry.digest().map_err(invalid)?;
             let prefixes = entry.prefixes.unwrap_or_else(|| vec![String::new()]);
-            let rights = Rights { prefixes, is_read_only: entry.read_only };
+            let owner = (!entry.all_transactions).then(|| Owner::named(&name));
+            let rights =
+                Rights { prefixes, is_read_only: entry.read_only, owner, is_admin: entry.admin };
             if tokens.insert(digest, Arc::new(rights)).is_some() {
                 return Err(invalid("is in the file twice"));
             }
@@ -136,7 +144,7 @@ mod tests {
     #[test]
     fn a_token_gives_the_rights_of_its_entry() {
         let tokens = parse(
-            "[[token]]\nname = \"all\"\ntoken = \"0123456789abcdef\"\n\
+            "[[token]]\nname = \"all\"\nall-transactions = true\nadmin = true\ntoken = \"0123456789abcdef\"\n\
              [[token]]\nname = \"orders\"\nprefixes = [\"order/\"]\nread-only = true\n\
              sha256 = \"a665a45920422f9d417e4867efdc4fb8a04a1f3fff1fa07e998e86f7f7a27ae3\"\n",
         );

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aft_client::{Client, Error, ErrorCode};
+use aft_client::{Client, Error, ErrorCode, Outcome};
 use axum::extract::FromRequestParts;
 use http::Extensions;
 use http::request::Parts;
@@ -14,7 +14,7 @@ use crate::http::Problem;
 #[derive(Clone)]
 pub struct Caller {
     /// The client of the sidecar for this caller. Each network connection has one, so the sidecar serves all network
-    /// connections in turns, and limits what each may have.
+    /// connections in turns, and limits what each may have. The client reaches only the transactions of the caller.
     pub client: Client,
     /// What the caller may do. The handler checks each key.
     pub rights: Arc<Rights>,
@@ -32,6 +32,14 @@ impl Caller {
     pub fn of(extensions: &Extensions) -> Result<Self, Error> {
         let missing = || Error::new(ErrorCode::Unauthenticated, "");
         extensions.get::<Identified>().ok_or_else(missing)?.0.clone()
+    }
+
+    /// Whether the work under a transaction id has taken effect. With `keep_open`, the question changes nothing.
+    pub(crate) async fn outcome(&self, id: &str, keep_open: bool) -> Result<Outcome, Error> {
+        if keep_open {
+            return Ok(self.client.peek(id).await?.unwrap_or(Outcome::Aborted));
+        }
+        self.client.outcome(id).await
     }
 }
 

@@ -22,7 +22,7 @@ use crate::server::Port;
 use crate::{Rights, TlsFiles, grpc, http as http_api};
 
 /// How often the certificates and tokens are read again.
-const REFRESH_EACH: Duration = Duration::from_secs(2);
+pub(crate) const REFRESH_EACH: Duration = Duration::from_secs(2);
 /// How long the last responses may take when the sidecar ends.
 const END_MAX: Duration = Duration::from_secs(2);
 

@@ -13,9 +13,11 @@
 //! - [`Shared::attempt_here`] reads the name of an attempt in a request, and [`Shared::attempt_name`] makes one for a
 //!   reply.
 //! - [`grpc`] has the services of gRPC, and [`mod@http`] has the routes of HTTP.
+//! - [`AdminAccess`] applies the same tokens to the admin endpoint of a daemon.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod access;
+mod admin;
 mod attempt;
 mod caller;
 mod connections;
@@ -29,6 +31,7 @@ mod server;
 mod tls;
 mod transfer;
 
+pub use admin::{AdminAccess, AdminOptions, Operator};
 pub use attempt::OtherNode;
 pub use caller::Caller;
 pub use gateway::{Addresses, Gateway, GatewayError, Options, Serving, Shared};

@@ -1,6 +1,6 @@
 //! What a caller may do.
 
-use aft_client::{Error, ErrorCode};
+use aft_client::{Error, ErrorCode, Owner};
 
 /// The keys that a caller may use, and whether it may change them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -9,17 +9,22 @@ pub struct Rights {
     pub prefixes: Vec<String>,
     /// The caller may only read.
     pub is_read_only: bool,
+    /// The caller reaches only the transactions of this owner. `None` if the caller reaches all transactions.
+    pub owner: Option<Owner>,
+    /// The caller may use all paths of the admin endpoint.
+    pub is_admin: bool,
 }
 
 impl Rights {
     /// Rights for everything.
     pub fn all() -> Self {
-        Self { prefixes: vec![String::new()], is_read_only: false }
+        Self { prefixes: vec![String::new()], is_read_only: false, owner: None, is_admin: true }
     }
 
     /// Checks that the caller may read a key.
     pub fn check_read(&self, key: &str) -> Result<(), Error> {
-        if self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_str())) {
+        let is_own = self.owner.is_some() && Owner::is_private(key) && !self.prefixes.is_empty();
+        if is_own || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_str())) {
             return Ok(());
         }
         Err(Error::new(
@@ -52,8 +57,7 @@ mod tests {
 
     #[test]
     fn rights_end_at_their_prefixes() {
-        let rights =
-            Rights { prefixes: vec!["order/".into(), "cart/7".into()], is_read_only: false };
+        let rights = Rights { prefixes: vec!["order/".into(), "cart/7".into()], ..Rights::all() };
         for (key, is_allowed) in
             [("order/1", true), ("cart/7/a", true), ("order", false), ("", false)]
         {

@@ -129,12 +129,20 @@ impl Port {
     ) -> impl Future<Output = Result<hyper::Response<Sent>, Infallible>> + use<> {
         let rights = self.shared.rights(request.headers());
         let deadline = grpc::deadline(request.headers());
-        let caller = rights.map(|rights| Caller { client: client.clone(), rights });
+        let caller =
+            rights.map(|rights| Caller { client: client.with_owner(rights.owner.clone()), rights });
+        let refusal = caller.as_ref().err().and_then(|why| grpc::refusal(request.uri(), why));
         let open = usage.begin();
         let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
         request.extensions_mut().insert(Identified(caller));
         let response = self.router.clone().call(request);
         let response = grpc::finish(deadline, self.shared.message_bytes_max, response);
-        async move { response.await.map(|response| response.map(|body| Sent::new(body, open))) }
+        async move {
+            let response = match refusal {
+                Some(refusal) => refusal,
+                None => response.await?,
+            };
+            Ok(response.map(|body| Sent::new(body, open)))
+        }
     }
 }

@@ -6,9 +6,12 @@ use std::path::Path;
 
 use prost::Message;
 
-/// The files that are made, and their names in `crates/gateway/src/generated`.
-const FILES: [(&str, &str); 3] =
-    [("_.rs", "original.rs"), ("aft.v1.rs", "aft.v1.rs"), ("descriptors.bin", "descriptors.bin")];
+/// The files that are made, and their places in `crates`.
+const FILES: [(&str, &str); 3] = [
+    ("_.rs", "gateway/src/generated/original.rs"),
+    ("aft.v1.rs", "client/src/generated/aft.v1.rs"),
+    ("descriptors.bin", "gateway/src/generated/descriptors.bin"),
+];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let is_check = std::env::args().any(|argument| argument == "--check");
@@ -17,7 +20,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     generate(&proto, made.path())?;
     for (name, committed) in FILES {
         let text = fs::read(made.path().join(name))?;
-        let path = proto.join("../crates/gateway/src/generated").join(committed);
+        let path = proto.join("../crates").join(committed);
         if !is_check {
             fs::write(&path, &text)?;
         } else if fs::read(&path)? != text {

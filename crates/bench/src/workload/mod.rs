@@ -1,13 +1,15 @@
 //! `aft bench workload`: transactions of several functions, with and without `aft`, and the anomalies that they see.
 //!
 //! - [`plan`]: what a transaction does.
-//! - [`session`]: the ways to run it.
+//! - [`session`]: the ways to run it. [`network`] and [`program`] have further ways.
 //! - [`client`]: runs transactions, injects failures, and retries.
 //! - [`value`] and [`anomalies`]: find anomalies in the values that transactions have read.
 
 mod anomalies;
 mod client;
+mod network;
 mod plan;
+mod program;
 mod session;
 mod value;
 
@@ -24,7 +26,9 @@ use tokio::runtime::Runtime;
 
 use self::anomalies::{Anomalies, History};
 use self::client::{Client, Schedule, Shared, Tally};
+use self::network::{GrpcSession, HttpSession};
 use self::plan::{PlanOptions, Planner};
+use self::program::ProgramSession;
 use self::session::{BatchSession, OwnSession, PlainSession, Session, SidecarSession, Way};
 use self::value::Mark;
 use crate::client::SidecarClient;
@@ -56,6 +60,16 @@ enum IsolationLevel {
     Serializable,
 }
 
+impl From<IsolationLevel> for Isolation {
+    fn from(level: IsolationLevel) -> Self {
+        match level {
+            IsolationLevel::ReadAtomic => Self::ReadAtomic,
+            IsolationLevel::UpdateAtomic => Self::UpdateAtomic,
+            IsolationLevel::Serializable => Self::Serializable,
+        }
+    }
+}
+
 /// Run transactions with and without aft, and count the anomalies that they see.
 ///
 /// A transaction consists of functions that run one after the other. Each function reads some keys and then writes some. The
@@ -83,6 +97,13 @@ pub struct WorkloadOptions {
     /// The ways to run transactions
     #[arg(long, value_delimiter = ',', default_value = "plain,call", value_name = "WAY,…")]
     over: Vec<Way>,
+    /// Shell command for the way "program". Each client runs one such process, and sends it the steps of its transactions.
+    /// scripts/bench/rivals.py describes the protocol
+    #[arg(long, value_name = "COMMAND")]
+    program: Option<String>,
+    /// Further option of the sidecar, such as --sidecar-option=--collect-garbage=false. May be repeated
+    #[arg(long, value_name = "OPTION", allow_hyphen_values = true)]
+    sidecar_option: Vec<String>,
     /// What commits through a sidecar guarantee
     #[arg(long, default_value = "read-atomic", value_name = "LEVEL")]
     isolation: IsolationLevel,
@@ -154,8 +175,13 @@ pub(crate) fn run(options: &WorkloadOptions) -> Result<String, BenchError> {
     let run = Run::begin(&options.run)?;
     let runtime = Runtime::new().map_err(cannot("start a runtime"))?;
     let store = runtime.block_on(options.servers.open(&run, options.store))?;
-    let needs_sidecar = options.over.iter().any(|way| matches!(way, Way::Call | Way::Ipc));
-    let start = || Sidecar::start(&run, "sidecar", &store.args, &[]);
+    let needs_sidecar = options.over.iter().any(|way| way.needs_sidecar());
+    let mut args = store.args.clone();
+    args.args.extend(options.sidecar_option.iter().cloned());
+    let ports = [(Way::Grpc, "--grpc"), (Way::Http, "--http")].into_iter();
+    let ports = ports.filter(|(way, _)| options.over.contains(way));
+    let ports: Vec<_> = ports.map(|(_, option)| (option, "127.0.0.1:0")).collect();
+    let start = || Sidecar::start(&run, "sidecar", &args, &ports);
     let sidecar = needs_sidecar.then(start).transpose()?;
     let subject =
         Subject { options, run: &run, runtime: &runtime, store: &store, sidecar: sidecar.as_ref() };
@@ -177,6 +203,10 @@ impl WorkloadOptions {
             (
                 (0.0..1.0).contains(&self.failures),
                 "--failures must be at least 0 and less than 1".to_owned(),
+            ),
+            (
+                self.over.contains(&Way::Program) == self.program.is_some(),
+                "--program and the way \"program\" need each other".to_owned(),
             ),
             (self.rate.is_none_or(|rate| rate > 0.0), "--rate must be greater than 0".to_owned()),
             (
@@ -265,8 +295,14 @@ impl Subject<'_> {
     /// Writes each key once.
     fn fill(&self, way: Way, value: &Bytes) -> Result<(), BenchError> {
         match (way, self.sidecar) {
-            (Way::Call | Way::Ipc, Some(sidecar)) => {
+            (_, Some(sidecar)) if way.needs_sidecar() => {
                 SidecarClient::connect(&sidecar.ipc_dir)?.fill(self.options.plan.keys, value)
+            }
+            (Way::Program, _) => {
+                let mut session = self.connect(way, 0)?;
+                session.begin(&new_name())?;
+                (0..self.options.plan.keys).try_for_each(|key| session.write(key, value))?;
+                session.commit()
             }
             _ => {
                 let mut session = self.connect(Way::Plain, 0)?;
@@ -277,7 +313,18 @@ impl Subject<'_> {
 
     fn connect(&self, way: Way, number: usize) -> Result<Box<dyn Session>, BenchError> {
         let (runtime, direct) = (self.runtime.handle().clone(), self.store.direct.clone());
+        let isolation = self.options.isolation;
         let client = match (way, self.sidecar) {
+            (Way::Grpc, Some(sidecar)) => {
+                return Ok(Box::new(GrpcSession::new(&sidecar.address("grpc"), isolation.into())?));
+            }
+            (Way::Http, Some(sidecar)) => {
+                return Ok(Box::new(HttpSession::new(&sidecar.address("http"), isolation)));
+            }
+            (Way::Program, _) => {
+                let command = self.options.program.as_deref().unwrap_or_default();
+                return Ok(Box::new(ProgramSession::start(command)?));
+            }
             (Way::Call, Some(sidecar)) => SidecarClient::connect(&sidecar.ipc_dir)?,
             (Way::Ipc, Some(sidecar)) => {
                 SidecarClient::connect_zmq(&sidecar.ipc_dir, &format!("w-{number}"))?
@@ -295,12 +342,7 @@ impl Subject<'_> {
             }
             _ => return Ok(Box::new(PlainSession { runtime, direct })),
         };
-        let isolation = match self.options.isolation {
-            IsolationLevel::ReadAtomic => Isolation::ReadAtomic,
-            IsolationLevel::UpdateAtomic => Isolation::UpdateAtomic,
-            IsolationLevel::Serializable => Isolation::Serializable,
-        };
-        Ok(Box::new(SidecarSession::new(client, isolation)))
+        Ok(Box::new(SidecarSession::new(client, isolation.into())))
     }
 
     /// Shows how far the clients are, until the schedule ends.

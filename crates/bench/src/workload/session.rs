@@ -28,6 +28,18 @@ pub(super) enum Way {
     Call,
     /// Through a sidecar, over the ZeroMQ sockets of the original AFT
     Ipc,
+    /// Through a sidecar, over gRPC
+    Grpc,
+    /// Through a sidecar, over HTTP
+    Http,
+    /// Through another program, which --program names
+    Program,
+}
+
+impl Way {
+    pub(super) fn needs_sidecar(self) -> bool {
+        matches!(self, Self::Call | Self::Ipc | Self::Grpc | Self::Http)
+    }
 }
 
 /// Runs the transactions of one client, one after the other. To add a way, implement this trait.

@@ -51,8 +51,8 @@ pub struct Options {
     pub node_timeout: Duration,
     /// Address of the HTTP interface for clients.
     pub http: Option<SocketAddr>,
-    /// Address of the admin endpoint.
-    pub admin: SocketAddr,
+    /// Where the admin endpoint serves, and who may use it.
+    pub admin: aft_gateway::AdminOptions,
 }
 
 /// The reason why a load balancer did not start.
@@ -79,6 +79,9 @@ pub enum BalancerError {
         /// Error of the operating system.
         source: std::io::Error,
     },
+    /// The file of tokens cannot be used.
+    #[error(transparent)]
+    Tokens(#[from] aft_gateway::GatewayError),
     /// The operating system refused a resource.
     #[error("the operating system refused {what}: {source}")]
     System {
@@ -112,15 +115,16 @@ pub fn run(options: &Options) -> Result<(), BalancerError> {
         let balancer = Arc::new(Balancer::new(options).map_err(system("random bytes"))?);
         let server = Server::bind(options, balancer.clone())?;
         let http = listen(options, &balancer).await?;
-        let admin = admin::open(options.admin, DEFAULT_ADMIN).await;
-        let admin = admin.map_err(cannot_listen("admin", options.admin))?;
+        let access = aft_gateway::AdminAccess::open(&options.admin)?;
+        let admin = admin::open(options.admin.address, DEFAULT_ADMIN).await;
+        let admin = admin.map_err(cannot_listen("admin", options.admin.address))?;
         follow_members(options, &balancer);
         let thread = std::thread::Builder::new().name("aft-lb".into());
         thread.spawn(move || server.run()).map_err(system("a thread"))?;
         let admin_address = admin.as_ref().map(|(_, address)| *address);
         if let Some((listener, _)) = admin {
             let health = BalancerHealth::new(balancer, name.clone());
-            tokio::spawn(admin::serve(listener, Arc::new(health), prometheus));
+            tokio::spawn(admin::serve(listener, Arc::new(health), prometheus, access));
         }
         let shown =
             |address: Option<SocketAddr>| address.map_or("none".to_owned(), |a| a.to_string());

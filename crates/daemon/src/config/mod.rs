@@ -20,6 +20,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser};
 use crate::peer;
 use crate::stores::{StorageKind, Store};
 
+pub use aft_gateway::AdminOptions;
 pub use cluster::{Cluster, dns_name};
 pub use garbage::{GarbageCollection, SweepInterval};
 pub use limits::Limits;

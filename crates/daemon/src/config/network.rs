@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use aft_gateway::TlsFiles;
+use aft_gateway::{AdminOptions, TlsFiles};
 use clap::{ArgAction, Args};
 
-use super::{ConfigError, refused};
+use super::{Config, ConfigError, refused};
 
 /// The ways into the sidecar over the network.
 #[derive(Debug, Clone, Args)]
@@ -41,9 +41,19 @@ pub struct Network {
     #[arg(long, value_name = "FILE")]
     pub tokens: Option<PathBuf>,
     /// Serve other machines on --grpc and --http without TLS, or without certificates and tokens
+    ///
+    /// Without --tokens, this also opens /status and /inspect of --admin to other machines.
     #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub insecure_listen: bool,
+}
+
+impl Config {
+    /// Where the admin endpoint serves, and who may use it.
+    pub fn admin_options(&self) -> AdminOptions {
+        let (tokens, insecure_listen) = (self.network.tokens.clone(), self.network.insecure_listen);
+        AdminOptions { address: self.serving.admin, tokens, insecure_listen }
+    }
 }
 
 impl Network {

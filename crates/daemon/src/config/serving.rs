@@ -28,7 +28,8 @@ pub struct Serving {
     pub port_offset: u16,
     /// Address of the HTTP endpoint with /metrics, /livez, /readyz and /status
     ///
-    /// If another process uses the default address, the sidecar starts without this endpoint.
+    /// If another process uses the default address, the sidecar starts without this endpoint. On an address that
+    /// other machines can reach, /status and /inspect need a token of --tokens with admin = true.
     #[arg(long, value_name = "ADDR:PORT", default_value_t = DEFAULT_ADMIN)]
     pub admin: SocketAddr,
 }

@@ -77,6 +77,9 @@ pub enum ManagerError {
         /// Error of the operating system.
         source: std::io::Error,
     },
+    /// The file of tokens cannot be used.
+    #[error(transparent)]
+    Tokens(#[from] aft_gateway::GatewayError),
     /// The operating system refused a resource.
     #[error("the operating system refused {what}: {source}")]
     System {
@@ -134,8 +137,9 @@ impl Manager {
 pub fn run(
     options: &Options,
     store: Option<&Config>,
-    admin: SocketAddr,
+    admin: &aft_gateway::AdminOptions,
 ) -> Result<(), ManagerError> {
+    let (access, admin) = (aft_gateway::AdminAccess::open(admin)?, admin.address);
     let storage = store.map_or("none".to_owned(), |config| config.store.description());
     let name = crate::peer::node_name(options.ip, options.port_offset);
     tracing::info!(
@@ -168,7 +172,7 @@ pub fn run(
         let address = listener.as_ref().map(|(_, address)| *address);
         if let Some((listener, _)) = listener {
             let health = ManagerHealth::new(manager.handle.clone(), name.clone());
-            tokio::spawn(admin::serve(listener, Arc::new(health), prometheus));
+            tokio::spawn(admin::serve(listener, Arc::new(health), prometheus, access));
         }
         announce(ready(&name, &storage, address));
         let signal = signals.termination().await;

@@ -2,15 +2,16 @@
 //!
 //! - `/metrics` for Prometheus;
 //! - `/livez` and `/readyz` for probes;
-//! - `/status` and `/inspect`, as JSON, for operators.
+//! - `/status` and `/inspect`, as JSON, for operators. If other machines can reach the port, these paths need a token.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aft_gateway::{AdminAccess, Operator};
 use async_trait::async_trait;
-use axum::extract::State;
+use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -106,6 +107,13 @@ struct Admin {
     prometheus: PrometheusHandle,
     /// Permits for inspections. Each inspection reads the whole store, and holds a connection until the end.
     inspections: Arc<Semaphore>,
+    access: AdminAccess,
+}
+
+impl FromRef<Admin> for AdminAccess {
+    fn from_ref(admin: &Admin) -> Self {
+        admin.access.clone()
+    }
 }
 
 /// Begins to collect metrics for the process. Metrics that are recorded before this call are lost.
@@ -170,7 +178,9 @@ pub(crate) async fn serve(
     listener: TcpListener,
     daemon: Arc<dyn HealthSource>,
     prometheus: PrometheusHandle,
+    access: AdminAccess,
 ) {
+    tokio::spawn(access.clone().refresh());
     let inspections = Arc::new(Semaphore::new(INSPECTIONS_MAX));
     let router = Router::new()
         .route("/metrics", get(show_metrics))
@@ -178,7 +188,7 @@ pub(crate) async fn serve(
         .route("/readyz", get(readyz))
         .route("/status", get(status))
         .route(INSPECT_PATH, get(inspect))
-        .with_state(Admin { daemon, prometheus, inspections });
+        .with_state(Admin { daemon, prometheus, inspections, access });
     http::serve(listener, router).await;
 }
 
@@ -206,7 +216,7 @@ async fn readyz(State(admin): State<Admin>) -> impl IntoResponse {
     (code, Json(readiness.to_json()))
 }
 
-async fn inspect(State(admin): State<Admin>) -> Response {
+async fn inspect(_: Operator, State(admin): State<Admin>) -> Response {
     let Ok(_turn) = admin.inspections.try_acquire() else {
         let why = format!("{INSPECTIONS_MAX} inspections are running; try again later\n");
         return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
@@ -217,7 +227,7 @@ async fn inspect(State(admin): State<Admin>) -> Response {
     }
 }
 
-async fn status(State(admin): State<Admin>) -> impl IntoResponse {
+async fn status(_: Operator, State(admin): State<Admin>) -> impl IntoResponse {
     match admin.daemon.status().await {
         Some(shown) => (StatusCode::OK, Json(shown)),
         None => (StatusCode::SERVICE_UNAVAILABLE, Json(serde_json::Value::Null)),

@@ -34,7 +34,7 @@ pub enum InspectError {
     Store(#[from] StorageError),
     /// The running node did not answer the request.
     #[error(
-        "the request to {url} failed: {why}. Check that --node is the --admin address of a running sidecar"
+        "the request to {url} failed: {why}. Check that --node is the --admin address of a running sidecar. After the status 401 or 403, give its --token"
     )]
     Node {
         /// The URL of the request.
@@ -102,14 +102,18 @@ impl Inspection {
 }
 
 /// Asks a running node to count. `admin` is the address of its admin endpoint.
-pub fn inspect_node(admin: SocketAddr) -> Result<Inspection, InspectError> {
+pub fn inspect_node(admin: SocketAddr, token: Option<&str>) -> Result<Inspection, InspectError> {
     let url = format!("http://{admin}{INSPECT_PATH}");
     let config = ureq::Agent::config_builder()
         .timeout_connect(Some(CONNECT_MAX))
         .timeout_global(Some(ANSWER_MAX))
         .proxy(None)
         .build();
-    let answer = ureq::Agent::new_with_config(config).get(&url).call();
+    let mut request = ureq::Agent::new_with_config(config).get(&url);
+    if let Some(token) = token {
+        request = request.header("Authorization", format!("Bearer {token}"));
+    }
+    let answer = request.call();
     let read = |mut answer: ureq::http::Response<ureq::Body>| answer.body_mut().read_json();
     answer.and_then(read).map_err(|why| InspectError::Node { url, why: Box::new(why) })
 }

@@ -148,6 +148,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let admin =
         runtime.block_on(admin::open(config.serving.admin, DEFAULT_ADMIN)).map_err(refused)?;
     let admin_address = admin.as_ref().map(|(_, address)| *address);
+    let admin_access = aft_gateway::AdminAccess::open(&config.admin_options())?;
     let gateway = gateway::open(config)?;
     let opening = signals.unless_terminated(stores::open(config, runtime.handle()));
     let Some(store) = store_runtime.block_on(opening) else {
@@ -232,7 +233,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
             kind: config.store.kind,
             counting: tokio::sync::Mutex::default(),
         };
-        runtime.spawn(admin::serve(listener, Arc::new(health), prometheus));
+        runtime.spawn(admin::serve(listener, Arc::new(health), prometheus, admin_access));
     }
     if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aft_client::{Error, ErrorCode};
 use axum::body::Body;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Response, Uri};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -33,6 +33,13 @@ pub(crate) fn deadline(headers: &HeaderMap) -> Option<Duration> {
         "n" => Some(Duration::from_nanos(number)),
         _ => None,
     }
+}
+
+/// The response to a stranger who calls one of the sidecar's own services. The library would read and keep the whole message
+/// before a method could refuse it.
+pub(crate) fn refusal(uri: &Uri, why: &Error) -> Option<Response<Body>> {
+    let is_own = ["/aft.v1.Aft/", "/Aft/"].iter().any(|service| uri.path().starts_with(service));
+    is_own.then(|| ended(failed(why.clone())))
 }
 
 /// Waits for the response, at most until the deadline.

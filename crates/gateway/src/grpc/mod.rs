@@ -1,10 +1,9 @@
 //! The sidecar over gRPC: the service `aft.v1.Aft`, and the service of the original AFT.
 //!
 //! `proto/aft/v1/aft.proto` and `proto/original.proto` describe the services. The code and the descriptors in
-//! `src/generated` are made from these files by `scripts/generate-grpc`.
+//! `src/generated`, here and in `aft_client`, are made from these files by `scripts/generate-grpc`.
 
 mod call;
-mod connect;
 mod original;
 mod scan;
 mod service;
@@ -12,7 +11,7 @@ mod status;
 
 use std::sync::Arc;
 
-use aft_client::{Error, ErrorCode, SessionToken, Started};
+use aft_client::{SessionToken, Started};
 use axum::Router;
 use tonic::Request;
 use tonic::Status;
@@ -21,8 +20,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, HealthService};
 use tonic_reflection::server::Builder;
 
-pub(crate) use call::{deadline, finish};
-pub use connect::{Connection, connect, origin};
+pub(crate) use call::{deadline, finish, refusal};
 
 use crate::{Caller, Shared};
 
@@ -30,10 +28,7 @@ use crate::{Caller, Shared};
 pub mod proto {
     //! Messages, clients and servers of the gRPC services.
 
-    pub mod v1 {
-        //! The service `aft.v1.Aft`.
-        include!("../generated/aft.v1.rs");
-    }
+    pub use aft_client::grpc::v1;
 
     pub mod original {
         //! The service of the original AFT.
@@ -88,17 +83,19 @@ pub(crate) async fn report_health(shared: Arc<Shared>, mut health: HealthReporte
     }
 }
 
-/// Begins a transaction. Returns the name of its attempt.
+/// Begins a transaction. The reply has the name of its attempt.
 async fn start(
     shared: &Shared,
     caller: &Caller,
     id: Option<&str>,
     after: &[SessionToken],
-) -> Result<String, Status> {
+) -> Result<proto::v1::StartResponse, Status> {
     let started = caller.client.start_next(id, after).await.map_err(status::failed)?;
     match started {
-        Started::Running { attempt, .. } => Ok(shared.attempt_name(&attempt)),
-        Started::Committed(_) => Err(status::failed(Error::new(ErrorCode::AlreadyCommitted, ""))),
+        Started::Running { id, attempt, node } => {
+            Ok(proto::v1::StartResponse { attempt: shared.attempt_name(&attempt), node, id })
+        }
+        Started::Committed { id, token } => Err(status::already_committed(id, token)),
         Started::Aborted(why) => Err(status::failed(why)),
     }
 }

@@ -35,7 +35,7 @@ impl Aft for Service {
         request: Request<()>,
     ) -> Result<Response<TransactionTag>, Status> {
         let (caller, ()) = opened(request)?;
-        let attempt = start(&self.0, &caller, None, &[]).await?;
+        let attempt = start(&self.0, &caller, None, &[]).await?.attempt;
         Ok(self.tag(attempt, TransactionStatus::Running))
     }
 

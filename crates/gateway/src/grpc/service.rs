@@ -38,9 +38,7 @@ impl Aft for Service {
         let after: Result<Vec<SessionToken>, _> = after.iter().map(|token| token.parse()).collect();
         let after = after.map_err(invalid)?;
         let id = Some(id.as_str()).filter(|id| !id.is_empty());
-        let attempt = start(&self.0, &caller, id, &after).await?;
-        let node = self.0.node.clone();
-        Ok(Response::new(v1::StartResponse { attempt, node }))
+        start(&self.0, &caller, id, &after).await.map(Response::new)
     }
 
     async fn migrate(
@@ -133,8 +131,8 @@ impl Aft for Service {
         &self,
         request: Request<v1::OutcomeRequest>,
     ) -> Result<Response<v1::OutcomeResponse>, Status> {
-        let (caller, request) = opened(request)?;
-        caller.client.outcome(&request.id).await.map(outcome).map_err(failed)
+        let (caller, v1::OutcomeRequest { id, keep_open }) = opened(request)?;
+        caller.outcome(&id, keep_open).await.map(outcome).map_err(failed)
     }
 
     async fn limits(
@@ -150,6 +148,8 @@ impl Aft for Service {
             // The levels have the same numbers in both protocols.
             isolation: i32::try_from(limits.isolation).unwrap_or_default(),
             scans: limits.scans,
+            isolation_detail: limits.isolation_detail,
+            version: limits.version,
         }))
     }
 }
@@ -159,14 +159,16 @@ fn invalid(why: impl ToString) -> Status {
 }
 
 fn change_of(change: v1::Change) -> Result<(String, Change), Status> {
-    let v1::Change { key, value, ttl_ms, deletes } = change;
-    let change = match (deletes, ttl_ms) {
-        (true, 0) if value.is_empty() => Change::Delete,
-        (true, _) => {
-            return Err(invalid(format!("the key {key:?} has a value or a ttl_ms, and deletes")));
+    let v1::Change { key, value, ttl_ms, expires_ms, deletes } = change;
+    let change = match (deletes, ttl_ms, expires_ms) {
+        (true, 0, 0) if value.is_empty() => Change::Delete,
+        (true, ..) => {
+            return Err(invalid(format!("the key {key:?} has a value or a lifetime, and deletes")));
         }
-        (false, 0) => Change::Value(value),
-        (false, ttl_ms) => Change::ValueFor(value, Duration::from_millis(ttl_ms)),
+        (false, 0, 0) => Change::Value(value),
+        (false, ttl_ms, 0) => Change::ValueFor(value, Duration::from_millis(ttl_ms)),
+        (false, 0, expires_ms) => Change::ValueUntil(value, expires_ms),
+        (false, ..) => return Err(invalid(format!("the key {key:?} has ttl_ms and expires_ms"))),
     };
     Ok((key, change))
 }

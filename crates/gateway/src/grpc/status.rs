@@ -3,14 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use aft_client::{Error, ErrorCode};
+use aft_client::grpc::{ERROR_DOMAIN, ERROR_ID, ERROR_SESSION_TOKEN};
+use aft_client::{Error, ErrorCode, SessionToken};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::attempt::OtherNode;
-
-/// The `domain` of all reasons in google.rpc.ErrorInfo.
-const DOMAIN: &str = "aft";
 
 /// The status of a failed call.
 pub(super) fn failed(error: Error) -> Status {
@@ -22,10 +20,18 @@ pub(super) fn elsewhere(other: OtherNode) -> Status {
     with(Error::from(&other), HashMap::from([("node".to_owned(), other.0)]))
 }
 
+/// The status of a start whose work has taken effect under this id.
+pub(super) fn already_committed(id: String, token: Option<SessionToken>) -> Status {
+    with(Error::already_committed(token), HashMap::from([(ERROR_ID.to_owned(), id)]))
+}
+
 fn with(error: Error, mut metadata: HashMap<String, String>) -> Status {
     let code = error.code;
     metadata.insert("advice".to_owned(), code.advice().to_owned());
-    let mut details = ErrorDetails::with_error_info(code.name(), DOMAIN, metadata);
+    let token =
+        error.session_token.map(|token| (ERROR_SESSION_TOKEN.to_owned(), token.to_string()));
+    metadata.extend(token);
+    let mut details = ErrorDetails::with_error_info(code.name(), ERROR_DOMAIN, metadata);
     if let Some(delay) = code.retry_delay() {
         details.set_retry_info(Some(delay));
     }

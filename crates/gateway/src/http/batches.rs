@@ -63,6 +63,9 @@ impl<'de> Deserialize<'de> for Base64 {
 struct Keys {
     #[schema(min_items = 1)]
     keys: Vec<String>,
+    /// For client libraries: allows their own keys, which begin with `_aft.`
+    #[serde(default)]
+    reserved: bool,
 }
 
 /// The values of keys, in the order of the request.
@@ -85,6 +88,9 @@ struct KeyValue {
 struct Changes {
     #[schema(min_items = 1)]
     changes: Vec<KeyChange>,
+    /// For client libraries: allows their own keys, which begin with `_aft.`
+    #[serde(default)]
+    reserved: bool,
 }
 
 /// The change of one key.
@@ -101,6 +107,10 @@ struct KeyChange {
     #[serde(default)]
     #[schema(nullable = false, minimum = 0.001)]
     ttl: Option<f64>,
+    /// When the key loses the value, in milliseconds since the Unix epoch. Not together with `ttl`.
+    #[serde(default)]
+    #[schema(nullable = false)]
+    expires_ms: Option<u64>,
 }
 
 /// Deserializes `null` as `None`. A member with this function cannot be left out, so a wrong name deletes nothing.
@@ -125,6 +135,9 @@ struct Listing {
     /// Whether the page has the values, too
     #[serde(default)]
     values: bool,
+    /// For client libraries: allows their own keys, which begin with `_aft.`
+    #[serde(default)]
+    reserved: bool,
 }
 
 fn page_keys() -> u32 {
@@ -184,9 +197,11 @@ async fn read_in_transaction(
 async fn read_keys(
     caller: &Caller,
     attempt: Option<&str>,
-    Keys { keys }: Keys,
+    Keys { keys, reserved }: Keys,
 ) -> Result<axum::Json<Values>, Problem> {
-    keys.iter().try_for_each(|key| caller.may_read(key))?;
+    for key in &keys {
+        if reserved { caller.rights.check_read(key) } else { caller.may_read(key) }?;
+    }
     check_count(keys.len())?;
     let names: Vec<_> = keys.iter().map(String::as_str).collect();
     let found = caller.client.get(attempt, &names).await?;
@@ -228,18 +243,19 @@ async fn write_in_transaction(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn allowed(caller: &Caller, Changes { changes }: Changes) -> Result<Vec<(String, Change)>, Error> {
+fn allowed(caller: &Caller, asked: Changes) -> Result<Vec<(String, Change)>, Error> {
+    let Changes { changes, reserved } = asked;
     check_count(changes.len())?;
-    let change = |KeyChange { key, value, ttl }| {
-        caller.may_write(&key)?;
-        let change = match (value, ttl.map(lifetime).transpose()?) {
-            (Some(Base64(value)), None) => Change::Value(value),
-            (Some(Base64(value)), Some(ttl)) => Change::ValueFor(value, ttl),
-            (None, None) => Change::Delete,
-            (None, Some(_)) => {
-                let why = format!("the change of {key:?} deletes the key, so it has no ttl");
-                return Err(Error::new(ErrorCode::Invalid, why));
-            }
+    let change = |KeyChange { key, value, ttl, expires_ms }| {
+        if reserved { caller.rights.check_write(&key) } else { caller.may_write(&key) }?;
+        let invalid = |why| Error::new(ErrorCode::Invalid, format!("the change of {key:?} {why}"));
+        let change = match (value, ttl.map(lifetime).transpose()?, expires_ms) {
+            (Some(Base64(value)), None, None) => Change::Value(value),
+            (Some(Base64(value)), Some(ttl), None) => Change::ValueFor(value, ttl),
+            (Some(Base64(value)), None, Some(at_ms)) => Change::ValueUntil(value, at_ms),
+            (Some(_), ..) => return Err(invalid("has ttl and expires_ms: send one of them")),
+            (None, None, None) => Change::Delete,
+            (None, ..) => return Err(invalid("deletes the key, so it has no ttl or expires_ms")),
         };
         Ok((key, change))
     };
@@ -276,15 +292,18 @@ async fn list_keys(
     attempt: Option<&str>,
     listing: Listing,
 ) -> Result<axum::Json<Page>, Problem> {
-    check_reserved(&listing.prefix)?;
-    caller.rights.check_scan(&listing.prefix)?;
-    let Listing { prefix, start_after, limit: keys_max, values: with_values } = listing;
+    let Listing { prefix, start_after, limit: keys_max, values: with_values, reserved } = listing;
+    if !reserved {
+        check_reserved(&prefix)?;
+    }
+    caller.rights.check_scan(&prefix)?;
     let scan = Scan { prefix, start_after, keys_max, with_values };
     let page = caller.client.scan(attempt, &scan).await?;
-    let found = page.keys.into_iter().filter(|(key, _)| !is_reserved(key));
+    let found = page.keys.into_iter().filter(|(key, _)| reserved || !is_reserved(key));
     let keys =
         found.map(|(key, value)| ListedKey { key, value: with_values.then_some(Base64(value)) });
-    Ok(axum::Json(Page { keys: keys.collect(), next: page.next.map(next_start) }))
+    let next = if reserved { page.next } else { page.next.map(next_start) };
+    Ok(axum::Json(Page { keys: keys.collect(), next }))
 }
 
 #[cfg(test)]

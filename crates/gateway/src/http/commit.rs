@@ -18,6 +18,8 @@ pub(super) async fn commit(
     conditions: &Conditions,
     changes: Vec<(String, Change)>,
 ) -> Result<Option<SessionToken>, Error> {
+    // No client learns an id that the node generates, so the transaction needs no owner. Such an id saves a look at the store.
+    let client = &if id.is_none() { client.with_owner(None) } else { client.clone() };
     let mut options = Options { id, ..Options::default() };
     if !conditions.is_empty() {
         // A commit at this level fails if the version has changed since the check.
@@ -28,6 +30,10 @@ pub(super) async fn commit(
     loop {
         match attempt(client, &options, conditions, &changes).await {
             Err(error) if is_in_the_way(&error) && tries < TRIES_MAX => tries += 1,
+            // Another request with the same id has won.
+            Err(error) if error.code == ErrorCode::AlreadyCommitted => {
+                return Ok(error.session_token);
+            }
             done => return done,
         }
     }

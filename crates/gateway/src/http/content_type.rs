@@ -46,6 +46,7 @@ pub(super) fn changes(
     let of_type = match &change {
         Change::Value(value) => typed(value).map(Change::Value),
         Change::ValueFor(value, ttl) => typed(value).map(|typed| Change::ValueFor(typed, *ttl)),
+        Change::ValueUntil(value, at) => typed(value).map(|typed| Change::ValueUntil(typed, *at)),
         Change::Delete => Some(Change::Delete),
     };
     let name = name(&key);

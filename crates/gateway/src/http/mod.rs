@@ -6,7 +6,8 @@
 //!
 //! - `values`: reads, writes and deletes one key.
 //! - `batches`: reads, writes and lists many keys.
-//! - `transactions`: begins and ends transactions. `running` finds the transaction of a request.
+//! - `transactions`: begins, continues and ends transactions. `running` finds the transaction of a request.
+//! - `limits`: says what the sidecar can do.
 //! - `conditions`: `If-Match` and `If-None-Match`. `commit`: the transaction behind a conditional write.
 //! - `content_type`: keeps the content types of values.
 //! - `key`, `headers`, `body`: the parts of a request, checked. `problem`: errors as responses.
@@ -21,6 +22,7 @@ mod conditions;
 mod content_type;
 mod headers;
 mod key;
+mod limits;
 mod problem;
 mod running;
 mod transactions;
@@ -70,6 +72,7 @@ pub(crate) fn router(gateway: &Shared, port: Option<SocketAddr>) -> Router {
     let address = HttpAddress::new(port, &gateway.node, gateway.tls.is_some());
     let site = Arc::new(Site { address, limits: OnceCell::new() });
     let api = transactions::add_to(batches::add_to(values::add_to(Api::default())));
+    let api = limits::add_to(api);
     let no_path = async || {
         let why = "there is nothing at this path: docs/http.md and /openapi.json list the paths";
         Problem::new(StatusCode::NOT_FOUND, Error::new(ErrorCode::Invalid, why))

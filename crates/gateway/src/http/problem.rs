@@ -20,7 +20,7 @@ struct Parts {
     status: StatusCode,
     error: Error,
     url: Option<String>,
-    session_token: Option<String>,
+    id: Option<String>,
 }
 
 /// Why a request has failed, as RFC 9457 describes errors.
@@ -50,12 +50,16 @@ pub(super) struct Details {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     session_token: Option<String>,
+    /// Only with the code `ALREADY_COMMITTED` at a start: the transaction id that has taken effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    id: Option<String>,
 }
 
 impl Problem {
     /// An error with another status than that of its code.
     pub(super) fn new(status: StatusCode, error: Error) -> Self {
-        Self(Box::new(Parts { status, error, url: None, session_token: None }))
+        Self(Box::new(Parts { status, error, url: None, id: None }))
     }
 
     /// The request is invalid.
@@ -71,9 +75,9 @@ impl Problem {
     }
 
     /// The transaction id has taken effect before.
-    pub(super) fn already_committed(token: Option<SessionToken>) -> Self {
-        let mut problem = Self::from(Error::new(ErrorCode::AlreadyCommitted, ""));
-        problem.0.session_token = token.map(|token| token.to_string());
+    pub(super) fn already_committed(id: String, token: Option<SessionToken>) -> Self {
+        let mut problem = Self::from(Error::already_committed(token));
+        problem.0.id = Some(id);
         problem
     }
 }
@@ -87,7 +91,7 @@ impl From<Error> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Parts { status, error: Error { code, detail }, url, session_token } = *self.0;
+        let Parts { status, error: Error { code, detail, session_token }, url, id } = *self.0;
         let location = url.as_deref().and_then(|url| HeaderValue::from_str(url).ok());
         let details = Details {
             r#type: format!("urn:aft:error:{code}"),
@@ -97,7 +101,8 @@ impl IntoResponse for Problem {
             code: code.name(),
             advice: code.advice(),
             url,
-            session_token,
+            session_token: session_token.map(|token| token.to_string()),
+            id,
         };
         let mut response = (status, Json(details)).into_response();
         let headers = response.headers_mut();

@@ -2,7 +2,7 @@
 //!
 //! A transaction lives at one node. Its name in URLs contains the HTTP address of this node, so every node can tell where
 //! the transaction runs. The name also contains the isolation level, which only the commit needs. So the gateway remembers
-//! nothing about transactions.
+//! nothing about transactions. An attempt id alone is a name, too: of a transaction on the node that gets the request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,11 +36,11 @@ impl Running {
         }
     }
 
-    fn parse(name: &str) -> Option<Self> {
+    fn parse(name: &str, here: SocketAddr) -> Option<Self> {
         let mut parts = name.split(SEPARATOR);
         // A text without a dot is a transaction id. A commit of it would decide the id.
         let attempt = parts.next().filter(|attempt| attempt.contains('.'))?.to_owned();
-        let node = parts.next()?.parse().ok()?;
+        let node = parts.next().map_or(Ok(here), str::parse).ok()?;
         let isolation = match parts.next() {
             None => Isolation::ReadAtomic,
             Some(name) => LEVELS.into_iter().find(|level| level_name(*level) == name)?,
@@ -65,7 +65,7 @@ impl FromRequestParts<Arc<Site>> for Running {
 
     async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Problem> {
         let name = path_part(parts, site, "transaction").await?.unwrap_or_default();
-        let running = Self::parse(&name).ok_or_else(|| {
+        let running = Self::parse(&name, site.address.address).ok_or_else(|| {
             let shown: String = name.chars().take(100).collect();
             let why = "use the URL from the response to POST /v1/transactions";
             Problem::invalid(format!("{shown:?} is no transaction: {why}"))
@@ -84,16 +84,17 @@ mod tests {
 
     #[test]
     fn names_come_back() {
+        let here = "10.0.0.9:80".parse().unwrap();
+        assert_eq!(Running::parse("a.0", here).unwrap().node, here);
         for isolation in LEVELS {
             for node in ["10.0.0.7:8080", "[::1]:8080"] {
                 let attempt = "evt=2E1.0123456789abcdef".to_owned();
                 let running = Running { attempt, isolation, node: node.parse().unwrap() };
-                assert_eq!(Running::parse(&running.name()), Some(running));
+                assert_eq!(Running::parse(&running.name(), here), Some(running));
             }
         }
         let wrong = [
             "",
-            "a.0",
             "a@10.0.0.7:80",
             "a.0@",
             "a.0@host:80",
@@ -101,7 +102,7 @@ mod tests {
             "a.0@10.0.0.7:80@read-atomic@",
         ];
         for name in wrong {
-            assert_eq!(Running::parse(name), None, "{name}");
+            assert_eq!(Running::parse(name, here), None, "{name}");
         }
     }
 }

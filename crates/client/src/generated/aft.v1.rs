@@ -21,6 +21,9 @@ pub struct StartResponse {
     /// another node continues the transaction.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
+    /// The transaction id in use: the id of the request, an id that the sidecar has derived from it, or a new id.
+    #[prost(string, tag = "3")]
+    pub id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MigrateRequest {
@@ -63,8 +66,8 @@ pub struct Entry {
     /// Absent if the key has no value.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The timestamp of the commit that wrote the value, in nanoseconds since the Unix epoch. 0 if this transaction has
-    /// written the value, and in the entries of a scan.
+    /// The timestamp of the commit that wrote the value, in nanoseconds since the Unix epoch. The time of the read if this
+    /// transaction has written the value. 0 in the entries of a scan.
     #[prost(uint64, tag = "3")]
     pub timestamp_ns: u64,
 }
@@ -91,6 +94,10 @@ pub struct Change {
     /// The key loses its value. `value` must be empty.
     #[prost(bool, tag = "4")]
     pub deletes: bool,
+    /// The key loses the value at this time, in milliseconds since the Unix epoch. 0 if the key keeps the value, or has a
+    /// `ttl_ms`.
+    #[prost(uint64, tag = "5")]
+    pub expires_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutResponse {}
@@ -111,12 +118,18 @@ pub struct ScanRequest {
     /// Whether the entries have values.
     #[prost(bool, tag = "5")]
     pub values: bool,
+    /// Whether the stream ends after its first message. The client can ask for the next page with `start_after`.
+    #[prost(bool, tag = "6")]
+    pub single_page: bool,
 }
 /// A part of a scan.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
+    /// Further keys may follow after this key. Empty if no key with the prefix follows.
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitRequest {
@@ -147,11 +160,13 @@ pub struct OutcomeRequest {
     /// The transaction id, as in StartRequest.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
+    /// Whether an id without an outcome stays open, instead of becoming aborted.
+    #[prost(bool, tag = "2")]
+    pub keep_open: bool,
 }
-/// An outcome is final.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutcomeResponse {
-    /// Whether the writes have taken effect. If not, they never will.
+    /// Whether the writes have taken effect. If not, only an attempt that starts later can take effect.
     #[prost(bool, tag = "1")]
     pub committed: bool,
     /// The session token of the commit. Empty if the transaction was aborted or wrote nothing.
@@ -160,7 +175,7 @@ pub struct OutcomeResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitsRequest {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitsResponse {
     /// The largest value, in bytes.
     #[prost(uint64, tag = "1")]
@@ -177,6 +192,12 @@ pub struct LimitsResponse {
     /// Whether this store can list its keys.
     #[prost(bool, tag = "5")]
     pub scans: bool,
+    /// Why the store has no higher isolation level. Empty if it has all levels.
+    #[prost(string, tag = "6")]
+    pub isolation_detail: ::prost::alloc::string::String,
+    /// The version of the sidecar, such as 0.1.0.
+    #[prost(string, tag = "7")]
+    pub version: ::prost::alloc::string::String,
 }
 /// What a commit guarantees. Each level includes those above it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -226,7 +247,9 @@ pub mod aft_client {
     /// Read-atomic transactions: other transactions see all writes of a transaction, or none of them.
     ///
     /// Every failed call has a google.rpc.ErrorInfo in its status. Its `reason` is a code of docs/errors.md. If the
-    /// transaction may succeed when it runs again, the status also has a google.rpc.RetryInfo.
+    /// transaction may succeed when it runs again, the status also has a google.rpc.RetryInfo. With the code
+    /// ALREADY_COMMITTED, the metadata of the ErrorInfo has the `session_token` of the commit. After Start, it also has the
+    /// `id` that has taken effect.
     #[derive(Debug, Clone)]
     pub struct AftClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -398,10 +421,11 @@ pub mod aft_client {
             req.extensions_mut().insert(GrpcMethod::new("aft.v1.Aft", "Scan"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Commits a transaction. An aborted transaction is an error with the status ABORTED.
+        /// Commits a transaction. An aborted transaction is an error with the status ABORTED. If another attempt at the same id
+        /// has taken effect instead, the status is ALREADY_EXISTS.
         ///
-        /// After DEADLINE_EXCEEDED or a lost connection, send the same request again, also to another node that shares the
-        /// store: the transaction takes effect at most once.
+        /// After DEADLINE_EXCEEDED or a lost connection, send the same request again: the transaction takes effect at most once.
+        /// If the node is gone, call Outcome on another node that shares the store.
         pub async fn commit(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitRequest>,
@@ -442,7 +466,8 @@ pub mod aft_client {
             req.extensions_mut().insert(GrpcMethod::new("aft.v1.Aft", "Abort"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the outcome of a transaction id. An id without an outcome becomes aborted, unless a node still works on it.
+        /// Says whether the work under a transaction id has taken effect, also under an id that Start has derived from it. An id
+        /// without an outcome becomes aborted, unless a node still works on it.
         pub async fn outcome(
             &mut self,
             request: impl tonic::IntoRequest<super::OutcomeRequest>,
@@ -531,10 +556,11 @@ pub mod aft_server {
             &self,
             request: tonic::Request<super::ScanRequest>,
         ) -> std::result::Result<tonic::Response<Self::ScanStream>, tonic::Status>;
-        /// Commits a transaction. An aborted transaction is an error with the status ABORTED.
+        /// Commits a transaction. An aborted transaction is an error with the status ABORTED. If another attempt at the same id
+        /// has taken effect instead, the status is ALREADY_EXISTS.
         ///
-        /// After DEADLINE_EXCEEDED or a lost connection, send the same request again, also to another node that shares the
-        /// store: the transaction takes effect at most once.
+        /// After DEADLINE_EXCEEDED or a lost connection, send the same request again: the transaction takes effect at most once.
+        /// If the node is gone, call Outcome on another node that shares the store.
         async fn commit(
             &self,
             request: tonic::Request<super::CommitRequest>,
@@ -544,7 +570,8 @@ pub mod aft_server {
             &self,
             request: tonic::Request<super::AbortRequest>,
         ) -> std::result::Result<tonic::Response<super::OutcomeResponse>, tonic::Status>;
-        /// Returns the outcome of a transaction id. An id without an outcome becomes aborted, unless a node still works on it.
+        /// Says whether the work under a transaction id has taken effect, also under an id that Start has derived from it. An id
+        /// without an outcome becomes aborted, unless a node still works on it.
         async fn outcome(
             &self,
             request: tonic::Request<super::OutcomeRequest>,
@@ -558,7 +585,9 @@ pub mod aft_server {
     /// Read-atomic transactions: other transactions see all writes of a transaction, or none of them.
     ///
     /// Every failed call has a google.rpc.ErrorInfo in its status. Its `reason` is a code of docs/errors.md. If the
-    /// transaction may succeed when it runs again, the status also has a google.rpc.RetryInfo.
+    /// transaction may succeed when it runs again, the status also has a google.rpc.RetryInfo. With the code
+    /// ALREADY_COMMITTED, the metadata of the ErrorInfo has the `session_token` of the commit. After Start, it also has the
+    /// `id` that has taken effect.
     #[derive(Debug)]
     pub struct AftServer<T> {
         inner: Arc<T>,

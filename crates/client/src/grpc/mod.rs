@@ -1,0 +1,23 @@
+//! The way to a sidecar over gRPC.
+//!
+//! [`Client::grpc`](crate::Client::grpc) makes a client from [`Credentials`]. [`v1`] and [`connect()`] are for programs that
+//! call the service without that client.
+
+mod channel;
+mod connect;
+
+pub(crate) use channel::Channel;
+pub use connect::{Connection, Credentials, connect, origin};
+
+/// The `domain` in the google.rpc.ErrorInfo of a sidecar.
+pub const ERROR_DOMAIN: &str = "aft";
+/// The name of the session token in the metadata of a google.rpc.ErrorInfo.
+pub const ERROR_SESSION_TOKEN: &str = "session_token";
+/// The name of the transaction id in the metadata of a google.rpc.ErrorInfo.
+pub const ERROR_ID: &str = "id";
+
+#[allow(missing_docs, clippy::all)]
+pub mod v1 {
+    //! The service `aft.v1.Aft`. `scripts/generate-grpc` makes this code from `proto/aft/v1/aft.proto`.
+    include!("../generated/aft.v1.rs");
+}

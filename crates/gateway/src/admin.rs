@@ -1,0 +1,94 @@
+//! Who may see more of a daemon than its probes and its metrics.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aft_client::{Error, ErrorCode};
+use axum::extract::{FromRef, FromRequestParts};
+use http::HeaderMap;
+use http::request::Parts;
+use tokio::time::interval;
+
+use crate::GatewayError;
+use crate::access::Tokens;
+use crate::files::FromFiles;
+use crate::gateway::REFRESH_EACH;
+use crate::http::Problem;
+
+/// Where the admin endpoint of a daemon serves, and who may use it.
+#[derive(Debug, Clone)]
+pub struct AdminOptions {
+    /// The address of the endpoint.
+    pub address: SocketAddr,
+    /// The file of tokens.
+    pub tokens: Option<PathBuf>,
+    /// Without tokens, all paths are open to other machines, too.
+    pub insecure_listen: bool,
+}
+
+/// The rule for the paths that are not open to all.
+#[derive(Clone)]
+pub struct AdminAccess(Rule);
+
+#[derive(Clone)]
+enum Rule {
+    Open,
+    Tokens(Arc<FromFiles<Tokens>>),
+    Closed,
+}
+
+/// A handler with this argument runs only for requests that [`AdminAccess`] allows.
+pub struct Operator;
+
+impl AdminAccess {
+    /// Reads the tokens, if other machines can reach the endpoint.
+    pub fn open(options: &AdminOptions) -> Result<Self, GatewayError> {
+        Ok(Self(match &options.tokens {
+            _ if options.address.ip().is_loopback() => Rule::Open,
+            Some(path) => {
+                let tokens = FromFiles::open(vec![path.clone()], Tokens::parse);
+                Rule::Tokens(Arc::new(tokens.map_err(GatewayError::Tokens)?))
+            }
+            None if options.insecure_listen => Rule::Open,
+            None => Rule::Closed,
+        }))
+    }
+
+    /// Keeps the tokens current, until the task is dropped.
+    pub async fn refresh(self) {
+        let Rule::Tokens(tokens) = self.0 else { return };
+        let mut ticks = interval(REFRESH_EACH);
+        loop {
+            ticks.tick().await;
+            let tokens = tokens.clone();
+            // Reading may block.
+            let _ = tokio::task::spawn_blocking(move || tokens.refresh()).await;
+        }
+    }
+
+    fn check(&self, headers: &HeaderMap) -> Result<(), Error> {
+        let why = match &self.0 {
+            Rule::Open => return Ok(()),
+            Rule::Tokens(tokens) if tokens.get().rights(headers)?.is_admin => return Ok(()),
+            Rule::Tokens(_) => "the token does not have admin = true",
+            Rule::Closed => {
+                "other machines can reach this port, so this path needs a token: start the daemon with --tokens, or with \
+                 --insecure-listen"
+            }
+        };
+        Err(Error::new(ErrorCode::Forbidden, why))
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Operator
+where
+    AdminAccess: FromRef<S>,
+{
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        AdminAccess::from_ref(state).check(&parts.headers)?;
+        Ok(Self)
+    }
+}
