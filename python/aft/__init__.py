@@ -10,10 +10,12 @@ Other modules: `aft.aio` has the asyncio client, `aft.cloudburst` replaces Cloud
 """
 
 from aft._isolation import Isolation
+from aft._network.target import Credentials
 from aft._outbox import Message
 from aft.client import Client
 from aft.decorator import Transactional, transactional
 from aft.errors import (
+    AccessDenied,
     AftError,
     AlreadyCommitted,
     Conflict,
@@ -33,10 +35,12 @@ from aft.tokens import Token
 from aft.transaction import Transaction
 
 __all__ = [
+    "AccessDenied",
     "AftError",
     "AlreadyCommitted",
     "Client",
     "Conflict",
+    "Credentials",
     "InvalidRequest",
     "Isolation",
     "Message",

@@ -270,7 +270,8 @@ class Attempt:
     def _check_winner(self, tag: Tag) -> None:
         """Raise if another attempt has committed: the writes of this attempt did not take effect."""
         winner = attempt_of_commit(tag.token) if tag.token else ""
-        if winner not in {"", str(self.attempt_id)}:
+        # Only the nonces count: a sidecar with tokens stores each owner's ids under other names.
+        if winner and winner.partition(".")[2] != self.attempt_id.partition(".")[2]:
             why = "another attempt at the transaction has taken effect, and this one has not"
             raise AlreadyCommitted(why, self.id, session_of_commit(tag.token))
 

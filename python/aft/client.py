@@ -13,13 +13,13 @@ from aft import _counters, _key_values, _operations, _user_functions
 from aft._attempt import Attempt
 from aft._driver import Driver
 from aft._effects import Flow
+from aft._exchanges import exchange_for
 from aft._flows import Settings
-from aft._ipc import IpcDir
 from aft._isolation import Isolation, Level
 from aft._lifetime import lifetime_of
+from aft._network.target import Credentials
 from aft._operations import RunOptions
 from aft._outbox import Consumer, Message
-from aft._pool import Pool
 from aft._requests import Value
 from aft._scans import Scanner
 from aft._stored_results import Serializer
@@ -48,6 +48,7 @@ class Client:
         deadline: float = _operations.DEADLINE_S,
         commit_deadline: float | None = None,
         isolation: Isolation = "read-atomic",
+        credentials: Credentials | None = None,
     ) -> None:
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
@@ -55,9 +56,13 @@ class Client:
         ``deadline`` is the longest wait for one answer, in seconds. ``commit_deadline`` is how long the
         client repeats a commit whose outcome is not known, in seconds; the default is 15. ``isolation``
         is the isolation of transactions that name none.
+
+        A URL in place of the directory names a sidecar on any machine: ``grpc://HOST:PORT``,
+        ``http://HOST:PORT``, or with TLS ``grpcs://`` and ``https://``. ``credentials`` has the token
+        and the certificates for such a sidecar. ``unix:///DIR`` is a directory.
         """
         self._settings = _operations.settings_for(deadline, commit_deadline, isolation)
-        self._driver = Driver(Pool(IpcDir(ipc_dir)))
+        self._driver = Driver(exchange_for(ipc_dir, credentials))
 
     @classmethod
     def _with_driver(cls, driver: Driver, settings: Settings) -> Client:

@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from aft.tokens import Token
 
 __all__ = [
+    "AccessDenied",
     "AftError",
     "AlreadyCommitted",
     "Conflict",
@@ -92,6 +93,12 @@ class Unsupported(InvalidRequest):
     """The sidecar or its store cannot do this."""
 
     hint = "do without it, or use a newer sidecar or another store"
+
+
+class AccessDenied(InvalidRequest):
+    """The sidecar does not know the client's token, or the token does not allow the request."""
+
+    hint = "give the client a token with the right for this request: aft.Credentials(token=...)"
 
 
 class UnexpectedValue(AftError):

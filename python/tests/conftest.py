@@ -10,7 +10,7 @@ import pytest
 import aft
 from aft.testing import FakeAft
 from tests.responder import Responder
-from tests.sidecar import BINARY, Sidecar
+from tests.sidecar import BINARY, WAYS, Sidecar
 from tests.world import World
 
 
@@ -41,15 +41,15 @@ def client(ipc_dir: Path) -> Iterator[aft.Client]:
         yield client
 
 
-@pytest.fixture(params=["fake", "sidecar"])
+@pytest.fixture(params=["fake", *WAYS])
 def world(request: pytest.FixtureRequest, ipc_dir: Path) -> Iterator[World]:
-    """The in-memory sidecar, and then the real one: both pass the same tests."""
+    """The in-memory sidecar, and then the real one on each way: all pass the same tests."""
     if request.param == "fake":
         yield World(fake=FakeAft())
     elif BINARY is None:
         pytest.skip("the daemon is not built")
     else:
-        daemon = Sidecar(ipc_dir, "--storage", "memory")
-        with World(ipc_dir=ipc_dir) as real:
+        daemon = Sidecar.over(request.param, ipc_dir)
+        with World(ipc_dir=daemon.url, credentials=daemon.credentials) as real:
             yield real
         daemon.end()

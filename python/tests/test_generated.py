@@ -31,7 +31,8 @@ def test_the_protobuf_code_is_that_of_the_proto_files(tmp_path: Path) -> None:
         pytest.skip(f"{version.stdout.strip()} writes other code than 3.21, which is needed")
     subprocess.run([PYTHON / "tools/generate-protos", tmp_path], check=True)
     made = sorted((tmp_path / "aft/_wire").iterdir())
-    names = ["aft_pb2.py", "aft_pb2.pyi", "anna_pb2.py", "anna_pb2.pyi"]
+    protos = ("aft", "anna", "grpc_errors", "v1")
+    names = [f"{name}_pb2.{end}" for name in protos for end in ("py", "pyi")]
     assert [path.name for path in made] == names
     assert_current(PYTHON / "aft/_wire", made, "tools/generate-protos")
 

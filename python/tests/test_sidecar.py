@@ -17,16 +17,27 @@ import aft
 import aft.aio
 from aft.cloudburst import AftIpcClient
 from aft.lattices import LWWPairLattice
-from tests.sidecar import BINARY, Sidecar
+from tests.sidecar import BINARY, WAYS, Sidecar
 
 pytestmark = pytest.mark.skipif(BINARY is None, reason="the daemon is not built")
 
 
-@pytest.fixture
-def sidecar(ipc_dir: Path) -> Iterator[Sidecar]:
-    daemon = Sidecar(ipc_dir, "--storage", "memory")
+@pytest.fixture(params=["ipc", *WAYS])
+def sidecar(request: pytest.FixtureRequest, ipc_dir: Path) -> Iterator[Sidecar]:
+    daemon = Sidecar.over(request.param, ipc_dir)
     yield daemon
     daemon.end()
+
+
+@pytest.fixture
+def client(request: pytest.FixtureRequest, client: aft.Client) -> Iterator[aft.Client]:
+    """In a test with the fixture `sidecar`, the client takes the way of that sidecar."""
+    if "sidecar" not in request.fixturenames:
+        yield client
+        return
+    sidecar = request.getfixturevalue("sidecar")
+    with aft.Client(sidecar.url, credentials=sidecar.credentials) as on_its_way:
+        yield on_its_way
 
 
 def add_one(txn: aft.Transaction) -> int:
@@ -128,6 +139,7 @@ def test_ids_that_tell_no_age_can_be_retried(sidecar: Sidecar, client: aft.Clien
             client.run(add_one, id=given)
 
 
+@pytest.mark.parametrize("sidecar", ["ipc", "call"], indirect=True)
 def test_unknown_transactions_are_retryable(sidecar: Sidecar, ipc_dir: Path) -> None:
     kvs = AftIpcClient(0, None, ipc_dir=ipc_dir)
     with pytest.raises(aft.TransactionAborted):
@@ -151,9 +163,11 @@ def test_threads(sidecar: Sidecar, client: aft.Client) -> None:
     assert None not in client.get_many(f"{n}/{s}" for n in range(80) for s in range(5)).values()
 
 
-def test_asyncio(sidecar: Sidecar, ipc_dir: Path) -> None:
+def test_asyncio(sidecar: Sidecar) -> None:
     async def work() -> None:
-        async with aft.aio.AsyncClient(ipc_dir) as client:
+        async with aft.aio.AsyncClient(
+            sidecar.url, credentials=sidecar.credentials, deadline=60
+        ) as client:
             async with client.transaction() as txn:
                 await txn.put("a", b"1")
             values = await asyncio.gather(*(client.get("a") for _ in range(300)))

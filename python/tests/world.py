@@ -19,23 +19,35 @@ T = TypeVar("T")
 class World(contextlib.ExitStack):
     """Clients of one sidecar."""
 
-    def __init__(self, fake: FakeAft | None = None, ipc_dir: Path | None = None) -> None:
+    def __init__(
+        self,
+        fake: FakeAft | None = None,
+        ipc_dir: Path | str | None = None,
+        credentials: aft.Credentials | None = None,
+    ) -> None:
         super().__init__()
         self._fake = fake
         self._ipc_dir = ipc_dir
+        self._credentials = credentials
         self.client = self.client_with()
 
     def client_with(self, isolation: aft.Isolation = "read-atomic") -> aft.Client:
         """Make a client with options."""
         if self._fake is not None:
             return self._fake.client(isolation=isolation)
-        return self.enter_context(aft.Client(self._ipc_dir, isolation=isolation))
+        return self.enter_context(
+            aft.Client(self._ipc_dir, isolation=isolation, credentials=self._credentials)
+        )
 
     def awaited(self, use: Callable[[aft.aio.AsyncClient], Coroutine[Any, Any, T]]) -> T:
         """Use an asyncio client."""
 
         async def main() -> T:
-            made = self._fake.async_client() if self._fake else aft.aio.AsyncClient(self._ipc_dir)
+            made = (
+                self._fake.async_client()
+                if self._fake
+                else aft.aio.AsyncClient(self._ipc_dir, credentials=self._credentials)
+            )
             async with made as client:
                 return await use(client)
 

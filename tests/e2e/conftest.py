@@ -17,6 +17,7 @@ from anna import Reader, Server, storage
 from cluster import Cluster, on_this_machine
 from daemon import Daemon
 from ports import free_offset
+from tls import authority, certify
 from wire import Raw
 
 
@@ -33,6 +34,17 @@ def place() -> Iterator[Path]:
     """A directory whose path is short enough for sockets."""
     with tempfile.TemporaryDirectory(prefix="aft-e2e-", dir="/tmp") as name:
         yield Path(name)
+
+
+@pytest.fixture
+def certificates(place: Path) -> Path:
+    """The directory with certificates of a server and a client, and of another authority's client."""
+    authority(place, "authority")
+    authority(place, "stranger")
+    certify(place, "server", "authority")
+    certify(place, "client", "authority")
+    certify(place, "other", "stranger")
+    return place
 
 
 @pytest.fixture

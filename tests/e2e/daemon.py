@@ -45,7 +45,7 @@ class Served:
         self.log = log
         with self.log.open("ab") as file:
             self.process = subprocess.Popen(
-                [*on, BINARY, *command, "--admin", "127.0.0.1:0"],
+                [*on, BINARY, *command, *(() if "--admin" in command else ("--admin", "127.0.0.1:0"))],
                 stdout=subprocess.PIPE,
                 stderr=file,
                 text=True,
@@ -67,6 +67,12 @@ class Served:
         match = re.search(r"admin=(\S+)", self.ready)
         assert match
         return match[1]
+
+    def url(self, way: str) -> str:
+        """The URL of the port "grpc" or "http", without TLS."""
+        match = re.search(rf" {way}=(\S+)", self.ready)
+        assert match, self.ready
+        return f"{way}://{match[1]}"
 
     def admin(self, path: str) -> str:
         with urllib.request.urlopen(f"http://{self.admin_address}{path}", timeout=10) as answer:
@@ -95,6 +101,14 @@ class Served:
 
     def is_alive(self) -> bool:
         return self.process.poll() is None
+
+    def pause(self) -> None:
+        """Stop the process, and wait until it stands still."""
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitpid(self.process.pid, os.WUNTRACED)
+
+    def resume(self) -> None:
+        self.process.send_signal(signal.SIGCONT)
 
     def terminate(self, seconds: float = 20.0) -> int:
         self.process.terminate()

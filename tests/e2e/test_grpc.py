@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ import pytest
 
 from daemon import Daemon, until
 from grpc_client import Grpc
+from tls import certify
 
 OURS, ORIGINAL, HEALTH = "aft.v1.Aft", "Aft", "grpc.health.v1.Health"
 SERVING, NOT_SERVING = 1, 2
@@ -57,41 +57,6 @@ def test_health_says_that_the_sidecar_ends_while_transactions_go_on(
         client.call(OURS, "Put", attempt=attempt, changes=[{"key": "a", "value": b"b"}])
         assert client.call(OURS, "Commit", attempt=attempt).token
         assert daemon.process.wait(10) == 0
-
-
-def openssl(place: Path, *arguments: str) -> None:
-    subprocess.run(["openssl", *arguments], cwd=place, check=True, capture_output=True)
-
-
-def certify(place: Path, name: str, authority: str) -> None:
-    """Make a key and a certificate that an authority has signed."""
-    subject = ("-newkey", "rsa:2048", "-nodes", "-keyout", f"{name}.key", "-subj", f"/CN={name}")
-    openssl(place, "req", *subject, "-out", f"{name}.csr")
-    names = place / "names"
-    names.write_text("subjectAltName=DNS:localhost,IP:127.0.0.1")
-    signed = ("-CA", f"{authority}.pem", "-CAkey", f"{authority}.key", "-CAcreateserial")
-    openssl(place, "x509", "-req", "-days", "1", "-in", f"{name}.csr", *signed,
-            "-extfile", "names", "-out", f"{name}.pem")  # fmt: skip
-
-
-@pytest.fixture
-def certificates(place: Path) -> Path:
-    """Certificates of a server and a client, and of a stranger."""
-    for authority in ("authority", "stranger"):
-        subject = (
-            "-newkey",
-            "rsa:2048",
-            "-nodes",
-            "-keyout",
-            f"{authority}.key",
-            "-subj",
-            f"/CN={authority}",
-        )
-        openssl(place, "req", "-x509", "-days", "1", *subject, "-out", f"{authority}.pem")
-    certify(place, "server", "authority")
-    certify(place, "client", "authority")
-    certify(place, "other", "stranger")
-    return place
 
 
 def credentials(place: Path, client: str = "", authority: str = "authority") -> Any:

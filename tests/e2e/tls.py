@@ -14,6 +14,8 @@ from ports import free_port
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+_EXTENSIONS = "subjectAltName=DNS:localhost,IP:127.0.0.1\nauthorityKeyIdentifier=keyid"
+
 
 def certificate(place: Path) -> tuple[Path, Path]:
     """A certificate for this machine, and its key. Only clients that know this certificate trust it."""
@@ -24,6 +26,42 @@ def certificate(place: Path) -> tuple[Path, Path]:
     command += ["-keyout", str(key), "-out", str(certificate)]
     subprocess.run(command, check=True, capture_output=True)
     return certificate, key
+
+
+def openssl(place: Path, *arguments: str) -> None:
+    subprocess.run(["openssl", *arguments], cwd=place, check=True, capture_output=True)
+
+
+def _new_key(name: str) -> tuple[str, ...]:
+    curve = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
+    return (*curve, "-keyout", f"{name}.key", "-subj", f"/CN={name}")
+
+
+def authority(place: Path, name: str) -> None:
+    """Make the key and the certificate of an authority."""
+    usage = ("-addext", "keyUsage=critical,keyCertSign")
+    openssl(place, "req", "-x509", "-days", "1", *_new_key(name), *usage, "-out", f"{name}.pem")
+
+
+def certify(place: Path, name: str, signer: str) -> None:
+    """Make a key and a certificate that an authority has signed."""
+    openssl(place, "req", *_new_key(name), "-out", f"{name}.csr")
+    (place / "names").write_text(_EXTENSIONS)
+    signed = ("-CA", f"{signer}.pem", "-CAkey", f"{signer}.key", "-CAcreateserial")
+    openssl(place, "x509", "-req", "-days", "1", "-in", f"{name}.csr", *signed,
+            "-extfile", "names", "-out", f"{name}.pem")  # fmt: skip
+
+
+def certify_in_the_past(place: Path, name: str, signer: str) -> None:
+    """Make a key and a certificate that has expired. Only the command `ca` takes any dates."""
+    openssl(place, "req", *_new_key(name), "-out", f"{name}.csr")
+    (place / "names").write_text(_EXTENSIONS)
+    (place / "index").write_text("")
+    (place / "ca.conf").write_text("[own]\ndatabase=index\nserial=serial\n[any]\ncommonName=supplied")
+    signed = ("-cert", f"{signer}.pem", "-keyfile", f"{signer}.key", "-md", "sha256", "-create_serial")
+    openssl(place, "ca", "-batch", "-config", "ca.conf", "-name", "own", "-policy", "any", *signed,
+            "-startdate", "20200101000000Z", "-enddate", "20200102000000Z", "-outdir", ".", "-notext",
+            "-extfile", "names", "-in", f"{name}.csr", "-out", f"{name}.pem")  # fmt: skip
 
 
 class TlsFront:

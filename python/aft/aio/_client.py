@@ -12,16 +12,16 @@ from aft import _counters, _key_values, _operations, _user_functions
 from aft._attempt import Attempt
 from aft._effects import Flow
 from aft._flows import Settings
-from aft._ipc import IpcDir
 from aft._isolation import Isolation, Level
 from aft._lifetime import lifetime_of
+from aft._network.target import Credentials
 from aft._operations import RunOptions
 from aft._outbox import Consumer, Message
 from aft._requests import Value
 from aft._scans import Scanner
 from aft._stored_results import Serializer
 from aft.aio._driver import AsyncDriver
-from aft.aio._pool import AsyncPool
+from aft.aio._exchanges import exchange_for
 from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction, AsyncTransactionScope
 from aft.errors import AlreadyCommitted, OutcomeUnknown
 from aft.policy import RetryPolicy
@@ -47,6 +47,7 @@ class AsyncClient:
         deadline: float = _operations.DEADLINE_S,
         commit_deadline: float | None = None,
         isolation: Isolation = "read-atomic",
+        credentials: Credentials | None = None,
     ) -> None:
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
@@ -54,9 +55,13 @@ class AsyncClient:
         ``deadline`` is the longest wait for one answer, in seconds. ``commit_deadline`` is how long the
         client repeats a commit whose outcome is not known, in seconds; the default is 15. ``isolation``
         is the isolation of transactions that name none.
+
+        A URL in place of the directory names a sidecar on any machine: ``grpc://HOST:PORT``,
+        ``http://HOST:PORT``, or with TLS ``grpcs://`` and ``https://``. ``credentials`` has the token
+        and the certificates for such a sidecar. ``unix:///DIR`` is a directory.
         """
         self._settings = _operations.settings_for(deadline, commit_deadline, isolation)
-        self._driver = AsyncDriver(AsyncPool(IpcDir(ipc_dir)))
+        self._driver = AsyncDriver(exchange_for(ipc_dir, credentials))
 
     @classmethod
     def _with_driver(cls, driver: AsyncDriver, settings: Settings) -> AsyncClient:

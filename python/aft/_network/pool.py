@@ -1,0 +1,118 @@
+"""Carries the requests of a blocking client to a sidecar on any machine, for any number of threads."""
+
+from __future__ import annotations
+
+import os
+import time
+import weakref
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from aft._network.answers import answer
+from aft._network.service import Refused, Service, Unanswered
+from aft._network.target import Remote
+from aft._requests import Kind, Limits, Request
+from aft.errors import AccessDenied, AftError, InvalidRequest, SidecarUnavailable, Unsupported
+
+R = TypeVar("R")
+
+_open_pools: weakref.WeakSet[NetworkPool] = weakref.WeakSet()
+
+
+class _Unavailable(SidecarUnavailable):
+    """A `SidecarUnavailable` with the advice for a URL."""
+
+    hint = "check the URL and the credentials, and that the sidecar runs with --grpc or --http"
+
+
+class NetworkPool:
+    """The connections of one client. A forked process makes connections of its own."""
+
+    def __init__(self, remote: Remote) -> None:
+        self._remote = remote
+        self._new_service = _service_for(remote)
+        self._service = self._new_service(remote)
+        self._is_closed = False
+        self._limits: Limits | None = None
+        #: An entry for each request in progress. No lock: a signal handler may use the client, too.
+        self._running: set[object] = set()
+        #: Services of a parent process. They are kept, since their destructors would end its calls.
+        self._inherited: list[Service] = []
+        _open_pools.add(self)
+
+    def ask(self, request: Request[R], within_s: float) -> R:
+        """Send a request and wait for the answer."""
+        until, this, is_sent = time.monotonic() + within_s, object(), False
+        try:
+            self._running.add(this)
+            if self._is_closed:
+                raise InvalidRequest("the client is closed")
+            self._check_limits(request, until)
+            is_sent = True
+            result: R = answer(self._service, request, until)
+            return result
+        except Refused as refused:
+            raise self._error(request, refused, is_sent) from None
+        except Unanswered as unanswered:
+            # The next sidecar at this address may have other limits.
+            self._limits = None
+            why = f"the sidecar at {self._remote} {unanswered}"
+            raise _Unavailable(why, request.transaction_id, is_sent and unanswered.is_sent) from None
+        finally:
+            self._running.discard(this)
+            if self._is_closed:
+                self.close()
+
+    def close(self) -> None:
+        """Accept no more requests. Close the connections when all requests have ended."""
+        self._is_closed = True
+        if not self._running:
+            self._service.close()
+
+    def reset_after_fork(self) -> None:
+        """Leave the parent's connections to the parent."""
+        self._service.release_after_fork()
+        self._inherited.append(self._service)
+        self._service, self._running = self._new_service(self._remote), set()
+
+    def _check_limits(self, request: Request[Any], until: float) -> None:
+        if request.needs_limits:
+            limits = self._limits = self._limits or self._service.limits(until)
+            request.check_limits(limits)
+
+    def _error(self, request: Request[Any], refused: Refused, is_sent: bool) -> AftError:
+        why, transaction_id = f"{refused.detail} ({refused.code})", request.transaction_id
+        if refused.code == "UNSUPPORTED":
+            return Unsupported(refused.detail, transaction_id)
+        if refused.code not in {"UNAUTHENTICATED", "FORBIDDEN"}:
+            return _Unavailable(f"the sidecar at {self._remote}: {why}", transaction_id, is_sent)
+        if request.kind in {Kind.COMMIT, Kind.ABORT}:
+            # An earlier copy of the commit may have taken effect, so this must not read as "no effect".
+            return _Unavailable(f"the sidecar at {self._remote}: {why}", transaction_id, False)
+        return AccessDenied(why, transaction_id)
+
+    def __del__(self) -> None:
+        if hasattr(self, "_running"):
+            self.close()
+
+
+def _service_for(remote: Remote) -> Callable[[Remote], Service]:
+    # Imported late: both libraries take longer to load than the rest of this package.
+    if remote.scheme.startswith("http"):
+        from aft._network.over_http import HttpService
+
+        return HttpService
+    try:
+        from aft._network.over_grpc import GrpcService
+    except ImportError as error:
+        why = f"{remote} needs the package grpcio: install it, or use the sidecar's --http ({error})"
+        raise InvalidRequest(why) from error
+    return GrpcService
+
+
+def _reset_all_after_fork() -> None:
+    for pool in list(_open_pools):
+        pool.reset_after_fork()
+
+
+os.register_at_fork(after_in_child=_reset_all_after_fork)

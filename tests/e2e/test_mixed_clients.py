@@ -1,0 +1,117 @@
+"""Clients of all kinds work on the same keys at once. A checker that knows no timestamps judges them."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import aft
+import pytest
+
+from cluster import Cluster
+from daemon import Daemon
+from isolation import INITIAL, Transaction, is_read_atomic
+
+PORTS = ("--grpc=127.0.0.1:0", "--http=127.0.0.1:0")
+KEYS = 5
+TRANSACTIONS = 25
+
+
+@pytest.fixture
+def clients_of(place: Path) -> Iterator[Callable[[Daemon], list[aft.Client]]]:
+    """Make a client for each way into a sidecar: ZeroMQ, the socket `call`, gRPC and HTTP."""
+    with contextlib.ExitStack() as clients:
+
+        def clients_of(daemon: Daemon) -> list[aft.Client]:
+            # A client takes the ZeroMQ sockets if it does not see the socket `call`.
+            hidden = daemon.ipc / "z"
+            hidden.mkdir()
+            for name in ("start", "get", "put", "continue", "commit", "abort"):
+                (hidden / name).symlink_to(daemon.ipc / name)
+            ways = (hidden, daemon.ipc, daemon.url("grpc"), daemon.url("http"))
+            return [clients.enter_context(aft.Client(way, deadline=60)) for way in ways]
+
+        yield clients_of
+
+
+def session(number: int, own: aft.Client, others: Sequence[aft.Client]) -> list[Transaction]:
+    """Run transactions of two functions. The second one uses any client."""
+    done: list[Transaction] = []
+    dice, after = random.Random(number), None
+    values = itertools.count(number * 1_000_000 + 1)
+    while len(done) < TRANSACTIONS:
+        seen, value = Transaction(number), next(values)
+        try:
+            with own.step(after=after) as first:
+                function(first, dice, seen, value)
+            with dice.choice(others).join(first.token) as second:
+                function(second, dice, seen, value)
+        except aft.RetryableError:
+            continue
+        after = second.token
+        # A missing key may appear later. So only the last read of each key counts.
+        seen.reads = list(dict(seen.reads).items())
+        done.append(seen)
+    return done
+
+
+def function(txn: aft.Transaction, dice: random.Random, seen: Transaction, value: int) -> None:
+    for key in dice.sample(range(KEYS), 2):
+        read = int(txn.get(f"k{key}") or INITIAL)
+        if key in seen.writes:
+            assert read == value, "the transaction does not read its own write"
+        else:
+            seen.reads.append((key, read))
+    written = dice.sample(range(KEYS), dice.choice([0, 2]))
+    txn.put_many({f"k{key}": b"%d" % value for key in written})
+    seen.writes |= dict.fromkeys(written, value)
+
+
+def history(clients: list[aft.Client]) -> dict[int, Transaction]:
+    with ThreadPoolExecutor(len(clients)) as threads:
+        sessions = threads.map(session, itertools.count(), clients, itertools.repeat(clients))
+        return dict(enumerate(itertools.chain.from_iterable(sessions), 1))
+
+
+def check(clients: list[aft.Client]) -> None:
+    transactions = history(clients)
+    assert is_read_atomic(transactions)
+    reads = ((one.session, value) for one in transactions.values() for _, value in one.reads if value)
+    assert any(value // 1_000_000 != reader for reader, value in reads), "the sessions never met"
+
+
+def test_on_one_node(
+    start: Callable[..., Daemon], clients_of: Callable[[Daemon], list[aft.Client]]
+) -> None:
+    check(clients_of(start("--storage=memory", *PORTS)))
+
+
+def test_over_nodes(
+    cluster_of: Callable[..., Cluster], clients_of: Callable[[Daemon], list[aft.Client]]
+) -> None:
+    cluster = cluster_of(2, *PORTS)
+    cluster.wait_until_grown_up()
+    clients = [client for node in cluster for client in clients_of(node.daemon)]
+    check(clients)
+    for number, committing in enumerate(clients[2:4]):
+        with committing.step() as root:
+            pass
+        with clients[-1 - number].step(root.token) as branch:
+            branch.put(f"branch/{number}", b"1")
+        with committing.join(root.token) as last:
+            last.commit(also=[branch.token])
+        assert committing.get(f"branch/{number}") == b"1"
+
+
+def test_the_checker_notices_a_sidecar_without_read_atomicity(
+    start: Callable[..., Daemon], clients_of: Callable[[Daemon], list[aft.Client]]
+) -> None:
+    def is_fractured(number: int) -> bool:
+        daemon = start("--storage=memory", "--consistency=lww", *PORTS, name=str(number))
+        return not is_read_atomic(history(clients_of(daemon)))
+
+    assert any(map(is_fractured, range(10)))
