@@ -118,6 +118,23 @@ need_dynamodb_server() {
     "$venv/bin/pip" install -q --disable-pip-version-check 'ministack==1.5.*'
 }
 
+# What the examples in Node.js, Go and Java need. Without these packages, their tests are skipped.
+need_grpc_examples() {
+    local packages=(golang-github-golang-protobuf-1-5-dev golang-google-grpc-dev protoc-gen-go protoc-gen-go-grpc
+        protobuf-compiler-grpc-java-plugin libgrpc-java libprotobuf-java libnetty-java libguava-java libperfmark-java
+        libgeronimo-annotation-1.3-spec-java)
+    command -v npm >/dev/null || packages+=(npm)
+    command -v go >/dev/null || packages+=(golang-go)
+    command -v javac >/dev/null || packages+=(default-jdk-headless)
+    need_packages "${packages[@]}" || echo "warning: the examples in examples/grpc may not be tested" >&2
+}
+
+# The tester of the HTTP interface, and the library that draws the figures.
+need_test_tools() {
+    say "Installing schemathesis and matplotlib into $venv (pip)"
+    "$venv/bin/pip" install -q --disable-pip-version-check 'schemathesis==4.32.*' -r "$root/scripts/bench/requirements.txt"
+}
+
 # Redis for tests, which start servers of their own. The package redis-server would also start and enable a service
 # of the system; the same program comes with redis-tools, without a service, and goes by the name it is called by.
 need_redis() {

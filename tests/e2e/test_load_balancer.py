@@ -13,12 +13,15 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import aft
 import grpc
 import pytest
 import zmq
 
 from cluster import Cluster, at, on_this_machine
 from daemon import Served, until
+from languages import count
+from redis_server import Redis
 
 #: Seconds of silence after which a node gets no clients.
 NODE_TIMEOUT = 1.0
@@ -193,3 +196,33 @@ def test_nodes_join_through_a_manager(
             grpc.channel_ready_future(channel).result(timeout=20)
     finally:
         manager.kill()
+
+
+def test_grpc_js_takes_the_list_of_nodes_as_its_target(
+    launch: Callable[..., Any], place: Path, balancer_of: Callable[..., Balancer]
+) -> None:
+    redis = Redis(place).start()
+    try:
+        machines = [name for name, _ in on_this_machine(2)]
+        peers = ("--peer", ",".join(machines))
+        shared = ("--storage=redis", f"--redis-url={redis.url}", "--grpc=127.0.0.1:0", *peers)
+        nodes = [launch(*shared, *at(name), name=f"node{name}") for name in machines]
+        by_address = {
+            node.wait_until_ready().url("grpc").removeprefix("grpc://"): node for node in nodes
+        }
+        balancer = balancer_of(*peers)
+
+        def with_both_nodes() -> str:
+            status, text = balancer.http("/v1/nodes?format=target")
+            return text.strip() if status == 200 and "," in text else ""
+
+        target = until(with_both_nodes, 60)
+        first, second = (by_address[one] for one in target.removeprefix("ipv4:").split(","))
+        assert count("node", target, "event-1") == "visits: 1"
+        # The list is old now. The library goes on to the next address.
+        first.kill()
+        assert count("node", target, "event-1") == "counted before"
+        with aft.Client(second.ipc, deadline=60) as local:
+            until(lambda: local.get("visits") == b"1", 60)
+    finally:
+        redis.kill()
