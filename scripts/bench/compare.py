@@ -1,22 +1,28 @@
-"""Runs the same transactions with aft and with its rivals, and prints a table for each store.
+"""Runs the same transactions with aft and with its rivals, and prints one table.
 
 compare.py AFT [OPTION...]    the options are those of `aft bench workload`, such as --keys 100
 """
 
 from __future__ import annotations
 
-import json
+import contextlib
 import os
 import statistics
-import subprocess
 import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
 from typing import Any
+
+import rig
 
 ROUNDS = int(os.environ.get("COMPARE_ROUNDS", "3"))
 SECONDS = os.environ.get("COMPARE_SECONDS", "3")
+GROUPS = os.environ.get("COMPARE_STORES", "redis,embedded,python").split(",")
 POSTGRES_URL = os.environ.get("POSTGRES_URL", "")
+IPC_DIR = os.environ.get("COMPARE_IPC_DIR", "")
 
-#: For each store, the ways with their names and guarantees. The first way is the baseline.
+#: For each group, the ways with their names and guarantees. The first way is the group's baseline.
 RIVALS: dict[str, dict[str, tuple[str, str]]] = {
     "redis": {
         "plain": ("Redis", "none"),
@@ -34,79 +40,68 @@ RIVALS: dict[str, dict[str, tuple[str, str]]] = {
         "batch": ("fjall, a batch", "writes become visible together"),
         "call": ("aft, embedded store", "read-atomic, and once for each id"),
     },
+    "python": {
+        "sqlite": ("SQLite, from Python", "serializable, on one machine"),
+        "dbos": ("DBOS on SQLite", "a transaction of the database, once for each id"),
+        "aft": ("aft, embedded store, from Python", "serializable, and once for each id"),
+        **({"ipc": (f"the sidecar in {IPC_DIR}, from Python", "its own")} if IPC_DIR else {}),
+    },
 }
 ANOMALIES = ("lost_own_writes", "fractured_reads", "lost_updates")
+HEAD = ["", "guarantee", "transactions/s", "p50", "p99", *(one.replace("_", " ") for one in ANOMALIES)]
+
+#: The results of one round, by way.
+Round = dict[str, dict[str, Any]]
 
 
-def run(aft: str, store: str, options: list[str]) -> dict[str, dict[str, Any]]:
-    """The results of one round, by way."""
-    server = (
-        ["--postgres-url", POSTGRES_URL] if store == "postgres" and POSTGRES_URL else []
-    )
-    given = [
-        "--store",
-        store,
-        "--over",
-        ",".join(RIVALS[store]),
-        "--seconds",
-        SECONDS,
-        *server,
-        *options,
+def run(aft: str, group: str, options: list[str]) -> Round:
+    """Run each way of a group once."""
+    options = ["--seconds", SECONDS, *options]
+    if group == "python":
+        return {rival: from_python(aft, rival, options) for rival in RIVALS[group]}
+    server = ["--postgres-url", POSTGRES_URL] if group == "postgres" and POSTGRES_URL else []
+    return rig.workload(aft, "--store", group, "--over", ",".join(RIVALS[group]), *server, *options)
+
+
+def from_python(aft: str, rival: str, options: list[str]) -> dict[str, Any]:
+    """Run one rival of `rivals.py` on a new store."""
+    with tempfile.TemporaryDirectory(prefix="aft-compare-") as place, contextlib.ExitStack() as servers:
+        where = {"ipc": IPC_DIR, "aft": f"{place}/ipc"}.get(rival, place)
+        if rival == "aft":
+            servers.enter_context(rig.sidecar(aft, Path(where), f"--data-dir={place}/data"))
+        return rig.workload(aft, *rig.through(rival, where), *options)["program"]
+
+
+def row(rounds: list[Round], way: str, baseline: str) -> list[str]:
+    """The medians of a way with their ratios to the baseline, and the anomalies."""
+
+    def with_ratio(figure: Callable[[dict[str, Any]], float], digits: int) -> str:
+        own, base = (statistics.median(figure(one[of]) for one in rounds) for of in (way, baseline))
+        return f"{own:.{digits}f} ({own / base:.2f}x)"
+
+    transactions = sum(one[way]["transactions"] for one in rounds)
+    seen = (sum(one[way]["anomalies"][kind] for one in rounds) for kind in ANOMALIES)
+    return [
+        with_ratio(lambda results: results["per_s"], 0),
+        with_ratio(lambda results: results["latency"]["p50_us"] / 1e3, 2),
+        with_ratio(lambda results: results["latency"]["p99_us"] / 1e3, 2),
+        *(f"{1e4 * count / transactions:.1f}" for count in seen),
     ]
-    done = subprocess.run(
-        [aft, "bench", "workload", "--json", *given], stdout=subprocess.PIPE, check=True
-    )
-    return {way["way"]: way for way in json.loads(done.stdout)["ways"]}
-
-
-def table(store: str, rounds: list[dict[str, dict[str, Any]]]) -> str:
-    """Medians over the rounds as a table in Markdown, with ratios to the first way."""
-    head = [
-        "",
-        "guarantee",
-        "transactions/s",
-        "p50",
-        "p99",
-        *(name.replace("_", " ") for name in ANOMALIES),
-    ]
-    lines = [head, ["---"] * len(head)]
-    first = next(iter(RIVALS[store]))
-    for way, (name, guarantee) in RIVALS[store].items():
-
-        def median(path: str, of: str = way) -> float:
-            *outer, last = path.split(".")
-            return statistics.median(
-                (one[of][outer[0]] if outer else one[of])[last] for one in rounds
-            )
-
-        def with_ratio(path: str, unit: float, text: str) -> str:
-            return f"{median(path) / unit:{text}} ({median(path) / median(path, first):.2f}x)"
-
-        seen = [
-            1e4
-            * sum(one[way]["anomalies"][kind] for one in rounds)
-            / sum(one[way]["transactions"] for one in rounds)
-            for kind in ANOMALIES
-        ]
-        figures = [
-            with_ratio("per_s", 1, ".0f"),
-            with_ratio("latency.p50_us", 1e3, ".2f"),
-            with_ratio("latency.p99_us", 1e3, ".2f"),
-        ]
-        lines.append([name, guarantee, *figures, *(f"{count:.1f}" for count in seen)])
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
 def main() -> None:
+    """Print the table in Markdown."""
     aft, *options = sys.argv[1:]
-    print(
-        f"Medians of {ROUNDS} rounds. Times are in milliseconds. Anomalies are among 10,000 transactions."
-    )
-    for store in os.environ.get("COMPARE_STORES", "redis,embedded").split(","):
-        print(
-            f"\n{table(store, [run(aft, store, options) for _ in range(ROUNDS)])}",
-            flush=True,
-        )
+    if unknown := set(GROUPS) - set(RIVALS):
+        sys.exit(f"COMPARE_STORES names {', '.join(unknown)}: choose from {', '.join(RIVALS)}")
+    lines = [HEAD, ["---"] * len(HEAD)]
+    for group in GROUPS:
+        rounds = [run(aft, group, options) for _ in range(ROUNDS)]
+        baseline = next(iter(RIVALS[group]))
+        lines += [[*about, *row(rounds, way, baseline)] for way, about in RIVALS[group].items()]
+    print(f"Medians of {ROUNDS} rounds, with ratios to the first row of each group.")
+    print("Times are in milliseconds. Anomalies are among 10,000 transactions.\n")
+    print("\n".join(f"| {' | '.join(line)} |" for line in lines))
 
 
 if __name__ == "__main__":

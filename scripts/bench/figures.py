@@ -1,170 +1,137 @@
 """Measures transactions with and without aft, and draws the results.
 
-figures.py measure AFT RESULTS.json    runs `aft bench workload` with many options
+figures.py measure AFT RESULTS.json       runs `aft bench workload` with many options
 figures.py draw RESULTS.json DIRECTORY    writes the pictures as SVG and PNG
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
-import subprocess
 import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-#: The ways that are compared, with the names that the pictures show.
-WAYS = {"plain": "without aft", "call": "with aft"}
-COLORS = {"plain": "#b0b0b0", "call": "#1f77b4"}
+import rig
+
 #: Seconds for each way in each run.
 SECONDS = float(os.environ.get("FIGURES_SECONDS", "5"))
-STORES = os.environ.get("FIGURES_STORES", "redis,embedded,anna").split(",")
+STORES = os.environ.get("FIGURES_STORES", "redis,embedded,anna,dynamodb,s3").split(",")
+#: Further options of each run, such as "--keys 100".
+OPTIONS = os.environ.get("FIGURES_OPTIONS", "").split()
+NODES = (1, 2, 3, 4)
+#: Seconds before a node is killed, while the node is down, and after its restart.
+PHASE_S = max(SECONDS, 4.0)
 
-#: For each picture with a line: what changes, and the options for each value.
-SERIES: dict[str, tuple[str, dict[float, str]]] = {
-    "clients": ("clients", {n: f"--clients {n}" for n in (1, 4, 16, 64)}),
-    "skew": (
-        "skew of the keys' popularity (Zipf)",
-        {z: f"--zipf {z}" for z in (0, 0.5, 1, 1.5, 2)},
-    ),
-    "reads": (
-        "share of reads in a function of 10 steps",
-        {
-            reads / 10: f"--reads {reads} --writes {10 - reads}"
-            for reads in (0, 2, 4, 6, 8, 10)
-        },
-    ),
-    "length": (
-        "functions of a transaction",
-        {n: f"--functions {n}" for n in (1, 2, 4, 8, 16)},
-    ),
+#: For each picture with a line: the options for each value.
+SERIES: dict[str, dict[float, str]] = {
+    "clients": {n: f"--clients {n}" for n in (1, 4, 16, 64)},
+    "skew": {z: f"--zipf {z}" for z in (0, 0.5, 1, 1.5, 2)},
+    "reads": {reads / 10: f"--reads {reads} --writes {10 - reads}" for reads in (0, 2, 4, 6, 8, 10)},
+    "length": {n: f"--functions {n}" for n in (1, 2, 4, 8, 16)},
 }
 
 
-def workload(aft: str, options: str) -> list[dict[str, Any]]:
-    """Run the benchmark, and return the results of each way."""
-    ways = ",".join(WAYS)
-    command = [
-        aft,
-        "bench",
-        "workload",
-        "--json",
-        "--over",
-        ways,
-        "--seconds",
-        str(SECONDS),
-        *options.split(),
-    ]
-    print(" ".join(command), file=sys.stderr)
-    done = subprocess.run(command, stdout=subprocess.PIPE, check=True)
-    return list(json.loads(done.stdout)["ways"])
-
-
 def measure(aft: str) -> dict[str, Any]:
-    """Run everything that the pictures show."""
+    """Run everything that the pictures show. The results of each run are by way."""
+
+    def run(options: str, ways: str = "plain,call", seconds: float = SECONDS) -> dict[str, Any]:
+        return rig.workload(aft, f"--over={ways}", f"--seconds={seconds}", *options.split(), *OPTIONS)
+
     series = {
-        name: [
-            {"x": x, "ways": workload(aft, f"--store redis {options}")}
-            for x, options in runs.items()
+        name: [{"x": x, "ways": run(f"--store redis {options}")} for x, options in runs.items()]
+        for name, runs in SERIES.items()
+    }
+    series["nodes"] = [{"x": count, "ways": on_nodes(aft, count)} for count in NODES]
+    collection = {
+        name: run(f"--store redis --sidecar-option=--collect-garbage={is_on}", "call", 3 * PHASE_S)[
+            "call"
         ]
-        for name, (_, runs) in SERIES.items()
+        for name, is_on in (("on", "true"), ("off", "false"))
     }
-    return {
-        "stores": {store: workload(aft, f"--store {store}") for store in STORES},
-        "series": series,
-    }
+    with rig.s3() if "s3" in STORES else contextlib.nullcontext() as s3:
+        stores = {
+            store: run(f"--store {store}" + f" --s3-url {s3}" * (store == "s3")) for store in STORES
+        }
+    return {"stores": stores, "series": series, "collection": collection, "failure": failure(aft)}
 
 
-def bars(axes: Any, stores: dict[str, Any], value: Any, label: str) -> None:
-    """Two bars for each store."""
-    for number, (way, name) in enumerate(WAYS.items()):
-        heights = [
-            value(next(one for one in ways if one["way"] == way))
-            for ways in stores.values()
-        ]
-        places = [place + 0.4 * number - 0.2 for place in range(len(stores))]
-        drawn = axes.bar(places, heights, width=0.4, label=name, color=COLORS[way])
-        labels = [f"{height:.0f}" if height >= 100 else f"{height:.3g}" for height in heights]
-        axes.bar_label(drawn, labels, fontsize=7)
-    axes.set_xticks(range(len(stores)), stores)
-    axes.set_ylabel(label)
-    axes.margins(y=0.12)
+class Cluster:
+    """Sidecars on one Redis."""
+
+    def __init__(self, aft: str, count: int, servers: contextlib.ExitStack) -> None:
+        place = Path(servers.enter_context(tempfile.TemporaryDirectory(prefix="aft-figures-")))
+        self._aft, self._servers = aft, servers
+        self._redis = servers.enter_context(rig.redis(place))
+        self._directories = [place / str(number) for number in range(count)]
+        self.nodes = [self.start(number) for number in range(count)]
+
+    def start(self, number: int) -> Any:
+        """Start a node, also after it was killed."""
+        options = ("--storage=redis", f"--redis-url={self._redis}", f"--port-offset={10 * number}")
+        return self._servers.enter_context(rig.sidecar(self._aft, self._directories[number], *options))
+
+    def run(self, seconds: float) -> dict[str, Any]:
+        """Run Python clients that spread their transactions over the nodes."""
+        program = rig.through("aft", ",".join(map(str, self._directories)))
+        return rig.workload(self._aft, *program, f"--seconds={seconds}", *OPTIONS)
+
+    def wait_for_clients(self) -> None:
+        """Wait until the measurement runs: the first transaction of a client replaces a first value."""
+        import aft
+
+        with aft.Client(self._directories[0]) as client:
+            until = time.monotonic() + 10 * rig.READY_WITHIN_S
+            # Each value begins with the number of its transaction, which is 0 for the first values.
+            while not any((client.get("bench-00000000") or b"")[:8]):
+                if time.monotonic() > until:
+                    sys.exit("the clients have not begun")
+                time.sleep(0.05)
 
 
-def draw(results: dict[str, Any]) -> dict[str, Any]:
-    """All pictures, by name."""
-    import matplotlib as mpl
+@contextlib.contextmanager
+def cluster_of(aft: str, count: int) -> Iterator[Cluster]:
+    """Start a cluster, and end it afterwards."""
+    with contextlib.ExitStack() as servers:
+        yield Cluster(aft, count, servers)
 
-    # Text stays text, and the same results give the same file.
-    mpl.rcParams.update(
-        {"svg.fonttype": "none", "svg.hashsalt": "figures", "font.size": 9}
-    )
-    mpl.use("agg")
-    import matplotlib.pyplot as plt
 
-    stores, pictures = results["stores"], {}
-    pictures["latency"], (median, tail) = plt.subplots(1, 2, figsize=(8, 3.2))
-    bars(
-        median,
-        stores,
-        lambda way: way["latency"]["p50_us"] / 1000,
-        "latency of a transaction, p50 [ms]",
-    )
-    bars(tail, stores, lambda way: way["latency"]["p99_us"] / 1000, "p99 [ms]")
-    median.legend()
+def on_nodes(aft: str, count: int) -> dict[str, Any]:
+    """Measure with a number of nodes."""
+    with cluster_of(aft, count) as cluster:
+        return cluster.run(SECONDS)
 
-    kinds = {
-        "lost_own_writes": "lost own writes",
-        "fractured_reads": "fractured reads",
-        "lost_updates": "lost updates",
-    }
-    pictures["anomalies"], axes = plt.subplots(1, len(kinds), figsize=(9, 3))
-    for one, (kind, name) in zip(axes, kinds.items(), strict=True):
-        bars(
-            one,
-            stores,
-            lambda way, kind=kind: 1e4 * way["anomalies"][kind] / way["transactions"],
-            "",
-        )
-        one.set_title(name, fontsize=9)
-    axes[0].set_ylabel("among 10,000 transactions")
-    axes[0].legend()
 
-    for name, runs in results["series"].items():
-        pictures[name], (rate, time) = plt.subplots(1, 2, figsize=(8, 3.2))
-        for way, label in WAYS.items():
-            found = [
-                next(one for one in run["ways"] if one["way"] == way) for run in runs
-            ]
-            x = [run["x"] for run in runs]
-            style = {"label": label, "color": COLORS[way], "marker": "o"}
-            rate.plot(x, [one["per_s"] for one in found], **style)
-            time.plot(x, [one["latency"]["p50_us"] / 1000 for one in found], **style)
-        for one, label in ((rate, "transactions / s"), (time, "latency, p50 [ms]")):
-            one.set_xlabel(SERIES[name][0])
-            one.set_ylabel(label)
-            one.set_ylim(bottom=0)
-            one.grid(alpha=0.3)
-            if name in ("clients", "length"):
-                one.set_xscale("log", base=2)
-                one.set_xticks(
-                    [run["x"] for run in runs], [str(run["x"]) for run in runs]
-                )
-        rate.legend()
-    return pictures
+def failure(aft: str) -> dict[str, Any]:
+    """Kill one of two nodes, and start it again. The times count from the start of the measurement."""
+    with cluster_of(aft, 2) as cluster, ThreadPoolExecutor(1) as thread:
+        running = thread.submit(cluster.run, 3 * PHASE_S)
+        cluster.wait_for_clients()
+        # The benchmark's warm-up takes one second.
+        began = time.monotonic() + 1
+        time.sleep(1 + PHASE_S)
+        cluster.nodes[1].kill()
+        killed_s = time.monotonic() - began
+        time.sleep(PHASE_S)
+        cluster.start(1)
+        back_s = time.monotonic() - began
+        return {"killed_s": killed_s, "back_s": back_s, **running.result()["program"]}
 
 
 def main() -> None:
+    """Measure or draw."""
     what, first, second = sys.argv[1:]
     if what == "measure":
         Path(second).write_text(json.dumps(measure(first), indent=1))
         return
-    place = Path(second)
-    place.mkdir(parents=True, exist_ok=True)
-    for name, picture in draw(json.loads(Path(first).read_text())).items():
-        picture.tight_layout()
-        picture.savefig(place / f"{name}.svg", metadata={"Date": None})
-        picture.savefig(place / f"{name}.png", dpi=130)
+    import pictures
+
+    pictures.save(json.loads(Path(first).read_text()), Path(second))
 
 
 if __name__ == "__main__":
