@@ -11,23 +11,23 @@ import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from google.protobuf.message import DecodeError
 
 from aft import _framing
+from aft._abilities import Limits as Limits
 from aft._attempt_id import AttemptId, transaction_id_of
 from aft._isolation import Level
 from aft._lifetime import UNLIMITED, Lifetime
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
-from aft.errors import InvalidRequest, Unsupported, quoted
+from aft.codecs import Value as Value
+from aft.errors import InvalidRequest, about_key, quoted
 from aft.ids import escaped, id_of_attempt, name_of_attempt, name_of_id
 from aft.tokens import encoded_for_start
 
 R = TypeVar("R")
-
-Value: TypeAlias = bytes | bytearray | memoryview
 
 TRANSACTION_ID = "TRANSACTION_ID"
 """The key of the tuple that carries the attempt id. Users cannot use this key."""
@@ -102,7 +102,11 @@ class Items:
 
 
 class Request(ABC, Generic[R]):
-    """A request, answered with one message."""
+    """A request, answered with one message.
+
+    Requests are not changed, but their classes are not frozen and not comparable: each method that
+    `dataclass` generates makes the import slower.
+    """
 
     kind: ClassVar[Kind]
 
@@ -124,6 +128,11 @@ class Request(ABC, Generic[R]):
         return None
 
     @property
+    def can_take_effect(self) -> bool:
+        """Whether the request may have committed something, if it was sent and got no answer."""
+        return self.kind in (Kind.COMMIT, Kind.ABORT)
+
+    @property
     def isolation(self) -> Level:
         """The isolation that the transaction needs. Only a commit names it to the sidecar."""
         return Level.READ_ATOMIC
@@ -137,14 +146,14 @@ class Request(ABC, Generic[R]):
         """Raise ``InvalidRequest`` if the request exceeds the sidecar's limits."""
         if self.isolation > limits.isolation:
             why = limits.isolation_detail or "the sidecar is too old"
-            raise Unsupported(f"isolation={str(self.isolation)!r}: {why}", self.transaction_id)
+            raise limits.unsupported(f"isolation={str(self.isolation)!r}: {why}", self.transaction_id)
 
     def framed(self, number: int) -> bytes:
         """Encode the request for the socket ``call``, which answers on the same connection."""
         return _framing.request_frame(number, self.kind.code, self.encode(""))
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Start(Request[Tag]):
     """Begin a transaction, or a new attempt under the given transaction id.
 
@@ -177,7 +186,7 @@ class Start(Request[Tag]):
         return Abort(answer.id) if answer.status is Status.RUNNING and answer.id else None
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class _AttemptRequest(Request[Tag]):
     attempt: str
 
@@ -192,7 +201,7 @@ class _AttemptRequest(Request[Tag]):
         return tag if is_own else None
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Commit(_AttemptRequest):
     """Commit an attempt, or ask for its outcome again."""
 
@@ -216,7 +225,6 @@ class Commit(_AttemptRequest):
         return request.SerializeToString()
 
 
-@dataclass(frozen=True)
 class Abort(_AttemptRequest):
     """Abort an attempt."""
 
@@ -226,7 +234,7 @@ class Abort(_AttemptRequest):
         return f"{self.attempt}~{reply_to}".encode()
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Continue(Request[Tag]):
     """Continue a transaction that ran on the node ``upstream``."""
 
@@ -252,7 +260,7 @@ class Continue(Request[Tag]):
         return Tag(self.attempt, Status.RUNNING, address, error, detail)
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class _KeyRequest(Request[Items]):
     attempt: str | None
     number: str = field(default_factory=lambda: str(next(_request_numbers)), kw_only=True)
@@ -283,7 +291,7 @@ class _KeyRequest(Request[Items]):
         return request
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Get(_KeyRequest):
     """Read keys."""
 
@@ -299,7 +307,7 @@ class Get(_KeyRequest):
         return request.SerializeToString()
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Put(_KeyRequest):
     """Write keys. A value is plain bytes, or a lattice type with a serialized lattice value."""
 
@@ -307,6 +315,10 @@ class Put(_KeyRequest):
     lifetime: Lifetime = UNLIMITED
 
     kind = Kind.PUT
+
+    @property
+    def can_take_effect(self) -> bool:
+        return self.attempt is None
 
     @property
     def _bytes(self) -> int:
@@ -320,15 +332,12 @@ class Put(_KeyRequest):
         if self.lifetime is not UNLIMITED and not limits.version:
             # It would ignore the lifetime, and write a value that stays.
             why = "the sidecar is too old to delete keys and to let values expire"
-            raise Unsupported(why, self.transaction_id)
+            raise limits.unsupported(why, self.transaction_id)
         largest = max(self.writes, key=lambda key: _size(self.writes[key]))
         size, size_max = _size(self.writes[largest]), limits.value_bytes
         if 0 < size_max < size:
-            raise InvalidRequest(
-                f"the value of {quoted(largest)} has {size} bytes, at most {size_max} are allowed "
-                "(value-bytes-max)",
-                self.transaction_id,
-            )
+            why = f"the value of {quoted(largest)} has {size} bytes, at most {size_max} are allowed"
+            raise about_key(InvalidRequest(f"{why} (value-bytes-max)", self.transaction_id), largest)
         if 0 < limits.message_bytes < self._bytes:
             raise InvalidRequest(
                 f"the values have {self._bytes} bytes, at most {limits.message_bytes} are allowed in "
@@ -363,7 +372,7 @@ class Page:
     detail: str = ""
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class Scan(Request[Page]):
     """List keys in order. Only the socket ``call`` takes this request."""
 
@@ -386,7 +395,7 @@ class Scan(Request[Page]):
     def check_limits(self, limits: Limits) -> None:
         if not limits.scans:
             why = "the sidecar cannot list the keys of this store"
-            raise Unsupported(why, self.transaction_id)
+            raise limits.unsupported(why, self.transaction_id)
 
     def encode(self, reply_to: str) -> bytes:
         request = wire.ScanRequest(
@@ -407,30 +416,6 @@ class Scan(Request[Page]):
         return Page(items, answer.next, answer.error, answer.detail)
 
 
-@dataclass(frozen=True)
-class Limits:
-    """What the sidecar and its store can do. The default is a sidecar that does not tell it."""
-
-    message_bytes: int = 0
-    """The largest request, in bytes. 0 if it is not known."""
-
-    value_bytes: int = 0
-    """The largest value, in bytes. 0 if it is not known."""
-
-    isolation: int = Level.READ_ATOMIC
-    """The strongest isolation, as a number of `Level`."""
-
-    isolation_detail: str = ""
-    """Why there is no stronger isolation."""
-
-    scans: bool = False
-    """Whether keys can be listed."""
-
-    version: str = ""
-    """The sidecar's version. Empty before 0.2, and such a sidecar knows no deletes."""
-
-
-@dataclass(frozen=True)
 class AskLimits(Request[Limits]):
     """Ask for the sidecar's limits. Only the socket ``call`` answers this request."""
 
@@ -455,6 +440,7 @@ class AskLimits(Request[Limits]):
             limits.isolation_detail,
             limits.scans,
             limits.version,
+            limits.keys,
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import subprocess
 import sys
 
@@ -41,3 +42,13 @@ def test_only_grpc_needs_grpcio() -> None:
     program = "import sys; sys.modules['grpc'] = None; import aft; aft.Client('http://h'); aft.Client('grpc://h')"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert "InvalidRequest: grpc://h:7654 needs the package grpcio" in done.stderr
+
+
+def test_the_token_of_the_environment_is_not_pickled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("AFT_TOKEN", "secret")
+    client = aft.Client("http://host:1")
+    assert b"secret" not in pickle.dumps(client)
+    assert repr(pickle.loads(pickle.dumps(client))) == repr(client)
+    assert "secret" not in repr(client)

@@ -123,6 +123,13 @@ def test_a_transaction_is_out_of_reach_for_other_owners(
     assert list(client_of("rival").scan("order/")) == ["order/1", "order/2"]
 
 
+def test_a_nested_call_does_not_borrow_the_rights_of_another_token(
+    client_of: Callable[[str], aft.Client],
+) -> None:
+    with client_of("rival").transaction(), pytest.raises(aft.AccessDenied):
+        client_of("reader").run(lambda txn: txn.put("a", b""))
+
+
 def status_of(daemon: Served, path: str, name: str = "") -> int:
     port = int(daemon.admin_address.rpartition(":")[2])
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:

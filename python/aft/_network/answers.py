@@ -8,6 +8,7 @@ from aft._attempt_id import AttemptId
 from aft._network.service import Refused, Service
 from aft._requests import (
     Abort,
+    AskLimits,
     Commit,
     Continue,
     Get,
@@ -46,7 +47,7 @@ def answer(service: Service, request: Request[Any], until: float) -> Any:
     except Refused as refused:
         if refused.code == "ALREADY_COMMITTED":
             return _committed(request, refused)
-        if refused.code not in _ERRORS:
+        if refused.code not in _ERRORS or isinstance(request, AskLimits):
             raise
         return _failed(request, _ERRORS[refused.code], refused.detail)
 
@@ -61,6 +62,8 @@ def _served(service: Service, request: Request[Any], until: float) -> Any:
         case Put():
             service.put(request.attempt, _plain_values(request), request.lifetime, until)
             return Items(dict.fromkeys(request.writes, Item()))
+        case AskLimits():
+            return service.limits(until)
         case Scan():
             return service.scan(request, until)
         case Continue():

@@ -114,6 +114,7 @@ class GrpcService:
             reply.isolation_detail,
             reply.scans,
             reply.version,
+            reply.keys_max,
         )
 
     def close(self) -> None:

@@ -145,4 +145,5 @@ def _limits(reply: Any) -> Limits:
         reply["isolation_detail"],
         reply["scans"],
         reply["version"],
+        reply["keys_max"],
     )

@@ -19,17 +19,12 @@ R = TypeVar("R")
 _open_pools: weakref.WeakSet[NetworkPool] = weakref.WeakSet()
 
 
-class _Unavailable(SidecarUnavailable):
-    """A `SidecarUnavailable` with the advice for a URL."""
-
-    hint = "check the URL and the credentials, and that the sidecar runs with --grpc or --http"
-
-
 class NetworkPool:
     """The connections of one client. A forked process makes connections of its own."""
 
     def __init__(self, remote: Remote) -> None:
         self._remote = remote
+        self.address = remote.name
         self._new_service = _service_for(remote)
         self._service = self._new_service(remote)
         self._is_closed = False
@@ -39,6 +34,10 @@ class NetworkPool:
         #: Services of a parent process. They are kept, since their destructors would end its calls.
         self._inherited: list[Service] = []
         _open_pools.add(self)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the connections: the receiver opens its own."""
+        return type(self), (self._remote,)
 
     def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
@@ -56,8 +55,7 @@ class NetworkPool:
         except Unanswered as unanswered:
             # The next sidecar at this address may have other limits.
             self._limits = None
-            why = f"the sidecar at {self._remote} {unanswered}"
-            raise _Unavailable(why, request.transaction_id, is_sent and unanswered.is_sent) from None
+            raise self._unavailable(request, str(unanswered), is_sent and unanswered.is_sent) from None
         finally:
             self._running.discard(this)
             if self._is_closed:
@@ -81,15 +79,23 @@ class NetworkPool:
             request.check_limits(limits)
 
     def _error(self, request: Request[Any], refused: Refused, is_sent: bool) -> AftError:
-        why, transaction_id = f"{refused.detail} ({refused.code})", request.transaction_id
+        why = f"answers {refused.code}: {refused.detail}"
         if refused.code == "UNSUPPORTED":
-            return Unsupported(refused.detail, transaction_id)
+            return Unsupported(refused.detail, request.transaction_id)
         if refused.code not in {"UNAUTHENTICATED", "FORBIDDEN"}:
-            return _Unavailable(f"the sidecar at {self._remote}: {why}", transaction_id, is_sent)
+            return self._unavailable(request, why, is_sent)
         if request.kind in {Kind.COMMIT, Kind.ABORT}:
-            # An earlier copy of the commit may have taken effect, so this must not read as "no effect".
-            return _Unavailable(f"the sidecar at {self._remote}: {why}", transaction_id, False)
-        return AccessDenied(why, transaction_id)
+            # An earlier copy of the commit may have taken effect, so this must not end its repetition.
+            return self._unavailable(request, why, is_sent=False)
+        denied = AccessDenied(refused.detail, request.transaction_id)
+        denied.code = refused.code
+        return denied
+
+    def _unavailable(self, request: Request[Any], why: str, is_sent: bool) -> SidecarUnavailable:
+        why = f"the sidecar at {self._remote} {why}"
+        error = SidecarUnavailable(why, request.transaction_id, is_sent)
+        error.hint = "check the URL and the credentials, and that the sidecar runs with --grpc or --http"
+        return error
 
     def __del__(self) -> None:
         if hasattr(self, "_running"):

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 from dataclasses import dataclass, field, replace
-from typing import TypeAlias
+from typing import Any, TypeAlias
 from urllib.parse import unquote, urlsplit
 
 from aft._ipc import DIR_VARIABLE, IpcDir
@@ -47,6 +48,20 @@ class Remote:
     host: str
     port: int
     credentials: Credentials
+    given: Credentials
+    """The credentials without the token of the environment."""
+
+    @property
+    def name(self) -> str:
+        """The URL, with a mark of the credentials: only clients with equal ones share transactions."""
+        if self.credentials == Credentials():
+            return str(self)
+        digest = hashlib.sha256(f"{self.credentials.token} {self.credentials}".encode())
+        return f"{self} as {digest.hexdigest()[:16]}"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the token of the environment: the receiver has its own."""
+        return _remote, (str(self), self.given)
 
     @property
     def has_tls(self) -> bool:
@@ -94,9 +109,8 @@ def _remote(url: str, credentials: Credentials) -> Remote:
             raise ValueError
     except (ValueError, KeyError):
         raise InvalidRequest(f"{quoted(url)} is not one of {_FORMS}") from None
-    if credentials.token is None:
-        credentials = replace(credentials, token=os.environ.get(TOKEN_VARIABLE) or None)
-    remote = Remote(parts.scheme, parts.hostname, port, credentials)
+    token = credentials.token or os.environ.get(TOKEN_VARIABLE) or None
+    remote = Remote(parts.scheme, parts.hostname, port, replace(credentials, token=token), credentials)
     _check(remote)
     return remote
 

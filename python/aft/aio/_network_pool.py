@@ -12,7 +12,7 @@ import functools
 import os
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from aft import _ipc
 from aft._network.pool import NetworkPool
@@ -31,9 +31,14 @@ class AsyncNetworkPool:
     """The connections and threads of one client."""
 
     def __init__(self, remote: Remote) -> None:
+        self._remote, self.address = remote, remote.name
         self._pool = NetworkPool(remote)
         self._is_closed = False
         self._pid, self._threads = os.getpid(), _new_threads()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the connections: the receiver opens its own."""
+        return type(self), (self._remote,)
 
     async def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
