@@ -7,10 +7,11 @@ import itertools
 import random
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from unittest import mock
 
 import aft
 import pytest
+from aft._ipc import CALL, IpcDir
 
 from cluster import Cluster
 from daemon import Daemon
@@ -21,19 +22,24 @@ KEYS = 5
 TRANSACTIONS = 25
 
 
+class WithoutCall(IpcDir):
+    """A client takes the ZeroMQ sockets if it does not see the socket `call`."""
+
+    def path_of(self, name: str) -> str:
+        return super().path_of("missing" if name == CALL else name)
+
+
 @pytest.fixture
-def clients_of(place: Path) -> Iterator[Callable[[Daemon], list[aft.Client]]]:
+def clients_of() -> Iterator[Callable[[Daemon], list[aft.Client]]]:
     """Make a client for each way into a sidecar: ZeroMQ, the socket `call`, gRPC and HTTP."""
     with contextlib.ExitStack() as clients:
 
         def clients_of(daemon: Daemon) -> list[aft.Client]:
-            # A client takes the ZeroMQ sockets if it does not see the socket `call`.
-            hidden = daemon.ipc / "z"
-            hidden.mkdir()
-            for name in ("start", "get", "put", "continue", "commit", "abort"):
-                (hidden / name).symlink_to(daemon.ipc / name)
-            ways = (hidden, daemon.ipc, daemon.url("grpc"), daemon.url("http"))
-            return [clients.enter_context(aft.Client(way, deadline=60)) for way in ways]
+            urls = (daemon.ipc, daemon.url("grpc"), daemon.url("http"))
+            with mock.patch("aft._network.target.IpcDir", WithoutCall):
+                made: list[aft.Client] = [aft.Client(daemon.ipc, deadline=60)]
+            made += [aft.Client(url, deadline=60) for url in urls]
+            return [clients.enter_context(client) for client in made]
 
         yield clients_of
 

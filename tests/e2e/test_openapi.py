@@ -16,6 +16,8 @@ PROGRAM = Path(sys.executable).with_name("schemathesis")
 #: For a longer search: AFT_OPENAPI_EXAMPLES=500 AFT_OPENAPI_SEED=7
 EXAMPLES = os.environ.get("AFT_OPENAPI_EXAMPLES", "5")
 SEED = os.environ.get("AFT_OPENAPI_SEED", "1")
+#: 503 and 504 are answers, too: the sidecar is slow, or a transaction of the id still runs.
+SETTINGS = '[checks.not_a_server_error]\nexpected-statuses = ["2xx", "3xx", "4xx", "503", "504"]'
 CHECKS = (
     "not_a_server_error",
     "status_code_conformance",
@@ -28,9 +30,10 @@ CHECKS = (
 
 @pytest.mark.skipif(not PROGRAM.exists(), reason="schemathesis is not installed")
 def test_the_responses_are_as_described(start: Callable[..., Daemon], place: Path) -> None:
-    daemon = start("--storage=memory", "--http=127.0.0.1:0")
+    daemon = start("--storage=memory", "--http=127.0.0.1:0", "--txn-timeout=2s")
+    (place / "schemathesis.toml").write_text(SETTINGS)
     options = [f"--checks={','.join(CHECKS)}", f"--max-examples={EXAMPLES}", f"--seed={SEED}"]
-    options += ["--phases=examples,fuzzing", "--suppress-health-check=all", "--request-timeout=120"]
+    options += ["--phases=examples,fuzzing,stateful", "--suppress-health-check=all", "--request-timeout=120"]
     command = [str(PROGRAM), "run", f"{daemon.url('http')}/openapi.json", "--no-color", *options]
     done = subprocess.run(command, cwd=place, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -138,8 +138,7 @@ def _commit(reply: Any) -> bytes | None:
 
 def _limits(reply: Any) -> Limits:
     return Limits(
-        # In base64, three bytes take four.
-        reply["message_bytes_max"] * 3 // 4,
+        reply["message_bytes_max"],
         reply["value_bytes_max"],
         Level.parse(reply["isolation"]),
         reply["isolation_detail"],

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aft_client::{Error, ErrorCode};
 use axum::body::Body;
 use http::{HeaderMap, Response, Uri};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::status::{failed, late};
@@ -50,10 +50,14 @@ pub(crate) async fn finish(
 ) -> Result<Response<Body>, Infallible> {
     let response = match deadline {
         None => response.await?,
-        Some(within) => match timeout(within, response).await {
-            Ok(response) => response?,
-            Err(_) => return Ok(ended(late(within))),
-        },
+        Some(within) => {
+            let until = Instant::now() + within;
+            match timeout_at(until, response).await {
+                // The timer counts whole milliseconds, so a late response can come before it.
+                Ok(response) if Instant::now() <= until => response?,
+                _ => return Ok(ended(late(within))),
+            }
+        }
     };
     if response.headers().get(STATUS).is_some_and(|status| status == ABOVE_LIMIT) {
         let why = format!(
