@@ -15,6 +15,7 @@ from aft._defaults import use
 from aft._isolation import Isolation
 from aft._map import Map
 from aft._nesting import Nested
+from aft._network.target import Credentials
 from aft._outbox import Message
 from aft._stored_results import Serializer
 from aft._version import VERSION as _VERSION
@@ -22,6 +23,7 @@ from aft.client import Client
 from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
 from aft.decorator import Transactional, default_client
 from aft.errors import (
+    AccessDenied,
     AftError,
     AlreadyCommitted,
     Conflict,
@@ -51,11 +53,13 @@ __all__ = [
     "NUMPY",
     "PICKLE",
     "TEXT",
+    "AccessDenied",
     "AftError",
     "AlreadyCommitted",
     "Client",
     "Codec",
     "Conflict",
+    "Credentials",
     "InvalidRequest",
     "Isolation",
     "Map",

@@ -15,13 +15,13 @@ from aft._attempt import Attempt
 from aft._autocommit import Autocommit
 from aft._driver import Driver
 from aft._effects import Flow
+from aft._exchanges import exchange_for
 from aft._flows import Settings
-from aft._ipc import IpcDir
 from aft._isolation import Isolation
 from aft._map import Map
 from aft._nesting import Nested
+from aft._network.target import Credentials
 from aft._operations import RunOptions
-from aft._pool import Pool
 from aft._stored_results import Serializer
 from aft.codecs import BYTES, Codec, V, checked_codec
 from aft.errors import OutcomeUnknown
@@ -56,6 +56,7 @@ class Client(Autocommit[V]):
         codec: Codec[V] | None = None,
         nested: Nested = "join",
         on_retry: Callable[[Retry], object] | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
@@ -67,11 +68,15 @@ class Client(Autocommit[V]):
         ``codec`` turns values into bytes and back; the default is `BYTES`. ``nested`` is the default of
         `run`. ``on_retry`` is a plain function that receives a `Retry` before each retry; its exceptions
         are only logged.
+
+        A URL in place of the directory names a sidecar on any machine: ``grpc://HOST:PORT``,
+        ``http://HOST:PORT``, or with TLS ``grpcs://`` and ``https://``. ``credentials`` has the token
+        and the certificates for such a sidecar. ``unix:///DIR`` is a directory.
         """
         self._settings = _operations.settings_for(
             deadline, commit_deadline, isolation, codec, nested, on_retry
         )
-        self._driver = Driver(Pool(IpcDir(ipc_dir)))
+        self._driver = Driver(exchange_for(ipc_dir, credentials))
 
     @classmethod
     def _with_driver(cls, driver: Driver, settings: Settings) -> Client[Any]:

@@ -13,15 +13,15 @@ from aft._abilities import SidecarInfo
 from aft._attempt import Attempt
 from aft._effects import Flow
 from aft._flows import Settings
-from aft._ipc import IpcDir
 from aft._isolation import Isolation
 from aft._nesting import Nested
+from aft._network.target import Credentials
 from aft._operations import RunOptions
 from aft._stored_results import Serializer
 from aft.aio._autocommit import AsyncAutocommit
 from aft.aio._driver import AsyncDriver
+from aft.aio._exchanges import exchange_for
 from aft.aio._map import AsyncMap
-from aft.aio._pool import AsyncPool
 from aft.aio._transaction import AsyncTransaction, AsyncTransactionScope
 from aft.codecs import BYTES, Codec, V, checked_codec
 from aft.errors import OutcomeUnknown
@@ -55,6 +55,7 @@ class AsyncClient(AsyncAutocommit[V]):
         codec: Codec[V] | None = None,
         nested: Nested = "join",
         on_retry: Callable[[Retry], object] | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
@@ -66,11 +67,15 @@ class AsyncClient(AsyncAutocommit[V]):
         ``codec`` turns values into bytes and back; the default is `BYTES`. ``nested`` is the default of
         `run`. ``on_retry`` is a plain function that receives a `Retry` before each retry; its exceptions
         are only logged.
+
+        A URL in place of the directory names a sidecar on any machine: ``grpc://HOST:PORT``,
+        ``http://HOST:PORT``, or with TLS ``grpcs://`` and ``https://``. ``credentials`` has the token
+        and the certificates for such a sidecar. ``unix:///DIR`` is a directory.
         """
         self._settings = _operations.settings_for(
             deadline, commit_deadline, isolation, codec, nested, on_retry
         )
-        self._driver = AsyncDriver(AsyncPool(IpcDir(ipc_dir)))
+        self._driver = AsyncDriver(exchange_for(ipc_dir, credentials))
 
     @classmethod
     def _with_driver(cls, driver: AsyncDriver, settings: Settings) -> AsyncClient[Any]:

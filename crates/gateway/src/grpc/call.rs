@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use aft_client::{Error, ErrorCode};
 use axum::body::Body;
-use http::{HeaderMap, Response};
-use tokio::time::timeout;
+use http::{HeaderMap, Response, Uri};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::status::{failed, late};
@@ -35,6 +35,13 @@ pub(crate) fn deadline(headers: &HeaderMap) -> Option<Duration> {
     }
 }
 
+/// The response to a stranger who calls one of the sidecar's own services. The library would read and keep the whole message
+/// before a method could refuse it.
+pub(crate) fn refusal(uri: &Uri, why: &Error) -> Option<Response<Body>> {
+    let is_own = ["/aft.v1.Aft/", "/Aft/"].iter().any(|service| uri.path().starts_with(service));
+    is_own.then(|| ended(failed(why.clone())))
+}
+
 /// Waits for the response, at most until the deadline.
 pub(crate) async fn finish(
     deadline: Option<Duration>,
@@ -43,10 +50,14 @@ pub(crate) async fn finish(
 ) -> Result<Response<Body>, Infallible> {
     let response = match deadline {
         None => response.await?,
-        Some(within) => match timeout(within, response).await {
-            Ok(response) => response?,
-            Err(_) => return Ok(ended(late(within))),
-        },
+        Some(within) => {
+            let until = Instant::now() + within;
+            match timeout_at(until, response).await {
+                // The timer counts whole milliseconds, so a late response can come before it.
+                Ok(response) if Instant::now() <= until => response?,
+                _ => return Ok(ended(late(within))),
+            }
+        }
     };
     if response.headers().get(STATUS).is_some_and(|status| status == ABOVE_LIMIT) {
         let why = format!(
