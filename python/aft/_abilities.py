@@ -59,6 +59,9 @@ class Limits:
     keys: int = 0
     """The most keys in one request. 0 if it is not known."""
 
+    retry_window_ms: int = 0
+    """The time during which an id can be retried, in milliseconds. 0 if it is not known."""
+
     def info(self) -> SidecarInfo:
         """Give the limits as users see them."""
         # A newer sidecar may know a stronger level.

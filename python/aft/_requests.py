@@ -441,6 +441,7 @@ class AskLimits(Request[Limits]):
             limits.scans,
             limits.version,
             limits.keys,
+            limits.retry_window_ms,
         )
 
 

@@ -16,6 +16,7 @@ from aft import _flows, _key_values
 from aft._effects import Flow, pause
 from aft._flows import RunResult, Settings
 from aft._lifetime import Lifetime
+from aft._requests import Limits, Put
 from aft._reserved_keys import result_key
 from aft.codecs import PICKLE
 from aft.errors import (
@@ -42,7 +43,15 @@ RESULT_BYTES_MAX = 1 << 20
 """The largest serialized value."""
 
 LIFETIME = Lifetime(ttl_ms=4 * 3_600_000)
-"""Twice the retry window of a sidecar. For so long, the sidecar keeps outcomes."""
+"""Twice the default retry window of a sidecar. For so long, the sidecar keeps outcomes."""
+
+
+class PutResult(Put):
+    """Writes the record of a value, which must last as long as the outcome of its id."""
+
+    def check_limits(self, limits: Limits) -> None:
+        super().check_limits(limits)
+        self.lifetime = Lifetime(ttl_ms=max(LIFETIME.ttl_ms, 2 * limits.retry_window_ms))
 
 
 @dataclass(frozen=True)
@@ -93,7 +102,7 @@ class ResultStore:
         if record is None:
             return
         try:
-            yield from _key_values.write_any(settings, attempt, {result_key(id): record}, LIFETIME)
+            yield from _key_values.put(settings, PutResult(attempt, {result_key(id): record}, LIFETIME))
         except Unsupported:
             # The original AFT cannot forget the record. A replay has no value there, as before.
             if self._fingerprint:

@@ -9,7 +9,9 @@ import pytest
 
 import aft
 from aft._stored_results import RESULT_BYTES_MAX
+from aft._abilities import Limits
 from aft.testing import FakeAft, Fault
+from aft.testing._node import Node
 from tests.world import World
 
 T = TypeVar("T")
@@ -155,6 +157,15 @@ def test_a_value_is_kept_for_twice_the_retry_window() -> None:
     assert client.run(lambda txn: "other", id="event").value == "value"
     fake.advance(2)
     assert fake._cluster.versions.newest(fake._cluster.now_ms()) == {}
+
+
+def test_a_longer_retry_window_keeps_a_value_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+    fake = FakeAft()
+    monkeypatch.setattr(Node, "told_limits", lambda _: Limits(version="1", retry_window_ms=86_400_000))
+    client = fake.client()
+    client.run(lambda txn: "value", id="event")
+    fake.advance(2 * 86_400 - 1)
+    assert client.run(lambda txn: "other", id="event").value == "value"
 
 
 def test_a_dag_that_run_dag_commits_has_a_value_too(world: World) -> None:

@@ -115,6 +115,7 @@ class GrpcService:
             reply.scans,
             reply.version,
             reply.keys_max,
+            reply.retry_window_ms,
         )
 
     def close(self) -> None:

@@ -145,4 +145,5 @@ def _limits(reply: Any) -> Limits:
         reply["scans"],
         reply["version"],
         reply["keys_max"],
+        reply["retry_window_ms"],
     )

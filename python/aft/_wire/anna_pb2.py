@@ -13,7 +13,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x61\x66t/_wire/anna.proto\x12\x08\x61\x66t.anna\"\xde\x01\n\x08KeyTuple\x12\x0b\n\x03key\x18\x01 \x01(\t\x12+\n\x0clattice_type\x18\x02 \x01(\x0e\x32\x15.aft.anna.LatticeType\x12\"\n\x05\x65rror\x18\x03 \x01(\x0e\x32\x13.aft.anna.AnnaError\x12\x0f\n\x07payload\x18\x04 \x01(\x0c\x12\x1a\n\x12\x61\x64\x64ress_cache_size\x18\x05 \x01(\r\x12\x12\n\ninvalidate\x18\x06 \x01(\x08\x12\x0e\n\x06ttl_ms\x18\x10 \x01(\x04\x12\x12\n\nexpires_ms\x18\x11 \x01(\x04\x12\x0f\n\x07\x64\x65letes\x18\x12 \x01(\x08\"\x83\x01\n\nKeyRequest\x12#\n\x04type\x18\x01 \x01(\x0e\x32\x15.aft.anna.RequestType\x12\"\n\x06tuples\x18\x02 \x03(\x0b\x32\x12.aft.anna.KeyTuple\x12\x18\n\x10response_address\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\xc1\x01\n\x0bKeyResponse\x12#\n\x04type\x18\x01 \x01(\x0e\x32\x15.aft.anna.RequestType\x12\"\n\x06tuples\x18\x02 \x03(\x0b\x32\x12.aft.anna.KeyTuple\x12\x13\n\x0bresponse_id\x18\x03 \x01(\t\x12\"\n\x05\x65rror\x18\x04 \x01(\x0e\x32\x13.aft.anna.AnnaError\x12\x0e\n\x06\x64\x65tail\x18\x10 \x01(\t\x12 \n\x06limits\x18\x11 \x01(\x0b\x32\x10.aft.anna.Limits\"\x8f\x01\n\x06Limits\x12\x15\n\rmessage_bytes\x18\x01 \x01(\x04\x12\x13\n\x0bvalue_bytes\x18\x02 \x01(\x04\x12\x0c\n\x04keys\x18\x03 \x01(\x04\x12\x11\n\tisolation\x18\x04 \x01(\r\x12\x18\n\x10isolation_detail\x18\x05 \x01(\t\x12\r\n\x05scans\x18\x06 \x01(\x08\x12\x0f\n\x07version\x18\x07 \x01(\t\"O\n\x11KeyAddressRequest\x12\x18\n\x10response_address\x18\x01 \x01(\t\x12\x0c\n\x04keys\x18\x02 \x03(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\xb1\x01\n\x12KeyAddressResponse\x12:\n\taddresses\x18\x01 \x03(\x0b\x32\'.aft.anna.KeyAddressResponse.KeyAddress\x12\"\n\x05\x65rror\x18\x02 \x01(\x0e\x32\x13.aft.anna.AnnaError\x12\x13\n\x0bresponse_id\x18\x03 \x01(\t\x1a&\n\nKeyAddress\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0b\n\x03ips\x18\x02 \x03(\t\",\n\x08LWWValue\x12\x11\n\ttimestamp\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\x0c\"\x1a\n\x08SetValue\x12\x0e\n\x06values\x18\x01 \x03(\x0c\"0\n\rPriorityValue\x12\x10\n\x08priority\x18\x01 \x01(\x01\x12\r\n\x05value\x18\x02 \x01(\x0c\"\xa1\x01\n\x14SingleKeyCausalValue\x12\x45\n\x0cvector_clock\x18\x01 \x03(\x0b\x32/.aft.anna.SingleKeyCausalValue.VectorClockEntry\x12\x0e\n\x06values\x18\x02 \x03(\x0c\x1a\x32\n\x10VectorClockEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\x8a\x01\n\nKeyVersion\x12\x0b\n\x03key\x18\x01 \x01(\t\x12;\n\x0cvector_clock\x18\x02 \x03(\x0b\x32%.aft.anna.KeyVersion.VectorClockEntry\x1a\x32\n\x10VectorClockEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\xcb\x01\n\x13MultiKeyCausalValue\x12\x44\n\x0cvector_clock\x18\x01 \x03(\x0b\x32..aft.anna.MultiKeyCausalValue.VectorClockEntry\x12*\n\x0c\x64\x65pendencies\x18\x02 \x03(\x0b\x32\x14.aft.anna.KeyVersion\x12\x0e\n\x06values\x18\x03 \x03(\x0c\x1a\x32\n\x10VectorClockEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\x19\n\tStringSet\x12\x0c\n\x04keys\x18\x01 \x03(\t*3\n\x0bRequestType\x12\x12\n\x0eRT_UNSPECIFIED\x10\x00\x12\x07\n\x03GET\x10\x01\x12\x07\n\x03PUT\x10\x02*m\n\x0bLatticeType\x12\x08\n\x04NONE\x10\x00\x12\x07\n\x03LWW\x10\x01\x12\x07\n\x03SET\x10\x02\x12\x11\n\rSINGLE_CAUSAL\x10\x03\x12\x10\n\x0cMULTI_CAUSAL\x10\x04\x12\x0f\n\x0bORDERED_SET\x10\x05\x12\x0c\n\x08PRIORITY\x10\x06*\x97\x01\n\tAnnaError\x12\x0c\n\x08NO_ERROR\x10\x00\x12\x0b\n\x07KEY_DNE\x10\x01\x12\x10\n\x0cWRONG_THREAD\x10\x02\x12\x0b\n\x07TIMEOUT\x10\x03\x12\x0b\n\x07LATTICE\x10\x04\x12\x0e\n\nNO_SERVERS\x10\x05\x12\t\n\x05RETRY\x10\x10\x12\x0b\n\x07INVALID\x10\x11\x12\r\n\tUNDECIDED\x10\x12\x12\x0c\n\x08\x43ONFLICT\x10\x13\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x61\x66t/_wire/anna.proto\x12\x08\x61\x66t.anna\"\xde\x01\n\x08KeyTuple\x12\x0b\n\x03key\x18\x01 \x01(\t\x12+\n\x0clattice_type\x18\x02 \x01(\x0e\x32\x15.aft.anna.LatticeType\x12\"\n\x05\x65rror\x18\x03 \x01(\x0e\x32\x13.aft.anna.AnnaError\x12\x0f\n\x07payload\x18\x04 \x01(\x0c\x12\x1a\n\x12\x61\x64\x64ress_cache_size\x18\x05 \x01(\r\x12\x12\n\ninvalidate\x18\x06 \x01(\x08\x12\x0e\n\x06ttl_ms\x18\x10 \x01(\x04\x12\x12\n\nexpires_ms\x18\x11 \x01(\x04\x12\x0f\n\x07\x64\x65letes\x18\x12 \x01(\x08\"\x83\x01\n\nKeyRequest\x12#\n\x04type\x18\x01 \x01(\x0e\x32\x15.aft.anna.RequestType\x12\"\n\x06tuples\x18\x02 \x03(\x0b\x32\x12.aft.anna.KeyTuple\x12\x18\n\x10response_address\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\xc1\x01\n\x0bKeyResponse\x12#\n\x04type\x18\x01 \x01(\x0e\x32\x15.aft.anna.RequestType\x12\"\n\x06tuples\x18\x02 \x03(\x0b\x32\x12.aft.anna.KeyTuple\x12\x13\n\x0bresponse_id\x18\x03 \x01(\t\x12\"\n\x05\x65rror\x18\x04 \x01(\x0e\x32\x13.aft.anna.AnnaError\x12\x0e\n\x06\x64\x65tail\x18\x10 \x01(\t\x12 \n\x06limits\x18\x11 \x01(\x0b\x32\x10.aft.anna.Limits\"\xa8\x01\n\x06Limits\x12\x15\n\rmessage_bytes\x18\x01 \x01(\x04\x12\x13\n\x0bvalue_bytes\x18\x02 \x01(\x04\x12\x0c\n\x04keys\x18\x03 \x01(\x04\x12\x11\n\tisolation\x18\x04 \x01(\r\x12\x18\n\x10isolation_detail\x18\x05 \x01(\t\x12\r\n\x05scans\x18\x06 \x01(\x08\x12\x0f\n\x07version\x18\x07 \x01(\t\x12\x17\n\x0fretry_window_ms\x18\x08 \x01(\x04\"O\n\x11KeyAddressRequest\x12\x18\n\x10response_address\x18\x01 \x01(\t\x12\x0c\n\x04keys\x18\x02 \x03(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\xb1\x01\n\x12KeyAddressResponse\x12:\n\taddresses\x18\x01 \x03(\x0b\x32\'.aft.anna.KeyAddressResponse.KeyAddress\x12\"\n\x05\x65rror\x18\x02 \x01(\x0e\x32\x13.aft.anna.AnnaError\x12\x13\n\x0bresponse_id\x18\x03 \x01(\t\x1a&\n\nKeyAddress\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\x0b\n\x03ips\x18\x02 \x03(\t\",\n\x08LWWValue\x12\x11\n\ttimestamp\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\x0c\"\x1a\n\x08SetValue\x12\x0e\n\x06values\x18\x01 \x03(\x0c\"0\n\rPriorityValue\x12\x10\n\x08priority\x18\x01 \x01(\x01\x12\r\n\x05value\x18\x02 \x01(\x0c\"\xa1\x01\n\x14SingleKeyCausalValue\x12\x45\n\x0cvector_clock\x18\x01 \x03(\x0b\x32/.aft.anna.SingleKeyCausalValue.VectorClockEntry\x12\x0e\n\x06values\x18\x02 \x03(\x0c\x1a\x32\n\x10VectorClockEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\x8a\x01\n\nKeyVersion\x12\x0b\n\x03key\x18\x01 \x01(\t\x12;\n\x0cvector_clock\x18\x02 \x03(\x0b\x32%.aft.anna.KeyVersion.VectorClockEntry\x1a\x32\n\x10VectorClockEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\xcb\x01\n\x13MultiKeyCausalValue\x12\x44\n\x0cvector_clock\x18\x01 \x03(\x0b\x32..aft.anna.MultiKeyCausalValue.VectorClockEntry\x12*\n\x0c\x64\x65pendencies\x18\x02 \x03(\x0b\x32\x14.aft.anna.KeyVersion\x12\x0e\n\x06values\x18\x03 \x03(\x0c\x1a\x32\n\x10VectorClockEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"\x19\n\tStringSet\x12\x0c\n\x04keys\x18\x01 \x03(\t*3\n\x0bRequestType\x12\x12\n\x0eRT_UNSPECIFIED\x10\x00\x12\x07\n\x03GET\x10\x01\x12\x07\n\x03PUT\x10\x02*m\n\x0bLatticeType\x12\x08\n\x04NONE\x10\x00\x12\x07\n\x03LWW\x10\x01\x12\x07\n\x03SET\x10\x02\x12\x11\n\rSINGLE_CAUSAL\x10\x03\x12\x10\n\x0cMULTI_CAUSAL\x10\x04\x12\x0f\n\x0bORDERED_SET\x10\x05\x12\x0c\n\x08PRIORITY\x10\x06*\x97\x01\n\tAnnaError\x12\x0c\n\x08NO_ERROR\x10\x00\x12\x0b\n\x07KEY_DNE\x10\x01\x12\x10\n\x0cWRONG_THREAD\x10\x02\x12\x0b\n\x07TIMEOUT\x10\x03\x12\x0b\n\x07LATTICE\x10\x04\x12\x0e\n\nNO_SERVERS\x10\x05\x12\t\n\x05RETRY\x10\x10\x12\x0b\n\x07INVALID\x10\x11\x12\r\n\tUNDECIDED\x10\x12\x12\x0c\n\x08\x43ONFLICT\x10\x13\x62\x06proto3')
 
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, globals())
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'aft._wire.anna_pb2', globals())
@@ -26,12 +26,12 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _KEYVERSION_VECTORCLOCKENTRY._serialized_options = b'8\001'
   _MULTIKEYCAUSALVALUE_VECTORCLOCKENTRY._options = None
   _MULTIKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_options = b'8\001'
-  _REQUESTTYPE._serialized_start=1658
-  _REQUESTTYPE._serialized_end=1709
-  _LATTICETYPE._serialized_start=1711
-  _LATTICETYPE._serialized_end=1820
-  _ANNAERROR._serialized_start=1823
-  _ANNAERROR._serialized_end=1974
+  _REQUESTTYPE._serialized_start=1683
+  _REQUESTTYPE._serialized_end=1734
+  _LATTICETYPE._serialized_start=1736
+  _LATTICETYPE._serialized_end=1845
+  _ANNAERROR._serialized_start=1848
+  _ANNAERROR._serialized_end=1999
   _KEYTUPLE._serialized_start=35
   _KEYTUPLE._serialized_end=257
   _KEYREQUEST._serialized_start=260
@@ -39,31 +39,31 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _KEYRESPONSE._serialized_start=394
   _KEYRESPONSE._serialized_end=587
   _LIMITS._serialized_start=590
-  _LIMITS._serialized_end=733
-  _KEYADDRESSREQUEST._serialized_start=735
-  _KEYADDRESSREQUEST._serialized_end=814
-  _KEYADDRESSRESPONSE._serialized_start=817
-  _KEYADDRESSRESPONSE._serialized_end=994
-  _KEYADDRESSRESPONSE_KEYADDRESS._serialized_start=956
-  _KEYADDRESSRESPONSE_KEYADDRESS._serialized_end=994
-  _LWWVALUE._serialized_start=996
-  _LWWVALUE._serialized_end=1040
-  _SETVALUE._serialized_start=1042
-  _SETVALUE._serialized_end=1068
-  _PRIORITYVALUE._serialized_start=1070
-  _PRIORITYVALUE._serialized_end=1118
-  _SINGLEKEYCAUSALVALUE._serialized_start=1121
-  _SINGLEKEYCAUSALVALUE._serialized_end=1282
-  _SINGLEKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_start=1232
-  _SINGLEKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_end=1282
-  _KEYVERSION._serialized_start=1285
-  _KEYVERSION._serialized_end=1423
-  _KEYVERSION_VECTORCLOCKENTRY._serialized_start=1232
-  _KEYVERSION_VECTORCLOCKENTRY._serialized_end=1282
-  _MULTIKEYCAUSALVALUE._serialized_start=1426
-  _MULTIKEYCAUSALVALUE._serialized_end=1629
-  _MULTIKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_start=1232
-  _MULTIKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_end=1282
-  _STRINGSET._serialized_start=1631
-  _STRINGSET._serialized_end=1656
+  _LIMITS._serialized_end=758
+  _KEYADDRESSREQUEST._serialized_start=760
+  _KEYADDRESSREQUEST._serialized_end=839
+  _KEYADDRESSRESPONSE._serialized_start=842
+  _KEYADDRESSRESPONSE._serialized_end=1019
+  _KEYADDRESSRESPONSE_KEYADDRESS._serialized_start=981
+  _KEYADDRESSRESPONSE_KEYADDRESS._serialized_end=1019
+  _LWWVALUE._serialized_start=1021
+  _LWWVALUE._serialized_end=1065
+  _SETVALUE._serialized_start=1067
+  _SETVALUE._serialized_end=1093
+  _PRIORITYVALUE._serialized_start=1095
+  _PRIORITYVALUE._serialized_end=1143
+  _SINGLEKEYCAUSALVALUE._serialized_start=1146
+  _SINGLEKEYCAUSALVALUE._serialized_end=1307
+  _SINGLEKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_start=1257
+  _SINGLEKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_end=1307
+  _KEYVERSION._serialized_start=1310
+  _KEYVERSION._serialized_end=1448
+  _KEYVERSION_VECTORCLOCKENTRY._serialized_start=1257
+  _KEYVERSION_VECTORCLOCKENTRY._serialized_end=1307
+  _MULTIKEYCAUSALVALUE._serialized_start=1451
+  _MULTIKEYCAUSALVALUE._serialized_end=1654
+  _MULTIKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_start=1257
+  _MULTIKEYCAUSALVALUE_VECTORCLOCKENTRY._serialized_end=1307
+  _STRINGSET._serialized_start=1656
+  _STRINGSET._serialized_end=1681
 # @@protoc_insertion_point(module_scope)

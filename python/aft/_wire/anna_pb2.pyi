@@ -127,11 +127,12 @@ class LWWValue(_message.Message):
     def __init__(self, timestamp: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class Limits(_message.Message):
-    __slots__ = ["isolation", "isolation_detail", "keys", "message_bytes", "scans", "value_bytes", "version"]
+    __slots__ = ["isolation", "isolation_detail", "keys", "message_bytes", "retry_window_ms", "scans", "value_bytes", "version"]
     ISOLATION_DETAIL_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RETRY_WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
     SCANS_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -139,10 +140,11 @@ class Limits(_message.Message):
     isolation_detail: str
     keys: int
     message_bytes: int
+    retry_window_ms: int
     scans: bool
     value_bytes: int
     version: str
-    def __init__(self, message_bytes: _Optional[int] = ..., value_bytes: _Optional[int] = ..., keys: _Optional[int] = ..., isolation: _Optional[int] = ..., isolation_detail: _Optional[str] = ..., scans: bool = ..., version: _Optional[str] = ...) -> None: ...
+    def __init__(self, message_bytes: _Optional[int] = ..., value_bytes: _Optional[int] = ..., keys: _Optional[int] = ..., isolation: _Optional[int] = ..., isolation_detail: _Optional[str] = ..., scans: bool = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ...) -> None: ...
 
 class MultiKeyCausalValue(_message.Message):
     __slots__ = ["dependencies", "values", "vector_clock"]

@@ -1,4 +1,4 @@
-"""Runs the functions of DAGs as tasks of Celery. Needs ``pip install 'aft[celery]'``."""
+"""Runs the functions of DAGs as tasks of Celery. Needs ``pip install 'aft-sidecar[celery]'``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the functions of DAGs on a cluster of Dask. Needs ``pip install 'aft[dask]'``."""
+"""Runs the functions of DAGs on a cluster of Dask. Needs ``pip install 'aft-sidecar[dask]'``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the functions of DAGs as tasks of Ray. Needs ``pip install 'aft[ray]'``."""
+"""Runs the functions of DAGs as tasks of Ray. Needs ``pip install 'aft-sidecar[ray]'``."""
 
 from __future__ import annotations
 

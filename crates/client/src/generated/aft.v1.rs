@@ -198,6 +198,9 @@ pub struct LimitsResponse {
     /// The version of the sidecar, such as 0.1.0.
     #[prost(string, tag = "7")]
     pub version: ::prost::alloc::string::String,
+    /// The time during which a transaction id can be retried, in milliseconds.
+    #[prost(uint64, tag = "8")]
+    pub retry_window_ms: u64,
 }
 /// What a commit guarantees. Each level includes those above it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

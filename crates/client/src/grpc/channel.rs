@@ -160,6 +160,7 @@ impl Way for Channel {
             isolation_detail: reply.isolation_detail,
             scans: reply.scans,
             version: reply.version,
+            retry_window_ms: reply.retry_window_ms,
         })
     }
 }

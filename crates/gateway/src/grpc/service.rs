@@ -150,6 +150,7 @@ impl Aft for Service {
             scans: limits.scans,
             isolation_detail: limits.isolation_detail,
             version: limits.version,
+            retry_window_ms: limits.retry_window_ms,
         }))
     }
 }

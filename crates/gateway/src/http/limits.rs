@@ -32,6 +32,8 @@ struct Limits {
     scans: bool,
     /// The version of the sidecar.
     version: String,
+    /// The time during which a transaction id can be retried, in milliseconds.
+    retry_window_ms: u64,
 }
 
 /// Read the limits
@@ -54,5 +56,6 @@ async fn limits(
         isolation_detail: limits.isolation_detail.clone(),
         scans: limits.scans,
         version: limits.version.clone(),
+        retry_window_ms: limits.retry_window_ms,
     }))
 }
