@@ -102,7 +102,7 @@ def little_optimized(tree: Path) -> list[str]:
     Each mutant builds these packages anew and runs briefly. The dependencies are built only once, and
     are optimized as the profile says.
     """
-    packages = ["aft", *(f"aft-{folder.name}" for folder in sorted((tree / "crates").iterdir()))]
+    packages = ["aft-sidecar", *(f"aft-{folder.name}" for folder in sorted((tree / "crates").iterdir()))]
     settings = [
         f"{package}.{value}" for package in packages for value in ("opt-level=1", "codegen-units=256")
     ]

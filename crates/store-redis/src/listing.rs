@@ -43,7 +43,10 @@ impl RedisStore {
             }
             _ if self.claimant.is_some() => self.merge_partitions(range, max + 1).await?,
             _ => {
-                return Err(Fault::new(FaultKind::Refused, "this Redis cluster does not list keys"));
+                return Err(Fault::new(
+                    FaultKind::Refused,
+                    "this Redis cluster does not list keys",
+                ));
             }
         };
         let end = found.len() <= max;
