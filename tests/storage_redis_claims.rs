@@ -5,7 +5,9 @@ use std::sync::Arc;
 use crate::common::redis::{RedisCluster, RedisServer};
 use crate::storage_redis::{batch, commit, open, options, random};
 use aft_core::{Commit, KeyRange, Timestamp, WrittenKey};
-use aft_storage::{CommitBatch, GuardSupport, Guards, Share, Storage, Sweep, conformance};
+use aft_storage::{
+    CommitBatch, GuardSupport, Guards, Share, Storage, StorageError, Sweep, conformance,
+};
 use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
 fn isolated(urls: &str) -> RedisOptions {
@@ -115,9 +117,15 @@ async fn a_deleted_key_leaves_with_its_claims() {
         share: Share::ALL,
         entries_max: 1_000,
     };
+    store.maintain().await.expect("housekeeping");
+    server.cli(&["CONFIG", "SET", "maxmemory", "1"]);
     for _ in 0..5 {
-        while !store.sweep(&sweep).await.expect("a sweep").end {}
+        while !store.sweep(&sweep).await.expect("a sweep in full memory").end {}
     }
+    server.cli(&["CONFIG", "SET", "maxmemory", "0"]);
+    // Its claim may have gone with the key. No outcome has expired in the partition of its id.
+    let late = store.commit(batch("late", 1, 7)).await;
+    assert!(matches!(late, Err(StorageError::Forgotten(_))), "{late:?}");
     let listed = store.keys(&KeyRange::default(), 10).await.expect("keys").keys;
     assert_eq!(listed, [both.commit.keys[1].key.clone()]);
     assert_eq!(hashes(&server, "claims").len(), 1, "only the other key has claims");

@@ -97,6 +97,7 @@ impl RedisStore {
         });
         let (keys, old): (Vec<_>, Vec<_>) = old.unzip();
         let latest = self.stored_latest_versions(&keys).await?;
+        let mut are_late_refused = false;
         for ((key, (stored, mut claims)), latest) in keys.iter().zip(old).zip(latest) {
             if latest != Ok(None) {
                 continue;
@@ -107,6 +108,9 @@ impl RedisStore {
             {
                 continue;
             }
+            if !std::mem::replace(&mut are_late_refused, true) {
+                self.refuse_late_commits(sweep).await?;
+            }
             let mut left = Bytes::new();
             if !claims.claims().is_empty() {
                 claims::close(self, &mut claims).await?;
@@ -115,6 +119,14 @@ impl RedisStore {
             self.swap_claims(key, stored, &left).await?;
         }
         Ok((next, found.len() as u64))
+    }
+
+    /// Refuses old commits from now on, because their claims and floors are about to go. Their ids may be in any partition.
+    async fn refuse_late_commits(&self, sweep: &Sweep) -> Result<()> {
+        let calls = self.names.partitions().iter().map(|Partition { outcomes, late, .. }| {
+            self.server.call(Script::Expire, &[outcomes, late]).arg(names::time(sweep.late_before))
+        });
+        self.server.ask_each::<u64>(calls.collect::<Vec<_>>().into_iter()).await.map(drop)
     }
 }
 

@@ -17,6 +17,9 @@ if ARGV[3] == '' then
 end
 if found == '' then
     redis.call('ZADD', KEYS[2], 0, ARGV[1])
+else
+    -- A sweep must go on in full memory, where a script may continue if its first write is a deletion. No key is empty.
+    redis.call('HDEL', KEYS[1], '')
 end
 redis.call('HSET', KEYS[1], ARGV[1], ARGV[3])
 return {1, ''}
