@@ -12,10 +12,12 @@ const LONG: Duration = Duration::from_secs(40 * 60);
 /// Sizes of the version index: one that holds all keys, and one that evicts nearly all.
 const INDEX_SIZES: [usize; 2] = [1_000, 1];
 
+fn config(index_keys_max: usize) -> NodeConfig {
+    NodeConfig { collects: true, lists_keys: true, index_keys_max, ..NodeConfig::default() }
+}
+
 fn collecting(index_keys_max: usize) -> Cluster {
-    let config =
-        NodeConfig { collects: true, lists_keys: true, index_keys_max, ..NodeConfig::default() };
-    Cluster::with(2, config)
+    Cluster::with(2, config(index_keys_max))
 }
 
 fn delete(cluster: &mut Cluster, name: &str) {
@@ -26,7 +28,10 @@ fn delete(cluster: &mut Cluster, name: &str) {
 
 /// A cluster whose store has `a` of a commit, and has forgotten `b` of the same commit.
 fn with_forgotten_b(index_keys_max: usize) -> Cluster {
-    let mut cluster = collecting(index_keys_max);
+    forget_b(collecting(index_keys_max))
+}
+
+fn forget_b(mut cluster: Cluster) -> Cluster {
     cluster.write(0, &[("a", "1"), ("b", "1")]);
     delete(&mut cluster, "b");
     cluster.write(0, &[("x", "1"), ("y", "1")]);
@@ -122,6 +127,16 @@ fn a_key_that_one_node_has_forgotten_hinders_no_read_on_a_node_that_has_started_
     assert_eq!(get(&mut cluster, 0, &txn, "b"), None);
     cluster.go_on(1, &txn, 0).expect("a migration");
     assert_eq!(get(&mut cluster, 1, &txn, "a"), some("1"));
+}
+
+#[test]
+fn a_listing_without_values_does_not_bring_a_forgotten_key_back() {
+    for lists_keys in [true, false] {
+        let mut cluster = forget_b(Cluster::with(2, NodeConfig { lists_keys, ..config(1_000) }));
+        cluster.restart(1);
+        cluster.settle();
+        assert_eq!(cluster.list(1, None, ""), ["a", "x", "y"], "the store lists: {lists_keys}");
+    }
 }
 
 #[test]

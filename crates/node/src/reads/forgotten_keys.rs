@@ -30,6 +30,8 @@ pub(super) struct ForgottenSearch {
     standings: Map<Version, CommitStanding>,
     /// Commits that were passed over and examined, each with the number of reports of missing keys at that time.
     examined: Set<(Version, u64)>,
+    /// Commits with a missing key that is not forgotten. No proof for another key makes them readable.
+    blocked: Set<Version>,
     unproven: BTreeMap<(Key, Version), Arc<Commit>>,
 }
 
@@ -38,6 +40,7 @@ impl ForgottenSearch {
         Self {
             standings: Map::with_hasher(hasher.clone()),
             examined: Set::with_hasher(hasher.clone()),
+            blocked: Set::with_hasher(hasher.clone()),
             unproven: BTreeMap::new(),
         }
     }
@@ -63,7 +66,9 @@ impl ForgottenSearch {
         }
         let mut has_found = false;
         for commit in passed_over(versions, choice) {
-            if !self.examined.insert((commit.version.clone(), reads.reports())) {
+            if self.blocked.contains(&commit.version)
+                || !self.examined.insert((commit.version.clone(), reads.reports()))
+            {
                 continue;
             }
             for other in commit.keys.iter().map(|written| &written.key) {
@@ -96,7 +101,7 @@ impl ForgottenSearch {
                 return true;
             }
             (Forgotten::AskTheStore, None) => _ = self.unproven.insert(name, commit.clone()),
-            (Forgotten::No, _) | (_, Some(false)) => {}
+            (Forgotten::No, _) | (_, Some(false)) => _ = self.blocked.insert(version.clone()),
         }
         false
     }

@@ -337,7 +337,10 @@ impl Reads {
                 Chosen::Version(commit) => commit,
             };
             let version = commit.version.clone();
-            let is_listed_only = get.scan.as_ref().is_some_and(|scan| !scan.with_values);
+            let is_listed_only = get
+                .scan
+                .as_ref()
+                .is_some_and(|scan| !scan.needs_value(turn.now, &txns.replication, key, &commit));
             let value = match is_listed_only {
                 true => Some(Bytes::new()),
                 false => get.in_memory(&txns.replication, key, &version),

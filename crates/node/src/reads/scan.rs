@@ -9,14 +9,17 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::Reads;
 use super::get::Get;
 use super::store_results::ReadContinuation;
 use crate::effect::{ClientReply, ReadValue};
 use crate::event::RequestId;
+use crate::replication::Replication;
 use crate::transactions::Transactions;
-use crate::{Refusal, StoreRequest, Turn};
-use aft_core::{AttemptId, Key, KeyRange, ReadSet};
+use crate::{Now, Refusal, StoreRequest, Turn};
+use aft_core::{AttemptId, Commit, Key, KeyRange, ReadSet};
 use aft_storage::KeyPage;
 
 /// One page of a listing.
@@ -26,18 +29,38 @@ pub(crate) struct Scan {
     range: KeyRange,
     /// Most keys that the store lists.
     keys_max: usize,
-    pub(super) with_values: bool,
+    with_values: bool,
+    /// The keys that the store itself has listed, in order. Only kept in a scan without values.
+    stored: Vec<Key>,
     /// The key after which the next page begins. `None`: this is the last page.
     next: Option<Key>,
 }
 
 impl Scan {
     pub(crate) fn new(range: KeyRange, keys_max: usize, with_values: bool) -> Self {
-        Self { range, keys_max, with_values, next: None }
+        Self { range, keys_max, with_values, stored: Vec::new(), next: None }
+    }
+
+    /// Whether the scan must fetch the value that `commit` wrote for `key`.
+    ///
+    /// An old commit may name a key that was deleted later and has left the store. Only the missing value shows this.
+    pub(super) fn needs_value(
+        &self,
+        now: Now,
+        replication: &Replication,
+        key: &Key,
+        commit: &Commit,
+    ) -> bool {
+        self.with_values
+            || (replication.may_have_forgotten_keys(now, commit)
+                && self.stored.binary_search(key).is_err())
     }
 
     /// The answer to the client.
-    pub(super) fn reply(self, keys: Vec<Key>, values: Vec<ReadValue>) -> ClientReply {
+    pub(super) fn reply(self, keys: Vec<Key>, mut values: Vec<ReadValue>) -> ClientReply {
+        if !self.with_values {
+            values.iter_mut().flat_map(|read| &mut read.value).for_each(Bytes::clear);
+        }
         ClientReply::Listed { keys: keys.into_iter().zip(values).collect(), next: self.next }
     }
 }
@@ -88,6 +111,9 @@ impl Reads {
         if !page.end {
             scan.next = page.keys.last().cloned();
             scan.range.up_to.clone_from(&scan.next);
+        }
+        if self.config.lists_keys && !scan.with_values {
+            scan.stored.clone_from(&page.keys);
         }
         let mut keys: BTreeSet<_> = page.keys.into_iter().collect();
         if let Some(attempt) = get.txn.as_ref().and_then(|txn| txns.attempts.get(txn)) {

@@ -60,11 +60,20 @@ pub(crate) struct CommitStanding {
 
 impl Replication {
     pub(crate) fn standing_of(&self, now: Now, commit: &Commit) -> CommitStanding {
-        let old_before = self.config.superseded_before(now.wall_ns).max(self.forgotten_before);
         CommitStanding {
             was_indexed: !self.index.has_gaps() && self.index.find(commit).is_some(),
-            is_old: commit.version.timestamp < old_before,
+            is_old: self.is_old(now, commit),
         }
+    }
+
+    /// Whether some keys of a commit may have left the store, while others stay.
+    pub(crate) fn may_have_forgotten_keys(&self, now: Now, commit: &Commit) -> bool {
+        self.config.forgets_keys() && commit.keys.len() > 1 && self.is_old(now, commit)
+    }
+
+    fn is_old(&self, now: Now, commit: &Commit) -> bool {
+        let old_before = self.config.superseded_before(now.wall_ns).max(self.forgotten_before);
+        commit.version.timestamp < old_before
     }
 
     /// Whether `key` was deleted after the commit with this version, and is forgotten.
