@@ -78,7 +78,7 @@ class Cluster:
 
     def run(self, seconds: float) -> dict[str, Any]:
         """Run Python clients that spread their transactions over the nodes."""
-        program = rig.through("aft", ",".join(map(str, self._directories)))
+        program = rig.through("nodes", ",".join(map(str, self._directories)))
         return rig.workload(self._aft, *program, f"--seconds={seconds}", *OPTIONS)
 
     def wait_for_clients(self) -> None:

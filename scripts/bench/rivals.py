@@ -3,7 +3,7 @@
 rivals.py sqlite DIRECTORY    SQLite, with a durable commit
 rivals.py dbos DIRECTORY      a DBOS workflow with one transaction for each id, on SQLite
 rivals.py aft URL             the Python client of aft, serializable and once for each id
-rivals.py aft URL,URL,...     the same on several nodes, but read-atomic
+rivals.py nodes URL,URL,...   the same on any number of nodes, but read-atomic
 rivals.py ipc DIRECTORY       any sidecar with the sockets of the original AFT
 
 The benchmark starts one process for each client. The process writes the line `ok` when it is ready.
@@ -27,6 +27,7 @@ import sys
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 Read = Callable[[str], bytes]
 Write = Callable[[str, bytes], object]
@@ -124,10 +125,9 @@ def dbos(directory: str) -> Rival:
     return attempt
 
 
-def sidecars(urls: str, is_ours: bool) -> Rival:
+def sidecars(urls: str, isolation: Any, has_ids: bool) -> Rival:
     import aft
 
-    isolation = "serializable" if is_ours and "," not in urls else "read-atomic"
     nodes = [aft.Client(url, isolation=isolation, commit_deadline=1) for url in urls.split(",")]
 
     def found(txn: aft.Transaction, key: str) -> bytes:
@@ -139,7 +139,7 @@ def sidecars(urls: str, is_ours: bool) -> Rival:
         # Each transaction takes any node, as with a load balancer that has not noticed a failure.
         node, *others = random.sample(nodes, len(nodes))
         try:
-            with node.transaction(id_ if is_ours else None) as txn:
+            with node.transaction(id_ if has_ids else None) as txn:
                 steps(lambda key: found(txn, key), txn.put)
         except (aft.RetryableError, aft.SidecarUnavailable) as error:
             raise Refused(error.message) from error
@@ -153,8 +153,9 @@ def sidecars(urls: str, is_ours: bool) -> Rival:
 RIVALS: dict[str, Callable[[str], Rival]] = {
     "sqlite": sqlite,
     "dbos": dbos,
-    "aft": lambda urls: sidecars(urls, is_ours=True),
-    "ipc": lambda directory: sidecars(directory, is_ours=False),
+    "aft": lambda urls: sidecars(urls, "serializable", has_ids=True),
+    "nodes": lambda urls: sidecars(urls, "read-atomic", has_ids=True),
+    "ipc": lambda directory: sidecars(directory, "read-atomic", has_ids=False),
 }
 
 

@@ -20,6 +20,7 @@ from isolation import INITIAL, Transaction, is_read_atomic
 PORTS = ("--grpc=127.0.0.1:0", "--http=127.0.0.1:0")
 KEYS = 5
 TRANSACTIONS = 25
+TRIES_MAX = 1000
 
 
 class WithoutCall(IpcDir):
@@ -44,13 +45,14 @@ def clients_of() -> Iterator[Callable[[Daemon], list[aft.Client]]]:
         yield clients_of
 
 
-def session(number: int, own: aft.Client, others: Sequence[aft.Client]) -> list[Transaction]:
+def session(
+    number: int, own: aft.Client, others: Sequence[aft.Client], after: aft.Token
+) -> list[Transaction]:
     """Run transactions of two functions. The second one uses any client."""
     done: list[Transaction] = []
-    dice, after = random.Random(number), None
-    values = itertools.count(number * 1_000_000 + 1)
-    while len(done) < TRANSACTIONS:
-        seen, value = Transaction(number), next(values)
+    dice = random.Random(number)
+    for tries in range(1, TRIES_MAX):
+        seen, value = Transaction(number), number * 1_000_000 + tries
         try:
             with own.step(after=after) as first:
                 function(first, dice, seen, value)
@@ -59,15 +61,15 @@ def session(number: int, own: aft.Client, others: Sequence[aft.Client]) -> list[
         except aft.RetryableError:
             continue
         after = second.token
-        # A missing key may appear later. So only the last read of each key counts.
-        seen.reads = list(dict(seen.reads).items())
         done.append(seen)
-    return done
+        if len(done) == TRANSACTIONS:
+            return done
+    raise AssertionError(f"only {len(done)} of {TRIES_MAX} transactions have committed")
 
 
 def function(txn: aft.Transaction, dice: random.Random, seen: Transaction, value: int) -> None:
     for key in dice.sample(range(KEYS), 2):
-        read = int(txn.get(f"k{key}") or INITIAL)
+        read = int(txn.get(f"k{key}") or b"missing")
         if key in seen.writes:
             assert read == value, "the transaction does not read its own write"
         else:
@@ -78,8 +80,11 @@ def function(txn: aft.Transaction, dice: random.Random, seen: Transaction, value
 
 
 def history(clients: list[aft.Client]) -> dict[int, Transaction]:
+    with clients[1].transaction() as first:
+        first.put_many({f"k{key}": b"%d" % INITIAL for key in range(KEYS)})
     with ThreadPoolExecutor(len(clients)) as threads:
-        sessions = threads.map(session, itertools.count(), clients, itertools.repeat(clients))
+        numbers = range(len(clients))
+        sessions = threads.map(lambda one: session(one, clients[one], clients, first.token), numbers)
         return dict(enumerate(itertools.chain.from_iterable(sessions), 1))
 
 
@@ -99,7 +104,7 @@ def test_on_one_node(
 def test_over_nodes(
     cluster_of: Callable[..., Cluster], clients_of: Callable[[Daemon], list[aft.Client]]
 ) -> None:
-    cluster = cluster_of(2, *PORTS)
+    cluster = cluster_of(2, "--collect-garbage=false", *PORTS)
     cluster.wait_until_grown_up()
     clients = [client for node in cluster for client in clients_of(node.daemon)]
     check(clients)

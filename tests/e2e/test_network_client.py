@@ -105,10 +105,9 @@ def test_a_cancelled_start_leaves_no_transaction(way: str, start: Callable[..., 
     async def main() -> None:
         async with aft.aio.AsyncClient(daemon.url(way), deadline=120) as client:
             daemon.pause()
-            threads = threading.active_count()
             starting = asyncio.create_task(client.transaction().__aenter__())
             await asyncio.sleep(0)
-            until(lambda: threading.active_count() > threads)
+            until(lambda: any(one.name.startswith("aft-network") for one in threading.enumerate()), 60)
             # The loop is free, although the sidecar does not answer.
             await asyncio.wait([starting], timeout=0.2)
             starting.cancel()

@@ -33,7 +33,11 @@ def test_the_responses_are_as_described(start: Callable[..., Daemon], place: Pat
     daemon = start("--storage=memory", "--http=127.0.0.1:0", "--txn-timeout=2s")
     (place / "schemathesis.toml").write_text(SETTINGS)
     options = [f"--checks={','.join(CHECKS)}", f"--max-examples={EXAMPLES}", f"--seed={SEED}"]
-    options += ["--phases=examples,fuzzing,stateful", "--suppress-health-check=all", "--request-timeout=120"]
+    options += [
+        "--phases=examples,fuzzing,stateful",
+        "--suppress-health-check=all",
+        "--request-timeout=120",
+    ]
     command = [str(PROGRAM), "run", f"{daemon.url('http')}/openapi.json", "--no-color", *options]
     done = subprocess.run(command, cwd=place, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
