@@ -129,6 +129,8 @@ pub enum Flaw {
     Forgetful,
     /// Anna does not keep which version of a key is the latest.
     Headless,
+    /// On Anna, published values have no mark, so they look like the values of other programs.
+    Unmarked,
     /// A transaction that migrates to another node loses its read set.
     Amnesic,
     /// The read sets of two branches are not compared when the branches are merged.
@@ -209,6 +211,8 @@ pub enum StoreKind {
     DynamoDb,
     /// The real backend of the store in Redis, with its Lua scripts, over a simulated server.
     Redis,
+    /// The same over a simulated Redis cluster. In every second run, the store has isolation levels.
+    RedisCluster,
 }
 
 impl Default for Options {

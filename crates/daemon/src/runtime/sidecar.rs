@@ -20,6 +20,7 @@ use super::reload::{self, ConfigFile, Loaded};
 use super::signals::{self, Signals};
 use super::store_health::{self, MonitoredStore};
 use super::store_tasks;
+use super::systemd;
 use super::worker::{Command, Handle, Worker, WorkerError};
 use crate::config::{Config, ConsistencyKind, DEFAULT_ADMIN};
 use crate::frontend::ipc::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
@@ -199,6 +200,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         keys_max: config.limits.keys_max,
         client_txn_max: (config.limits.txn_max / CLIENT_SHARE).max(CLIENT_TXN_MIN),
         request_timeout: ANSWERED_WITHIN,
+        retry_window: config.transactions.retry_window,
         guards: guards(config, &*store),
     };
     let frontend = Frontend::bind(directory, &mut sockets, config.node_address(), limits)?;
@@ -215,6 +217,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     runtime.spawn(store_health::watch(monitored.clone()));
     let worker = Worker::new(node, frontend, peers, sockets, monitored.clone(), clock, history);
     let handle = worker.handle();
+    runtime.spawn(systemd::feed_watchdog(handle.clone()));
     let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
     if let Some((listener, _)) = admin {
         let about = serde_json::json!({
