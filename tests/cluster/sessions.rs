@@ -162,3 +162,25 @@ fn a_token_holds_after_a_migration_to_a_node_without_gossip() {
     assert!(cluster.go_on(2, &txn, 1).is_ok());
     assert_eq!(cluster.get(2, &txn, &["k"]), Ok(vec![some("v")]));
 }
+
+/// A session carries its tokens into each transaction. If each migration waited for the log, the waits would add up.
+#[test]
+fn a_node_waits_only_once_for_the_log_because_of_a_collected_commit() {
+    let mut cluster = Cluster::with(2, NodeConfig { collects: true, ..NodeConfig::default() });
+    let token = cluster.write(0, &[("k", "one")]).expect("a token");
+    cluster.write(0, &[("k", "two")]);
+    cluster.write(0, &[("other", "1")]);
+    cluster.pass_following(Duration::from_secs(60));
+    assert!(cluster.stored(&token).keys.is_empty(), "the commit was collected");
+
+    let txn = cluster.begin_after(0, vec![token.clone()]).expect("a start");
+    let upstream = address(0);
+    let first = cluster.send_request(1, |request_id| Event::Continue { request_id, txn, upstream });
+    cluster.pass_following(Duration::from_secs(2));
+    assert!(matches!(cluster.answer(first), ClientReply::Continued));
+
+    // From here on, no node reads the log.
+    let txn = cluster.begin_after(0, vec![token]).expect("a start");
+    assert_eq!(cluster.go_on(1, &txn, 0), Ok(()));
+    assert_eq!(cluster.get(1, &txn, &["k"]), Ok(vec![some("two")]));
+}

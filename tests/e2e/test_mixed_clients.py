@@ -104,7 +104,7 @@ def test_on_one_node(
 def test_over_nodes(
     cluster_of: Callable[..., Cluster], clients_of: Callable[[Daemon], list[aft.Client]]
 ) -> None:
-    cluster = cluster_of(2, "--collect-garbage=false", *PORTS)
+    cluster = cluster_of(2, *PORTS)
     cluster.wait_until_grown_up()
     clients = [client for node in cluster for client in clients_of(node.daemon)]
     check(clients)

@@ -151,6 +151,11 @@ impl Node {
         self.parts.are_idle()
     }
 
+    /// Whether a client has begun to wait for a log scan since the last call. The driver should start the next scan soon.
+    pub fn take_log_scan_wish(&mut self) -> bool {
+        self.transactions.replication.take_log_scan_wish()
+    }
+
     /// User keys whose values are in the cache, in any order. A key appears once for each cached version.
     pub fn cached_keys(&self) -> Vec<Key> {
         self.parts.transactions.replication.values.keys()

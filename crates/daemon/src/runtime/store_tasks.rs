@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::clock::Clock;
 use super::log_on_change::LogOnChange;
@@ -18,6 +18,8 @@ use aft_storage::{LogPosition, LogScope, Storage};
 
 /// Pause after the end of the commit log was reached, before the log is read again.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// The same pause while a client waits for the log.
+const FOLLOW_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
 
@@ -67,7 +69,9 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
         }
         if is_end {
             begins = true;
-            sleep(FOLLOW_INTERVAL).await;
+            sleep(FOLLOW_INTERVAL_MIN).await;
+            let rest = FOLLOW_INTERVAL.saturating_sub(FOLLOW_INTERVAL_MIN);
+            _ = timeout(rest, worker.log_scan_wanted()).await;
         }
     }
 }

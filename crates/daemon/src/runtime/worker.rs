@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crossbeam::queue::SegQueue;
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::clock::Clock;
 use super::counters::{Counters, SocketStatus};
@@ -70,6 +70,7 @@ pub(super) enum Command {
 pub(super) struct Handle {
     commands: Arc<SegQueue<Command>>,
     wake: Arc<Wake>,
+    log_scan_wish: Arc<Notify>,
 }
 
 impl Handle {
@@ -94,6 +95,11 @@ impl Handle {
         let (sender, receiver) = oneshot::channel();
         self.send(Command::LogScanStarted(sender));
         let _ = receiver.await;
+    }
+
+    /// Returns when a client waits for the next scan of the log.
+    pub(super) async fn log_scan_wanted(&self) {
+        self.log_scan_wish.notified().await;
     }
 
     /// The status of the node and of the sockets. `None` if the worker has ended.
@@ -127,6 +133,7 @@ pub(super) struct Worker {
     history: Option<HistoryWriter>,
     commands: Arc<SegQueue<Command>>,
     wake: Arc<Wake>,
+    log_scan_wish: Arc<Notify>,
     effects: Vec<Effect>,
     /// Time at which a draining worker ends in any case. `None` if the worker does not drain.
     drain_until: Option<Duration>,
@@ -173,6 +180,7 @@ impl Worker {
             history,
             commands: Arc::new(SegQueue::new()),
             wake,
+            log_scan_wish: Arc::default(),
             effects: Vec::new(),
             drain_until: None,
             share_until: Duration::ZERO,
@@ -191,7 +199,11 @@ impl Worker {
     }
 
     pub(super) fn handle(&self) -> Handle {
-        Handle { commands: self.commands.clone(), wake: self.wake.clone() }
+        Handle {
+            commands: self.commands.clone(),
+            wake: self.wake.clone(),
+            log_scan_wish: self.log_scan_wish.clone(),
+        }
     }
 
     /// Serves until the worker is drained. `local_runtime` is a runtime without threads: the worker runs its tasks, and
@@ -215,6 +227,9 @@ impl Worker {
             if !busy {
                 self.wake.may_sleep();
                 busy = self.serve_commands() | self.serve_store();
+            }
+            if self.node.take_log_scan_wish() {
+                self.log_scan_wish.notify_one();
             }
             let timeout = if busy || self.is_done() { Duration::ZERO } else { self.sleep_for() };
             self.sockets.wait(Some(timeout), &mut readable);

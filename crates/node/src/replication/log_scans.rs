@@ -12,6 +12,8 @@ pub(super) struct LogScans {
     completed: Option<Duration>,
     /// Start time of the running log scan, if one runs.
     running: Option<Duration>,
+    /// Whether a client waits for the next log scan, and the driver does not know that yet.
+    is_wanted: bool,
 }
 
 impl Replication {
@@ -25,6 +27,15 @@ impl Replication {
             self.log_scans.completed = Some(began);
             self.doubt_before(turn, began);
         }
+    }
+
+    /// Notes that a client waits for the next log scan.
+    pub(crate) fn want_log_scan(&mut self) {
+        self.log_scans.is_wanted = true;
+    }
+
+    pub(crate) fn take_log_scan_wish(&mut self) -> bool {
+        std::mem::take(&mut self.log_scans.is_wanted)
     }
 
     /// Whether a log scan has ended that began at `time` or later.

@@ -120,6 +120,11 @@ impl Replication {
         self.superseded.note(&(token.attempt.transaction_id(), token.at));
     }
 
+    /// Whether this node has noted that newer versions have superseded the whole commit of a session token.
+    pub(crate) fn is_superseded(&self, token: &SessionToken) -> bool {
+        self.superseded.has(&(token.attempt.transaction_id(), token.at))
+    }
+
     /// Whether this node knows the commit of a session token, or a newer version for each of its keys. Another node's
     /// claim that it has announced the commit is not enough.
     pub(crate) fn is_readable(&self, token: &SessionToken) -> bool {
@@ -127,7 +132,7 @@ impl Replication {
         let base = token.attempt.transaction_id();
         let made_here = |(origin, _): &(Origin, u64)| *origin == self.config.origin();
         self.seen_commits.has(&base)
-            || self.superseded.has(&(base, token.at))
+            || self.is_superseded(token)
             || token.place.as_ref().is_some_and(made_here)
     }
 

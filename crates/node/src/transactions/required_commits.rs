@@ -22,7 +22,11 @@ impl Transactions {
         txn: &AttemptId,
         then: AfterMigration,
     ) {
-        let unknown = self.attempts.get(txn).and_then(|attempt| {
+        let unknown = self.attempts.get_mut(txn).and_then(|attempt| {
+            // For a superseded commit, the store would give the same answer again, which must wait for another log scan.
+            attempt.required.retain(|_, required| {
+                required.commit.is_some() || !self.replication.is_superseded(&required.token)
+            });
             let unknown = attempt.required.values().find(|required| required.commit.is_none());
             unknown.map(|required| required.token.clone())
         });
@@ -36,7 +40,7 @@ impl Transactions {
         self.store_ops.send(turn, request, continuation, Some(within));
     }
 
-    /// Handles a required commit that the store has forgotten. This node knows the newer versions that superseded it.
+    /// Handles a required commit whose versions have left the store. This node knows the newer versions that superseded it.
     pub(super) fn shown_superseded(
         &mut self,
         turn: &mut Turn<'_>,
@@ -63,9 +67,9 @@ impl Transactions {
         self.note_outcome(turn, &token.attempt.transaction_id(), outcome);
         let commit = match outcome {
             Outcome::Committed(commit) if !commit.keys.is_empty() => Some(commit),
-            // Either newer versions superseded the whole commit, and this node knows them by now, or the commit never
-            // existed.
-            Outcome::Committed(_) | Outcome::Aborted => None,
+            // Newer versions superseded the whole commit, and this node knows them by now.
+            Outcome::Committed(_) => return self.shown_superseded(turn, txn, token, then),
+            Outcome::Aborted => None,
         };
         if let Some(attempt) = self.attempts.get_mut(txn) {
             attempt.required_found(token, commit);

@@ -27,7 +27,10 @@ impl Transactions {
                     self.ask_once_more(turn, id);
                 }
             }
-            None if self.must_read_log(turn, id, &result) => self.ask_once_more(turn, id),
+            None if self.must_read_log(turn, id, &result) => {
+                self.replication.want_log_scan();
+                self.ask_once_more(turn, id);
+            }
             None => {
                 if let Some(op) = self.store_ops.close(turn, id) {
                     self.store_answered(turn, op, result);
