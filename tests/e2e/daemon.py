@@ -62,6 +62,10 @@ class Served:
     def logged(self) -> str:
         return self.log.read_text(errors="replace")
 
+    def wait_for_log(self, text: str) -> None:
+        """Wait until the log has this text. A thread writes the log, so an answer may come first."""
+        until(lambda: text in self.logged())
+
     @property
     def admin_address(self) -> str:
         match = re.search(r"admin=(\S+)", self.ready)

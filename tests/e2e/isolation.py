@@ -93,7 +93,7 @@ def loses_updates(transactions: dict[int, Transaction]) -> bool:
 def is_serializable(transactions: dict[int, Transaction]) -> bool:
     """Whether the serialization graph has no cycle (Adya, 1999).
 
-    Each transaction must have read the keys that it writes. Then the reads tell the order of the versions.
+    Each transaction must have read the keys that it writes. Then the reads order the versions.
     """
     writer = {(k, v): n for n, t in transactions.items() for k, v in t.writes.items()}
     following = overwriters(transactions)

@@ -92,7 +92,7 @@ def test_what_is_no_request_ends_the_connection(
         with pytest.raises((Ended, ConnectionResetError)):
             bad.receive("")
     assert daemon.counter("aft_bad_requests_total") == 1
-    assert why in daemon.logged()
+    daemon.wait_for_log(why)
     assert raw.start().id, "other clients are served"
 
 

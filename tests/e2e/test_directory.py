@@ -71,8 +71,9 @@ def test_a_directory_that_all_may_write_to_is_warned_of(
     (place / "ipc").chmod(mode)
     daemon = launch("--storage", "memory").wait_until_ready()
     assert serves(daemon)
+    daemon.wait_for_log("every user of this machine can")
     assert daemon.logged().count("every user of this machine can") == 1
-    assert f"{mode:04o}" in daemon.logged()
+    daemon.wait_for_log(f"{mode:04o}")
 
 
 def test_a_directory_of_its_own_is_not_warned_of(daemon: Daemon) -> None:

@@ -79,7 +79,7 @@ def answers(daemon: Daemon) -> bool:
 def test_too_few_descriptors_are_refused(launch: Callable[..., Daemon]) -> None:
     daemon = launch("--storage", "memory", on=limited(LIMIT - 1))
     assert daemon.process.wait(20) == 64
-    assert f"{LIMIT} are needed" in daemon.logged()
+    daemon.wait_for_log(f"{LIMIT} are needed")
 
 
 @pytest.mark.parametrize("says", [b"", GREETING, GREETING + READY, b"rubbish" * 20])

@@ -54,7 +54,7 @@ class Check:
         why = f"was written by a newer aft (format {found}, this aft reads {reads}); upgrade this aft"
         daemon = self.launch(*self.options)
         assert daemon.process.wait(20) != 0
-        assert why in daemon.logged()
+        daemon.wait_for_log(why)
 
 
 def test_the_embedded_store(place: Path, launch: Callable[..., Daemon]) -> None:
@@ -205,6 +205,7 @@ def test_gossip_of_a_newer_node_is_refused_and_not_misread(cluster: Cluster) -> 
         newer = aft.TransactionList(origin="10.0.0.8", incarnation="x", first=1, last=1, protocol=2)
         peer.send(node, GOSSIP, newer)
     until(lambda: 'aft_peer_messages_bad_total{why="newer_protocol"} 3' in node.daemon.admin("/metrics"))
+    node.daemon.wait_for_log("version 2 of the protocol")
     lines = [line for line in node.daemon.logged().splitlines() if "version 2 of the protocol" in line]
     assert len(lines) == 1, "the log has one line for each node"
     assert "10.0.0.8" in lines[0]

@@ -108,4 +108,4 @@ def test_only_clients_with_a_certificate_and_a_token_come_in(
 def test_a_port_for_other_machines_needs_a_proof(launch: Callable[..., Daemon]) -> None:
     daemon = launch("--storage", "memory", "--grpc=0.0.0.0:0")
     assert daemon.process.wait(10) == 64
-    assert "--insecure-listen" in daemon.logged()
+    daemon.wait_for_log("--insecure-listen")

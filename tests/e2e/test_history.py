@@ -132,15 +132,21 @@ def test_last_writer_wins_is_not_read_atomic(start: Callable[..., Daemon], place
     [("read-atomic", True, False), ("update-atomic", False, False), ("serializable", False, True)],
 )
 def test_each_level_has_its_own_anomalies_and_no_others(
-    start: Callable[..., Daemon], place: Path, level: aft.Isolation, has_lost_updates: bool, has_serial_order: bool
+    start: Callable[..., Daemon],
+    place: Path,
+    level: aft.Isolation,
+    has_lost_updates: bool,
+    has_serial_order: bool,
 ) -> None:
     """In each round, four transactions read two keys each before any of them writes one of its keys."""
     daemon = start("--history", str(place / "history"))
     dice = random.Random(1)
-    with aft.Client(daemon.ipc, isolation=level) as client:
+    with contextlib.ExitStack() as opened:
+        # A client is a session, and the transactions of a session do not overlap.
+        clients = [opened.enter_context(aft.Client(daemon.ipc, isolation=level)) for _ in range(4)]
         for _ in range(30):
             with contextlib.ExitStack() as running:
-                for _ in range(4):
+                for client in clients:
                     running.enter_context(contextlib.suppress(aft.Conflict))
                     txn = running.enter_context(client.transaction())
                     read, written = dice.sample(["a", "b", "c"], 2)

@@ -121,7 +121,9 @@ def on_dynamodb(
 
 
 @pytest.mark.parametrize("counters", [1, 10])
-@pytest.mark.parametrize("store", ["on_embedded", "on_redis", "on_redis_cluster", "on_postgres", "on_dynamodb"])
+@pytest.mark.parametrize(
+    "store", ["on_embedded", "on_redis", "on_redis_cluster", "on_postgres", "on_dynamodb"]
+)
 def test_no_increment_of_a_contended_counter_is_lost(
     store: str, counters: int, request: pytest.FixtureRequest
 ) -> None:
@@ -144,7 +146,9 @@ def test_no_increment_of_a_contended_counter_is_lost(
 
 
 @pytest.mark.parametrize("store", ["on_embedded", "on_redis", "on_postgres"])
-def test_a_serializable_bank_always_has_the_same_total(store: str, request: pytest.FixtureRequest) -> None:
+def test_a_serializable_bank_always_has_the_same_total(
+    store: str, request: pytest.FixtureRequest
+) -> None:
     sidecars: Sidecars = request.getfixturevalue(store)
     first = sidecars.clients[0]
     first.put_many(dict.fromkeys(ACCOUNTS, b"100"))

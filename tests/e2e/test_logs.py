@@ -40,7 +40,7 @@ def test_each_kind_of_trouble_is_logged_once_a_second(daemon: Daemon, raw: Raw) 
         logged = times(daemon.logged(), f'kind="{kind}"')
         assert len(logged) >= 2, f"{kind} is logged although another kind was logged at the same time"
         assert all(later - earlier > 0.99 for earlier, later in pairwise(logged))
-    assert "lines like the next one were not logged" in daemon.logged()
+    daemon.wait_for_log("lines like the next one were not logged")
 
 
 def test_a_damaged_commit_is_called_so(
@@ -102,5 +102,5 @@ def test_only_a_terminal_shows_colours(
     assert ESCAPE in on_terminal(place, NO_COLOR="")
     assert ESCAPE not in on_terminal(place, NO_COLOR="1")
     daemon = launch("--storage", "memory").wait_until_ready()
-    assert "every user" in daemon.logged()
+    daemon.wait_for_log("every user")
     assert ESCAPE not in daemon.logged()

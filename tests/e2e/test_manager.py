@@ -263,6 +263,7 @@ def test_garbage_does_no_harm(manager: Manager, join: Callable[..., Node]) -> No
         hasty.close(linger=0)
     until(lambda: manager.status()["bad_messages"] > 50)
     assert manager.ask() == [nodes[0].name]
+    manager.process.wait_for_log("bad message")
     lines = manager.process.logged().count("bad message")
     assert 1 <= lines <= 20, "bad messages are logged at most once a second"
 
@@ -292,7 +293,7 @@ def test_a_commit_that_was_not_told_is_found(manager: Manager, join: Callable[..
     assert witness.raw.get(["k", "l"]) == {"k": b"not announced", "l": b"too"}
     assert manager.status()["commits_found"] == 1
     assert manager.process.counter("aft_manager_commits_found_total") == 1
-    assert dying.name in manager.process.logged()
+    manager.process.wait_for_log(dying.name)
     # The node's next incarnation writes the commit into its own log again. The manager ignores the copy.
     logged = manager.status()["commits_logged"]
     dying.restart()
@@ -380,7 +381,7 @@ def test_the_peers_are_read_again(node: Callable[..., Node], place: Path, names:
         until(lambda: one.daemon.logged().count(logged) > before)
 
     reload(f'peer = "{first.name}"\ntxn-max = 77\n', "the peers have changed")
-    assert "txn-max" in one.daemon.logged(), "the log names the options that need a restart"
+    one.daemon.wait_for_log("txn-max")  # The log names the options that need a restart.
     until(lambda: members(one) == [first.name])
     one.raw.write({"k": b"v"})
     until_heard(first, one, 1)

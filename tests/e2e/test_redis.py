@@ -135,7 +135,7 @@ def test_a_server_that_comes_later(serve: Callable[..., Redis], launch: Callable
     with Raw(daemon.wait_until_ready().ipc) as raw:
         raw.write({"k": b"v"})
         assert raw.get("k") == {"k": b"v"}
-    assert "neither an append-only file nor replicas" in daemon.logged()
+    daemon.wait_for_log("neither an append-only file nor replicas")
 
 
 def test_options_that_make_no_sense(serve: Callable[..., Redis], place: Path) -> None:
@@ -254,15 +254,17 @@ def test_a_server_that_begins_to_lose_data(
         until(lambda: readiness(daemon) == (True, "ok"))
         raw.write({"k": b"after"})
         assert raw.get("k") == {"k": b"after"}
+    daemon.wait_for_log("commits are safe again")
     assert daemon.logged().count("commits are refused") == 1
     assert daemon.logged().count("commits are safe again") == 1
-    assert "accepted by redis-accept-risk" in accepting.logged()
+    accepting.wait_for_log("accepted by redis-accept-risk")
 
 
 def test_persistence_that_ends_while_running(redis: Redis, start: Callable[..., Daemon]) -> None:
     daemon = start(*on(redis))
     redis.cli("CONFIG", "SET", "appendonly", "no")
     until(lambda: is_risky(daemon, "redis_is_volatile"))
+    daemon.wait_for_log("neither an append-only file nor replicas")
     assert daemon.logged().count("neither an append-only file nor replicas") == 1
     assert readiness(daemon) == (True, "ok")
     with Raw(daemon.ipc) as raw:

@@ -45,7 +45,7 @@ def test_a_drain_says_what_it_waits_for(daemon: Daemon, raw: Raw) -> None:
     tids = [raw.start().id for _ in range(3)]
     daemon.process.terminate()
     until(lambda: "SIGTERM: waiting at most 5 s" in daemon.logged())
-    assert "transactions=3" in daemon.logged()
+    daemon.wait_for_log("transactions=3")
     for tid in tids:
         raw.end(tid)
     assert daemon.process.wait(DRAIN) == 0
@@ -60,4 +60,4 @@ def test_a_second_signal_ends_the_drain(daemon: Daemon, raw: Raw, second: signal
     daemon.process.send_signal(second)
     assert daemon.process.wait(DRAIN) == 0
     assert time.monotonic() - begun < DRAIN / 2
-    assert f"{second.name} again: ending at once" in daemon.logged()
+    daemon.wait_for_log(f"{second.name} again: ending at once")

@@ -47,12 +47,15 @@ class Service(Protocol):
 
     def start(self, id: str | None, after: Sequence[bytes], until: float) -> Started:  # noqa: A002
         """Begin an attempt that reads the commits ``after``."""
+        ...
 
     def migrate(self, attempt: str, upstream: str, until: float) -> str:
         """Continue an attempt here. Returns the address of this node."""
+        ...
 
     def get(self, attempt: str | None, keys: Sequence[str], until: float) -> dict[str, Item]:
         """Read keys."""
+        ...
 
     def put(
         self, attempt: str | None, values: Mapping[str, bytes], lifetime: Lifetime, until: float
@@ -61,18 +64,23 @@ class Service(Protocol):
 
     def scan(self, scan: Scan, until: float) -> Page:
         """List one page of keys."""
+        ...
 
     def commit(self, attempt: str, nodes: Sequence[str], isolation: Level, until: float) -> bytes:
         """Commit an attempt. Returns the commit."""
+        ...
 
     def abort(self, attempt: str, until: float) -> bytes | None:
         """Abort an attempt. Returns the commit, if its id has committed before."""
+        ...
 
     def outcome(self, id: str, keep_open: bool, until: float) -> bytes | None:  # noqa: A002
         """Find the commit of an id or of one of its successors."""
+        ...
 
     def limits(self, until: float) -> Limits:
         """Ask what the sidecar can do."""
+        ...
 
     def close(self) -> None:
         """Close all connections. No call is in progress."""

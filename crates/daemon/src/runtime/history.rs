@@ -7,7 +7,7 @@
 //! - A value stands for a version. 0 means that the key was missing. A transaction that finds a value later has no line
 //!   for the earlier reads of the missing key.
 //! - A session is all transactions that were started from one reply address. They are written in the order in which
-//!   they ended.
+//!   they ended. A checker takes this for their order, so the transactions of one client must not overlap.
 //! - Session 0 wrote the versions that were in the store before the history began.
 
 use std::collections::HashMap;
