@@ -153,7 +153,7 @@ impl Node {
 
     /// Whether a client has begun to wait for a log scan since the last call. The driver should start the next scan soon.
     pub fn take_log_scan_wish(&mut self) -> bool {
-        self.transactions.replication.take_log_scan_wish()
+        self.parts.transactions.replication.take_log_scan_wish()
     }
 
     /// User keys whose values are in the cache, in any order. A key appears once for each cached version.
