@@ -123,12 +123,12 @@ async fn a_deleted_key_leaves_with_its_claims() {
         while !store.sweep(&sweep).await.expect("a sweep in full memory").end {}
     }
     server.cli(&["CONFIG", "SET", "maxmemory", "0"]);
-    // Its claim may have gone with the key. No outcome has expired in the partition of its id.
-    let late = store.commit(batch("late", 1, 7)).await;
-    assert!(matches!(late, Err(StorageError::Forgotten(_))), "{late:?}");
     let listed = store.keys(&KeyRange::default(), 10).await.expect("keys").keys;
     assert_eq!(listed, [both.commit.keys[1].key.clone()]);
     assert_eq!(hashes(&server, "claims").len(), 1, "only the other key has claims");
+    // Its claim may have gone with the key. No outcome has expired in the partition of its id.
+    let late = store.commit(batch("late", 1, 7)).await;
+    assert!(matches!(late, Err(StorageError::Forgotten(_))), "{late:?}");
     commit(&store, &relying_on(None, batch("again", 1, 200))).await;
     assert_eq!(store.keys(&KeyRange::default(), 10).await.expect("keys").keys.len(), 2);
 }
