@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import Any
 
 import aft
@@ -245,3 +246,27 @@ def test_two_lengths_of_one_body_are_refused(daemon: Daemon) -> None:
         assert answer.startswith(b"HTTP/1.1 400 "), answer
         assert answer.count(b"HTTP/1.1 ") == 1, "the connection ends after the refusal"
     assert Http(daemon)("GET", path_of("a")).status == 404
+
+
+def test_bodies_that_never_end_hinder_nobody(daemon: Daemon, call: Http) -> None:
+    host, port = port_of(daemon).split(":")
+    chunk = b"10000\r\n" + bytes(0x10000) + b"\r\n"
+
+    def send_a_gigabyte(stream: socket.socket) -> None:
+        for _ in range((1 << 30) // len(chunk)):
+            stream.sendall(chunk)
+
+    with ExitStack() as streams:
+
+        def begin() -> socket.socket:
+            stream = streams.enter_context(socket.create_connection((host, int(port)), 20))
+            stream.sendall(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n")
+            stream.sendall(b"Transfer-Encoding: chunked\r\n\r\n" + chunk)
+            return stream
+
+        for _ in range(100):
+            begin()
+        with pytest.raises(ConnectionError):
+            send_a_gigabyte(begin())
+        assert call("GET", path_of("b")).status == 404
+    assert call("GET", path_of("a")).status == 404, "a part of a body is no value"
