@@ -228,10 +228,10 @@ async fn a_token_opens_its_keys_only() {
     let anonymous = get(&mut client, "", &["order/1"]).await.unwrap_err();
     assert_failed(&anonymous, ErrorCode::Unauthenticated);
 
-    // The sidecar reads the file again.
+    // The sidecar reads the file again. Without pauses, it would take the refused requests for a flood, and end the connection.
     std::fs::write(&tokens, entry("new", "")).unwrap();
     while ask(&mut client, "new", "order/1", false).await.is_some() {
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(
         ask(&mut client, "orders", "order/1", false).await,

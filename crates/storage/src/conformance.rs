@@ -166,6 +166,10 @@ impl StoreUnderTest {
             );
             position = page.next;
             if page.end {
+                if self.store.profile().log_repeats_commits {
+                    let mut seen = BTreeSet::new();
+                    commits.retain(|commit| seen.insert(commit.version.clone()));
+                }
                 self.order(&mut commits);
                 return (commits, position);
             }
@@ -178,7 +182,6 @@ impl StoreUnderTest {
         let mut commits = self.log(position).await.0;
         if self.store.profile().log_repeats_commits {
             commits.retain(|commit| of.iter().any(|batch| batch.commit == *commit));
-            commits.dedup();
             let mut live = Vec::new();
             for commit in commits {
                 let outcome = self.outcome(&commit.version.writer.transaction_id()).await;
