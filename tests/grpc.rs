@@ -217,7 +217,9 @@ async fn a_token_opens_its_keys_only() {
         put.metadata_mut().insert("authorization", header);
         *get.metadata_mut() = put.metadata().clone();
         let failed = if writes { client.put(put).await.err() } else { client.get(get).await.err() };
-        failed.map(|status| status.get_details_error_info().unwrap().reason)
+        failed.map(|status| {
+            status.get_details_error_info().map_or_else(|| status.to_string(), |info| info.reason)
+        })
     };
     let code = |code: ErrorCode| Some(code.name().to_owned());
     assert_eq!(ask(&mut client, "orders", "order/1", true).await, None);
