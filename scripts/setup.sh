@@ -98,8 +98,9 @@ need_tools() {
 # Makes a virtual environment with the Python client; an argument names extra requirements.
 need_python() {
     # An environment made by another Python, or for another folder, does not work.
+    # A patch of Python does not count: the installation of python3-venv below may bring one.
     local made_for
-    made_for="$(python3 -c 'import sys; print(sys.version, sys.executable)') $venv"
+    made_for="$(python3 -c 'import sys; print(*sys.version_info[:2], sys.executable)') $venv"
     if [ "$(cat "$venv/made-for" 2>/dev/null)" != "$made_for" ] || ! "$venv/bin/python" -c '' 2>/dev/null; then
         say "Making a Python environment in $venv"
         mkdir -p "$target"

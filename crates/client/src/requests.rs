@@ -140,8 +140,9 @@ impl Client {
         self.way.continue_from(&self.stored(attempt)?, upstream).await
     }
 
-    /// Commits an attempt, together with the branches on other nodes. After [`ErrorCode::OutcomeUnknown`], send the same
-    /// commit again. The error [`ErrorCode::AlreadyCommitted`] says that another attempt at the id has taken effect.
+    /// Commits an attempt, together with the branches on other nodes. After
+    /// [`OutcomeUnknown`](crate::ErrorCode::OutcomeUnknown), send the same commit again. The error
+    /// [`AlreadyCommitted`](crate::ErrorCode::AlreadyCommitted) says that another attempt at the id has taken effect.
     pub async fn commit(
         &self,
         attempt: &str,
