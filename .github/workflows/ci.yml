@@ -76,22 +76,18 @@ jobs:
       - if: failure()
         run: docker compose logs
 
-  # The oldest system that is offered, because the packages need the glibc of their build or a newer one.
   packages:
     name: Packages, built twice
     if: github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v7.0.1
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: scripts/release
-      - run: CARGO_TARGET_DIR="$RUNNER_TEMP/again" scripts/release
-      - run: diff target/dist/SHA256SUMS "$RUNNER_TEMP/again/dist/SHA256SUMS"
-      - name: The service starts, and serves
-        run: |
-          sudo apt-get install --yes ./target/dist/*.deb
-          sudo aft put --ipc-dir /run/aft greeting hello
+      - run: git clone . "$RUNNER_TEMP/again" && "$RUNNER_TEMP/again/scripts/release"
+      - run: diff target/dist/SHA256SUMS "$RUNNER_TEMP/again/target/dist/SHA256SUMS"
+      - run: sudo scripts/check-release
 
   # Also at night: a new advisory can concern a dependency that did not change.
   advisories:

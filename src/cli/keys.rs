@@ -213,7 +213,8 @@ impl Common {
 fn advice(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::SidecarUnavailable => {
-            "Start a sidecar (aft dev), or name its directory with --ipc-dir or AFT_IPC_DIR"
+            "Start a sidecar (aft dev), or name its directory with --ipc-dir or AFT_IPC_DIR. \
+             Your user must own that directory, or be in its group"
         }
         ErrorCode::OutcomeUnknown => {
             "Repeat the command if it has an --id. Otherwise read the keys to learn the outcome"

@@ -115,3 +115,22 @@ def test_another_program_is_not_packed(place: Path) -> None:
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (ended.returncode, list(place.iterdir())) == (1, [])
     assert "but this tree is aft" in ended.stderr
+
+
+def test_a_program_that_needs_a_newer_glibc_is_not_packed(place: Path) -> None:
+    """A small program in C keeps this test short."""
+    for name in ("cargo", "cc", "objcopy"):
+        program(name)
+    version = output(BINARY, "--version").strip()
+    (place / "aft.c").write_text(
+        "#include <stdio.h>\n#include <sys/random.h>\n#include <sys/stat.h>\n"
+        "int main(int count, char **words) {\n"
+        "    if (count > 2 && words[1][0] == 'm') mkdir(words[2], 0700);\n"
+        f'    puts("{version}");\n'
+        "    return getentropy(&count, 1);\n}\n"
+    )
+    output("cc", "-o", "aft", "aft.c", cwd=place)
+    command = [sys.executable, str(ROOT / "scripts/package"), "--glibc", "2.17", "aft", "out"]
+    ended = subprocess.run(command, cwd=place, capture_output=True, text=True, check=False)
+    assert (ended.returncode, list(place.glob("out/*manylinux*"))) == (1, [])
+    assert "must run on glibc 2.17, but it fits only manylinux_2_" in ended.stderr
