@@ -116,6 +116,8 @@ impl Connections {
             && close_oldest(&mut open, |usage| usage.bytes > 0)
         {
             tracing::warn!(
+                event = "network.memory_full",
+                code = "OVERLOADED",
                 "closed a network connection, because requests and responses hold more than {} MiB",
                 TRANSFER_BYTES_MAX >> 20
             );

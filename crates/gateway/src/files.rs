@@ -56,10 +56,11 @@ impl<T> FromFiles<T> {
         match parsed {
             Ok(value) => {
                 state.value = Arc::new(value);
-                tracing::info!("{files}: the new content is in use");
+                tracing::info!(event = "file.reloaded", "{files}: the new content is in use");
             }
             Err(why) => {
                 tracing::error!(
+                    event = "file.invalid",
                     "{files}: the old content stays in use, as the new one is not valid: {why}"
                 );
             }

@@ -187,6 +187,8 @@ impl<K: KeyValue> AnnaStore<K> {
             // Reads may work while some replicas cannot be written. The first commit then waits for the registration.
             Err(StorageError::Unconfirmed(why)) => {
                 tracing::warn!(
+                    event = "log.not_registered",
+                    code = "STORE_UNAVAILABLE",
                     "commits wait until Anna confirms the registration of the commit log: {why}"
                 );
             }
@@ -324,7 +326,10 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     ) -> Result<(), StorageError> {
         let put = self.put_plain(key, version, value).await;
         if let Err(StorageError::Unsuitable(why)) = &put {
-            tracing::warn!("cannot publish the value of {key} as a plain value: {why}");
+            tracing::warn!(
+                event = "anna.not_published",
+                "cannot publish the value of {key} as a plain value: {why}"
+            );
         }
         put?;
         match self.log.published(&version.writer) {

@@ -245,7 +245,7 @@ async fn read_bucket(
         Err(StorageError::Damaged(why)) => {
             let damaged = u64::from(seen.damaged == 0);
             if damaged > 0 {
-                tracing::error!("{why}");
+                tracing::error!(event = "log.entry_damaged", "{why}");
             }
             let seen = Seen { damaged: seen.damaged.max(1), ..seen };
             return Ok(Some(Part { seen, damaged, ..Part::default() }));
@@ -269,6 +269,7 @@ async fn read_bucket(
                 part.seen.damaged += 1;
                 if part.seen.damaged > seen.damaged {
                     tracing::error!(
+                        event = "log.entry_damaged",
                         "cannot read an entry in bucket {:?} of the commit log: {why}",
                         log.bucket(number)
                     );
@@ -333,6 +334,7 @@ pub(super) async fn resolve(
                 // The outcome contains the same record, so continue there.
                 Err(StorageError::Damaged(why)) => {
                     tracing::error!(
+                        event = "log.entry_repaired",
                         "read a damaged entry of the commit log from its outcome instead: {why}"
                     );
                 }

@@ -62,6 +62,7 @@ impl<K: KeyValue> AnnaStore<K> {
                 }
                 Err(StorageError::Damaged(why)) => {
                     tracing::warn!(
+                        event = "log.not_taken_over",
                         "cannot take over a damaged log; the next start tries again: {why}"
                     );
                     damaged.push(log.clone());

@@ -52,7 +52,7 @@ impl AckWatermark {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let missing = path.display();
-                tracing::warn!(%missing, "not checking whether all acknowledged batches exist");
+                tracing::warn!(event = "embedded.watermark_missing", %missing, "not checking whether all acknowledged batches exist");
                 return Self::create(files, path, store);
             }
             Err(error) => return Err(at(path)(error)),
@@ -72,7 +72,7 @@ impl AckWatermark {
         self.acknowledged = batch;
         if let Err(error) = self.write(batch) {
             let path = self.path.display();
-            tracing::warn!(%path, %error, "cannot write the number of the last acknowledged batch");
+            tracing::warn!(event = "embedded.watermark_not_written", %path, %error, "cannot write the number of the last acknowledged batch");
         }
     }
 
@@ -80,7 +80,7 @@ impl AckWatermark {
     pub fn sync(&self) {
         if let Err(error) = self.file.sync() {
             let path = self.path.display();
-            tracing::warn!(%path, %error, "cannot sync the number of the last acknowledged batch");
+            tracing::warn!(event = "embedded.watermark_not_synced", %path, %error, "cannot sync the number of the last acknowledged batch");
         }
     }
 

@@ -165,7 +165,10 @@ fn keep_private(root: &Path) {
     let inside: Vec<_> = fs::read_dir(root).into_iter().flatten().flatten().collect();
     if !inside.iter().all(|entry| take_rights_away(&entry.path())) {
         let directory = root.display();
-        tracing::warn!("other users of this machine may be able to read the values in {directory}");
+        tracing::warn!(
+            event = "embedded.readable_by_others",
+            "other users of this machine may be able to read the values in {directory}"
+        );
     }
 }
 
@@ -177,7 +180,7 @@ fn take_rights_away(path: &Path) -> bool {
     if found.is_symlink() || mode & OTHERS == 0 {
         return true;
     }
-    tracing::info!(path = %path.display(), mode = format!("{mode:o}"), "removing the permissions of other users");
+    tracing::info!(event = "embedded.made_private", path = %path.display(), mode = format!("{mode:o}"), "removing the permissions of other users");
     fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)).is_ok()
 }
 

@@ -148,7 +148,7 @@ fn cut(
         None => Ok(()),
         Some(torn) => {
             let path = journal.display();
-            tracing::info!(%path, offset, torn, "removing an incomplete batch that was never acknowledged");
+            tracing::info!(event = "embedded.torn_batch_removed", %path, offset, torn, "removing an incomplete batch that was never acknowledged");
             cut_at(files, journal, offset)
         }
     }

@@ -63,7 +63,7 @@ pub(super) fn sync_folders(files: &dyn Files, folder: &Path) -> Result<(), OpenE
 /// of the store only grow. Writing them could take more space than the disk has; the test
 /// `writing_a_file_again_takes_no_more_room` checks that.
 pub(super) fn file(files: &dyn Files, path: &Path) -> Result<(), OpenError> {
-    tracing::warn!(path = %path.display(), "writing a file again, as the disk may lack some of it");
+    tracing::warn!(event = "embedded.file_rewritten", path = %path.display(), "writing a file again, as the disk may lack some of it");
     let write = || {
         let file = files.open(path, Access::Write)?;
         let (mut offset, mut bytes) = (0, vec![0; BYTES_AT_ONCE]);

@@ -56,7 +56,11 @@ impl Workers for Threads {
     fn join(&self) {
         let writer = self.writer.lock().take();
         if writer.is_some_and(|writer| writer.join().is_err()) {
-            tracing::error!("the thread that writes to the store has panicked");
+            tracing::error!(
+                event = "embedded.writer_panicked",
+                code = "INTERNAL",
+                "the thread that writes to the store has panicked"
+            );
         }
     }
 }

@@ -323,7 +323,7 @@ impl Writer {
             && let Err(error) =
                 journal::clear(self.machine.files(), &self.machine.held_root().join("db"))
         {
-            tracing::warn!(%error, "cannot empty the journal, so the next start reads it again");
+            tracing::warn!(event = "embedded.journal_not_emptied", %error, "cannot empty the journal, so the next start reads it again");
         }
     }
 
@@ -334,7 +334,7 @@ impl Writer {
         match engine.flush_within(FLUSH_AT_END_MAX) {
             Ok(is_flushed) => is_flushed,
             Err(error) => {
-                tracing::warn!(%error, "cannot flush all data, so the next start reads the journal");
+                tracing::warn!(event = "embedded.not_flushed", %error, "cannot flush all data, so the next start reads the journal");
                 false
             }
         }
@@ -390,7 +390,12 @@ impl Writer {
     /// Closes the engine after a failure. The writer can reopen the engine at once after the first failure,
     /// and after growing pauses if failures repeat.
     fn fail(&mut self, failure: &WriteError) {
-        tracing::error!(failures = self.failures, "the store failed and is reopening: {failure}");
+        tracing::error!(
+            event = "embedded.failed",
+            code = "STORE_UNAVAILABLE",
+            failures = self.failures,
+            "the store failed and is reopening: {failure}"
+        );
         self.suspect();
         self.engine.close();
         self.delay();
@@ -402,7 +407,7 @@ impl Writer {
         let path = self.unsynced();
         if let Err(error) = self.machine.files().open(&path, Access::Create) {
             let path = path.display();
-            tracing::warn!(%path, %error, "cannot mark the store as failed for the next start");
+            tracing::warn!(event = "embedded.failure_not_marked", %path, %error, "cannot mark the store as failed for the next start");
         }
     }
 
@@ -427,9 +432,9 @@ impl Writer {
             return Err(MOVED.into());
         }
         match self.open_engine() {
-            Ok(()) => tracing::info!("the store is open again"),
+            Ok(()) => tracing::info!(event = "embedded.reopened", "the store is open again"),
             Err(error) => {
-                tracing::error!(%error, "cannot reopen the store yet");
+                tracing::error!(event = "embedded.not_reopened", code = "STORE_UNAVAILABLE", %error, "cannot reopen the store yet");
                 self.delay();
             }
         }

@@ -136,7 +136,13 @@ impl ObjectClient {
     fn report(&self, counter: &AtomicU64, why: String) -> String {
         let count = counter.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
-            tracing::warn!(count, "{} did not do what was asked: {why}", self.profile().name);
+            tracing::warn!(
+                event = "store.request_failed",
+                code = "STORE_UNAVAILABLE",
+                count,
+                "{} did not do what was asked: {why}",
+                self.profile().name
+            );
         }
         why
     }
@@ -150,7 +156,11 @@ impl ObjectClient {
             Err(StorageError::Damaged(why)) => {
                 let count = self.counts.damaged.fetch_add(1, Ordering::Relaxed) + 1;
                 if count.is_power_of_two() {
-                    tracing::error!(count, "a damaged object is left unchanged: {why}");
+                    tracing::error!(
+                        event = "store.object_damaged",
+                        count,
+                        "a damaged object is left unchanged: {why}"
+                    );
                 }
                 Ok(None)
             }

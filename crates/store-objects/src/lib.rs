@@ -421,6 +421,7 @@ impl Storage for ObjectStore {
         if let Some(Err(error)) = closed {
             // A commit that is missing in the log is appended by the next sidecar that reads its outcome.
             tracing::info!(
+                event = "log.left_incomplete",
                 "the commit log could not be completed; other sidecars complete it: {error}"
             );
         }

@@ -79,7 +79,10 @@ impl Engine {
     ) -> Result<bool, StorageError> {
         let Some(commit) = found.commit() else { return Ok(true) };
         let (id, writer) = (commit.version.writer.transaction_id(), &commit.version.writer);
-        tracing::info!("the commit {writer} is in no log; this process appends it to its own log");
+        tracing::info!(
+            event = "log.commit_appended",
+            "the commit {writer} is in no log; this process appends it to its own log"
+        );
         let in_doubt = |_: &StorageError| self.log.mark_in_doubt(writer);
         let number = self.log.append(commit);
         self.complete_log(number).await.inspect_err(in_doubt)?;

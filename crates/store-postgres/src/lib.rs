@@ -147,6 +147,7 @@ impl PostgresStore {
         let (mut now, mut rows, mut is_cut) = ask(after).await?;
         if history != now.history && history != LogMark::default().history {
             tracing::info!(
+                event = "log.read_from_start",
                 "PostgreSQL was restarted or replaced; reading its commit log from the beginning"
             );
             (now, rows, is_cut) = ask(LogMark::default()).await?;
@@ -168,6 +169,7 @@ impl PostgresStore {
                 Err(why) => {
                     damaged += 1;
                     tracing::error!(
+                        event = "log.entry_damaged",
                         entry = row.entry,
                         "skipping an entry of the commit log: {why}"
                     );
@@ -305,6 +307,7 @@ impl Storage for PostgresStore {
         let before = std::mem::replace(&mut *self.status.lock(), status);
         if is_volatile && !before.is_volatile {
             tracing::warn!(
+                event = "store.not_durable",
                 "PostgreSQL runs with fsync=off: a crash of its machine can destroy the database"
             );
         }

@@ -51,7 +51,12 @@ impl Server {
         if logged.len() < KINDS_MAX && !logged.contains_key(kind) {
             logged.insert(kind.to_owned(), now);
             let why: String = why.chars().take(TEXT_MAX).collect();
-            tracing::warn!("Redis at {}: {what}: {why}", self.options.servers);
+            tracing::warn!(
+                event = "store.request_failed",
+                code = "STORE_UNAVAILABLE",
+                "Redis at {}: {what}: {why}",
+                self.options.servers
+            );
         }
     }
 }

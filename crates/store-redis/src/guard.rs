@@ -82,17 +82,31 @@ impl Server {
         match &found.risk {
             risk if *risk == before.risk => {}
             Some(risk) if self.options.accept_risk => {
-                tracing::warn!("Redis at {address}: {risk} (accepted by redis-accept-risk)");
+                tracing::warn!(
+                    event = "redis.risk_accepted",
+                    "Redis at {address}: {risk} (accepted by redis-accept-risk)"
+                );
             }
-            Some(risk) => tracing::error!("Redis at {address}: commits are refused: {risk}"),
-            None => tracing::warn!("Redis at {address}: commits are safe again"),
+            Some(risk) => tracing::error!(
+                event = "redis.commits_refused",
+                code = "STORE_UNAVAILABLE",
+                "Redis at {address}: commits are refused: {risk}"
+            ),
+            None => tracing::warn!(
+                event = "redis.commits_safe",
+                "Redis at {address}: commits are safe again"
+            ),
         }
         match (before.is_volatile, found.is_volatile) {
             (false, true) => tracing::warn!(
+                event = "store.not_durable",
                 "Redis at {address} has neither an append-only file nor replicas: if the server ends, all commits since its last snapshot are lost. To keep them, set appendonly and appendfsync in its configuration"
             ),
             (true, false) => {
-                tracing::warn!("Redis at {address} has an append-only file or replicas again")
+                tracing::warn!(
+                    event = "store.durable",
+                    "Redis at {address} has an append-only file or replicas again"
+                )
             }
             _ => {}
         }

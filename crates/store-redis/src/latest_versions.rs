@@ -96,7 +96,12 @@ impl RedisStore {
         }
         if let Some(key) = not_raised.lost.first() {
             let keys = not_raised.lost.len();
-            tracing::warn!(keys, key, "the server has lost commits that it acknowledged");
+            tracing::warn!(
+                event = "store.commits_lost",
+                keys,
+                key,
+                "the server has lost commits that it acknowledged"
+            );
         }
         Ok(not_raised)
     }

@@ -66,6 +66,7 @@ impl RedisStore {
             Some((before, numbers)) if *before == history => Ok(numbers.to_vec()),
             Some(_) => {
                 tracing::info!(
+                    event = "log.read_from_start",
                     "Redis was restarted or failed over; reading its commit log from the beginning"
                 );
                 Ok(start)

@@ -34,7 +34,11 @@ impl RedisStore {
             let records = self.server.strings(&names.collect::<Vec<_>>()).await?;
             records.iter().flatten().for_each(|stored| newest.note(stored));
         }
-        tracing::info!(keys = newest.len(), "found data of the original AFT");
+        tracing::info!(
+            event = "store.original_data_found",
+            keys = newest.len(),
+            "found data of the original AFT"
+        );
         Ok(newest)
     }
 }

@@ -83,7 +83,11 @@ impl RedisStore {
         let [lost, older] = [by, version].map(names::latest_version);
         let call = self.server.call(Script::Replace, &[hash]).args([key.as_str(), &lost, &older]);
         if self.server.ask::<u64>(call).await? > 0 {
-            tracing::warn!(key = key.as_str(), "the server has lost the latest commit of a key");
+            tracing::warn!(
+                event = "store.commits_lost",
+                key = key.as_str(),
+                "the server has lost the latest commit of a key"
+            );
         }
         Ok(())
     }

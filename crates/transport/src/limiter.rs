@@ -239,6 +239,8 @@ impl LimiterThread {
         self.is_full = files >= if was_full { room } else { self.limits.files };
         if self.is_full && !was_full {
             tracing::warn!(
+                event = "connections.waiting",
+                code = "OVERLOADED",
                 connections = files,
                 "too many connections for the limit of open files; new clients wait"
             );
@@ -262,6 +264,8 @@ impl LimiterThread {
             && !port.is_over_limit.swap(true, Ordering::SeqCst)
         {
             tracing::warn!(
+                event = "connections.port_closed",
+                code = "OVERLOADED",
                 connections,
                 "too many connections for the limit of open files; a port is closed for {CLOSED:?}"
             );

@@ -76,7 +76,12 @@ fn look_up_one(endpoint: &str, look_up: &LookUp, found: &Found) {
     let name = endpoint.trim_start_matches("tcp://");
     let addresses = match look_up(name) {
         Ok(addresses) => addresses,
-        Err(why) => return tracing::warn!("cannot find {name} of Anna's routing tier: {why}"),
+        Err(why) => {
+            return tracing::warn!(
+                event = "anna.routing_not_found",
+                "cannot find {name} of Anna's routing tier: {why}"
+            );
+        }
     };
     let mut found = found.lock();
     let endpoints: Vec<_> = addresses.iter().map(|address| format!("tcp://{address}")).collect();

@@ -120,6 +120,7 @@ impl Server {
         if let Err(error) = handled {
             self.counters.unreadable += 1;
             tracing::warn!(
+                event = "anna_server.message_invalid",
                 kind = socket.name(),
                 "ignored a message that cannot be decoded: {error}"
             );

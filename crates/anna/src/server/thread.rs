@@ -41,6 +41,7 @@ impl StorageThread {
             if key.is_empty() || key.len() > KEY_BYTES_MAX {
                 shared.counters.keys_ignored += 1;
                 tracing::warn!(
+                    event = "anna_server.key_refused",
                     kind = "key_length",
                     bytes = key.len(),
                     "ignored a key that is empty or too long"

@@ -100,6 +100,7 @@ fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> BalancerError {
 pub fn run(options: &Options) -> Result<(), BalancerError> {
     let name = crate::peer::node_name(options.ip, options.port_offset);
     tracing::info!(
+        event = "daemon.starting",
         version = env!("CARGO_PKG_VERSION"),
         address = name,
         node_timeout_s = options.node_timeout.as_secs_f64(),
@@ -134,7 +135,10 @@ pub fn run(options: &Options) -> Result<(), BalancerError> {
             shown(admin_address)
         ));
         let signal = signals.termination().await;
-        tracing::info!("{signal}: ending at once, as a load balancer has nothing to finish");
+        tracing::info!(
+            event = "daemon.ending",
+            "{signal}: ending at once, as a load balancer has nothing to finish"
+        );
         Ok::<(), BalancerError>(())
     })?;
     runtime.shutdown_background();

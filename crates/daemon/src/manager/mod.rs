@@ -143,6 +143,7 @@ pub fn run(
     let storage = store.map_or("none".to_owned(), |config| config.store.description());
     let name = crate::peer::node_name(options.ip, options.port_offset);
     tracing::info!(
+        event = "daemon.starting",
         version = env!("CARGO_PKG_VERSION"),
         address = name,
         node_timeout_s = options.node_timeout.as_secs_f64(),
@@ -176,13 +177,16 @@ pub fn run(
         }
         announce(ready(&name, &storage, address));
         let signal = signals.termination().await;
-        tracing::info!("{signal}: ending at once, as a manager has nothing to finish");
+        tracing::info!(
+            event = "daemon.ending",
+            "{signal}: ending at once, as a manager has nothing to finish"
+        );
         manager.end();
         Ok::<(), ManagerError>(())
     })?;
     // The manager writes nothing to the store, so its open requests can be dropped.
     runtime.shutdown_background();
-    tracing::info!("ended");
+    tracing::info!(event = "daemon.ended", "ended");
     Ok(())
 }
 

@@ -45,9 +45,11 @@ impl Nodes {
                 life.commits = life.commits.max(batch.last);
                 return Ok(());
             }
-            Some(_) => tracing::info!("node {node} has restarted"),
+            Some(_) => {
+                tracing::info!(event = "manager.node_restarted", "node {node} has restarted")
+            }
             None if is_full => return Ok(()),
-            None => tracing::info!("node {node} joined"),
+            None => tracing::info!(event = "manager.node_joined", "node {node} joined"),
         }
         self.lives
             .insert(node, NodeLiveness { incarnation, last_heartbeat: now, commits: batch.last });
@@ -68,6 +70,7 @@ impl Nodes {
             // One line, because many nodes can fall silent at once.
             let named: Vec<&str> = silent.iter().take(NAMED_MAX).map(|node| &**node).collect();
             tracing::warn!(
+                event = "manager.nodes_removed",
                 nodes = silent.len(),
                 "removed nodes that were silent for {} s: {}",
                 timeout.as_secs_f64(),

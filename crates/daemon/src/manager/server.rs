@@ -247,6 +247,7 @@ impl Server {
         origins.sort_unstable();
         origins.dedup();
         tracing::warn!(
+            event = "manager.commits_recovered",
             commits = commits.len(),
             nodes = self.nodes.live().len(),
             made_by = origins.join(", "),

@@ -22,16 +22,21 @@ impl BadMessageLog {
             BadMessage::Newer { node, .. } => {
                 if self.newer.len() < NODES_MAX && self.newer.insert(node.clone()) {
                     // Without the field `kind`, which would limit the log to one of several nodes.
-                    tracing::warn!(node = %node, "ignoring gossip of another node: {text:.400}");
+                    tracing::warn!(event = "peer.gossip_ignored", node = %node, "ignoring gossip of another node: {text:.400}");
                 }
             }
             BadMessage::BadCommit(why) => {
                 tracing::warn!(
+                    event = "peer.commit_damaged",
                     kind,
                     "ignored a damaged commit that another node announced: {why:.400}"
                 );
             }
-            _ => tracing::warn!(kind, "ignored a bad message from another node: {text:.400}"),
+            _ => tracing::warn!(
+                event = "peer.message_invalid",
+                kind,
+                "ignored a bad message from another node: {text:.400}"
+            ),
         }
     }
 }

@@ -162,11 +162,11 @@ pub(crate) async fn open(
         Ok(listener) => {
             // For port 0, the system has chosen a port.
             let address = listener.local_addr()?;
-            tracing::info!(%address, "admin endpoint");
+            tracing::info!(event = "admin.listening", %address, "admin endpoint");
             Ok(Some((listener, address)))
         }
         Err(error) if address == default && error.kind() == ErrorKind::AddrInUse => {
-            tracing::warn!(%address, "the default admin port is in use, so there is no admin endpoint; choose another --admin");
+            tracing::warn!(event = "admin.port_in_use", %address, "the default admin port is in use, so there is no admin endpoint; choose another --admin");
             Ok(None)
         }
         Err(error) => Err(error),

@@ -12,6 +12,9 @@ pub fn announce(mut line: String) {
         let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
     };
     if let Err(error) = std::thread::Builder::new().name("aft-announce".into()).spawn(print) {
-        tracing::warn!("cannot start the thread that prints the line \"ready\": {error}");
+        tracing::warn!(
+            event = "daemon.not_announced",
+            "cannot start the thread that prints the line \"ready\": {error}"
+        );
     }
 }

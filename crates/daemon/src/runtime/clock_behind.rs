@@ -66,7 +66,7 @@ impl NewestOwnCommit {
         if !config.transactions.accept_clock_ahead {
             return Err(behind);
         }
-        tracing::warn!("accepted by accept-clock-ahead: {behind}");
+        tracing::warn!(event = "clock.behind_accepted", "accepted by accept-clock-ahead: {behind}");
         accept(config, self.timestamp.0.max(accepted.until_ns), now.wall_ns);
         Ok(())
     }
@@ -119,6 +119,7 @@ pub(super) fn forgotten_before(
         return Timestamp(wall_ns.saturating_sub(nanos(kept)));
     }
     tracing::warn!(
+        event = "clock.behind_sweep",
         "this machine's clock shows {}, which is earlier than at the last sweep of the store. Transaction ids from \
          before {} are not retried. If the clock is right now, start once with --accept-clock-ahead",
         date(wall_ns),
@@ -133,6 +134,7 @@ fn accept(config: &Config, until_ns: u64, at_ns: u64) {
         accepted_file(config).map(|file| std::fs::write(file, format!("{until_ns} {at_ns}\n")));
     if let Some(Err(error)) = remembered {
         tracing::warn!(
+            event = "clock.acceptance_not_stored",
             "cannot remember --accept-clock-ahead, so the next start needs the option again: {error}"
         );
     }

@@ -47,7 +47,7 @@ pub(super) fn on_signal(
         worker.send(Command::Drain(DRAIN_MAX));
         loop {
             let name = signals.termination().await;
-            tracing::warn!("{name} again: ending at once");
+            tracing::warn!(event = "drain.cut_short", "{name} again: ending at once");
             worker.send(Command::Drain(Duration::ZERO));
             second.send_replace(true);
         }
@@ -60,9 +60,10 @@ async fn log_running(signal: &str, worker: &Handle) {
     let Some((node, sockets)) = worker.status().await else { return };
     let (transactions, requests) = (node.transactions, sockets.requests_waiting);
     if transactions == 0 && requests == 0 {
-        return tracing::info!("{signal}: ending, as no transaction runs");
+        return tracing::info!(event = "daemon.ending", "{signal}: ending, as no transaction runs");
     }
     tracing::warn!(
+        event = "drain.waiting",
         transactions,
         requests,
         "{signal}: waiting at most {} s for running transactions and open requests; a second signal ends the sidecar \
@@ -78,7 +79,7 @@ pub(super) async fn close_store<T>(store: &dyn Storage, signal: impl Future<Outp
         biased;
         closed = tokio::time::timeout(CLOSE_MAX, store.close()) => {
             if closed.is_err() {
-                tracing::warn!("the store was not closed within {} s", CLOSE_MAX.as_secs());
+                tracing::warn!(event = "store.not_closed", "the store was not closed within {} s", CLOSE_MAX.as_secs());
             }
         }
         _ = signal => {}

@@ -34,7 +34,7 @@ pub(crate) fn options(config: &Config) -> Option<Options> {
 pub(super) fn open(config: &Config) -> Result<Option<Gateway>, GatewayError> {
     let Some(options) = options(config) else { return Ok(None) };
     let gateway = Gateway::open(options)?;
-    tracing::info!(ports = shown(Some(&gateway)).trim(), "gateway");
+    tracing::info!(event = "network.listening", ports = shown(Some(&gateway)).trim(), "gateway");
     Ok(Some(gateway))
 }
 

@@ -90,7 +90,7 @@ pub fn run(
         let mut signals = Signals::listen()?;
         tokio::select! {
             ended = sweeper.run() => ended?,
-            name = signals.termination() => tracing::info!("{name}: ending"),
+            name = signals.termination() => tracing::info!(event = "daemon.ending", "{name}: ending"),
         }
         Ok(sweeper.done)
     })?
@@ -146,6 +146,7 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
     fn is_over(&self) -> bool {
         let GcSummary { passes, swept, seconds } = self.done;
         tracing::info!(
+            event = "gc.swept",
             passes,
             entries = swept.looked_at,
             versions = swept.versions,

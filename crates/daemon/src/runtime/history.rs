@@ -145,7 +145,11 @@ impl HistoryWriter {
             _ => {}
         }
         if let Err(error) = self.out.flush() {
-            tracing::warn!(kind = "history", "cannot write the history: {error}");
+            tracing::warn!(
+                event = "history.not_written",
+                kind = "history",
+                "cannot write the history: {error}"
+            );
         }
     }
 

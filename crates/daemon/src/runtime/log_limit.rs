@@ -68,11 +68,15 @@ impl<S: Subscriber> Layer<S> for LogLimiter {
         let admitted = self.0.lock().entry(key).or_default().admit(clock::since_boot(), burst);
         match admitted {
             Admission::Logged { dropped: dropped @ 1.. } => {
-                tracing::warn!("{dropped} lines like the next one were not logged");
+                tracing::warn!(
+                    event = "logging.lines_dropped",
+                    "{dropped} lines like the next one were not logged"
+                );
             }
             // A place that logs each fact once may log no later line that tells the number of dropped ones.
             Admission::Dropped { is_first: true } if burst > 1 => {
                 tracing::warn!(
+                    event = "logging.throttled",
                     "some lines like the last one are not logged, because there are too many"
                 );
             }

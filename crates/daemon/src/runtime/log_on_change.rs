@@ -19,14 +19,14 @@ impl<E: Display> LogOnChange<E> {
         match result {
             Ok(value) => {
                 if self.last.take().is_some() {
-                    tracing::warn!("{}: works again", self.what);
+                    tracing::warn!(event = "task.recovered", "{}: works again", self.what);
                 }
                 Some(value)
             }
             Err(error) => {
                 let kind = discriminant(&error);
                 if self.last.as_ref().is_none_or(|last| discriminant(last) != kind) {
-                    tracing::warn!("{}: {error}", self.what);
+                    tracing::warn!(event = "task.failed", "{}: {error}", self.what);
                 }
                 self.last = Some(error);
                 None

@@ -121,6 +121,7 @@ impl Members {
         }
         let before = sources.union.take().unwrap_or_default();
         tracing::info!(
+            event = "members.changed",
             source = source.name(),
             added = names(union.difference(&before)),
             removed = names(before.difference(&union)),

@@ -47,6 +47,8 @@ fn log(panic: &PanicHookInfo<'_>) {
         _ => String::new(),
     };
     tracing::error!(
+        event = "daemon.panicked",
+        code = "INTERNAL",
         // Each place has its own share of the log, so that one that panics often does not hide the others.
         kind = place.as_str(),
         "the thread {thread} panicked at {place}, which is a fault of this program; please report it: {why}{backtrace}"

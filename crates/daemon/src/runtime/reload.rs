@@ -37,35 +37,50 @@ pub(super) async fn on_signal(
 ) {
     while signal.recv().await.is_some() {
         let Some(file) = &file else {
-            tracing::warn!("SIGHUP is ignored, because there is no --config file to read again");
+            tracing::warn!(
+                event = "reload.ignored",
+                "SIGHUP is ignored, because there is no --config file to read again"
+            );
             continue;
         };
         let new = match load_again(file.clone()).await {
             Ok(new) => new,
             Err(error) => {
-                tracing::error!("SIGHUP: the peers stay as they were: {error}");
+                tracing::error!(
+                    event = "reload.failed",
+                    "SIGHUP: the peers stay as they were: {error}"
+                );
                 continue;
             }
         };
         let others = changed(&loaded.values, &new.values);
         if !others.is_empty() {
-            tracing::warn!("SIGHUP: these changed options need a restart: {}", others.join(", "));
+            tracing::warn!(
+                event = "reload.needs_restart",
+                "SIGHUP: these changed options need a restart: {}",
+                others.join(", ")
+            );
         }
         let (before, after): (BTreeSet<_>, BTreeSet<_>) = (
             loaded.config.cluster.peers().into_iter().collect(),
             new.config.cluster.peers().into_iter().collect(),
         );
         if before == after {
-            tracing::warn!("SIGHUP: the peers are the same as before");
+            tracing::warn!(
+                event = "reload.peers_unchanged",
+                "SIGHUP: the peers are the same as before"
+            );
             continue;
         }
         let Some(members) = &members else {
             tracing::error!(
+                event = "reload.needs_restart",
                 "SIGHUP: a restart is needed for the first peers, because the node has no sockets for peers"
             );
             continue;
         };
         tracing::warn!(
+            event = "reload.peers_changed",
             added = names(after.difference(&before)),
             removed = names(before.difference(&after)),
             peers = after.len(),

@@ -119,7 +119,7 @@ fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> SidecarError {
 /// Runs a sidecar in the calling thread until a signal ends it. `file` is the configuration file, if there is one.
 pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError> {
     let config = &loaded.config;
-    tracing::info!(
+    tracing::info!(event = "daemon.starting",
         version = env!("CARGO_PKG_VERSION"),
         storage = config.store.description(),
         node = config.node_address(),
@@ -268,7 +268,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     // The end does not wait for a manager that does not answer.
     drop(entered);
     runtime.shutdown_background();
-    tracing::info!("ended");
+    tracing::info!(event = "daemon.ended", "ended");
     if has_panicked { Err(SidecarError::Panicked) } else { Ok(()) }
 }
 
@@ -285,7 +285,7 @@ fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runti
 /// Sends the worker the list of the other nodes now, and after each change.
 fn follow_members(runtime: &tokio::runtime::Runtime, config: &Config, worker: &Handle) -> Members {
     if let Some(why) = config.address_warning() {
-        tracing::warn!("{why}");
+        tracing::warn!(event = "node.address_local", "{why}");
     }
     let own = Some(config.node_address().into());
     let listener = worker.clone();
@@ -413,7 +413,11 @@ async fn load(
                 if clock.elapsed()
                     < *failed_since.get_or_insert(clock.elapsed()) + LOG_WAIT_MAX =>
             {
-                tracing::warn!("reading the commit log again: {error}");
+                tracing::warn!(
+                    event = "log.read_repeated",
+                    code = "STORE_UNAVAILABLE",
+                    "reading the commit log again: {error}"
+                );
                 tokio::time::sleep(LOG_PAUSE).await;
                 continue;
             }
@@ -438,6 +442,7 @@ async fn load(
         if page.end {
             if damaged > 0 {
                 tracing::warn!(
+                    event = "log.incomplete",
                     damaged,
                     "entries of the commit log cannot be read; each key is looked up in the store before it is read"
                 );
@@ -458,6 +463,7 @@ async fn make_room(store: &dyn Storage, node: &mut Node) {
         Ok(()) => node.evict(&heads),
         Err(error) => {
             tracing::warn!(
+                event = "index.over_limit",
                 "more keys than --index-keys-max stay in memory, because the store cannot record latest versions: {error}"
             );
             node.keep(&heads);

@@ -35,7 +35,7 @@ impl Signals {
         tokio::select! {
             done = work => Some(done),
             name = self.termination() => {
-                tracing::info!("{name}: ending before the start was complete");
+                tracing::info!(event = "daemon.ending", "{name}: ending before the start was complete");
                 None
             }
         }
@@ -53,6 +53,7 @@ pub fn ignore_hangups() -> io::Result<()> {
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
             tracing::warn!(
+                event = "reload.ignored",
                 "SIGHUP is ignored, because this program reads no configuration again; SIGTERM ends it"
             );
         }

@@ -96,6 +96,7 @@ async fn recover_dead_logs(store: Arc<dyn Storage>, worker: Handle) {
         if let Some(commits) = error_log.note(store.recover_dead_logs(clock.now().wall_ns).await) {
             if !commits.is_empty() {
                 tracing::info!(
+                    event = "log.commits_recovered",
                     commits = commits.len(),
                     "found commits in the logs of dead processes"
                 );

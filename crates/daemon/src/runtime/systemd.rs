@@ -25,6 +25,9 @@ pub(super) async fn feed_watchdog(worker: Handle) {
 
 fn notify(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
-        tracing::warn!("cannot notify systemd at the socket that NOTIFY_SOCKET names: {error}");
+        tracing::warn!(
+            event = "systemd.not_notified",
+            "cannot notify systemd at the socket that NOTIFY_SOCKET names: {error}"
+        );
     }
 }

@@ -334,7 +334,13 @@ impl Worker {
                 self.work.add(work::MESSAGE);
                 self.counters.bad(kind, &why);
                 let text = why.to_string();
-                tracing::warn!(socket = kind, kind = why.label(), "bad request: {text:.400}");
+                tracing::warn!(
+                    event = "request.invalid",
+                    code = "INVALID",
+                    socket = kind,
+                    kind = why.label(),
+                    "bad request: {text:.400}"
+                );
             }
         }
     }
@@ -458,6 +464,7 @@ impl Worker {
         let found = self.frontend.restore_sockets(&mut self.sockets);
         if found.restored > 0 {
             tracing::warn!(
+                event = "sockets.restored",
                 "{} socket files had been removed and were created again",
                 found.restored
             );
@@ -467,8 +474,15 @@ impl Worker {
         let (before, now) = (failure(&self.socket_files), failure(&found));
         if before != now {
             match now {
-                Some(why) => tracing::error!("clients cannot reach this sidecar: {why}"),
-                None => tracing::warn!("clients can reach this sidecar again"),
+                Some(why) => tracing::error!(
+                    event = "sockets.unreachable",
+                    code = "SIDECAR_UNAVAILABLE",
+                    "clients cannot reach this sidecar: {why}"
+                ),
+                None => tracing::warn!(
+                    event = "sockets.reachable",
+                    "clients can reach this sidecar again"
+                ),
             }
         }
         self.socket_files = found;

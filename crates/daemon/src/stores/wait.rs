@@ -31,7 +31,12 @@ pub(super) async fn until_available<S, E: Display>(
             return Err(StoreError::Away { why: why.to_string(), waited });
         }
         if waited >= reminder {
-            tracing::warn!("waiting for {servers} since {} s: {why}", waited.as_secs());
+            tracing::warn!(
+                event = "store.awaited",
+                code = "STORE_UNAVAILABLE",
+                "waiting for {servers} since {} s: {why}",
+                waited.as_secs()
+            );
             reminder = waited + REMINDER;
         }
         tokio::time::sleep(PAUSE).await;

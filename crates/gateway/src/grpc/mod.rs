@@ -62,7 +62,11 @@ pub(crate) fn router(shared: &Arc<Shared>, health: HealthReporter) -> Router {
         (Ok(v1), Ok(v1alpha)) => {
             routes.add_service(v1).add_service(v1alpha);
         }
-        (Err(error), _) | (_, Err(error)) => tracing::error!("there is no reflection: {error}"),
+        (Err(error), _) | (_, Err(error)) => tracing::error!(
+            event = "grpc.no_reflection",
+            code = "INTERNAL",
+            "there is no reflection: {error}"
+        ),
     }
     routes.routes().into_axum_router()
 }

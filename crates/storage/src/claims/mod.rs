@@ -198,6 +198,8 @@ impl Claimant {
             return Ok(());
         }
         tracing::info!(
+            event = "claim.holder_aborted",
+            code = "ABORTED",
             "aborting {}: another commit has waited for it for {PATIENCE:?}",
             claim.writer
         );

@@ -171,7 +171,7 @@ impl ConnectOptions {
     }
 
     async fn create(&self, client: &Client) -> Result<TableDescription, OpenError> {
-        tracing::warn!("creating the table {:?} in DynamoDB", self.table);
+        tracing::warn!(event = "store.creating", "creating the table {:?} in DynamoDB", self.table);
         let what = format!("create the table {:?}", self.table);
         let refused = |error: BuildError| rejected(&what, &error.to_string());
         let mut request =

@@ -79,7 +79,11 @@ impl Original {
             records.for_each(|stored| newest.note(&stored));
             behind = done.last_evaluated_key;
             if behind.is_none() {
-                tracing::info!(keys = newest.len(), "found keys of the original AFT");
+                tracing::info!(
+                    event = "store.original_data_found",
+                    keys = newest.len(),
+                    "found keys of the original AFT"
+                );
                 return Ok(newest);
             }
         }

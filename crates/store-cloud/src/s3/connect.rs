@@ -167,7 +167,7 @@ impl ConnectOptions {
 
     /// Creates the bucket. The S3 client cannot do this itself, but can sign the request.
     async fn create(&self, client: &AmazonS3) -> Result<(), OpenError> {
-        tracing::warn!("creating the bucket {:?} in S3", self.bucket);
+        tracing::warn!(event = "store.creating", "creating the bucket {:?} in S3", self.bucket);
         let what = format!("create the bucket {:?}", self.bucket);
         let refused =
             |why: String| OpenError::Unusable(format!("S3 rejected the request to {what}: {why}"));

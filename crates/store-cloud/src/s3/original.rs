@@ -86,7 +86,11 @@ impl Original {
                 break;
             }
         }
-        tracing::info!(keys = newest.len(), "found keys of the original AFT");
+        tracing::info!(
+            event = "store.original_data_found",
+            keys = newest.len(),
+            "found keys of the original AFT"
+        );
         Ok(newest)
     }
 }

@@ -200,7 +200,11 @@ impl Engine {
             let (gone, kept): (Vec<_>, Vec<_>) =
                 parts.iter().partition(|(_, part)| names_in(part).all(|name| held.contains(&name)));
             if let Some((part, _)) = kept.first() {
-                tracing::warn!("{whole} lacks entries of {} segments, such as {part}", kept.len());
+                tracing::warn!(
+                    event = "log.segment_incomplete",
+                    "{whole} lacks entries of {} segments, such as {part}",
+                    kept.len()
+                );
             }
             let mut gone: Vec<_> = gone.into_iter().map(|(name, _)| name.clone()).collect();
             if segment.entries.is_empty() && segment.unread.is_empty() {

@@ -96,7 +96,10 @@ impl Segment {
             match entry(&record) {
                 Ok(entry) => entries.push(entry),
                 Err(why) => {
-                    tracing::error!("an entry of {name} is damaged and ignored: {why}");
+                    tracing::error!(
+                        event = "log.entry_damaged",
+                        "an entry of {name} is damaged and ignored: {why}"
+                    );
                     unread.push(record);
                 }
             }

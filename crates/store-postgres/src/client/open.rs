@@ -153,7 +153,10 @@ async fn upgrade(options: &ConnectOptions, client: &Client) -> Result<(), OpenEr
     if schema::format(client, &options.schema).await.ok() != Some(FORMAT - 1) {
         return Ok(());
     }
-    tracing::info!("upgrading the tables in PostgreSQL to format {FORMAT}");
+    tracing::info!(
+        event = "format.converting",
+        "upgrading the tables in PostgreSQL to format {FORMAT}"
+    );
     let upgraded = client.batch_execute(&schema::upgrade_sql(&options.schema)).await;
     // Another sidecar may have upgraded the tables at the same time. Then this attempt has failed.
     match schema::format(client, &options.schema).await {

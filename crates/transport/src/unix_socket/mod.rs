@@ -318,7 +318,13 @@ impl UnixServer {
         if self.elapsed >= self.warn_at {
             self.warn_at = self.elapsed + WARN_PAUSE;
             let clients = self.connections.len();
-            tracing::warn!(why, clients, "cannot take more clients now; new clients wait");
+            tracing::warn!(
+                event = "connections.waiting",
+                code = "OVERLOADED",
+                why,
+                clients,
+                "cannot take more clients now; new clients wait"
+            );
         }
     }
 

@@ -106,7 +106,10 @@ impl Peers {
         }
         if std::mem::take(&mut peer.is_given_up) {
             self.given_up -= 1;
-            tracing::info!("the storage thread at {addr} answers again: reads use it again");
+            tracing::info!(
+                event = "anna.thread_answers",
+                "the storage thread at {addr} answers again: reads use it again"
+            );
         }
     }
 
@@ -134,7 +137,10 @@ impl Peers {
         if let Some(peer) = peer.filter(has_shown_enough) {
             peer.is_given_up = true;
             self.given_up += 1;
-            tracing::warn!("the storage thread at {addr} does not answer: reads skip it");
+            tracing::warn!(
+                event = "anna.thread_silent",
+                "the storage thread at {addr} does not answer: reads skip it"
+            );
         }
         silence
     }

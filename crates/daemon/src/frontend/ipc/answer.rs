@@ -199,6 +199,8 @@ fn reply_name(answer: &ClientReply) -> &'static str {
 /// client.
 fn mismatch(context: &ReplyContext, answer: &ClientReply, address: &str) -> Vec<u8> {
     tracing::error!(
+        event = "request.reply_mismatch",
+        code = "INTERNAL",
         request = context.name(),
         reply = reply_name(answer),
         "the node's reply does not fit the request, which is a fault of this program; please report it"

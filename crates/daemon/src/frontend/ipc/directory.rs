@@ -233,7 +233,10 @@ fn warn_of_others(path: &Path, mode: u32) {
         "create files in it, and so take the name of a client's socket"
     };
     let (path, mode) = (path.display(), mode & 0o7777);
-    tracing::warn!("{path} has mode {mode:04o}: every user of this machine can {can}");
+    tracing::warn!(
+        event = "sockets.open_to_all",
+        "{path} has mode {mode:04o}: every user of this machine can {can}"
+    );
 }
 
 /// Whether a process listens at a socket. A process that does not accept the connection in time counts as listening.

@@ -85,7 +85,10 @@ impl<'a> Conversion<'a> {
                 Format::New => Format::Current,
                 Format::Older => {
                     self.refuse_older_writers().await?;
-                    tracing::info!("converting the table {table:?} to the current format");
+                    tracing::info!(
+                        event = "format.converting",
+                        "converting the table {table:?} to the current format"
+                    );
                     Format::Copying
                 }
                 Format::Copying => {
@@ -172,6 +175,7 @@ impl<'a> Conversion<'a> {
     fn note_damage(&self, why: &StorageError) {
         self.is_damaged.store(true, Ordering::Relaxed);
         tracing::error!(
+            event = "format.old_items_kept",
             "the table {:?} keeps all items of its older format, because one of them is damaged: {why}",
             self.connection.table
         );
@@ -221,6 +225,7 @@ impl<'a> Conversion<'a> {
             *reported = now;
             let (copied, deleted) = (&self.copied, &self.deleted);
             tracing::info!(
+                event = "format.converted",
                 ?copied,
                 ?deleted,
                 "converting the table to the current format{trouble}"

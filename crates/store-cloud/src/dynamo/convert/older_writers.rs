@@ -25,7 +25,10 @@ impl Conversion<'_> {
             return Ok(());
         }
         let table = &self.connection.table;
-        tracing::info!("checking whether a sidecar of an older aft still uses the table {table:?}");
+        tracing::info!(
+            event = "format.checking_writers",
+            "checking whether a sidecar of an older aft still uses the table {table:?}"
+        );
         sleep(HEARTBEATS).await;
         let after = self.heartbeats().await?;
         match after.iter().find(|(log, beat)| before.get(*log) != Some(*beat)) {
