@@ -25,6 +25,7 @@ pub const ALL: &[(&str, Parser)] = &[
     ("ids", ids),
     ("addresses", addresses),
     ("config", config),
+    ("exports", aft_daemon::transfer::parse),
 ];
 
 /// Hands bytes to the parser with this name.

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
-from aft import _flows, _key_values, _outbox
+from aft import _flows, _key_values, _outbox, _traceparent
 from aft._attempt_id import AttemptId
 from aft._effects import Flow
 from aft._flows import Settings
@@ -65,6 +65,7 @@ class Attempt:
         self.attempt_id = (
             tag.id if isinstance(tag.id, AttemptId) else AttemptId(tag.id, id_of_attempt(tag.id))
         )
+        self.attempt_id.traceparent = self.attempt_id.traceparent or _traceparent.current()
         self.node = tag.address
         self.phase = Phase.RUNNING
         self._session = session
@@ -103,6 +104,7 @@ class Attempt:
                 self._session.commits,
                 untold_id,
                 self._isolation.isolation,
+                self.attempt_id.traceparent,
             )
         if self.phase is Phase.COMMITTED:
             return self._session

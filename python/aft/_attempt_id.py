@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from aft import _traceparent
 from aft.ids import id_of_attempt
 
 
@@ -12,6 +13,9 @@ class AttemptId(str):
 
     transaction_id: str | None
     """The transaction id. The text of an attempt id does not tell a long transaction id."""
+
+    traceparent: str = ""
+    """The span below which the sidecar's spans belong, as W3C's header. Empty without OpenTelemetry."""
 
     _pid: int
 
@@ -37,3 +41,10 @@ def transaction_id_of(attempt: str | None) -> str | None:
     if attempt is None:
         return None
     return attempt.transaction_id if isinstance(attempt, AttemptId) else id_of_attempt(attempt)
+
+
+def traceparent_of(attempt: str | None) -> str:
+    """Give the traceparent of an attempt, or the current one for a request without a transaction."""
+    if attempt is None:
+        return _traceparent.current()
+    return attempt.traceparent if isinstance(attempt, AttemptId) else ""

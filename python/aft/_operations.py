@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from aft import _dag_runs, _flows, _nesting, _telemetry
+from aft import _dag_runs, _flows, _nesting, _telemetry, _traceparent
 from aft._abilities import SidecarInfo
 from aft._attempt import Attempt, strongest
 from aft._attempt_id import AttemptId
@@ -102,6 +102,7 @@ def join(settings: Settings, tokens: Tokens, isolation: Level) -> Flow[Attempt]:
     session = Token.merge(Token(commits=token.commits) for token in given)
     yield from _flows.catch_up(settings, commits_of(given))
     attempt = AttemptId(given[0].attempt, given[0].id or id_of_attempt(given[0].attempt))
+    attempt.traceparent = _traceparent.after(given[0].traceparent)
     first, *others = dict.fromkeys(token.node for token in given)
     tag = yield from _flows.continue_attempt(settings, attempt, first, isolation)
     for node in others:

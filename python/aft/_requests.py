@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from aft import _framing
 from aft._abilities import Limits as Limits
-from aft._attempt_id import AttemptId, transaction_id_of
+from aft._attempt_id import AttemptId, traceparent_of, transaction_id_of
 from aft._isolation import Level
 from aft._lifetime import UNLIMITED, Lifetime
 from aft._wire import aft_pb2 as wire
@@ -128,6 +128,11 @@ class Request(ABC, Generic[R]):
         return None
 
     @property
+    def traceparent(self) -> str:
+        """The span below which the sidecar's spans belong. Empty without OpenTelemetry."""
+        return traceparent_of(getattr(self, "attempt", None))
+
+    @property
     def can_take_effect(self) -> bool:
         """Whether the request may have committed something, if it was sent and got no answer."""
         return self.kind in (Kind.COMMIT, Kind.ABORT)
@@ -221,6 +226,7 @@ class Commit(_AttemptRequest):
             responseAddress=reply_to,
             addresses=self.addresses,
             isolation=wire.Isolation.Name(self.isolation),
+            traceparent=self.traceparent,
         )
         return request.SerializeToString()
 
@@ -250,6 +256,7 @@ class Continue(Request[Tag]):
 
     def encode(self, reply_to: str) -> bytes:
         request = wire.MetadataRequest(tid=self.attempt, responseAddress=reply_to, address=self.upstream)
+        request.traceparent = self.traceparent
         return request.SerializeToString()
 
     def decode(self, frame: bytes) -> Tag:
@@ -286,6 +293,8 @@ class _KeyRequest(Request[Items]):
 
     def _request(self, kind: anna.RequestType, reply_to: str) -> anna.KeyRequest:
         request = anna.KeyRequest(type=kind, response_address=reply_to, request_id=self.number)
+        if traceparent := traceparent_of(self.attempt):
+            request.traceparent = traceparent
         if self.attempt is not None:
             request.tuples.add(key=TRANSACTION_ID, payload=self.attempt.encode())
         return request
@@ -404,6 +413,7 @@ class Scan(Request[Page]):
             startAfter=self.start_after,
             limit=self.limit,
             values=self.values,
+            traceparent=self.traceparent,
         )
         return request.SerializeToString()
 

@@ -9,8 +9,9 @@ import functools
 import importlib
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from aft._traceparent import API as _API
 from aft._version import VERSION
 from aft.errors import AftError, Conflict, quoted
 from aft.policy import Retry
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from aft._effects import Flow
     from aft._flows import RunResult
 
-_API = "opentelemetry.trace"
+T = TypeVar("T")
 
 
 def logger() -> logging.Logger:
@@ -82,6 +83,16 @@ def begin_span(name: str) -> Any:
     The span does not become the current one: frameworks enter and leave blocks in different contexts.
     """
     return _tracer().start_span(name) if _API in sys.modules else None
+
+
+def below(span: Any, flow: Flow[T]) -> Flow[T]:
+    """Make a span of `begin_span` the current one while a flow runs."""
+    return flow if span is None else _below(span, flow)
+
+
+def _below(span: Any, flow: Flow[T]) -> Flow[T]:
+    with _api().use_span(span, record_exception=False, set_status_on_exception=False):
+        return (yield from flow)
 
 
 def end_span(span: Any, transaction_id: str | None, error: BaseException | None) -> None:

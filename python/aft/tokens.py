@@ -59,7 +59,7 @@ class Token:
     """The isolation with which the running transaction must commit."""
 
     traceparent: str = ""
-    """The trace of the running transaction, as W3C's header of this name. `aft.dag` sets it."""
+    """The trace of the running transaction, as W3C's header of this name. Empty without a trace."""
 
     def __post_init__(self) -> None:
         if len(self.commits) > COMMITS_MAX:

@@ -1,13 +1,11 @@
 //! `aft gc`: sweeps a store for garbage.
 
-use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::str::FromStr;
 
 use aft_daemon::runtime::gc::{self, GcOptions, GcSummary};
 use aft_storage::Share;
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
 
 use super::output;
 use super::store::{self, StoreArgs};
@@ -89,7 +87,7 @@ pub fn run(args: GcArgs) -> ExitCode {
     };
     let GcArgs { share, once, entries_per_second, json, .. } = args;
     let options = GcOptions { share, once, entries_per_s: entries_per_second };
-    let line = progress_line();
+    let line = output::progress_line();
     let done = gc::run(&config, &options, |done| {
         line.inc(1);
         line.set_message(summary(done));
@@ -101,19 +99,6 @@ pub fn run(args: GcArgs) -> ExitCode {
         Err(error) => return super::fail(&error, 1),
     }
     ExitCode::SUCCESS
-}
-
-/// A progress line on standard error. The line is hidden if standard error is not a terminal.
-fn progress_line() -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let style = ProgressStyle::with_template("{spinner} {wide_msg}");
-    let line = ProgressBar::new_spinner();
-    match style {
-        Ok(style) => line.with_style(style),
-        Err(_) => line,
-    }
 }
 
 fn summary(done: &GcSummary) -> String {

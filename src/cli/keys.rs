@@ -14,6 +14,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::output;
+use super::text::escaped;
 
 /// A key of `aft get` has no value. Status 1 stands for failures, and 2 for a wrong command line.
 const EXIT_MISSING: u8 = 3;
@@ -278,20 +279,4 @@ fn scanned(key: &str, value: &[u8], args: &ScanArgs) -> String {
         (false, true) => format!("{}\t{}", escaped(key.as_bytes()), escaped(value)),
         (false, false) => escaped(key.as_bytes()),
     }
-}
-
-/// Text for one line of a terminal. Stored bytes must not begin a line or move the cursor.
-fn escaped(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if c.is_control() || c == '\\' {
-                text.extend(c.escape_default());
-            } else {
-                text.push(c);
-            }
-        }
-        text.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    text
 }

@@ -1,5 +1,6 @@
 //! The command line: one file per subcommand.
 
+mod admin;
 #[cfg(feature = "anna")]
 mod anna_server;
 mod balancer;
@@ -8,10 +9,12 @@ mod bench;
 #[cfg(feature = "anna")]
 mod cluster;
 mod dev;
+mod explain;
 mod gc;
 mod health;
 mod inspect;
 mod keys;
+mod log_level;
 mod manager;
 mod manual;
 mod output;
@@ -19,6 +22,11 @@ mod sidecar;
 #[cfg(feature = "sim")]
 mod sim;
 mod store;
+mod text;
+#[cfg(feature = "top")]
+mod top;
+mod transfer;
+mod txns;
 
 use std::process::ExitCode;
 
@@ -33,8 +41,8 @@ const EXIT_USAGE: u8 = 64;
 const GRPC: &str = "127.0.0.1:7654";
 
 /// The help of --tokens and --insecure-listen for daemons that use these options for the admin endpoint only.
-const ADMIN_TOKENS_HELP: &str = "TOML file of tokens. If other machines can reach --admin, /status needs a token with admin = true";
-const ADMIN_INSECURE_HELP: &str = "Without --tokens, open /status of --admin to other machines";
+const ADMIN_TOKENS_HELP: &str = "TOML file of tokens. If other machines can reach --admin, all but the probes and /metrics need a token with admin = true";
+const ADMIN_INSECURE_HELP: &str = "Without --tokens, open all paths of --admin to other machines";
 
 /// Read-atomic transactions for serverless functions.
 ///
@@ -65,6 +73,15 @@ enum Command {
     Delete(keys::DeleteArgs),
     Scan(keys::ScanArgs),
     Health(Box<health::HealthArgs>),
+    #[cfg(feature = "top")]
+    Top(Box<top::TopArgs>),
+    Txns(Box<txns::TxnsArgs>),
+    Explain(Box<explain::ExplainArgs>),
+    LogLevel(Box<log_level::LogLevelArgs>),
+    Backup(Box<transfer::BackupArgs>),
+    Check(Box<transfer::CheckArgs>),
+    Export(Box<transfer::ExportArgs>),
+    Import(Box<transfer::ImportArgs>),
     Inspect(Box<inspect::InspectArgs>),
     Gc(Box<gc::GcArgs>),
     #[cfg(feature = "sim")]
@@ -109,6 +126,15 @@ pub fn run() -> ExitCode {
         Command::Delete(args) => keys::delete(&args),
         Command::Scan(args) => keys::scan(&args),
         Command::Health(args) => health::run(&args),
+        #[cfg(feature = "top")]
+        Command::Top(args) => top::run(&args),
+        Command::Txns(args) => txns::run(&args),
+        Command::Explain(args) => explain::run(&args),
+        Command::LogLevel(args) => log_level::run(&args),
+        Command::Backup(args) => transfer::backup(*args),
+        Command::Check(args) => transfer::check(*args),
+        Command::Export(args) => transfer::export(*args),
+        Command::Import(args) => transfer::import(*args),
         Command::Inspect(args) => inspect::run(*args),
         Command::Gc(args) => gc::run(*args),
         #[cfg(feature = "sim")]

@@ -3,10 +3,12 @@
 //! `println!` would panic if the reader has closed the pipe, as in `aft inspect | head -1`.
 
 use std::fmt::Display;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 use std::sync::mpsc;
 use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
 
 /// Nothing can be written to standard output (EX_IOERR of sysexits.h).
 const EXIT_OUTPUT: i32 = 74;
@@ -62,9 +64,14 @@ pub(super) fn print_usage(answer: &clap::Error) -> ExitCode {
     }
 }
 
-/// Writes a line to standard error. Gives up after [`UNREAD_MAX`] if the line cannot be written.
+/// Writes an error to standard error.
 pub(super) fn print_error(text: impl Display) {
-    let line = format!("aft: {text}\n");
+    print_beside(format_args!("aft: {text}"));
+}
+
+/// Writes a line to standard error. Gives up after [`UNREAD_MAX`] if the line cannot be written.
+pub(super) fn print_beside(text: impl Display) {
+    let line = format!("{text}\n");
     let in_thread = line.clone();
     let (end, is_written) = mpsc::channel::<()>();
     let thread = std::thread::Builder::new().spawn(move || {
@@ -75,5 +82,18 @@ pub(super) fn print_error(text: impl Display) {
         let _ = is_written.recv_timeout(UNREAD_MAX);
     } else {
         let _ = io::stderr().write_all(line.as_bytes());
+    }
+}
+
+/// A progress line on standard error. The line is hidden if standard error is not a terminal.
+pub(super) fn progress_line() -> ProgressBar {
+    if !std::io::stderr().is_terminal() {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("{spinner} {wide_msg}");
+    let line = ProgressBar::new_spinner();
+    match style {
+        Ok(style) => line.with_style(style),
+        Err(_) => line,
     }
 }

@@ -8,7 +8,7 @@ use aft_daemon::runtime::logging::{self, Log};
 use clap::{Arg, Args};
 
 /// Headings of the options that matter to a store.
-const HEADINGS: [&str; 6] = ["Storage", "Anna", "Redis", "DynamoDB", "S3", "Garbage"];
+const HEADINGS: [&str; 7] = ["Storage", "Anna", "Redis", "PostgreSQL", "DynamoDB", "S3", "Garbage"];
 /// Single options that matter as well.
 const NAMES: [&str; 6] = ["ip", "clock-bound", "txn-lifetime", "retry-window", "log", "log-format"];
 /// Options that tell a sidecar when and whether to collect garbage.

@@ -123,6 +123,7 @@ impl Client {
             tuples: tuples.into_iter().collect(),
             response_address: self.answers[KEYS].clone(),
             request_id: id.to_owned(),
+            ..KeyRequest::default()
         }
     }
 

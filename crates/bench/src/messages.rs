@@ -30,7 +30,13 @@ pub(crate) fn commit(txn: &str, isolation: Isolation, reply_to: &str) -> Vec<u8>
 /// Continues a transaction that has run on the node `from`.
 pub(crate) fn continue_from(txn: &str, from: &str, reply_to: &str) -> Vec<u8> {
     let (tid, response_address) = (txn.to_owned(), reply_to.to_owned());
-    MetadataRequest { tid, response_address, address: from.to_owned() }.encode_to_vec()
+    MetadataRequest {
+        tid,
+        response_address,
+        address: from.to_owned(),
+        ..MetadataRequest::default()
+    }
+    .encode_to_vec()
 }
 
 /// Reads or writes keys. A request without a transaction commits by itself.
@@ -50,6 +56,7 @@ pub(crate) fn keys(
         tuples,
         response_address: reply_to.to_owned(),
         request_id: "1".to_owned(),
+        ..KeyRequest::default()
     }
     .encode_to_vec()
 }

@@ -38,6 +38,7 @@ mod owner;
 mod requests;
 mod socket;
 mod token;
+mod trace;
 mod transaction;
 mod way;
 
@@ -51,6 +52,7 @@ pub use errors::{Error, ErrorCode};
 pub use owner::Owner;
 pub use requests::{Change, Outcome, Page, Scan, Started, Value};
 pub use token::{BadToken, SessionToken};
+pub use trace::in_trace;
 pub use transaction::{Begun, Options, Transaction};
 use way::Way;
 

@@ -18,6 +18,7 @@ use prost::Message;
 
 use crate::connection::{Connection, Kind, NoReply};
 use crate::ids::{escaped, name_of};
+use crate::trace::traceparent;
 use crate::way::{Fields, Way};
 use crate::{
     Change, Error, ErrorCode, Isolation, Outcome, Page, Scan, SessionToken, Started, Value,
@@ -125,6 +126,7 @@ impl Way for Socket {
             start_after: scan.start_after.clone().unwrap_or_default(),
             limit: scan.keys_max,
             values: scan.with_values,
+            traceparent: traceparent(),
         };
         let reply = self.call(Kind::Scan, &request.encode_to_vec(), OTHERS_WITHIN).await?;
         let reply = ScanResponse::decode(reply).map_err(unreadable)?;
@@ -139,6 +141,7 @@ impl Way for Socket {
         let request = MetadataRequest {
             tid: attempt.to_owned(),
             address: upstream.to_owned(),
+            traceparent: traceparent(),
             ..MetadataRequest::default()
         };
         let reply = self.call(Kind::Continue, &request.encode_to_vec(), OTHERS_WITHIN).await?;
@@ -165,6 +168,7 @@ impl Way for Socket {
             tid: attempt.to_owned(),
             addresses: branches.to_vec(),
             isolation: isolation.into(),
+            traceparent: traceparent(),
             ..CommitRequest::default()
         };
         match self.verdict(Kind::Commit, &request.encode_to_vec()).await? {
@@ -293,7 +297,12 @@ impl Socket {
             tuples.push(KeyTuple { key: ATTEMPT_KEY.into(), payload, ..KeyTuple::default() });
         }
         let request_type = if kind == Kind::Get { RequestType::Get } else { RequestType::Put };
-        let request = KeyRequest { r#type: request_type.into(), tuples, ..KeyRequest::default() };
+        let request = KeyRequest {
+            r#type: request_type.into(),
+            tuples,
+            traceparent: traceparent(),
+            ..KeyRequest::default()
+        };
         // A put without a transaction commits, so it may have taken effect.
         let commits = kind == Kind::Put && attempt.is_none();
         let if_late =

@@ -1,6 +1,7 @@
 //! The daemons: the sidecar (`aft sidecar`), the manager (`aft manager`) and the load balancer (`aft lb`).
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod admin;
 pub mod balancer;
 pub mod config;
 pub mod frontend;
@@ -9,3 +10,4 @@ pub mod peer;
 pub mod preflight;
 pub mod runtime;
 pub mod stores;
+pub mod transfer;

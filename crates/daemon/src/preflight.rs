@@ -90,7 +90,10 @@ fn ipc_dir(config: &Config) -> Finding {
 }
 
 fn data_dir(path: &Path) -> Finding {
-    let result = aft_store_embedded::check(path).map_err(|error| error.to_string());
+    let result = match crate::transfer::unfinished::refusal(path) {
+        Some(why) => Err(why),
+        None => aft_store_embedded::check(path).map_err(|error| error.to_string()),
+    };
     finding("data-dir", result.and_then(|()| may_write(path)))
 }
 

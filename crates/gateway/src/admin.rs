@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use aft_client::{Error, ErrorCode};
 use axum::extract::{FromRef, FromRequestParts};
-use http::HeaderMap;
 use http::request::Parts;
 use tokio::time::interval;
 
@@ -14,7 +13,7 @@ use crate::GatewayError;
 use crate::access::Tokens;
 use crate::files::FromFiles;
 use crate::gateway::REFRESH_EACH;
-use crate::http::Problem;
+use crate::http::{Problem, web_page};
 
 /// Where the admin endpoint of a daemon serves, and who may use it.
 #[derive(Debug, Clone)]
@@ -33,6 +32,8 @@ pub struct AdminAccess(Rule);
 
 #[derive(Clone)]
 enum Rule {
+    /// Open to the programs of this machine, but not to the web pages in its browsers.
+    Local,
     Open,
     Tokens(Arc<FromFiles<Tokens>>),
     Closed,
@@ -45,7 +46,7 @@ impl AdminAccess {
     /// Reads the tokens, if other machines can reach the endpoint.
     pub fn open(options: &AdminOptions) -> Result<Self, GatewayError> {
         Ok(Self(match &options.tokens {
-            _ if options.address.ip().is_loopback() => Rule::Open,
+            _ if options.address.ip().is_loopback() => Rule::Local,
             Some(path) => {
                 let tokens = FromFiles::open(vec![path.clone()], Tokens::parse);
                 Rule::Tokens(Arc::new(tokens.map_err(GatewayError::Tokens)?))
@@ -67,8 +68,13 @@ impl AdminAccess {
         }
     }
 
-    fn check(&self, headers: &HeaderMap) -> Result<(), Error> {
+    fn check(&self, request: &Parts) -> Result<(), Error> {
+        let headers = &request.headers;
         let why = match &self.0 {
+            Rule::Local if web_page::is_local(&request.uri, headers) => return Ok(()),
+            Rule::Local => {
+                "the header Host could be that of a web site: use \"localhost\" or an IP address in the URL"
+            }
             Rule::Open => return Ok(()),
             Rule::Tokens(tokens) if tokens.get().rights(headers)?.is_admin => return Ok(()),
             Rule::Tokens(_) => "the token does not have admin = true",
@@ -88,7 +94,7 @@ where
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        AdminAccess::from_ref(state).check(&parts.headers)?;
+        AdminAccess::from_ref(state).check(parts)?;
         Ok(Self)
     }
 }

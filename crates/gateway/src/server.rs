@@ -35,6 +35,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+/// A longer header `traceparent` is ignored. Today's form has 55 bytes.
+const TRACEPARENT_BYTES_MAX: usize = 256;
 /// The most requests at the same time on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
 /// How many bytes a client may send before the server has read them: in one stream, and on the whole connection.
@@ -133,9 +135,12 @@ impl Port {
             rights.map(|rights| Caller { client: client.with_owner(rights.owner.clone()), rights });
         let refusal = caller.as_ref().err().and_then(|why| grpc::refusal(request.uri(), why));
         let open = usage.begin();
+        let traceparent = request.headers().get("traceparent").and_then(|text| text.to_str().ok());
+        let traceparent = traceparent.filter(|text| text.len() <= TRACEPARENT_BYTES_MAX);
+        let traceparent = traceparent.unwrap_or_default().to_owned();
         let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
         request.extensions_mut().insert(Identified(caller));
-        let response = self.router.clone().call(request);
+        let response = aft_client::in_trace(traceparent, self.router.clone().call(request));
         let response = grpc::finish(deadline, self.shared.message_bytes_max, response);
         async move {
             let response = match refusal {

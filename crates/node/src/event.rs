@@ -232,7 +232,7 @@ pub enum StoreResult {
 
 impl StoreResult {
     /// The store's error, if the request failed as a whole.
-    pub(super) fn error(&self) -> Option<&StorageError> {
+    pub fn error(&self) -> Option<&StorageError> {
         match self {
             Self::Decided(result) => result.as_ref().err(),
             Self::Outcome(result) => result.as_ref().err(),

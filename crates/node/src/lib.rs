@@ -25,6 +25,7 @@
 mod attempts;
 mod balancing;
 mod config;
+mod details;
 mod dispatch;
 mod effect;
 mod event;
@@ -63,6 +64,7 @@ use turn::Turn;
 
 pub use attempts::{JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, TXN_KEYS_MAX};
 pub use config::NodeConfig;
+pub use details::{KnownVersion, RunningTransaction};
 pub use effect::{AttemptEnd, ClientReply, Effect, ReadValue, StoreRequest, ValueSource};
 pub use event::{Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
 pub use peer::{
@@ -71,6 +73,7 @@ pub use peer::{
     LoadRequest, MigrationReply, MigrationRequest, Origin, PeerMessage, ProbeReply, ProbeRequest,
     RecoveredCommits, RequiredCommit, ResendRequest, SessionToken, TransactionView,
 };
+pub use reads::ReadCounts;
 pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};
 pub use replication::{GossipCounts, OriginStatus};

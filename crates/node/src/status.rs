@@ -1,6 +1,6 @@
 //! The state of a node in numbers.
 
-use super::{ClockSkew, GarbageCounts, GossipCounts, Node, OriginStatus, Parts};
+use super::{ClockSkew, GarbageCounts, GossipCounts, Node, OriginStatus, Parts, ReadCounts};
 
 /// The state of a node in numbers, for operators and dashboards.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -33,8 +33,14 @@ pub struct Status {
     pub members: Vec<String>,
     /// Number of members that sent a gossip message within the last 5 s or within the last 20 gossip intervals.
     pub members_live: usize,
+    /// Addresses of the members that are not live.
+    #[serde(default)]
+    pub members_silent: Vec<String>,
     /// Counters of the gossip messages and of the commits in them.
     pub gossip: GossipCounts,
+    /// Counters of the keys that were read.
+    #[serde(default)]
+    pub reads: ReadCounts,
     /// Counters of garbage collection.
     pub garbage: GarbageCounts,
     /// Age of the oldest running attempt, in milliseconds; 0 if no attempt runs.
@@ -48,6 +54,8 @@ impl Node {
     pub fn status(&self) -> Status {
         let Parts { transactions, reads, garbage, balancing } = &self.parts;
         let replication = &transactions.replication;
+        let (members, live) =
+            (replication.gossip.members(), replication.gossip.members_live(self.elapsed));
         Status {
             transactions: transactions.attempts.running.len(),
             buffered_bytes: transactions.attempts.running.buffered_bytes(),
@@ -59,9 +67,15 @@ impl Node {
             drained: balancing.is_drained(),
             clock_off: replication.clock_status(self.elapsed),
             commits_told: replication.gossip.told(),
-            members: replication.gossip.members(),
-            members_live: replication.gossip.members_live(self.elapsed).len(),
+            members_silent: members
+                .iter()
+                .filter(|one| !live.contains(one.as_str()))
+                .cloned()
+                .collect(),
+            members,
+            members_live: live.len(),
             gossip: replication.gossip.counts(),
+            reads: reads.counts,
             garbage: GarbageCounts {
                 heads: replication.latest_versions.looked_up(),
                 gone: reads.aborted(),

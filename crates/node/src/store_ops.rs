@@ -139,6 +139,11 @@ impl<C> StoreOps<C> {
         self.open.contains_key(&id)
     }
 
+    /// What follows each open request, in any order.
+    pub(super) fn continuations(&self) -> impl Iterator<Item = &C> {
+        self.open.values().map(|op| &op.continuation)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.open.len()
     }

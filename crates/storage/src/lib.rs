@@ -47,6 +47,7 @@ pub mod range_set;
 pub mod remains;
 pub mod runtime;
 pub mod server_clock;
+pub mod snapshot;
 mod together;
 
 /// Largest value that any store accepts, in bytes. A message of the wire protocol must stay below 2 GiB.
@@ -306,6 +307,12 @@ pub trait Storage: Send + Sync + 'static {
     /// Counts the keys, versions, log entries and outcomes in the store.
     async fn usage(&self) -> Result<Usage, StorageError> {
         Err(StorageError::Refused("this store cannot count its contents".into()))
+    }
+
+    /// Reads the contents of the store as of now, while commits go on. `None` if this store cannot do so. `checkpoint` is
+    /// empty, or the last [checkpoint](snapshot::SnapshotItem::Checkpoint) of an earlier snapshot. The call may block.
+    fn snapshot(&self, _checkpoint: &str) -> Option<Result<snapshot::Snapshot, StorageError>> {
+        None
     }
 
     /// Publishes a committed value as a plain value, unless the plain key already has a newer value.

@@ -8,6 +8,7 @@
 //! unsynced      present after the engine has failed; see `resync`
 //! db/           the engine's files
 //! creating      present while a new store is being created
+//! unfinished    present while a backup or an import fills the store
 //! ```
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions, TryLockError};
@@ -33,7 +34,10 @@ const OTHERS: u32 = 0o077;
 
 /// Files that may exist in a directory that becomes a store. An earlier attempt that failed leaves `lock`.
 /// The root of a new file system contains `lost+found`.
-const HARMLESS: [&str; 2] = ["lock", "lost+found"];
+const HARMLESS: [&str; 3] = ["lock", "lost+found", UNFINISHED];
+
+/// The name of the file that marks a store as an incomplete copy. The program that makes the copy writes and removes the file.
+pub const UNFINISHED: &str = "unfinished";
 
 /// The directory of a store, locked by this process.
 #[derive(Debug)]

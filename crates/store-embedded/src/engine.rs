@@ -101,6 +101,10 @@ impl Engine {
         Self { tables, header_key: [0; 21] }
     }
 
+    pub fn tables(&self) -> &dyn Tables {
+        &*self.tables
+    }
+
     /// Closes the tables. Returns whether the engine's threads have certainly stopped writing.
     pub fn close(self) -> bool {
         self.tables.close()
@@ -217,7 +221,7 @@ impl Engine {
     ) -> impl Iterator<Item = Result<(u64, Arc<Commit>), StorageError>> {
         self.tables.entries(Table::Log, &from.to_be_bytes()).map(|entry| {
             let (key, stored) = entry?;
-            let number = entry_number(&key).ok_or_else(bad_entry)?;
+            let number = entry_number(&key)?;
             Ok((number, codec::decode_commit(stored)?))
         })
     }
@@ -305,7 +309,7 @@ impl Engine {
                 return Ok(page(commits, next, false));
             }
             let (key, stored) = entry?;
-            let number = entry_number(&key).ok_or_else(bad_entry)?;
+            let number = entry_number(&key)?;
             bytes += stored.len();
             commits.push(codec::decode_commit(stored)?);
             next = number + 1;
@@ -353,13 +357,10 @@ fn detached(stored: Bytes) -> Bytes {
     }
 }
 
-fn bad_entry() -> StorageError {
-    StorageError::Damaged("a log entry has an invalid number".into())
-}
-
 /// Decodes the number of a log entry from its key.
-fn entry_number(stored: &[u8]) -> Option<u64> {
-    stored.try_into().ok().map(u64::from_be_bytes)
+pub(super) fn entry_number(stored: &[u8]) -> Result<u64, StorageError> {
+    let invalid = |_| StorageError::Damaged("a log entry has an invalid number".into());
+    stored.try_into().map(u64::from_be_bytes).map_err(invalid)
 }
 
 fn page(commits: Vec<Arc<Commit>>, next: u64, end: bool) -> LogPage {

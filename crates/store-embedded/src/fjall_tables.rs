@@ -15,12 +15,13 @@ use bytes::Bytes;
 use fjall::config::CompressionPolicy;
 use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions,
-    OwnedWriteBatch, PersistMode,
+    OwnedWriteBatch, PersistMode, Readable, Snapshot,
 };
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::directory::Directory;
-use super::machine::{Entries, Table, TableBatch, Tables, WriteError};
+use super::machine::{Entries, Moment, Table, TableBatch, TableView, Tables, WriteError};
 use super::{EmbeddedOptions, OpenError};
 use aft_storage::StorageError;
 
@@ -54,6 +55,9 @@ pub(super) struct FjallTables {
     db: Database,
     /// In the order of [`Table::ALL`].
     keyspaces: [Keyspace; 4],
+    /// Held while a batch is written. A merge that ends meanwhile raises fjall's visible sequence number, so a snapshot that
+    /// began at this time could show a part of the batch.
+    writing: Mutex<()>,
 }
 
 impl FjallTables {
@@ -81,7 +85,7 @@ impl FjallTables {
             let keyspace = |table: Table| db.keyspace(table.name(), || keyspace_options(table));
             let [versions, outcomes, log, state] = Table::ALL.map(keyspace);
             let keyspaces = [versions?, outcomes?, log?, state?];
-            Ok(Ok(Self { path: directory.held_db(), keyspaces, db }))
+            Ok(Ok(Self { path: directory.held_db(), keyspaces, db, writing: Mutex::default() }))
         })?;
         tables.map_err(|what| OpenError::Damaged { path: directory.db(), what })
     }
@@ -111,20 +115,24 @@ impl Tables for FjallTables {
     }
 
     fn keys(&self, table: Table, from: &[u8]) -> Entries<'_, Vec<u8>> {
-        let key = |entry: fjall::Guard| entry.key().map(|key| key.to_vec()).map_err(read_error);
-        Box::new(self.keyspace(table).range(from..).map(key))
+        Box::new(self.keyspace(table).range(from..).map(key_of))
     }
 
     fn entries(&self, table: Table, from: &[u8]) -> Entries<'_, (Vec<u8>, Bytes)> {
-        Box::new(self.keyspace(table).range(from..).map(|entry| {
-            let (key, value) = entry.into_inner().map_err(read_error)?;
-            Ok((key.to_vec(), Bytes::from_owner(value)))
-        }))
+        Box::new(self.keyspace(table).range(from..).map(entry_of))
     }
 
     fn last_key(&self, table: Table, prefix: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
-        let last = self.keyspace(table).prefix(prefix).next_back();
-        last.map(|entry| entry.key().map(|key| key.to_vec()).map_err(read_error)).transpose()
+        self.keyspace(table).prefix(prefix).next_back().map(key_of).transpose()
+    }
+
+    fn moment(&self) -> Option<Moment> {
+        let _between_batches = self.writing.lock();
+        Some(Box::new(self.db.snapshot()))
+    }
+
+    fn at<'a>(&'a self, moment: &'a Moment) -> Option<Box<dyn TableView + 'a>> {
+        Some(Box::new(FjallView { tables: self, snapshot: moment.downcast_ref()? }))
     }
 
     fn sequence(&self) -> u64 {
@@ -172,6 +180,40 @@ impl Tables for FjallTables {
     }
 }
 
+fn key_of(entry: fjall::Guard) -> Result<Vec<u8>, StorageError> {
+    entry.key().map(|key| key.to_vec()).map_err(read_error)
+}
+
+fn entry_of(entry: fjall::Guard) -> Result<(Vec<u8>, Bytes), StorageError> {
+    let (key, value) = entry.into_inner().map_err(read_error)?;
+    Ok((key.to_vec(), Bytes::from_owner(value)))
+}
+
+struct FjallView<'a> {
+    tables: &'a FjallTables,
+    snapshot: &'a Snapshot,
+}
+
+impl TableView for FjallView<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let stored = self.snapshot.get(self.tables.keyspace(table), key).map_err(read_error)?;
+        Ok(stored.map(Bytes::from_owner))
+    }
+
+    fn keys(&self, table: Table, from: &[u8]) -> Entries<'_, Vec<u8>> {
+        Box::new(self.snapshot.range(self.tables.keyspace(table), from..).map(key_of))
+    }
+
+    fn entries(&self, table: Table, from: &[u8]) -> Entries<'_, (Vec<u8>, Bytes)> {
+        Box::new(self.snapshot.range(self.tables.keyspace(table), from..).map(entry_of))
+    }
+
+    fn last_key(&self, table: Table, prefix: &[u8]) -> Result<Option<Vec<u8>>, StorageError> {
+        let last = self.snapshot.prefix(self.tables.keyspace(table), prefix).next_back();
+        last.map(key_of).transpose()
+    }
+}
+
 struct FjallBatch<'a> {
     tables: &'a FjallTables,
     writes: OwnedWriteBatch,
@@ -187,6 +229,7 @@ impl TableBatch for FjallBatch<'_> {
     }
 
     fn write(self: Box<Self>) -> Result<(), WriteError> {
+        let _writing = self.tables.writing.lock();
         self.writes.commit().map_err(write_error)
     }
 }

@@ -8,6 +8,7 @@
 //!   many concurrent commits share the cost of a sync, and a single commit does not wait for others.
 //! - `engine`, `names`, `outcome_record`: the layout of the data in the engine's tables.
 //! - `sweep`: finds garbage that was not collected.
+//! - `snapshot`: reads the whole store as of one moment, for backups.
 //! - `directory`: makes sure that the directory belongs to one process, and that it holds a store of aft or
 //!   nothing.
 //! - `journal`, `manifest`, `ack_watermark`: checks before fjall opens the files. fjall treats unreadable
@@ -75,12 +76,14 @@ use self::engine::{Deletions, Engine, EngineSlot};
 use self::fjall_tables::panic_text;
 use self::local::LocalMachine;
 use self::machine::{Machine, Workers};
+use self::snapshot::EmbeddedSnapshot;
 use self::space::DiskSpace;
 use self::threads::Threads;
 use self::writer::{Proposal, WriteReply, WriteRequest, WriterHandle};
 use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::late::{self, LateCommitFence};
 use aft_storage::runtime::{Runtime, TokioRuntime};
+use aft_storage::snapshot::Snapshot;
 use aft_storage::{
     CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope, Profile, Storage,
     StorageError, Sweep, Swept, Usage, codec, position,
@@ -101,6 +104,7 @@ mod manifest;
 mod names;
 mod outcome_record;
 mod resync;
+mod snapshot;
 mod space;
 mod sweep;
 /// Parses `bytes` as each kind of stored data: an outcome, the name of a version and a journal. For
@@ -117,7 +121,7 @@ mod threads;
 mod usage;
 mod writer;
 
-pub use directory::check;
+pub use directory::{UNFINISHED, check};
 pub use writer::Writer;
 
 /// Options of an embedded store.
@@ -454,6 +458,15 @@ impl Storage for EmbeddedStore {
 
     async fn usage(&self) -> Result<Usage, StorageError> {
         self.read(usage::count).await
+    }
+
+    fn snapshot(&self, checkpoint: &str) -> Option<Result<Snapshot, StorageError>> {
+        let (Some(engine), Some(machine)) = (self.engine.get(), self.machine.upgrade()) else {
+            return Some(Err(closed()));
+        };
+        let now = Timestamp(self.runtime.wall_ns());
+        let begun = EmbeddedSnapshot::new(&engine, machine.store_id(), now, checkpoint)?;
+        Some(begun.map(|snapshot| Box::new(snapshot) as Snapshot))
     }
 
     async fn close(&self) {

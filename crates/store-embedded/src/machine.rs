@@ -4,6 +4,7 @@
 //! same code on a disk that loses its power, fails to sync, or is full. `local` has the implementations for a real
 //! machine.
 
+use std::any::Any;
 use std::fmt::Debug;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -271,6 +272,17 @@ pub trait Tables: Send + Sync {
     /// As for [`get`](Self::get).
     fn last_key(&self, table: Table, prefix: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
+    /// Marks the present contents, between two batches. The engine keeps these contents until the mark is dropped. `None` if
+    /// the engine cannot do so.
+    fn moment(&self) -> Option<Moment> {
+        None
+    }
+
+    /// The tables as of a moment. `None` if the moment belongs to another kind of engine.
+    fn at<'a>(&'a self, _moment: &'a Moment) -> Option<Box<dyn TableView + 'a>> {
+        None
+    }
+
     /// A lower bound for the sequence number of the next batch.
     fn sequence(&self) -> u64;
 
@@ -304,6 +316,21 @@ pub trait Tables: Send + Sync {
 
     /// Closes the tables. Returns whether the engine has certainly stopped writing.
     fn close(self: Box<Self>) -> bool;
+}
+
+/// A moment in the life of the tables. Only the engine knows what it holds.
+pub type Moment = Box<dyn Any + Send>;
+
+/// The tables as of one [`Moment`]. The methods and their errors are those of [`Tables`].
+pub trait TableView {
+    /// The value of a key.
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
+    /// All keys from `from` on.
+    fn keys(&self, table: Table, from: &[u8]) -> Entries<'_, Vec<u8>>;
+    /// All keys from `from` on, with their values.
+    fn entries(&self, table: Table, from: &[u8]) -> Entries<'_, (Vec<u8>, Bytes)>;
+    /// The last key that begins with `prefix`.
+    fn last_key(&self, table: Table, prefix: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 }
 
 /// Writes that become durable together. Readers may see them one by one, in the order in which they were added.

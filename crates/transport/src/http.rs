@@ -24,6 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The most open connections.
 const CONNECTIONS_MAX: usize = 64;
+/// The most streams that a router should serve at once. The other connections are left for short requests.
+pub const STREAMS_MAX: usize = 32;
 /// How long the head of a request may take. The time starts when the connection opens, or after its last response.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a response may take, including the rest of the request. Then the connection is closed.
@@ -32,6 +34,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The path of requests that may take `INSPECT_TIMEOUT`.
 pub const INSPECT_PATH: &str = "/inspect";
+/// The path whose response is an endless stream. Such a connection is replaced only if there are more than [`STREAMS_MAX`].
+pub const EVENTS_PATH: &str = "/events";
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// How long the server waits before it accepts again, after the system had no descriptor for a new connection.
@@ -53,6 +57,14 @@ struct Usage {
     in_flight: usize,
     /// When the connection opened, or when its last request was answered.
     idle_since: Instant,
+    /// Whether the last request was for [`EVENTS_PATH`], and has succeeded.
+    is_streaming: bool,
+}
+
+impl Usage {
+    fn new(in_flight: usize, idle_since: Instant) -> Arc<Mutex<Self>> {
+        Arc::new(Mutex::new(Self { in_flight, idle_since, is_streaming: false }))
+    }
 }
 
 impl Connection {
@@ -77,7 +89,7 @@ pub async fn serve(listener: TcpListener, router: Router) {
         while !has_room(&mut connections) {
             sleep(ROOM_PAUSE).await;
         }
-        let usage = Arc::new(Mutex::new(Usage { in_flight: 0, idle_since: Instant::now() }));
+        let usage = Usage::new(0, Instant::now());
         let task = tokio::spawn(serve_one(stream, router.clone(), usage.clone()));
         connections.push_back(Connection { task: task.abort_handle(), usage });
     }
@@ -90,7 +102,11 @@ fn has_room(connections: &mut VecDeque<Connection>) -> bool {
     if connections.len() < CONNECTIONS_MAX {
         return true;
     }
-    let Some(place) = connections.iter().position(Connection::is_evictable) else { return false };
+    let streams = connections.iter().filter(|one| one.usage.lock().is_streaming).count();
+    let may_go = |one: &Connection| {
+        one.is_evictable() && (streams > STREAMS_MAX || !one.usage.lock().is_streaming)
+    };
+    let Some(place) = connections.iter().position(may_go) else { return false };
     if let Some(idle) = connections.remove(place) {
         idle.task.abort();
     }
@@ -101,6 +117,7 @@ async fn serve_one(stream: TcpStream, router: Router, usage: Arc<Mutex<Usage>>) 
     let router = TowerToHyperService::new(router);
     let answer = service_fn(move |request: Request<Incoming>| {
         let is_counted = request.uri().path() == INSPECT_PATH;
+        let is_stream = request.uri().path() == EVENTS_PATH;
         let within = if is_counted { INSPECT_TIMEOUT } else { RESPONSE_TIMEOUT };
         let (answer, usage) = (router.call(request), usage.clone());
         async move {
@@ -110,6 +127,8 @@ async fn serve_one(stream: TcpStream, router: Router, usage: Arc<Mutex<Usage>>) 
             usage.in_flight -= 1;
             usage.idle_since = Instant::now();
             let answer: Result<Response<Body>, Elapsed> = answer.map(|Ok(answer)| answer);
+            usage.is_streaming =
+                is_stream && answer.as_ref().is_ok_and(|answer| answer.status().is_success());
             answer
         }
     });
@@ -127,7 +146,7 @@ mod tests {
 
     fn connection(in_flight: usize, idle_since: Instant) -> Connection {
         let task = tokio::spawn(pending::<()>()).abort_handle();
-        Connection { task, usage: Arc::new(Mutex::new(Usage { in_flight, idle_since })) }
+        Connection { task, usage: Usage::new(in_flight, idle_since) }
     }
 
     #[tokio::test]

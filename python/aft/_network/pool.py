@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from aft._network.answers import answer
-from aft._network.service import Refused, Service, Unanswered
+from aft._network.service import TRACE_HEADERS, Refused, Service, Unanswered
 from aft._network.target import Remote
 from aft._requests import Kind, Limits, Request
 from aft.errors import AccessDenied, AftError, InvalidRequest, SidecarUnavailable, Unsupported
@@ -42,6 +42,8 @@ class NetworkPool:
     def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
         until, this, is_sent = time.monotonic() + within_s, object(), False
+        traceparent = request.traceparent
+        outer = TRACE_HEADERS.set((("traceparent", traceparent),) if traceparent else ())
         try:
             self._running.add(this)
             if self._is_closed:
@@ -57,6 +59,7 @@ class NetworkPool:
             self._limits = None
             raise self._unavailable(request, str(unanswered), is_sent and unanswered.is_sent) from None
         finally:
+            TRACE_HEADERS.reset(outer)
             self._running.discard(this)
             if self._is_closed:
                 self.close()

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from typing import NamedTuple, Protocol
 
 from aft._isolation import Level
 from aft._lifetime import Lifetime
 from aft._requests import Item, Limits, Page, Scan
+
+TRACE_HEADERS: ContextVar[tuple[tuple[str, str], ...]] = ContextVar("aft_trace_headers", default=())
+"""The headers that name the trace of the request in progress."""
 
 
 class Refused(Exception):

@@ -109,16 +109,18 @@ class ClaimedVersion(_message.Message):
     def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ...) -> None: ...
 
 class CommitRequest(_message.Message):
-    __slots__ = ["addresses", "isolation", "responseAddress", "tid"]
+    __slots__ = ["addresses", "isolation", "responseAddress", "tid", "traceparent"]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     RESPONSEADDRESS_FIELD_NUMBER: _ClassVar[int]
     TID_FIELD_NUMBER: _ClassVar[int]
+    TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     addresses: _containers.RepeatedScalarFieldContainer[str]
     isolation: Isolation
     responseAddress: str
     tid: str
-    def __init__(self, tid: _Optional[str] = ..., responseAddress: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., isolation: _Optional[_Union[Isolation, str]] = ...) -> None: ...
+    traceparent: str
+    def __init__(self, tid: _Optional[str] = ..., responseAddress: _Optional[str] = ..., addresses: _Optional[_Iterable[str]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class CommitToken(_message.Message):
     __slots__ = ["id", "incarnation", "node", "number", "timestamp"]
@@ -261,14 +263,16 @@ class LogSegment(_message.Message):
     def __init__(self, low: _Optional[int] = ..., settled: bool = ..., records: _Optional[_Iterable[_Union[NumberedRecord, _Mapping]]] = ..., replaces: bool = ..., name: _Optional[str] = ..., void: bool = ...) -> None: ...
 
 class MetadataRequest(_message.Message):
-    __slots__ = ["address", "responseAddress", "tid"]
+    __slots__ = ["address", "responseAddress", "tid", "traceparent"]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     RESPONSEADDRESS_FIELD_NUMBER: _ClassVar[int]
     TID_FIELD_NUMBER: _ClassVar[int]
+    TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     address: str
     responseAddress: str
     tid: str
-    def __init__(self, tid: _Optional[str] = ..., responseAddress: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
+    traceparent: str
+    def __init__(self, tid: _Optional[str] = ..., responseAddress: _Optional[str] = ..., address: _Optional[str] = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class NodeLogs(_message.Message):
     __slots__ = ["ended", "firsts", "gone"]
@@ -322,18 +326,20 @@ class ReadVersion(_message.Message):
     def __init__(self, key: _Optional[str] = ..., commit: _Optional[int] = ..., foreignTimestamp: _Optional[int] = ..., foreignHash: _Optional[int] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ["limit", "prefix", "startAfter", "tid", "values"]
+    __slots__ = ["limit", "prefix", "startAfter", "tid", "traceparent", "values"]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     STARTAFTER_FIELD_NUMBER: _ClassVar[int]
     TID_FIELD_NUMBER: _ClassVar[int]
+    TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     limit: int
     prefix: str
     startAfter: str
     tid: str
+    traceparent: str
     values: bool
-    def __init__(self, tid: _Optional[str] = ..., prefix: _Optional[str] = ..., startAfter: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ...) -> None: ...
+    def __init__(self, tid: _Optional[str] = ..., prefix: _Optional[str] = ..., startAfter: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
     __slots__ = ["detail", "error", "keys", "next"]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import os
 import time
@@ -46,7 +47,9 @@ class AsyncNetworkPool:
             raise InvalidRequest("the client is closed")
         if self._pid != os.getpid():
             self._pid, self._threads = os.getpid(), _new_threads()
-        asking = self._threads.submit(self._ask, request, time.monotonic() + within_s)
+        # The thread needs the current span.
+        in_context = contextvars.copy_context().run
+        asking = self._threads.submit(in_context, self._ask, request, time.monotonic() + within_s)
         try:
             return await asyncio.wrap_future(asking)
         except asyncio.CancelledError:

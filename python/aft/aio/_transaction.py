@@ -249,7 +249,7 @@ class AsyncTransactionScope(Generic[V]):
             span = self._span = _telemetry.begin_span(
                 "aft.step" if self._hands_on else "aft.transaction"
             )
-            attempt = await self._driver.drive(self._begin())
+            attempt = await self._driver.drive(_telemetry.below(span, self._begin()))
         except BaseException as error:
             self._is_open.release()
             if span is not None:

@@ -7,10 +7,9 @@ from concurrent.futures import Executor
 from dataclasses import replace
 from typing import Any, Literal
 
-from aft import _user_functions
+from aft import _traceparent, _user_functions
 from aft._isolation import Isolation
 from aft.client import Client
-from aft.dag import _tracing
 from aft.dag._plans import Schedule
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.decorator import default_client
@@ -67,7 +66,7 @@ def run(
         # The transaction begins here, so that a DAG can have several sources.
         with chosen.step(id=id, after=session, isolation=isolation) as txn:
             pass
-        token = replace(txn.token, traceparent=_tracing.traceparent())
+        token = replace(txn.token, traceparent=_traceparent.current())
         try:
             return Schedule(token, txn.id, platform, timeout).run(lambda: plan(*args))
         except BaseException as error:

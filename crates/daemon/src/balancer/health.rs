@@ -8,7 +8,15 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 
 use super::nodes::NodeState;
 use super::server::Balancer;
-use crate::runtime::admin::{Check, HealthSource, Readiness};
+use crate::admin::overview::{NodeRow, Overview};
+use crate::admin::{Check, HealthSource, Readiness};
+
+const STATES: [(&str, NodeState); 4] = [
+    ("live", NodeState::Live),
+    ("drained", NodeState::Drained),
+    ("ending", NodeState::Ending),
+    ("silent", NodeState::Silent),
+];
 
 pub(super) struct BalancerHealth {
     balancer: Arc<Balancer>,
@@ -50,18 +58,29 @@ impl HealthSource for BalancerHealth {
         Some(serde_json::json!({ "balancer": about, "nodes": self.balancer.status() }))
     }
 
-    async fn publish(&self) {
-        let states = [
-            ("live", NodeState::Live),
-            ("drained", NodeState::Drained),
-            ("ending", NodeState::Ending),
-            ("silent", NodeState::Silent),
-        ];
-        for (name, state) in states {
+    async fn overview(&self) -> Overview {
+        let mut overview = Overview::new("lb", &self.name, self.readiness().await);
+        for node in self.balancer.status() {
+            let state = STATES.iter().find(|(_, state)| *state == node.state);
+            overview.sample.running += node.transactions;
+            overview.sample.nodes_live += u64::from(node.state == NodeState::Live);
+            overview.nodes.push(NodeRow {
+                node: node.node,
+                state: state.map_or("", |(name, _)| name).into(),
+                running: Some(node.transactions),
+                ..NodeRow::default()
+            });
+        }
+        overview
+    }
+
+    async fn publish(&self) -> String {
+        for (name, state) in STATES {
             gauge!("aft_lb_nodes", "state" => name).set(self.count(state) as f64);
         }
         let (requests, bad) = (&self.balancer.requests, &self.balancer.bad_messages);
         counter!("aft_lb_requests_total").absolute(requests.load(Ordering::Relaxed));
         counter!("aft_lb_bad_messages_total").absolute(bad.load(Ordering::Relaxed));
+        String::new()
     }
 }

@@ -19,12 +19,13 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
+use crate::admin;
 use crate::peer::BadAddress;
 use crate::runtime::announce::announce;
 use crate::runtime::io_runtime::io_runtime;
+use crate::runtime::limits;
 use crate::runtime::members::{self, MemberSource, Members};
 use crate::runtime::signals::{self, Signals};
-use crate::runtime::{admin, limits};
 use aft_node::Address;
 use aft_transport::TransportError;
 

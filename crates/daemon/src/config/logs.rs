@@ -10,6 +10,8 @@ use clap::{Args, ValueEnum};
 #[command(next_help_heading = "Logs")]
 pub struct Logs {
     /// What to log: error, warn, info, debug, trace, or directives such as aft=debug,warn
+    ///
+    /// The command aft log-level changes the filter of a running daemon.
     #[arg(id = "log", long = "log", value_name = "FILTER", default_value = "warn")]
     pub filter: String,
     /// Form of the log lines

@@ -12,6 +12,7 @@ mod network;
 pub mod reference;
 mod serving;
 mod sources;
+mod traces;
 mod transactions;
 pub mod units;
 
@@ -28,6 +29,7 @@ pub use logs::{LogFormat, Logs};
 pub use network::Network;
 pub use serving::{DEFAULT_ADMIN, Serving};
 pub use sources::{CommandLine, ParseError, Parsed, Value, parse_file};
+pub use traces::Traces;
 pub use transactions::{ConsistencyKind, Transactions};
 
 /// The effective configuration of a sidecar.
@@ -57,6 +59,9 @@ pub struct Config {
     /// What the sidecar logs.
     #[command(flatten)]
     pub logs: Logs,
+    /// Where the sidecar sends traces.
+    #[command(flatten)]
+    pub traces: Traces,
 }
 
 /// Why a configuration is refused.
@@ -137,6 +142,7 @@ impl Config {
             &mut store.dynamodb.original,
             &mut store.s3.endpoint,
             &mut store.s3.region,
+            &mut self.traces.endpoint,
         ];
         for text in texts {
             text.take_if(|text| text.is_empty());
@@ -163,6 +169,7 @@ impl Config {
         self.cluster.check(&self.node_address())?;
         self.check_store_of_cluster()?;
         self.transactions.check(self.cluster.clock_bound)?;
+        self.traces.check()?;
         self.limits.check()
     }
 

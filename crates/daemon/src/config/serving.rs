@@ -26,10 +26,10 @@ pub struct Serving {
     /// Offsets that differ by 10 do not collide. Offsets that differ by 1 or 100 do.
     #[arg(long, value_name = "N", default_value = "0")]
     pub port_offset: u16,
-    /// Address of the HTTP endpoint with /metrics, /livez, /readyz and /status
+    /// Address of the HTTP endpoint with a page for people, /metrics, /livez, /readyz and /status
     ///
     /// If another process uses the default address, the sidecar starts without this endpoint. On an address that
-    /// other machines can reach, /status and /inspect need a token of --tokens with admin = true.
+    /// other machines can reach, all but the probes and /metrics need a token of --tokens with admin = true.
     #[arg(long, value_name = "ADDR:PORT", default_value_t = DEFAULT_ADMIN)]
     pub admin: SocketAddr,
 }

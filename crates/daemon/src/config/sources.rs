@@ -39,6 +39,7 @@ const GROUPS: &[&str] = &[
     "Garbage",
     "Limits",
     "Logs",
+    "Traces",
 ];
 /// Options whose values are never shown.
 const SECRET: &[&str] = &["redis-url", "postgres-url"];

@@ -2,19 +2,23 @@
 
 use async_trait::async_trait;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
+use parking_lot::Mutex;
 
+use super::roster::Roster;
 use super::server::Handle;
-use crate::runtime::admin::{Check, HealthSource, Readiness};
+use crate::admin::overview::Overview;
+use crate::admin::{Check, HealthSource, Readiness};
 
 pub(super) struct ManagerHealth {
     manager: Handle,
     name: String,
+    roster: Mutex<Roster>,
 }
 
 impl ManagerHealth {
     pub(super) fn new(manager: Handle, name: String) -> Self {
         describe();
-        Self { manager, name }
+        Self { manager, name, roster: Mutex::default() }
     }
 }
 
@@ -39,8 +43,16 @@ impl HealthSource for ManagerHealth {
         Some(serde_json::json!({ "manager": about, "cluster": status }))
     }
 
-    async fn publish(&self) {
-        let Some(status) = self.manager.status().await else { return };
+    async fn overview(&self) -> Overview {
+        let mut overview = Overview::new("manager", &self.name, self.readiness().await);
+        if let Some(status) = self.manager.status().await {
+            self.roster.lock().fill(&mut overview, &status, aft_storage::clock::since_boot());
+        }
+        overview
+    }
+
+    async fn publish(&self) -> String {
+        let Some(status) = self.manager.status().await else { return String::new() };
         gauge!("aft_manager_nodes").set(status.nodes.len() as f64);
         gauge!("aft_manager_commits_waiting").set(status.commits_waiting as f64);
         counter!("aft_manager_requests_total").absolute(status.requests);
@@ -49,6 +61,7 @@ impl HealthSource for ManagerHealth {
         counter!("aft_manager_bad_messages_total").absolute(status.bad_messages);
         counter!("aft_manager_commits_logged_total").absolute(status.commits_logged);
         counter!("aft_manager_commits_found_total").absolute(status.commits_found);
+        String::new()
     }
 }
 

@@ -14,6 +14,7 @@
 mod follow;
 mod health;
 mod nodes;
+mod roster;
 mod server;
 mod unannounced;
 
@@ -22,13 +23,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::admin;
 use crate::config::Config;
 use crate::peer::BadAddress;
 use crate::runtime::announce::announce;
 use crate::runtime::io_runtime::io_runtime;
+use crate::runtime::limits;
 use crate::runtime::offline::{self, OfflineError};
 use crate::runtime::signals::{self, Signals};
-use crate::runtime::{admin, limits};
 use aft_storage::Storage;
 use aft_transport::TransportError;
 

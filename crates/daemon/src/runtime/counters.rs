@@ -7,7 +7,7 @@ use metrics::{Unit, gauge, histogram};
 
 use crate::frontend::ipc::{BadRequest, RequestKind};
 use crate::peer::{BadMessage, Traffic};
-use aft_node::{AttemptEnd, Status};
+use aft_node::{AttemptEnd, ReadCounts, Status};
 use aft_transport::DropCounts;
 
 /// Handles of the counters on the request path, looked up once.
@@ -17,6 +17,13 @@ pub(super) struct Counters {
     refused: [Counter; RequestKind::ALL.len()],
     committed: Counter,
     read_only: Counter,
+    commit_queued: Histogram,
+    commit_prepared: Histogram,
+}
+
+/// The durations of one phase of commits.
+pub(super) fn commit_phase(phase: &'static str) -> Histogram {
+    histogram!("aft_commit_phase_seconds", "phase" => phase)
 }
 
 impl Counters {
@@ -31,7 +38,19 @@ impl Counters {
                 .map(|kind| counter!("aft_requests_over_limit_total", "kind" => kind.name())),
             committed: counter!("aft_transactions_ended_total", "end" => "committed"),
             read_only: counter!("aft_transactions_ended_total", "end" => "read_only"),
+            commit_queued: commit_phase("queue"),
+            commit_prepared: commit_phase("prepare"),
         }
+    }
+
+    /// Records the time from the arrival of a commit request until the node gets it.
+    pub(super) fn commit_queued(&self, took: Duration) {
+        self.commit_queued.record(took);
+    }
+
+    /// Records the time from then until the commit is sent to the store.
+    pub(super) fn commit_prepared(&self, took: Duration) {
+        self.commit_prepared.record(took);
     }
 
     pub(super) fn answered(&self, kind: RequestKind, took: Duration) {
@@ -141,6 +160,12 @@ pub(super) fn publish(node: &Status, sockets: &SocketStatus) {
         counter!("aft_gossip_commits_total", "way" => way).absolute(commits);
     }
     publish_garbage(node);
+    let ReadCounts { own_write, cache, store, missing } = node.reads;
+    for (source, keys) in
+        [("own_write", own_write), ("cache", cache), ("store", store), ("missing", missing)]
+    {
+        counter!("aft_read_keys_total", "source" => source).absolute(keys);
+    }
     counter!("aft_gossip_commits_found_total").absolute(gossip.commits_found);
     counter!("aft_gossip_resends_asked_total").absolute(gossip.resends_asked);
     counter!("aft_peer_messages_refused_total").absolute(gossip.messages_refused);
@@ -237,6 +262,15 @@ fn describe_transactions() {
         "aft_transactions_ended_total",
         "Number of ended transactions, by outcome and reason"
     );
+    describe_histogram!(
+        "aft_commit_phase_seconds",
+        Unit::Seconds,
+        "Duration of the phases of commits in seconds: queue (waiting for the worker), prepare (gathering branches from other nodes), store (one call)"
+    );
+    describe_counter!(
+        "aft_read_keys_total",
+        "Number of keys that were read, by the source of the answer: own_write, cache, store, or missing for a key without a value"
+    );
     describe_gauge!("aft_transactions_running", "Number of running transactions");
     describe_gauge!(
         "aft_oldest_transaction_seconds",
@@ -320,6 +354,15 @@ fn describe_garbage() {
 }
 
 fn describe_store() {
+    describe_histogram!(
+        "aft_store_call_seconds",
+        Unit::Seconds,
+        "Duration of the node's calls to the store in seconds, by kind of call"
+    );
+    describe_counter!(
+        "aft_store_call_errors_total",
+        "Number of the node's calls to the store that ended with an error, by kind of call and of error"
+    );
     describe_gauge!("aft_store_operations", "Number of open requests to the store");
     describe_gauge!("aft_store_reachable", "1 if the store answers, else 0");
     describe_counter!(

@@ -2,44 +2,69 @@
 
 use std::io::IsTerminal;
 
+use parking_lot::Mutex;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, Registry, reload};
 
 use super::log_limit::LogLimiter;
 pub use super::log_writer::Log;
 use super::log_writer::LogWriter;
 use super::panics;
+use crate::admin::recent_errors::FromLog;
 use crate::config::{ConfigError, LogFormat};
 
 /// The level for all modules that the filter does not name.
 const UNLESS_NAMED: &str = "warn";
 
+/// The text of the filter, and the means to replace the filter.
+static FILTER: Mutex<Option<(String, reload::Handle<Targets, Registry>)>> = Mutex::new(None);
+
 /// Sets up logging for the process. `filter` is a level, or directives such as `aft=debug,warn`. Modules that the
 /// filter does not name log warnings and errors. Messages of panics go to the log, too.
 pub fn init(filter: &str, format: LogFormat) -> Result<Log, ConfigError> {
-    let filter = parse(filter)?;
+    let (given, (filter, handle)) = (filter, reload::Layer::new(parse(filter)?));
     let (writer, log) = LogWriter::start(std::io::stderr()).map_err(|error| {
         let why = format!("cannot start the thread that writes it: {error}");
         ConfigError::Value { name: "log".to_owned(), why }
     })?;
-    let builder = tracing_subscriber::fmt()
-        .with_max_level(LevelFilter::TRACE)
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(move || writer.clone())
         .with_ansi(has_colours())
         // The library would report a failed write on standard error, which may have failed as well. That would end the
         // process.
         .log_internal_errors(false);
-    let limiter = LogLimiter::default();
-    let done = match format {
-        LogFormat::Text => builder.finish().with(filter).with(limiter).try_init(),
-        LogFormat::Json => builder.json().finish().with(filter).with(limiter).try_init(),
+    let lines = match format {
+        LogFormat::Text => lines.boxed(),
+        LogFormat::Json => lines.json().boxed(),
     };
+    let layers = tracing_subscriber::registry().with(filter).with(lines).with(FromLog);
+    let done = layers.with(LogLimiter::default()).try_init();
     // This fails only in a program that has already set up its own logging. That logging stays in effect.
     if done.is_ok() {
         panics::log_all();
+        *FILTER.lock() = Some((given.to_owned(), handle));
     }
     Ok(log)
+}
+
+/// The filter that is in effect, as it was given. `None` if this module has not set up the log.
+pub(crate) fn filter() -> Option<String> {
+    FILTER.lock().as_ref().map(|(given, _)| given.clone())
+}
+
+/// Replaces the filter until the process ends.
+pub(crate) fn set_filter(filter: &str) -> Result<(), ConfigError> {
+    let parsed = parse(filter)?;
+    // Logged under the old filter, so that a log that is switched off says so.
+    tracing::warn!(event = "log_level.changed", filter, "the filter of the log changes");
+    if let Some((given, handle)) = &mut *FILTER.lock() {
+        // This fails only if the subscriber has been dropped, and a global one never is.
+        let _ = handle.reload(parsed);
+        filter.clone_into(given);
+    }
+    Ok(())
 }
 
 /// Whether to colour the log lines: only on a terminal, and only if `NO_COLOR` is not set (<https://no-color.org>).

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::admin;
 use super::announce::announce;
 use super::clock::{self, Clock};
 use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
@@ -21,11 +20,14 @@ use super::signals::{self, Signals};
 use super::store_health::{self, MonitoredStore};
 use super::store_tasks;
 use super::systemd;
+use super::traces;
 use super::worker::{Command, Handle, Worker, WorkerError};
+use crate::admin;
 use crate::config::{Config, ConsistencyKind, DEFAULT_ADMIN};
 use crate::frontend::ipc::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
 use crate::peer::{PeerError, PeerSockets};
 use crate::stores::{self, StorageKind, StoreError};
+use crate::transfer::handout;
 use aft_core::{Consistency, LastWriterWins, ReadAtomic};
 use aft_node::{Node, NodeConfig};
 use aft_storage::clock::wall_ns;
@@ -215,7 +217,11 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     };
     let monitored = MonitoredStore::new(store.clone());
     runtime.spawn(store_health::watch(monitored.clone()));
-    let worker = Worker::new(node, frontend, peers, sockets, monitored.clone(), clock, history);
+    if config.store.kind == StorageKind::Embedded {
+        runtime.spawn(handout::serve(store.clone(), config.store.data_dir.clone()));
+    }
+    let recorders = (history, traces::start(config).map_err(system("a thread for traces"))?);
+    let worker = Worker::new(node, frontend, peers, sockets, monitored.clone(), clock, recorders);
     let handle = worker.handle();
     runtime.spawn(systemd::feed_watchdog(handle.clone()));
     let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
@@ -235,6 +241,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
             about,
             kind: config.store.kind,
             counting: tokio::sync::Mutex::default(),
+            sampler: parking_lot::Mutex::default(),
         };
         runtime.spawn(admin::serve(listener, Arc::new(health), prometheus, admin_access));
     }

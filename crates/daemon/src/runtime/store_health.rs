@@ -43,7 +43,7 @@ const ERROR_KINDS: [&str; 8] = [
     "stale",
 ];
 
-fn kind(error: &StorageError) -> &'static str {
+pub(super) fn kind(error: &StorageError) -> &'static str {
     match error {
         StorageError::Refused(_) => "refused",
         StorageError::Unsuitable(_) => "unsuitable",
@@ -54,6 +54,21 @@ fn kind(error: &StorageError) -> &'static str {
         StorageError::Conflict(_) => "conflict",
         StorageError::Stale(_) => "stale",
     }
+}
+
+/// Whether the store has failed. A store that finds a conflict works as it should.
+pub(super) fn is_failure(error: &StorageError) -> bool {
+    !matches!(error, StorageError::Conflict(_) | StorageError::Stale(_))
+}
+
+/// The node's calls to the store that have ended since the start.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CallTotals {
+    pub(super) calls: u64,
+    /// Number of the calls that have failed.
+    pub(super) errors: u64,
+    /// Sum of the durations, in microseconds.
+    pub(super) micros: u64,
 }
 
 /// A store, and its health.

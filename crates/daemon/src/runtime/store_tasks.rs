@@ -76,7 +76,7 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
     }
 }
 
-async fn maintain(store: MonitoredStore) {
+pub(super) async fn maintain(store: MonitoredStore) {
     let mut error_log = LogOnChange::new("the regular maintenance of the store failed");
     let mut ticks = interval(MAINTENANCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -13,11 +13,14 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Notify, oneshot};
 
 use super::clock::Clock;
-use super::counters::{Counters, SocketStatus};
+use super::counters::SocketStatus;
 use super::history::HistoryWriter;
+use super::observer::Observer;
 use super::panics;
+use super::sampler::{Observation, TRANSACTIONS_SHOWN};
 use super::store::StoreDriver;
 use super::store_health::MonitoredStore;
+use super::traces::Tracer;
 use super::work::{self, WorkBudget};
 use crate::frontend::ipc::{Frontend, Incoming, RequestKind, SocketFiles};
 use crate::peer::{BadMessage, BadMessageLog, PeerSockets};
@@ -45,6 +48,10 @@ const LOOK_EACH: Duration = Duration::from_secs(1);
 pub(super) enum Command {
     /// Report the status of the node and of the sockets.
     Status(oneshot::Sender<(Status, SocketStatus)>),
+    /// Report what has happened since the last such command.
+    Observe(oneshot::Sender<Observation>),
+    /// Let this function look at the node.
+    Ask(Box<dyn FnOnce(&Node) + Send>),
     /// A new reading of the store's clock.
     StoreClock(ClockReading),
     /// The store's log has an entry that cannot be read.
@@ -59,8 +66,6 @@ pub(super) enum Command {
     Members(Vec<Address>),
     /// Programs that receive all commits but are not nodes: the manager.
     Listeners(Vec<Address>),
-    /// Report the keys whose values are cached.
-    CachedKeys(oneshot::Sender<Vec<Key>>),
     /// Begin no new transactions. End when no transaction runs, or at the latest after this time.
     Drain(Duration),
 }
@@ -79,11 +84,26 @@ impl Handle {
         self.wake.wake();
     }
 
+    /// Asks the node a question between two events. `None` if the worker has ended.
+    pub(super) async fn ask<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(&Node) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(Command::Ask(Box::new(move |node| drop(sender.send(question(node))))));
+        receiver.await.ok()
+    }
+
+    /// What has happened since the last call. `None` if the worker has ended.
+    pub(super) async fn observe(&self) -> Option<Observation> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(Command::Observe(sender));
+        receiver.await.ok()
+    }
+
     /// The keys whose values are cached. `None` if the worker has ended.
     pub(super) async fn cached_keys(&self) -> Option<Vec<Key>> {
-        let (sender, receiver) = oneshot::channel();
-        self.send(Command::CachedKeys(sender));
-        let mut keys = receiver.await.ok()?;
+        let mut keys = self.ask(Node::cached_keys).await?;
         keys.sort_unstable();
         keys.dedup();
         Some(keys)
@@ -129,7 +149,7 @@ pub(super) struct Worker {
     bad_messages: BadMessageLog,
     store: StoreDriver,
     clock: Clock,
-    counters: Counters,
+    observer: Observer,
     history: Option<HistoryWriter>,
     commands: Arc<SegQueue<Command>>,
     wake: Arc<Wake>,
@@ -162,8 +182,10 @@ impl Worker {
         sockets: Sockets,
         store: MonitoredStore,
         clock: Clock,
-        history: Option<HistoryWriter>,
+        (history, tracer): (Option<HistoryWriter>, Option<Tracer>),
     ) -> Self {
+        let mut frontend = frontend;
+        frontend.read_traceparents(tracer.is_some());
         let wake = sockets.waker();
         let mut sockets = sockets;
         // Messages that are sent before the first round need the present time, or they would look too old.
@@ -176,7 +198,7 @@ impl Worker {
             sockets,
             store: StoreDriver::new(store, Waker::from(wake.clone())),
             clock,
-            counters: Counters::new(),
+            observer: Observer::new(tracer),
             history,
             commands: Arc::new(SegQueue::new()),
             wake,
@@ -314,7 +336,8 @@ impl Worker {
 
     fn serve(&mut self, now: Now, incoming: Incoming) {
         match incoming {
-            Incoming::Event { at, bytes, event } => {
+            Incoming::Event { at, bytes, event, trace } => {
+                self.observer.requested(now, at, &event, trace);
                 if let Some(history) = &mut self.history {
                     history.requested(&event);
                 }
@@ -323,16 +346,16 @@ impl Worker {
             }
             Incoming::Late(kind) => {
                 self.work.add(work::MESSAGE);
-                self.counters.late(kind);
+                self.observer.counters.late(kind);
             }
             Incoming::Refused(kind) => {
                 self.work.add(work::MESSAGE);
-                self.counters.refused(kind);
+                self.observer.counters.refused(kind);
             }
             Incoming::Answered => {}
             Incoming::Bad { kind, why } => {
                 self.work.add(work::MESSAGE);
-                self.counters.bad(kind, &why);
+                self.observer.counters.bad(kind, &why);
                 let text = why.to_string();
                 tracing::warn!(
                     event = "request.invalid",
@@ -361,7 +384,7 @@ impl Worker {
                     {
                         self.sockets.outbox().send(reply_to, why.to_string().into_bytes());
                     }
-                    self.counters.bad_message(&why);
+                    self.observer.counters.bad_message(&why);
                     self.bad_messages.ignored(&why);
                 }
                 None => return,
@@ -375,6 +398,7 @@ impl Worker {
         while self.has_share() {
             let Some(event) = self.store.next() else { break };
             any = true;
+            self.observer.stored(&event);
             self.handle_event(self.clock.now(), event);
         }
         any
@@ -435,8 +459,10 @@ impl Worker {
                 Command::Listeners(listeners) => {
                     self.handle_event(self.clock.now(), Event::Listeners(listeners));
                 }
-                Command::CachedKeys(answer) => {
-                    let _ = answer.send(self.node.cached_keys());
+                Command::Observe(answer) => drop(answer.send(self.observe())),
+                Command::Ask(question) => {
+                    self.handle_event(self.clock.now(), Event::Tick);
+                    question(&self.node);
                 }
                 Command::Drain(within) => {
                     let now = self.clock.now();
@@ -446,6 +472,20 @@ impl Worker {
             }
         }
         any
+    }
+
+    fn observe(&mut self) -> Observation {
+        let now = self.clock.now();
+        self.handle_event(now, Event::Tick);
+        let activity = self.observer.take_activity(now.elapsed);
+        Observation {
+            node: self.node.status(),
+            sockets: self.socket_status(),
+            period: now.elapsed.saturating_sub(activity.since),
+            activity,
+            transactions: self.node.oldest_transactions(TRANSACTIONS_SHOWN),
+            calls: self.store.totals,
+        }
     }
 
     fn tick(&mut self) {
@@ -461,6 +501,7 @@ impl Worker {
     /// Creates removed socket files again. Programs that clean up /tmp remove these files.
     fn restore_sockets(&mut self) {
         self.look_at = self.clock.elapsed() + LOOK_EACH;
+        self.observer.tidy(self.clock.elapsed());
         let found = self.frontend.restore_sockets(&mut self.sockets);
         if found.restored > 0 {
             tracing::warn!(
@@ -510,6 +551,7 @@ impl Worker {
     }
 
     fn act(&mut self, now: Now, effect: Effect) {
+        self.observer.ordered(now, &effect);
         match effect {
             Effect::Reply { request_id, answer } => {
                 if let Some(history) = &mut self.history
@@ -522,11 +564,11 @@ impl Worker {
                 if let Some(done) = self.frontend.answer(sockets, request_id, answer, at) {
                     self.work.add(work::of_bytes(done.copied));
                     if done.is_late {
-                        return self.counters.late(done.kind);
+                        return self.observer.counters.late(done.kind);
                     }
                     // The clock is read again, so that the time includes building and sending the reply.
                     let took = self.clock.elapsed().saturating_sub(done.since);
-                    self.counters.answered(done.kind, took);
+                    self.observer.answered(done.kind, took);
                 }
             }
             Effect::Store { op, request } => self.store.submit(op, request),
@@ -538,7 +580,6 @@ impl Worker {
             }
             Effect::Expect(id) => self.store.prefetch(&id),
             Effect::Ended { attempt, end } => {
-                self.counters.ended(&end);
                 self.frontend.ended(&attempt);
                 if let Some(history) = &mut self.history {
                     history.ended(&attempt, &end);
@@ -623,7 +664,8 @@ mod tests {
         let frontend = Frontend::bind(directory, &mut sockets, "127.0.0.1".into(), limits).unwrap();
         let node = Node::new(NodeConfig::default(), Box::new(Panics), 1);
         let store = MonitoredStore::new(Arc::new(MemoryStore::default()));
-        let worker = Worker::new(node, frontend, None, sockets, store, Clock::start(), None);
+        let worker =
+            Worker::new(node, frontend, None, sockets, store, Clock::start(), (None, None));
         let path = place.path().join(UNIX_SOCKET_NAME);
         let client = std::thread::spawn(move || {
             let mut client = UnixClient::open(&path, Duration::from_secs(10)).unwrap();

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 
 use crate::config::{Config, ConfigError};
+use crate::transfer::unfinished;
 
 pub use anna::{Anna, AnnaDurability, AnnaPublish};
 pub use dynamodb::DynamoDb;
@@ -222,6 +223,18 @@ impl Store {
 ///
 /// The futures are boxed, because one future with the clients of all stores is too deep for the compiler.
 pub(crate) async fn open(
+    config: &Config,
+    background: &Handle,
+) -> Result<Arc<dyn Storage>, StoreError> {
+    let is_embedded = config.store.kind == StorageKind::Embedded;
+    match is_embedded.then(|| unfinished::refusal(&config.store.data_dir)).flatten() {
+        Some(why) => Err(StoreError::Unusable(why)),
+        None => open_to_fill(config, background).await,
+    }
+}
+
+/// Opens the configured store as [`open`] does, even if the store is an unfinished copy.
+pub(crate) async fn open_to_fill(
     config: &Config,
     background: &Handle,
 ) -> Result<Arc<dyn Storage>, StoreError> {

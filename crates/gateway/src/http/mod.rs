@@ -27,7 +27,7 @@ mod problem;
 mod running;
 mod transactions;
 mod values;
-mod web_page;
+pub(crate) mod web_page;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -13,12 +13,13 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::HOST;
 use http::uri::Authority;
+use http::{HeaderMap, Uri};
 
 use super::Problem;
 
 /// Refuses requests that name a host that a web site can own.
 pub(super) async fn refuse(request: Request, next: Next) -> Response {
-    if is_local(&request) {
+    if is_local(request.uri(), request.headers()) {
         return next.run(request).await;
     }
     let why = "the header Host could be that of a web site: use \"localhost\" or an IP address in the URL, or start the \
@@ -26,10 +27,11 @@ pub(super) async fn refuse(request: Request, next: Next) -> Response {
     Problem::from(Error::new(ErrorCode::Forbidden, why)).into_response()
 }
 
-fn is_local(request: &Request) -> bool {
-    let header = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+/// Whether no web site can own the host that a request names.
+pub(crate) fn is_local(uri: &Uri, headers: &HeaderMap) -> bool {
+    let header = headers.get(HOST).and_then(|host| host.to_str().ok());
     // HTTP/2 has the host in the URI.
-    let host = request.uri().authority().cloned().or_else(|| header?.parse().ok());
+    let host = uri.authority().cloned().or_else(|| header?.parse().ok());
     let Some(host) = host.as_ref().map(Authority::host) else { return header.is_none() };
     let address = host.trim_start_matches('[').trim_end_matches(']');
     !host.contains('.') || address.parse::<IpAddr>().is_ok()
@@ -54,7 +56,7 @@ mod tests {
             ("?", false),
         ] {
             let request = Request::builder().header(HOST, host).body(Body::empty()).unwrap();
-            assert_eq!(is_local(&request), expected, "{host}");
+            assert_eq!(is_local(request.uri(), request.headers()), expected, "{host}");
         }
     }
 }

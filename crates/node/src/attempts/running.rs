@@ -324,6 +324,11 @@ impl RunningAttempts {
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// All running attempts, in any order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&AttemptId, &Attempt)> {
+        self.running.iter()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }

@@ -20,7 +20,7 @@ const OPEN_MAX: usize = 64;
 /// A get that waits for values from other nodes.
 #[derive(Debug)]
 pub(super) struct PendingGet {
-    get: Get,
+    pub(super) get: Get,
     /// Numbers of the open calls.
     open: BTreeSet<u64>,
     /// Keys for which no call was sent yet, each with the holder of its value.

@@ -101,7 +101,7 @@ impl Get {
 pub(crate) struct Reading {
     pub(super) request_id: RequestId,
     pub(super) asked_at: Duration,
-    txn: Option<AttemptId>,
+    pub(super) txn: Option<AttemptId>,
     /// The keys of a scan, or of a get without a transaction, which may have to choose again. Empty otherwise.
     pub(super) keys: Vec<Key>,
     tries: u32,
@@ -351,6 +351,7 @@ impl Reads {
             }
             values.push(ReadValue { value, source: ValueSource::Committed(version) });
         }
+        self.counts.add(&values, holes.len(), get.fetched.len());
         let reading = Reading::of(get);
         if holes.is_empty() {
             return turn.reply(reading.request_id, reading.reply(values));

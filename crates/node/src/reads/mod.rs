@@ -2,6 +2,7 @@
 
 mod buffered_read;
 mod choice;
+mod counts;
 mod forgotten_keys;
 mod get;
 mod merge;
@@ -13,11 +14,13 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 
 use super::NodeConfig;
+use super::details::ReadWait;
 use super::replication::Absent;
 use super::store_ops::StoreOps;
-use aft_core::{Consistency, Map};
+use aft_core::{AttemptId, Consistency, Map};
 
 use buffered_read::PendingGet;
+pub use counts::ReadCounts;
 pub(crate) use scan::Scan;
 use store_results::ReadContinuation;
 
@@ -33,6 +36,7 @@ pub(crate) struct Reads {
     pending_gets: Map<u64, PendingGet>,
     /// Number of transactions that were aborted because a version that they had to read was gone.
     aborted: u64,
+    pub(crate) counts: ReadCounts,
 }
 
 impl Reads {
@@ -46,6 +50,7 @@ impl Reads {
             store_ops: StoreOps::new(hasher),
             pending_gets: Map::with_hasher(hasher.clone()),
             aborted: 0,
+            counts: ReadCounts::default(),
             hasher: hasher.clone(),
             config,
             consistency,
@@ -55,6 +60,15 @@ impl Reads {
     /// Number of transactions that were aborted because a version that they had to read was gone.
     pub(crate) fn aborted(&self) -> u64 {
         self.aborted
+    }
+
+    /// The attempts that have an open read, with what the read waits for.
+    pub(crate) fn waits(&self) -> impl Iterator<Item = (&AttemptId, ReadWait)> {
+        let in_store = self.store_ops.continuations().filter_map(ReadContinuation::attempt);
+        let elsewhere = self.pending_gets.values().filter_map(|pending| pending.get.txn.as_ref());
+        in_store
+            .map(|attempt| (attempt, ReadWait::Store))
+            .chain(elsewhere.map(|attempt| (attempt, ReadWait::OtherNode)))
     }
 
     /// Number of gets that wait for values from other nodes.

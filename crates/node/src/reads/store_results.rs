@@ -11,7 +11,7 @@ use crate::event::{OpId, RequestId, StoreResult};
 use crate::replication::Replication;
 use crate::transactions::Transactions;
 use crate::{StoreRequest, Turn};
-use aft_core::{Commit, Key};
+use aft_core::{AttemptId, Commit, Key};
 
 /// What follows the result of a store request.
 #[derive(Debug)]
@@ -36,6 +36,19 @@ pub(crate) enum ReadContinuation {
 }
 
 impl ReadContinuation {
+    /// The attempt that waits for the result, if there is one.
+    pub(super) fn attempt(&self) -> Option<&AttemptId> {
+        match self {
+            Self::LatestVersions { get }
+            | Self::Keys { get }
+            | Self::Plain { get }
+            | Self::Candidates { get, .. } => get.txn.as_ref(),
+            Self::Values { reading, .. } | Self::Doubt { reading, .. } => reading.txn.as_ref(),
+            Self::Forgotten(inquiry) => inquiry.get.as_ref()?.txn.as_ref(),
+            Self::Merge { .. } => None,
+        }
+    }
+
     /// The client request that waits for the result, if there is one.
     fn request_id(&self) -> Option<RequestId> {
         match self {

@@ -106,6 +106,10 @@ pub struct OriginStatus {
     pub last: u64,
     /// Time from the last gossip message of the other node to the last event on this node, in milliseconds.
     pub silent_ms: u64,
+    /// Age of the oldest commit in the last gossip message at its arrival, or else of the message itself, in milliseconds.
+    /// The age includes the difference between the two clocks.
+    #[serde(default)]
+    pub lag_ms: u64,
 }
 
 /// What this node knows of the commits of one origin.
@@ -123,6 +127,8 @@ struct OriginProgress {
     at: Duration,
     /// Wall clock of the origin in its last message, in nanoseconds since the Unix epoch; 0 if the message had none.
     wall_ns: u64,
+    /// See [`OriginStatus::lag_ms`].
+    lag_ms: u64,
 }
 
 impl OriginProgress {
@@ -332,6 +338,7 @@ impl Gossip {
             complete_to: heard.prefix,
             last: heard.last,
             silent_ms: u64::try_from(now.saturating_sub(heard.at).as_millis()).unwrap_or(u64::MAX),
+            lag_ms: heard.lag_ms,
         });
         let mut heard: Vec<_> = heard.collect();
         heard.sort_by(|a, b| (&a.node, &a.incarnation).cmp(&(&b.node, &b.incarnation)));
@@ -596,6 +603,10 @@ impl Replication {
         heard.at = turn.now.elapsed;
         heard.wall_ns = batch.wall_ns;
         heard.add(batch.first, batch.last);
+        let times = batch.commits.iter().map(|commit| commit.version.timestamp.0);
+        let oldest_ns = times.chain([batch.wall_ns]).filter(|time| *time > 0).min();
+        heard.lag_ms =
+            oldest_ns.map_or(0, |time| turn.now.wall_ns.saturating_sub(time) / 1_000_000);
     }
 }
 

@@ -60,6 +60,11 @@ impl Values {
         self.cache.get(&SlotRef(key, version)).cloned()
     }
 
+    /// Whether the value is cached. This question does not count as a use of the value.
+    pub(crate) fn has(&self, key: &Key, version: &Version) -> bool {
+        self.cache.contains_key(&SlotRef(key, version))
+    }
+
     pub(crate) fn insert(&mut self, key: Key, version: Version, value: Bytes) {
         self.cache.insert(Slot(key, version), value);
     }

@@ -41,6 +41,9 @@ pub struct KeyRequest {
     /// Chosen by the client, and repeated in the reply.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
+    #[prost(string, tag = "16")]
+    pub traceparent: ::prost::alloc::string::String,
 }
 /// The reply to a KeyRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -317,6 +317,9 @@ pub struct MetadataRequest {
     /// The node on which the transaction ran before.
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
+    #[prost(string, tag = "16")]
+    pub traceparent: ::prost::alloc::string::String,
 }
 /// Asks a sidecar to commit a transaction, or for the outcome of a transaction id.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -338,6 +341,9 @@ pub struct CommitRequest {
     /// What the commit must guarantee beyond read atomicity. Only for the commit of an attempt.
     #[prost(enumeration = "Isolation", tag = "16")]
     pub isolation: i32,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
+    #[prost(string, tag = "17")]
+    pub traceparent: ::prost::alloc::string::String,
 }
 /// Lists the keys that begin with a prefix and have a value, in the order of their bytes. Only on the socket `call`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -356,6 +362,9 @@ pub struct ScanRequest {
     /// Whether the reply contains the values, too.
     #[prost(bool, tag = "5")]
     pub values: bool,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
+    #[prost(string, tag = "6")]
+    pub traceparent: ::prost::alloc::string::String,
 }
 /// The reply to a ScanRequest: one page of keys.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -92,6 +92,7 @@ pub(super) fn encode(kind: Kind, batch: &[Item], reply_to: &str, id: String) -> 
         tuples: batch.iter().map(Item::tuple).collect(),
         response_address: reply_to.to_owned(),
         request_id: id,
+        ..KeyRequest::default()
     }
     .encode_to_vec()
 }

@@ -20,6 +20,9 @@ use aft_storage::GuardSupport;
 use aft_transport::{
     BodyTooLarge, ReplyTo, RequestHandle, Sockets, TransportError, UnixEvent, UnixRequest,
 };
+use aft_wire::scan;
+
+use crate::runtime::traces::TraceParent;
 
 pub use address::AddressError;
 use clients::ClientQuotas;
@@ -87,6 +90,17 @@ impl RequestKind {
     }
 }
 
+/// The field `traceparent` of a request. Starts and aborts are plain text, and have none.
+fn traceparent(kind: RequestKind, message: Bytes) -> Option<TraceParent> {
+    let field = match kind {
+        RequestKind::Get | RequestKind::Put | RequestKind::Continue => 16,
+        RequestKind::Commit => 17,
+        RequestKind::Scan => 6,
+        RequestKind::Start | RequestKind::Abort => return None,
+    };
+    TraceParent::parse(&scan::text(&scan::fields(message), field))
+}
+
 /// Limits on the requests of clients.
 #[derive(Debug, Clone)]
 pub struct RequestLimits {
@@ -109,6 +123,8 @@ pub struct RequestLimits {
 }
 
 /// What a message turned out to be.
+// Nearly every message is the large variant, so a box would only add an allocation.
+#[allow(clippy::large_enum_variant)]
 pub enum Incoming {
     /// A request for the node.
     Event {
@@ -118,6 +134,8 @@ pub enum Incoming {
         bytes: usize,
         /// The event to hand to the node.
         event: Event,
+        /// The client's trace, if the request names one and the sidecar records traces.
+        trace: Option<TraceParent>,
     },
     /// A get or put that arrived so long ago that its client has stopped waiting. The request is not served.
     Late(RequestKind),
@@ -165,6 +183,7 @@ pub struct Frontend {
     waiting: Map<RequestId, (PendingReply, RequestKind, Duration)>,
     clients: ClientQuotas,
     tickets: u64,
+    reads_traceparents: bool,
 }
 
 impl Frontend {
@@ -184,7 +203,20 @@ impl Frontend {
             sockets.bind_file(&directory.path_of(kind), hard_limit)?;
         }
         let clients = ClientQuotas::new(limits.client_txn_max);
-        Ok(Self { directory, address, limits, waiting: Map::default(), clients, tickets: 0 })
+        Ok(Self {
+            directory,
+            address,
+            limits,
+            waiting: Map::default(),
+            clients,
+            tickets: 0,
+            reads_traceparents: false,
+        })
+    }
+
+    /// Sets whether requests are searched for the client's trace. The search costs a second pass over each message.
+    pub fn read_traceparents(&mut self, is_wanted: bool) {
+        self.reads_traceparents = is_wanted;
     }
 
     /// Creates the directory, its lock and the socket files again if somebody has removed them.
@@ -264,8 +296,13 @@ impl Frontend {
         }
         let bytes = message.len();
         let route = handle.map_or(ReplyRoute::Named(&self.directory), ReplyRoute::SameConnection);
+        let searched = self.reads_traceparents.then(|| message.clone());
         let decoded = request::decode(kind, message, route, &self.limits);
-        self.serve(sockets, kind, decoded, at, bytes)
+        let mut incoming = self.serve(sockets, kind, decoded, at, bytes);
+        if let (Incoming::Event { trace, .. }, Some(message)) = (&mut incoming, searched) {
+            *trace = traceparent(kind, message);
+        }
+        incoming
     }
 
     fn serve(
@@ -286,7 +323,7 @@ impl Frontend {
                 self.tickets += 1;
                 let request_id = RequestId(self.tickets);
                 self.waiting.insert(request_id, (pending, kind, at));
-                Incoming::Event { at, bytes, event: make_event(request_id) }
+                Incoming::Event { at, bytes, event: make_event(request_id), trace: None }
             }
             Decoded::Bad { why, reply_to } => {
                 if let Some(pending) = reply_to {

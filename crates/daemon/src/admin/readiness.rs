@@ -1,0 +1,47 @@
+//! The conditions under which a daemon can take new work.
+
+use std::time::Duration;
+
+/// One condition for new work.
+pub(crate) struct Check {
+    pub(crate) name: &'static str,
+    /// Why the condition does not hold. `None` if the condition holds.
+    pub(crate) failure: Option<String>,
+    /// Time since the condition was last seen to hold, if the daemon knows this time.
+    pub(crate) last_success: Option<Duration>,
+}
+
+impl Check {
+    pub(crate) fn of(name: &'static str, failure: Option<String>) -> Self {
+        Self { name, failure, last_success: None }
+    }
+}
+
+/// All conditions for new work. A daemon is ready if all of them hold.
+pub(crate) struct Readiness(pub(crate) Vec<Check>);
+
+impl Readiness {
+    pub(super) fn is_ready(&self) -> bool {
+        self.0.iter().all(|check| check.failure.is_none())
+    }
+
+    /// `reason` names what is wrong, for people who see only the answer to a failed probe.
+    pub(super) fn to_json(&self) -> serde_json::Value {
+        let reasons: Vec<&str> =
+            self.0.iter().filter_map(|check| check.failure.as_deref()).collect();
+        let checks = self
+            .0
+            .iter()
+            .map(|check| (check.name.to_owned(), check.failure.as_deref().unwrap_or("ok").into()));
+        let ages = self.0.iter().filter_map(|check| {
+            let age = check.last_success?.as_secs_f64();
+            Some((check.name.to_owned(), ((age * 1000.0).round() / 1000.0).into()))
+        });
+        serde_json::json!({
+            "ready": self.is_ready(),
+            "reason": (!reasons.is_empty()).then(|| reasons.join("; ")),
+            "checks": checks.collect::<serde_json::Map<_, _>>(),
+            "seconds_since_success": ages.collect::<serde_json::Map<_, _>>(),
+        })
+    }
+}

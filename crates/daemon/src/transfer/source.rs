@@ -1,0 +1,44 @@
+//! Reads all items of the configured store.
+
+use std::sync::Arc;
+
+use super::log_walk::LogWalk;
+use super::{Item, TransferError, handout};
+use crate::config::Config;
+use crate::runtime::offline::{OfflineError, OpenStore};
+
+/// The items of a store. The store stays open until this value is dropped.
+pub(super) struct Source {
+    // Declared first: the items must be dropped before their store is closed.
+    items: Box<dyn Iterator<Item = Item>>,
+    _store: Option<Arc<OpenStore>>,
+}
+
+impl Source {
+    /// `checkpoint` is empty, or comes from an earlier snapshot of an embedded store.
+    pub(super) fn open(config: &Config, checkpoint: &str) -> Result<Self, TransferError> {
+        let store = match OpenStore::to_read(config) {
+            Err(OfflineError::InUse(_)) => {
+                let items = handout::request(&config.store.data_dir, checkpoint)?;
+                return Ok(Self { items: Box::new(items), _store: None });
+            }
+            opened => Arc::new(opened?),
+        };
+        let items: Box<dyn Iterator<Item = Item>> = match store.storage.snapshot(checkpoint) {
+            Some(snapshot) => {
+                let snapshot = snapshot.map_err(TransferError::of_source)?;
+                Box::new(snapshot.map(|item| item.map_err(TransferError::of_source)))
+            }
+            None => Box::new(LogWalk::begin(store.clone())?),
+        };
+        Ok(Self { items, _store: Some(store) })
+    }
+}
+
+impl Iterator for Source {
+    type Item = Item;
+
+    fn next(&mut self) -> Option<Item> {
+        self.items.next()
+    }
+}

@@ -1,0 +1,22 @@
+//! The contents of a store at one moment, as a sequence of items. Backups and exports copy these items.
+
+use std::sync::Arc;
+
+use super::{CommitBatch, StorageError};
+use aft_core::{Commit, TransactionId};
+
+/// One part of a store's contents.
+#[derive(Debug, Clone)]
+pub enum SnapshotItem {
+    /// A commit, reduced to the keys whose current value it wrote. Without keys, the item is only the outcome of its id.
+    Commit(CommitBatch),
+    /// Such a commit without its values, because the reader has received the values before its checkpoint.
+    Received(Arc<Commit>),
+    /// An id whose outcome is ABORTED.
+    Aborted(TransactionId),
+    /// A reader that has stored all earlier items can give this text to a later snapshot of the same store.
+    Checkpoint(String),
+}
+
+/// The items of a snapshot. Each step may block the thread. After [`StorageError::Damaged`], further items may follow.
+pub type Snapshot = Box<dyn Iterator<Item = Result<SnapshotItem, StorageError>> + Send>;

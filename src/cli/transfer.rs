@@ -1,0 +1,188 @@
+//! `aft backup`, `aft check`, `aft export` and `aft import`: commands that read or write a whole store.
+
+use std::io::{self, BufReader, BufWriter, IsTerminal};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use aft_daemon::config::Config;
+use aft_daemon::transfer::{self, Totals, TransferError};
+use clap::Args;
+
+use super::store::{self, StoreArgs};
+use super::{EXIT_USAGE, output, text};
+
+/// `aft check` has found damage. Status 1 means that the check has not reached its end.
+const EXIT_DAMAGED: u8 = 3;
+const BUFFER_BYTES: usize = 256 << 10;
+const PROGRESS_EACH: Duration = Duration::from_millis(200);
+
+/// Copy the embedded store into a new directory, also while its sidecar runs.
+///
+/// The copy shows the store at one moment: all commits that were acknowledged before the command began, with the outcomes of
+/// their transaction ids. The copy is an embedded store itself. To restore it, start a sidecar with it as --data-dir.
+///
+/// If the command is interrupted, run it again with the same directory. It keeps the values that it has copied. No sidecar
+/// starts on an unfinished copy. Run the command as the sidecar's user or as root.
+///
+/// The command also copies a shared store, if no transaction commits meanwhile: see aft export.
+#[derive(Args)]
+#[command(after_long_help = BACKUP_EXAMPLES, mut_args(store::hide_unrelated))]
+pub struct BackupArgs {
+    /// Directory for the copy: new, empty, or that of an interrupted backup
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Print the totals as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+const BACKUP_EXAMPLES: &str = "Examples:
+  aft backup --config /etc/aft/aft.toml /backups/monday
+  aft check --data-dir /backups/monday";
+
+/// Read a whole store, and say what is damaged.
+///
+/// The command reads the commit log and the current value of each key, and changes no data. Sidecars may run meanwhile. The
+/// exit status is 0 for a sound store, 3 if the command has found damage, and 1 if it cannot open or read the store.
+#[derive(Args)]
+#[command(mut_args(store::hide_unrelated))]
+pub struct CheckArgs {
+    /// Print the findings as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Write the contents of a store to standard output, for aft import.
+///
+/// The export has the current value of each key, with its lifetime and the transaction that wrote it. The embedded store can
+/// be exported while its sidecar commits. On a shared store, stop all writers first: the command fails if a transaction
+/// commits meanwhile.
+#[derive(Args)]
+#[command(after_long_help = MOVE_EXAMPLES, mut_args(store::hide_unrelated))]
+pub struct ExportArgs {
+    /// Print the totals as JSON, on standard error
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Fill an empty store with an export from standard input.
+///
+/// Start the sidecars of the new store only after this command has succeeded. If the command is interrupted, run it again with
+/// the same export and --resume.
+#[derive(Args)]
+#[command(after_long_help = MOVE_EXAMPLES, mut_args(store::hide_unrelated))]
+pub struct ImportArgs {
+    /// Go on with a store that holds a part of the same export
+    #[arg(long)]
+    resume: bool,
+    /// Print the totals as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+const MOVE_EXAMPLES: &str = "Examples:
+  aft export --data-dir /var/lib/aft | aft import --storage redis --redis-url redis://10.0.0.5
+  aft export --config /etc/aft/aft.toml | gzip > store.aft.gz
+  gunzip < store.aft.gz | aft import --data-dir /var/lib/aft";
+
+pub fn backup(args: BackupArgs) -> ExitCode {
+    run(args.store, |config, progress| transfer::backup(config, &args.directory, progress))
+        .map_or_else(|failed| failed, |totals| report("copied", &totals, args.json))
+}
+
+pub fn import(args: ImportArgs) -> ExitCode {
+    if io::stdin().is_terminal() {
+        output::print_error(
+            "aft import reads an export from standard input; use a pipe, or < FILE",
+        );
+        return ExitCode::from(EXIT_USAGE);
+    }
+    let input = BufReader::with_capacity(BUFFER_BYTES, io::stdin());
+    run(args.store, |config, progress| transfer::import(config, input, args.resume, progress))
+        .map_or_else(|failed| failed, |totals| report("imported", &totals, args.json))
+}
+
+pub fn export(args: ExportArgs) -> ExitCode {
+    if io::stdout().is_terminal() {
+        output::print_error("an export is not text; use a pipe, or > FILE");
+        return ExitCode::from(EXIT_USAGE);
+    }
+    let out = BufWriter::with_capacity(BUFFER_BYTES, io::stdout());
+    match run(args.store, |config, progress| transfer::export(config, out, progress)) {
+        Ok(totals) if args.json => output::print_beside(serde_json::json!(totals)),
+        Ok(totals) => output::print_beside(summary("exported", &totals)),
+        Err(failed) => return failed,
+    }
+    ExitCode::SUCCESS
+}
+
+pub fn check(args: CheckArgs) -> ExitCode {
+    let found = match run(args.store, |config, progress| transfer::check(config, progress)) {
+        Ok(found) => found,
+        Err(failed) => return failed,
+    };
+    if args.json {
+        output::print_json(&found);
+    } else {
+        output::print(text::table(
+            found.described.iter().map(|what| ["damaged:".into(), what.clone()]),
+        ));
+        let verdict = match found.problems {
+            0 => "no damage".into(),
+            count => format!("damage in {count} places: restore a backup"),
+        };
+        output::print_line(format_args!("{}; {verdict}", summary("checked", &found.totals)));
+        if found.changed {
+            output::print_line(
+                "transactions have committed meanwhile; their values were not checked",
+            );
+        }
+    }
+    if found.problems == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DAMAGED) }
+}
+
+/// Runs a command with a progress line. After an error, prints the error and returns the exit status.
+fn run<T>(
+    store: StoreArgs,
+    command: impl FnOnce(&Config, &mut dyn FnMut(&Totals)) -> Result<T, TransferError>,
+) -> Result<T, ExitCode> {
+    let (config, _log) = store.start().map_err(|error| super::fail(&error, EXIT_USAGE))?;
+    let (line, mut shown_at) = (output::progress_line(), Duration::ZERO);
+    line.enable_steady_tick(PROGRESS_EACH);
+    let done = command(&config, &mut |totals| {
+        if line.elapsed() >= shown_at + PROGRESS_EACH {
+            shown_at = line.elapsed();
+            line.set_message(summary("read", totals));
+        }
+    });
+    line.finish_and_clear();
+    done.map_err(|error| super::fail(&error, 1))
+}
+
+fn report(verb: &str, totals: &Totals, is_json: bool) -> ExitCode {
+    if is_json {
+        output::print_json(totals)
+    } else {
+        output::print_line(summary(verb, totals))
+    }
+    ExitCode::SUCCESS
+}
+
+fn summary(verb: &str, totals: &Totals) -> String {
+    let Totals { keys, bytes, outcomes, keys_resumed } = *totals;
+    let resumed = if keys_resumed > 0 {
+        format!("; {keys_resumed} keys were there already")
+    } else {
+        String::new()
+    };
+    format!("{verb} {keys} keys, {} of values and {outcomes} outcomes{resumed}", text::bytes(bytes))
+}
