@@ -25,6 +25,10 @@ quickstart:
 figures:
     scripts/figures
 
+# Show the documentation as a site
+site:
+    scripts/site serve
+
 # Measure the sidecar next to an echo
 bench:
     scripts/bench/run.sh

@@ -44,6 +44,19 @@ jobs:
           python-version: ${{ matrix.python }}
       - run: python/tools/test-pythons python
 
+  site:
+    name: Site of the documentation
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v7.0.1
+      - run: scripts/site
+      - uses: actions/upload-artifact@v4
+        with:
+          name: site
+          path: target/site
+
   minimum-rust:
     name: Oldest supported Rust
     if: github.event_name != 'schedule'

@@ -1,32 +1,67 @@
-"""The commands in documents do what the documents say."""
+"""Each command in the documentation works, or its page says that no test runs it."""
 
 from __future__ import annotations
 
-import re
-import subprocess
-from collections.abc import Callable
+import contextlib
 from pathlib import Path
 
-from daemon import Daemon
-from http_api import port_of
+import pytest
 
-PAGE = Path(__file__).parents[2] / "docs/http.md"
-SHOWN_PORT = "127.0.0.1:8080"
+from page_setups import prepared
+from page_terminal import Terminal
+from pages import PAGES, Block, blocks_in, blocks_of
 
 
-def test_the_answers_over_http_are_real(start: Callable[..., Daemon]) -> None:
-    port = port_of(start("--http", "127.0.0.1:0"))
-    sessions = re.findall(r"^```console\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    steps = [step for session in sessions for step in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]]
-    assert len(steps) > 10
-    # One shell runs all commands, since they share variables. The last line separates the answers.
-    commands = [step.split("\n", 1)[0].replace(SHOWN_PORT, port) for step in steps]
-    script = "".join(f"{command}\necho; echo -----\n" for command in commands)
-    shell = ["bash", "-c", f'curl() {{ command curl --silent --show-error "$@"; }}\n{script}']
-    done = subprocess.run(shell, capture_output=True, text=True, timeout=60, check=True)
-    assert not done.stderr
-    answers = done.stdout.replace("\r", "").replace(port, SHOWN_PORT).split("\n-----\n")
-    for step, answer in zip(steps, answers, strict=False):
-        expected = step.split("\n", 1)[1].strip()
-        pattern = ".*".join(re.escape(part) for part in expected.split("..."))
-        assert re.fullmatch(pattern, answer.strip(), re.DOTALL), f"{step}\n{answer}"
+def followed(blocks: list[Block]) -> list[Block]:
+    return [block for block in blocks if block.is_followed]
+
+
+def follow(place: Path, page: str, blocks: list[Block]) -> None:
+    commands = "".join(block.text for block in blocks)
+    with contextlib.closing(Terminal(place)) as terminal, prepared(terminal, page, commands):
+        for block in blocks:
+            terminal.follow(block)
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if followed(blocks_of(page))])
+def test_the_blocks_of_a_page_work(place: Path, page: str) -> None:
+    follow(place, page, followed(blocks_of(page)))
+
+
+def test_each_block_is_run_or_marked() -> None:
+    assert {"README.md", "docs/tutorial.md", "python/README.md"} <= set(PAGES)
+    blocks = [block for page in PAGES for block in blocks_of(page)]
+    assert [f"{block.where}: {block.fault}" for block in blocks if block.fault] == []
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "```bash\naft health\n```",
+        "```\naft health\n```",
+        "1. Then:\n\n   ~~~sql\n   DROP TABLE store;\n   ~~~",
+        "```text\n$ aft health\n```",
+        "```sql\nSELECT 1;\n```\n\n*Not tested.*",
+        "```sh\naft health\n```\n\n*Tested by `tests/e2e/test_documents.py::test_nothing`.*",
+        "```sh\naft health\n```\n\n*Tested by hand.*",
+    ],
+)
+def test_a_block_without_a_test_or_a_mark_is_found(text: str) -> None:
+    (block,) = blocks_in(text, "page.md")
+    assert block.fault
+
+
+@pytest.mark.parametrize(
+    ("language", "text", "says"),
+    [
+        ("sh", "aft get missing\naft put greeting hello", "ended with 3"),
+        ("sh", "aft sidecar --no-such-option &", "has ended"),
+        ("console", "$ aft put greeting hello\n$ aft get greeting\nhallo", "but it printed"),
+        ("python", "import aft\naft.Client().put('greeting', 7)", "WrongType"),
+        ("pycon", ">>> 1 + 1\n3", "Expected"),
+    ],
+)
+def test_a_block_that_does_not_work_is_found(place: Path, language: str, text: str, says: str) -> None:
+    blocks = blocks_in(f"# Title\n\n```{language}\n{text}\n```\n", "page.md")
+    with pytest.raises(AssertionError, match=f"(?s)^page.md:3: .*{says}"):
+        follow(place, "page.md", blocks)

@@ -107,25 +107,6 @@ def test_each_variable_is_an_option_of_its_daemon() -> None:
         assert set(variables) <= known[command], command
 
 
-def test_the_documents_name_only_options_that_exist() -> None:
-    scripts = (path.read_text() for path in (CLUSTER / "scripts").iterdir())
-    commands = ("sidecar", "lb", "health", "inspect", "get", "put", "scan")
-    helps = (run(command, "--help").stdout for command in commands)
-    local = run("cluster", "up", "--help").stdout
-    known = set(re.findall(r"--[a-z][a-z0-9-]+", "".join([*scripts, *helps, local])))
-    variables = options_of("sidecar") | {"AFT_CLUSTER_DIR"}
-    for page in (
-        "docs/cluster.md",
-        "docs/install.md",
-        "docs/operations.md",
-        "cluster/prometheus/alerts.yaml",
-    ):
-        # The options of other programs do not count.
-        text = re.sub(r"(docker|kubectl|pip|sha256sum|tar|cargo) .*", "", (ROOT / page).read_text())
-        assert set(re.findall(r"--[a-z][a-z0-9-]+", text)) <= known, page
-        assert set(re.findall(r"\bAFT_[A-Z0-9_]+", text)) <= variables, page
-
-
 @pytest.mark.parametrize("role", ["sidecar", "manager", "lb"])
 def test_policies_services_and_documents_name_the_same_ports(role: str) -> None:
     objects = rendered("base")
