@@ -104,5 +104,4 @@ markdown_extensions:
   - toc: {permalink: true, toc_depth: 3}
   - pymdownx.highlight
   - pymdownx.superfences
-  # As on GitHub, two spaces indent a list.
-  - mdx_truly_sane_lists
+  - sane_lists

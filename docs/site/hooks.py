@@ -18,8 +18,8 @@ from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
 from mkdocs.utils import get_relative_url
-from pymdownx.slugs import slugify
-from pymdownx.superfences import fence_code_format
+from pymdownx.slugs import slugify  # type: ignore[import-untyped]
+from pymdownx.superfences import fence_code_format  # type: ignore[import-untyped]
 
 ROOT = Path(__file__).parents[2]
 # The navigation must have each of these files.
@@ -55,7 +55,7 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
-    """Points the links to source files at the pages that show these files."""
+    """Adapts the lists, and points the links to source files at the pages that show these files."""
     if page.file.generated_by:
         return markdown
     folder = posixpath.dirname(page.file.src_uri)
@@ -66,15 +66,15 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
             return link[0]
         return posixpath.relpath(_source_page(_name(target)), folder or ".")
 
-    return LINK.sub(relink, markdown)
+    return LINK.sub(relink, "\n".join(_with_plain_lists(markdown)))
 
 
 def on_page_content(html: str, page: Page, **_: Any) -> str:
-    """Sets the marks below blocks apart, and loads the program for diagrams where a page has one."""
+    """Names the parts that site.css styles, and loads the program for diagrams where a page has one."""
     html = html.replace("<p><em>Tested by ", '<p class="test-mark"><em>Tested by ')
-    html = html.replace("<p><em>Not tested: ", '<p class="test-mark untested"><em>Not tested: ')
-    # On GitHub, `\|` in a table is a bar, also in code.
-    html = re.sub(r"<td>.*", lambda cell: cell[0].replace("\\|", "|"), html)
+    html = html.replace("<p><em>Not run by a test: ", '<p class="test-mark untested"><em>Not tested: ')
+    html = re.sub(r"<code>(?=--[\w-]+</code>)", '<code class="option">', html)
+    html = re.sub(r"<td>(.*)</td>", _cell, html)
     if 'class="mermaid"' in html:
         html += f'<script src="{get_relative_url(MERMAID, page.url)}"></script>'
     return html
@@ -82,9 +82,38 @@ def on_page_content(html: str, page: Page, **_: Any) -> str:
 
 def on_post_page(output: str, page: Page, **_: Any) -> None:
     """Fails the build if a page would load something from another host."""
-    loads = r'<(?:script|img|iframe|link(?! rel="canonical"))\b[^>]*\b(?:src|href)="((?:https?:)?//[^"]*)'
+    loads = (
+        r'<(?:script|img|iframe|link(?! rel="canonical"))\b[^>]*\b(?:src|href)="((?:https?:)?//[^"]*)'
+    )
     for url in re.findall(loads, output):
         log.warning("%s loads %s: put the file into the repository", page.file.src_uri, url)
+
+
+def _cell(cell: re.Match[str]) -> str:
+    # On GitHub, `\|` in a table is a bar, also in code.
+    content = cell[1].replace("\\|", "|")
+    is_long = len(re.sub("<.*?>", "", content)) > 100
+    return f'<td class="long">{content}</td>' if is_long else f"<td>{content}</td>"
+
+
+def _with_plain_lists(markdown: str) -> Iterator[str]:
+    """The lines of a page, with four spaces for each level of a list, and an empty line before items.
+
+    Python-Markdown needs this form. On GitHub, the text of an item decides how far its parts are indented.
+    """
+    columns: list[int] = []  # Where the text of each open item begins.
+    is_code = False
+    for line in markdown.splitlines():
+        indent = len(line) - len(line.lstrip())
+        while line.strip() and columns and indent < columns[-1]:
+            columns.pop()
+        item = None if is_code else re.match(r" *(?:[-*]|\d+\.) +", line)
+        if item:
+            yield ""
+        yield "    " * len(columns) + line[columns[-1] if columns else 0 :]
+        if item:
+            columns.append(item.end())
+        is_code ^= line.lstrip().startswith("```")
 
 
 def _name(path: Path) -> str:

@@ -1,6 +1,6 @@
 """A program that runs the Python blocks of one page, in one namespace.
 
-Each line of its input is a block as JSON. Each line of its output is the error as JSON, or an empty text.
+Each line of its input is a block as JSON. Each line of its output is the error as JSON, or `""`.
 """
 
 from __future__ import annotations

@@ -27,7 +27,9 @@ from ports import free_offset, free_port
 
 WAIT_S = 240
 #: A command that runs until it is stopped.
-_DAEMON = re.compile(r"(?:\w+=\S* )*aft (sidecar|grpc|dev|manager|lb|anna-server)\b(?!.*(-config|--help))")
+_DAEMON = re.compile(
+    r"(?:\w+=\S* )*aft (sidecar|grpc|dev|manager|lb|anna-server)\b(?!.*(-config|--help))"
+)
 _ADMIN_PORTS = {"sidecar": 9464, "manager": 9466, "lb": 9468}
 _SHOWN = (
     r"(?P<host>10\.0\.0\.\d+|127\.0\.0\.1|0\.0\.0\.0)(?::(?P<port>[1-9]\d*))?"
@@ -35,7 +37,7 @@ _SHOWN = (
     r"|(?<![\w/])/(?P<directory>tmp|var/lib|var/backups|run)/"
 )
 # A block that shows no output must succeed. A reader would repeat a request that finds a busy server.
-_CURL = 'curl() { command curl --silent --show-error $curl_options "$@"; }'
+_CURL = 'curl() { command curl --silent --show-error "$@" $curl_options; }'
 _CURL_OPTIONS = {"sh": "--fail --retry 200 --retry-delay 1", "console": ""}
 
 
@@ -47,7 +49,7 @@ class Terminal:
         self.directory = place / "home"
         #: Texts of the page, such as the URL of a store, with the texts that stand for them here.
         self.replacements: dict[str, str] = {}
-        #: Python code that runs before each Python block. It defines the names that the page leaves open.
+        #: Code that runs before each Python block. It defines the names that the page leaves open.
         self.given = ""
         #: Resources that end with the terminal, after its processes.
         self.resources = contextlib.ExitStack()
@@ -67,7 +69,9 @@ class Terminal:
         (self.place / "bin/aft").symlink_to(Path(BINARY).absolute())
         for name in ("python", "cluster"):
             (self.directory / name).symlink_to(ROOT / name)
-        kept = {name: text for name, text in os.environ.items() if not name.startswith(("AFT_", "PYTEST_"))}
+        kept = {
+            name: text for name, text in os.environ.items() if not name.startswith(("AFT_", "PYTEST_"))
+        }
         return kept | {
             "PATH": f"{self.place}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}",
             "HOME": str(self.directory),

@@ -1,4 +1,4 @@
-"""The pages of the site, and their fenced blocks. CONTRIBUTING.md describes the marks below the blocks."""
+"""The pages of the site, and their fenced blocks. CONTRIBUTING.md describes the marks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DATA = {"text", "json", "toml", "yaml", "mermaid"}
 
 _BLOCK = re.compile(
     r"^(?P<indent> *)(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<text>.*?)^(?P=indent)(?P=fence)$"
-    r"(?:\n\n *\*(?P<mark>(?:Not tested: |Tested by )[^*]+\.)\*$)?",
+    r"(?:\n\n *\*(?P<mark>(?:Not run by a test: |Tested by )[^*]+\.)\*$)?",
     re.MULTILINE | re.DOTALL,
 )
 

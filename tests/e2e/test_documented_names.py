@@ -21,8 +21,8 @@ TEXTS = [
 ]
 #: The programs beside the daemon that have options or variables.
 PROGRAMS = ("scripts/**/*", "cluster/scripts/*", "python/aft*/**/*.py", "python/tools/*")
-#: Options of cargo and of the stores' servers that the pages name without their program.
-FOREIGN_OPTIONS = {"--features"}
+#: Options of cargo and curl that the pages name without their program.
+FOREIGN_OPTIONS = {"--features", "--path-as-is"}
 #: Ports that the pages choose for their examples, and the ports of other programs.
 OTHER_PORTS = {7702, 7703, 8100, 26379, 32768, 60999}
 

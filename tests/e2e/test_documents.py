@@ -41,7 +41,7 @@ def test_each_block_is_run_or_marked() -> None:
         "```\naft health\n```",
         "1. Then:\n\n   ~~~sql\n   DROP TABLE store;\n   ~~~",
         "```text\n$ aft health\n```",
-        "```sql\nSELECT 1;\n```\n\n*Not tested.*",
+        "```sql\nSELECT 1;\n```\n\n*Not run by a test.*",
         "```sh\naft health\n```\n\n*Tested by `tests/e2e/test_documents.py::test_nothing`.*",
         "```sh\naft health\n```\n\n*Tested by hand.*",
     ],
