@@ -99,7 +99,7 @@ def _cell(cell: re.Match[str]) -> str:
 def _with_plain_lists(markdown: str) -> Iterator[str]:
     """The lines of a page, with four spaces for each level of a list, and an empty line before items.
 
-    Python-Markdown needs this form. On GitHub, the text of an item decides how far its parts are indented.
+    Python-Markdown needs this form. On GitHub, the parts of an item are indented as far as its text.
     """
     columns: list[int] = []  # Where the text of each open item begins.
     is_code = False
