@@ -1,0 +1,167 @@
+"""`aft export | aft import`: from the embedded store to each other store, and back."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import subprocess
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import aft
+import pytest
+
+from anna import Server, storage
+from daemon import BINARY, Daemon, run, until
+from ministack import CREDENTIALS, S3, DynamoDb
+from ports import free_offset
+from postgres_server import Postgres
+from redis_server import Redis
+from wire import Raw
+
+LONG_ID = "an id with a dot. " * 12
+VALUES = {"a": b"new", "b": b"", "schlüssel/ ~": bytes(range(256)), "large": os.urandom(1 << 20)}
+MANY = {f"many/{number:03}": b"x" for number in range(150)}
+
+
+@pytest.fixture
+def shared(request: pytest.FixtureRequest, place: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sequence[str]]:
+    """The options of an empty shared store."""
+    with contextlib.ExitStack() as stack:
+        if request.param.startswith("redis"):
+            redis = Redis(place)
+            stack.callback(redis.kill)
+            is_cluster = request.param == "redis-cluster"
+            url = (redis.start_cluster() if is_cluster else redis.start()).url
+            yield ("--storage=redis", "--redis-url", url)
+        elif request.param == "postgres":
+            postgres = stack.enter_context(contextlib.closing(Postgres())).start()
+            yield ("--storage=postgres", "--postgres-url", postgres.url, "--create")
+        elif request.param == "anna":
+            server: Server = request.getfixturevalue("server")
+            yield storage(server, "--port-offset", free_offset())
+        else:
+            for name, value in CREDENTIALS.items():
+                monkeypatch.setenv(name, value)
+            cloud = (S3 if request.param == "s3" else DynamoDb)(place / "server")
+            stack.callback(cloud.kill)
+            yield cloud.options
+
+
+def command(*arguments: str, given: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+    return subprocess.run([BINARY, *arguments], input=given, capture_output=True, timeout=300, check=False)
+
+
+def exported(*options: str) -> bytes:
+    ended = command("export", *options)
+    assert ended.returncode == 0, ended.stderr
+    return ended.stdout
+
+
+def imported(export: bytes, *options: str) -> None:
+    ended = command("import", *options, given=export)
+    assert ended.returncode == 0, ended.stderr
+
+
+def fill(daemon: Daemon) -> None:
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        with client.transaction(id="overwritten") as txn:
+            txn.put("a", b"old")
+        with client.transaction(id=LONG_ID) as txn:
+            txn.put_many({**VALUES, "deleted": b"1"})
+        client.put_many(MANY)
+        client.delete("deleted")
+        client.put("expiring", b"later", ttl=30 * 86_400)
+        client.put("expired", b"soon", ttl=0.001)
+        until(lambda: client.get("expired") is None)
+
+
+def facts(daemon: Daemon) -> object:
+    """All that a move must keep."""
+    with aft.Client(daemon.ipc, deadline=60) as client, Raw(daemon.ipc) as raw:
+        (version,) = json.loads(daemon.admin("/explain?key=expiring"))["versions"]
+        outcomes = [client.resolve(one) for one in ("overwritten", LONG_ID)]
+        return dict(client.items()), outcomes, version["expires_ns"], raw.payloads(["a"])["a"].timestamp
+
+
+@pytest.mark.parametrize("shared", ["redis", "redis-cluster", "postgres", "dynamodb", "s3", "anna"], indirect=True)
+def test_old_data_moves_to_another_store_and_back(
+    launch: Callable[..., Daemon], start: Callable[..., Daemon], place: Path, shared: Sequence[str]
+) -> None:
+    libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+    if not libraries:
+        pytest.skip("needs libfaketime")
+    past = {"LD_PRELOAD": str(libraries[0]), "FAKETIME": "-10d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    source = launch(environment=past).wait_until_ready()
+    fill(source)
+    expected = facts(source)
+    assert expected[0] == VALUES | MANY | {"expiring": b"later"}  # type: ignore[index]
+    export = exported("--data-dir", str(source.data))
+    imported(export, *shared)
+    assert b"not empty" in command("import", *shared, given=export).stderr
+    imported(export, *shared, "--resume")
+
+    moved = start(*shared, name="moved")
+    assert facts(moved) == expected
+    with aft.Client(moved.ipc, deadline=60) as client:
+        client.put("b", b"changed")
+        client.delete("many/000")
+    assert moved.terminate(60) == 0
+    assert command("check", *shared).returncode == 0
+    imported(exported(*shared), "--data-dir", str(place / "back"))
+    with aft.Client(start(name="back", data=place / "back").ipc, deadline=60) as client:
+        values = VALUES | MANY | {"expiring": b"later", "b": b"changed"}
+        assert dict(client.items()) == {key: value for key, value in values.items() if key != "many/000"}
+        assert client.resolve(LONG_ID) is aft.Outcome.COMMITTED
+
+
+@pytest.mark.parametrize("shared", ["redis"], indirect=True)
+def test_an_export_of_a_shared_store_that_changes_is_not_accepted(
+    start: Callable[..., Daemon], place: Path, shared: Sequence[str]
+) -> None:
+    daemon = start(*shared)
+    fill(daemon)
+    export = subprocess.Popen([BINARY, "export", *shared], stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+    assert export.stdout
+    # The command has read the log, and waits for its reader.
+    beginning = export.stdout.read(10)
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.put("new", b"1")
+    rest, error = export.communicate(timeout=120)
+    assert (export.returncode, b"stop all writers" in error) == (1, True)
+    refused = command("import", f"--data-dir={place / 'new'}", given=beginning + rest)
+    assert (refused.returncode, b"ends too early" in refused.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("shared", ["redis"], indirect=True)
+def test_check_finds_a_value_that_a_shared_store_has_lost(start: Callable[..., Daemon], shared: Sequence[str]) -> None:
+    daemon = start(*shared)
+    with Raw(daemon.ipc) as raw:
+        raw.write({"victim": b"1", "partner": b"2"})
+    assert daemon.terminate(60) == 0
+    cli = ["redis-cli", "-u", shared[2]]
+    names = subprocess.check_output([*cli, "KEYS", "*victim/*"], text=True).split()
+    assert subprocess.check_output([*cli, "DEL", *names], text=True) == "1\n"
+    ended = run("check", *shared)
+    assert (ended.returncode, "the value of victim" in ended.stdout) == (3, True), ended
+
+
+def test_a_damaged_export_leaves_a_store_that_no_sidecar_uses(start: Callable[..., Daemon], place: Path) -> None:
+    source = start()
+    fill(source)
+    export, new = exported("--data-dir", str(source.data)), f"--data-dir={place / 'new'}"
+    middle = len(export) // 2
+    for given, why in [
+        (b"", "is empty"),
+        (b"\x1f\x8b\x08" + os.urandom(100), "not an export"),
+        (export.replace(b"aft export 1", b"aft export 2", 1), "has format 2"),
+        (export[:-1], "ends too early"),
+        (export[:middle] + bytes([export[middle] ^ 1]) + export[middle + 1 :], "checksum is wrong"),
+    ]:
+        ended = command("import", new, "--resume", given=given)
+        assert (ended.returncode, why in ended.stderr.decode()) == (1, True), ended.stderr
+    assert "unfinished copy" in run("sidecar", new, f"--ipc-dir={place / 'new-ipc'}", "--admin=127.0.0.1:0").stderr
+    imported(export, new, "--resume")
+    assert facts(start(name="new", data=place / "new")) == facts(source)
+    assert b"uses the store" in command("import", new, given=export).stderr
