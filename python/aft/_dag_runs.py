@@ -19,6 +19,7 @@ from aft._flows import (
     retry_after,
     single_errors,
 )
+from aft._restarts import is_restart
 from aft.errors import (
     AlreadyCommitted,
     InvalidRequest,
@@ -46,9 +47,9 @@ def run_dag(
     ``commit_dag`` commits what the functions leave uncommitted. With ``must_commit``, they must do so.
 
     An unknown outcome is retried, too: the id takes effect at most once, and the next attempt learns the
-    outcome.
+    outcome. A try that has met a restart does not count against the retries of the policy.
     """
-    failures = 0
+    failures = counted = 0
     #: An earlier try may have committed.
     is_unknown = False
     while True:
@@ -76,7 +77,8 @@ def run_dag(
                     raise _unknown_after(error, id) from error
                 raise
             is_unknown = is_unknown or _contains(error, OutcomeUnknown)
-            wait_s = pause_s(settings, policy, failures, until, settings.clock() - began, error)
+            counted += not all(map(is_restart, single_errors(error)))
+            wait_s = pause_s(settings, policy, counted, until, settings.clock() - began, error)
             if wait_s is None:
                 if is_unknown and not isinstance(error, OutcomeUnknown):
                     raise _unknown_after(error, id) from error
@@ -118,7 +120,7 @@ def _find_commit(settings: Settings, id: str, until: float) -> Flow[AlreadyCommi
             return done
         except (RetryableError, SidecarUnavailable, OutcomeUnknown) as error:
             failures += 1
-            wait_s = pause_s(settings, RetryPolicy(), failures, until)
+            wait_s = pause_s(settings, RetryPolicy(), failures, until, error=error)
             if wait_s is None:
                 raise OutcomeUnknown(f"the functions are done, but: {error.message}", id) from error
         else:

@@ -40,6 +40,13 @@ class CallFunction:
     function: Callable[[], Any]
 
 
+class NeedsTransaction(Exception):
+    """A write without a transaction was not sent, because its way to the sidecar can lose it unnoticed.
+
+    When a sidecar ends, only the socket ``call`` shows whether the sidecar has read the last request.
+    """
+
+
 Effect: TypeAlias = Ask[Any] | Pause | CallFunction
 Flow: TypeAlias = Generator[Effect, Any, T]
 
@@ -52,7 +59,7 @@ def ask(request: Request[R], within_s: float) -> Flow[R]:
         if error.sent and request.can_take_effect:
             raise
         away = SidecarAway(error.message, error.id, error.sent)
-        away.hint = error.hint
+        away.hint, away.is_restart = error.hint, error.is_restart
         raise away from error.__cause__
     return answer
 

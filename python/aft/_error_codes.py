@@ -34,6 +34,9 @@ _MESSAGES: dict[int, str] = {
     anna.CONFLICT: "another transaction has changed a key that this one has read",
 }
 
+_DRAINING = "this sidecar is shutting down"
+"""The refusal of a sidecar that drains begins with this text: see docs/calls.md."""
+
 
 def exception_for(
     error: int,
@@ -50,4 +53,5 @@ def exception_for(
     made = OutcomeUnknown(message, id, attempt) if kind is OutcomeUnknown else kind(message, id)
     if error == anna.TIMEOUT:
         made.code = "STORE_TIMEOUT"
+    made.is_restart = error == anna.NO_SERVERS and detail.startswith(_DRAINING)
     return made

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import functools
 import random
 import time
 from collections.abc import Callable, Sequence
@@ -16,6 +17,7 @@ from aft._error_codes import exception_for
 from aft._isolation import Level
 from aft._nesting import Nested
 from aft._requests import Abort, Commit, Continue, Start, Status, Tag
+from aft._restarts import is_restart, outlasting, poll_pause_s
 from aft._wire import anna_pb2 as anna
 from aft.codecs import BYTES, Codec
 from aft.errors import (
@@ -64,6 +66,8 @@ class Settings:
     commit_deadline_s: float
     #: How long to wait for one answer to a commit or an abort.
     outcome_s: float
+    #: How long a call without a deadline of its own waits for a sidecar that restarts.
+    restart_deadline_s: float
     #: The isolation of transactions that name none.
     isolation: Level = Level.READ_ATOMIC
     clock: Callable[[], float] = time.monotonic
@@ -191,13 +195,14 @@ def _decide(settings: Settings, request: Commit | Abort, until: float | None) ->
     while True:
         # A request or its answer can be lost, so one answer is not waited for until the end.
         within_s = max(min(settings.outcome_s, until - settings.clock()), 0.001)
+        is_away = False
         try:
             tag = yield from ask(request, within_s)
         except SidecarUnavailable as error:
             is_sent = is_sent or error.sent
             if not is_sent:
                 raise
-            why = error.message
+            why, is_away = error.message, error.is_restart
         else:
             is_sent, reason = True, tag.detail or reason
             if tag.status is not Status.RUNNING:
@@ -206,7 +211,8 @@ def _decide(settings: Settings, request: Commit | Abort, until: float | None) ->
             if tag.error in (anna.INVALID, anna.RETRY):
                 raise exception_for(tag.error, tag.detail, transaction_id, request.attempt)
         failures += 1
-        wait_s = settings.policy.pause_s(failures, settings.draw())
+        draw = settings.draw()
+        wait_s = poll_pause_s(draw) if is_away else settings.policy.pause_s(failures, draw)
         if settings.clock() + wait_s >= until:
             is_repeatable = isinstance(request, Commit) and request.is_repeatable
             raise OutcomeUnknown(reason or why, transaction_id, str(request.attempt), is_repeatable)
@@ -270,11 +276,14 @@ def run(
     until: float,
     isolation: Level,
     run_once: Callable[[Tag], Flow[tuple[Any, Token | None]]],
+    retried: Callable[[BaseException], bool] = lambda _: True,
 ) -> Flow[RunResult]:
     """Run a function in a transaction, and retry until the transaction has committed.
 
     All attempts use the transaction id of the first. A new attempt fences the earlier one. If the
     earlier one has committed, the sidecar says so, and the function does not run again.
+
+    ``retried`` chooses among the errors that allow a retry.
     """
     failures = 0
     #: The last attempt that has begun, and its error.
@@ -283,8 +292,9 @@ def run(
         tag = None
         began = settings.clock()
         try:
-            tag = yield from begin(settings, id, after, isolation)
-            id = transaction_id_of(tag.id)  # noqa: A001
+            start = functools.partial(begin, settings, id, after, isolation)
+            tag = yield from outlasting(settings, start, until)
+            id, began = transaction_id_of(tag.id), settings.clock()  # noqa: A001
             value, token = yield from run_once(tag)
             return RunResult(id or "", value, False, failures + 1, token)
         except GeneratorExit:
@@ -300,7 +310,7 @@ def run(
             last = last if tag is None else (tag.id, error)
             took_s = settings.clock() - began
             wait_s = pause_s(settings, policy, failures, until, took_s, error)
-            if wait_s is None or not is_retryable(error, begun=tag is not None):
+            if wait_s is None or not (is_retryable(error, begun=tag is not None) and retried(error)):
                 count_tries(error, failures)
                 yield from _abort_last(last)
                 raise
@@ -349,6 +359,9 @@ def pause_s(
     Two processes that try one id fence each other's attempts. One of them succeeds only if the other
     waits for as long as a try takes. So from the second failure on, the pause can be twice as long as
     the last try.
+
+    After a restart, the pause does not grow with the failures. It grows with the duration of the try,
+    because a DAG runs its first functions again and again while the node of a later one is away.
     """
     left_s = until - settings.clock()
     # Written so that NaN allows no retry, either.
@@ -357,6 +370,8 @@ def pause_s(
     draw = settings.draw()
     if isinstance(error, Conflict):
         return min(draw * took_s * CONFLICT_PAUSE_TRIES, left_s)
+    if is_restart(error):
+        return min(max(poll_pause_s(draw), draw * min(took_s, policy.longest_pause_s)), left_s)
     try_s = draw * 2 * took_s if failures > 1 else 0.0
     return min(max(policy.pause_s(failures, draw), try_s), left_s)
 

@@ -9,6 +9,7 @@ import sys
 import time
 from typing import Any, NamedTuple
 
+from aft._effects import NeedsTransaction
 from aft._requests import ORIGINAL_KINDS, Kind, Request
 from aft.errors import InvalidRequest, SidecarUnavailable, quoted
 
@@ -20,12 +21,16 @@ _SOCKET_PATH_BYTES_MAX = 107
 
 _SOCKET_NAME_BYTES_MAX = 32
 _reply_numbers = itertools.count()
+_NO_PERMISSION = "no permission"
 
 RESTART_S = 10.0
 """How long after the loss of the socket `call` a client expects the same sidecar again, in seconds."""
 
 CALL = "call"
 """The sidecar's socket for all kinds of request."""
+
+_LOCK_FILE = ".aft.lock"
+"""A sidecar makes this file before it opens its store, and leaves the file at its end."""
 
 
 class Endpoint(NamedTuple):
@@ -55,6 +60,8 @@ class IpcDir:
         self._dead_call: Endpoint | None = None
         #: When a sidecar with the socket `call` was last there.
         self._call_seen_s = float("-inf")
+        self._last_call: Endpoint | None = None
+        self._has_seen_lock = False
         path_bytes_max = _SOCKET_PATH_BYTES_MAX - _SOCKET_NAME_BYTES_MAX - 1
         if len(os.fsencode(self.path)) > path_bytes_max:
             raise InvalidRequest(
@@ -83,7 +90,7 @@ class IpcDir:
             what = "is no directory" if os.path.exists(self.path) else "does not exist"
             return f"there is no sidecar: the directory {self.path} {what}"
         if not os.access(self.path, os.W_OK | os.X_OK):
-            return f"no permission to make sockets in {self.path}: join the sidecar's group"
+            return f"{_NO_PERMISSION} to make sockets in {self.path}: join the sidecar's group"
         return None
 
     def endpoint(self, request: Request[Any]) -> Endpoint:
@@ -91,16 +98,33 @@ class IpcDir:
         found = self._find(CALL)
         if found is not None and found != self._dead_call:
             self._call_seen_s = time.monotonic()
+            if found != self._last_call:
+                # Somebody may remove the directory between two sidecars, so look for the lock now.
+                self._last_call = found
+                self._has_had_a_sidecar()
             return found
         # The original AFT has no socket for scans. The limits of its other sockets refuse them.
         name = request.kind.value if request.kind in ORIGINAL_KINDS else Kind.GET.value
         found = self._find(name)
         if found is None:
             why = self.why_unusable() or self.why_unreachable(name)
-            raise not_sent(why or "the sidecar is starting", None)
+            raise self.absent(why or "the sidecar is starting", None)
         if request.needs_limits and (why := self._why_not_original(name)):
-            raise not_sent(why, None)
+            raise self.absent(why, None)
+        if request.is_autocommit_write and self._has_had_a_sidecar():
+            raise NeedsTransaction
         return found
+
+    def absent(self, why: str, transaction_id: str | None) -> SidecarUnavailable:
+        """Make the error for a request that found no sidecar. Only a known sidecar is waited for."""
+        error = not_sent(why, transaction_id)
+        error.is_restart = self._has_had_a_sidecar() and not why.startswith(_NO_PERMISSION)
+        return error
+
+    def _has_had_a_sidecar(self) -> bool:
+        """Whether a sidecar other than the original AFT has run here, or starts now."""
+        self._has_seen_lock = self._has_seen_lock or os.path.exists(self.path_of(_LOCK_FILE))
+        return self._has_seen_lock
 
     def _why_not_original(self, name: str) -> str | None:
         """Say why the directory may be that of a newer sidecar; ``None`` if the original AFT serves it.
@@ -141,7 +165,7 @@ class IpcDir:
                     self._dead_call = self._find(CALL)
                 return f"there is no sidecar: no process listens at {path}"
             except PermissionError:
-                return f"no permission to connect to {path}: join the sidecar's group"
+                return f"{_NO_PERMISSION} to connect to {path}: join the sidecar's group"
             except NotADirectoryError:
                 return self.why_unusable()
             except OSError:
@@ -159,7 +183,15 @@ class IpcDir:
                 "the sidecar closed the connection: the sidecar was restarted, or the request is many "
                 "times larger than --message-bytes-max"
             )
-        return not_sent(why or f"the request cannot be sent: {error}", transaction_id)
+        if why is None:
+            return not_sent(f"the request cannot be sent: {error}", transaction_id)
+        return self.absent(why, transaction_id)
+
+    def ended(self, transaction_id: str | None, *, is_read: bool = True) -> SidecarUnavailable:
+        """Make the error for a request whose sidecar ended, and has perhaps read the request."""
+        error = SidecarUnavailable("the sidecar ended before it answered", transaction_id, sent=is_read)
+        error.is_restart = self._has_had_a_sidecar()
+        return error
 
 
 def socket_errors() -> tuple[type[Exception], ...]:
@@ -197,8 +229,3 @@ def not_answered(within_s: float, transaction_id: str | None) -> SidecarUnavaila
     """Make the error for a request that was sent and not answered in time."""
     why = f"the sidecar did not answer within {within_s:.3g} s"
     return SidecarUnavailable(why, transaction_id, sent=True)
-
-
-def sidecar_ended(transaction_id: str | None) -> SidecarUnavailable:
-    """Make the error for a request whose sidecar ended before the answer."""
-    return SidecarUnavailable("the sidecar ended before it answered", transaction_id, sent=True)

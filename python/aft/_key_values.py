@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
+from aft import _flows
 from aft._attempt_id import transaction_id_of
-from aft._effects import Flow, ask
+from aft._effects import Flow, NeedsTransaction, ask
 from aft._error_codes import exception_for
 from aft._flows import Settings
 from aft._isolation import Level
 from aft._lifetime import DELETION, UNLIMITED, Lifetime
-from aft._requests import TRANSACTION_ID, Get, Items, Put, Value
+from aft._requests import TRANSACTION_ID, Get, Items, Put, Tag, Value
 from aft._reserved_keys import RESERVED
+from aft._restarts import is_restart, outlasting
 from aft._wire import anna_pb2 as anna
 from aft.codecs import BYTES, Codec, decoded, encoded
-from aft.errors import InvalidRequest, WrongType, about_key, quoted
+from aft.errors import InvalidRequest, RetryableError, TransactionAborted, WrongType, about_key, quoted
 
 
 def read(
@@ -38,9 +41,16 @@ def read_any(
     """Read keys, also reserved ones."""
     if not keys:
         return {}
-    items = yield from ask(Get(attempt, keys, isolation), settings.deadline_s)
+    items = yield from get(settings, Get(attempt, keys, isolation))
     raise_if_failed(items, keys, attempt)
     return {key: items.by_key[key].value for key in keys}
+
+
+def get(settings: Settings, request: Get) -> Flow[Items]:
+    """Send a get. Without an attempt, the get waits for a sidecar that restarts."""
+    if request.attempt is None:
+        return outlasting(settings, lambda: ask(request, settings.deadline_s))
+    return ask(request, settings.deadline_s)
 
 
 def write(
@@ -72,7 +82,38 @@ def write_any(
 
 
 def put(settings: Settings, request: Put) -> Flow[None]:
-    """Send a put, and raise if it fails."""
+    """Send a put, and raise if it fails. Without an attempt, the put waits for a restart."""
+    return _autocommit(settings, request) if request.attempt is None else _put(settings, request)
+
+
+def _autocommit(settings: Settings, request: Put) -> Flow[None]:
+    """Write in one round trip if that is safe, or else in a transaction, whose id takes effect once."""
+    until = settings.clock() + settings.restart_deadline_s
+    try:
+        return (yield from _put(settings, request))
+    except NeedsTransaction:
+        pass
+    except RetryableError as error:
+        if not error.is_restart:
+            raise
+
+    def commit_write(tag: Tag) -> Flow[tuple[None, None]]:
+        yield from _put(settings, replace(request, attempt=tag.id))
+        commit_until = max(until, settings.clock() + settings.commit_deadline_s)
+        yield from _flows.commit(settings, tag.id, until=commit_until)
+        return None, None
+
+    yield from _flows.run(
+        settings, settings.policy, None, (), until, Level.READ_ATOMIC, commit_write, _is_lost_attempt
+    )
+
+
+def _is_lost_attempt(error: BaseException) -> bool:
+    """Whether an error comes from a restart. The next sidecar does not know the attempts of the last."""
+    return is_restart(error) or isinstance(error, TransactionAborted)
+
+
+def _put(settings: Settings, request: Put) -> Flow[None]:
     items = yield from ask(request, settings.deadline_s)
     raise_if_failed(items, list(request.writes), request.attempt)
 

@@ -18,6 +18,7 @@ from aft._isolation import Level
 from aft._limits import WITHOUT_CALL, AskInfo
 from aft._nesting import Block, Nested, checked_nested
 from aft._requests import Tag
+from aft._restarts import outlasting
 from aft._stored_results import ResultStore, Serializer
 from aft.codecs import Codec, checked_codec
 from aft.errors import InvalidRequest, OutcomeUnknown, Unsupported, WrongType, quoted
@@ -42,6 +43,9 @@ DEADLINE_MAX_S = 86_400.0
 RUN_DEADLINE_S = 30.0
 """How long ``run`` retries by default, in seconds."""
 
+RESTART_DEADLINE_S = 30.0
+"""How long a read or write without a transaction waits for a sidecar that restarts, in seconds."""
+
 
 def settings_for(
     deadline: float,
@@ -50,6 +54,7 @@ def settings_for(
     codec: Codec[Any] | None = None,
     nested: Nested = "join",
     on_retry: Callable[[Retry], object] | None = None,
+    restart_deadline: float = RESTART_DEADLINE_S,
 ) -> Settings:
     """Check a client's options and make its settings."""
     _check_is_number(deadline)
@@ -66,6 +71,7 @@ def settings_for(
         deadline,
         commit_deadline,
         max(deadline, OUTCOME_S),
+        checked_deadline(restart_deadline),
         Level.parse(isolation),
         codec=checked_codec(codec),
         nested=checked_nested(nested),
@@ -76,7 +82,7 @@ def settings_for(
 def info(settings: Settings) -> Flow[SidecarInfo]:
     """Ask the sidecar what it can do."""
     try:
-        limits = yield from ask(AskInfo(), settings.deadline_s)
+        limits = yield from outlasting(settings, lambda: ask(AskInfo(), settings.deadline_s))
     except Unsupported:
         limits = WITHOUT_CALL
     return limits.info()

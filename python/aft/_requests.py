@@ -133,6 +133,11 @@ class Request(ABC, Generic[R]):
         return self.kind in (Kind.COMMIT, Kind.ABORT)
 
     @property
+    def is_autocommit_write(self) -> bool:
+        """Whether the request commits without an id, so that it must not be sent twice."""
+        return self.kind is Kind.PUT and self.can_take_effect
+
+    @property
     def isolation(self) -> Level:
         """The isolation that the transaction needs. Only a commit names it to the sidecar."""
         return Level.READ_ATOMIC

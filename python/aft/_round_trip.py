@@ -12,7 +12,7 @@ from aft import _ipc, _wait
 from aft._channels import Channel
 from aft._ipc import Endpoint
 from aft._limits import KnownLimits
-from aft._requests import AskLimits, Kind, Request
+from aft._requests import AskLimits, Kind, Limits, Request
 from aft.errors import AftError, SidecarUnavailable
 
 Q = TypeVar("Q")
@@ -37,8 +37,7 @@ class RoundTrip(Generic[R]):
         """Send the request and wait for the answer; ``None`` if none arrives in time."""
         try:
             if limits.are_needed(endpoint, self._request):
-                answer = self._exchange(channel, endpoint, AskLimits(), self._until)
-                self._is_sent = False
+                answer = self._ask_limits(channel, endpoint)
                 if answer is None:
                     return None
                 limits.learn(endpoint, answer)
@@ -64,6 +63,16 @@ class RoundTrip(Generic[R]):
             raise _ipc.system_error(
                 error, self._request.transaction_id, is_sent=self._is_sent
             ) from error
+
+    def _ask_limits(self, channel: Channel, endpoint: Endpoint) -> Limits | None:
+        try:
+            answer = self._exchange(channel, endpoint, AskLimits(), self._until)
+        except SidecarUnavailable as error:
+            # The caller's own request has not left.
+            error.sent = False
+            raise
+        self._is_sent = False
+        return answer
 
     def _exchange(
         self, channel: Channel, endpoint: Endpoint, request: Request[Q], until: float

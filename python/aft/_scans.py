@@ -11,6 +11,7 @@ from aft._flows import Settings
 from aft._key_values import checked_key, checked_text
 from aft._requests import Page, Scan
 from aft._reserved_keys import LAST_RESERVED, RESERVED
+from aft._restarts import outlasting
 from aft._wire import anna_pb2 as anna
 from aft.codecs import BYTES, Codec, decoded
 from aft.errors import InvalidRequest, WrongType, quoted
@@ -54,6 +55,12 @@ class Scanner:
 
 def scan_page(settings: Settings, scan: Scan) -> Flow[Page]:
     """List one page, also of reserved keys."""
+    if scan.attempt is None:
+        return outlasting(settings, lambda: _ask_page(settings, scan))
+    return _ask_page(settings, scan)
+
+
+def _ask_page(settings: Settings, scan: Scan) -> Flow[Page]:
     page = yield from ask(scan, settings.deadline_s)
     if page.error != anna.NO_ERROR:
         raise exception_for(page.error, page.detail, transaction_id_of(scan.attempt), scan.attempt)

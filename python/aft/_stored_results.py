@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeAlias
 
 from aft import _flows, _key_values
@@ -169,13 +169,14 @@ def _digest(fingerprint: str | bytes) -> bytes:
 
 def _find(settings: Settings, done: RunResult, until: float) -> Flow[bytes | None]:
     """Read the record of a committed id, which another node may have written."""
-    failures = 0
+    # This loop does the waiting, with the deadline of the run.
+    failures, settings = 0, replace(settings, restart_deadline_s=0)
     while True:
         try:
             return (yield from _read(settings, done))
         except (RetryableError, SidecarUnavailable, OutcomeUnknown) as error:
             failures += 1
-            wait_s = _flows.pause_s(settings, RetryPolicy(), failures, until)
+            wait_s = _flows.pause_s(settings, RetryPolicy(), failures, until, error=error)
             if wait_s is None:
                 why = f"the transaction has taken effect, and its value cannot be read: {error.message}"
                 raise AlreadyCommitted(why, done.id, done.token) from error

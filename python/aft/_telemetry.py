@@ -52,6 +52,12 @@ def report_retry(retry: Retry, hook: Callable[[Retry], object] | None) -> None:
             logger().exception("on_retry has raised")
 
 
+def report_wait(error: AftError, within_s: float) -> None:
+    """Report that a call begins to wait for the next sidecar."""
+    if "logging" in sys.modules:
+        logger().info("waiting up to %.3g s for a sidecar that restarts: %s", within_s, error.message)
+
+
 def report_repeated_commit(attempt: str, why: str) -> None:
     """Report that the outcome of a commit is not known, and that the client asks again."""
     if "logging" in sys.modules:

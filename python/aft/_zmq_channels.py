@@ -48,7 +48,7 @@ class ZmqChannel(Channel):
             if message is not None:
                 return message
             if self._endpoint is not None and self._directory.is_gone(self._endpoint):
-                raise _ipc.sidecar_ended(request.transaction_id)
+                raise self._directory.ended(request.transaction_id)
         return None
 
     def close(self) -> None:
@@ -83,7 +83,7 @@ class RequestSockets:
         finally:
             self._locks[kind].release()
         if why is not None:
-            raise _ipc.not_sent(why, request.transaction_id)
+            raise self._directory.absent(why, request.transaction_id)
 
     def _send(self, socket: zmq.Socket[Any], message: bytes, kind: Kind, until: float) -> str | None:
         """Send a message. Returns the reason if that fails."""

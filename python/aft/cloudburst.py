@@ -10,6 +10,7 @@ For code that manages its transactions itself, `AftIpcClient` replaces Cloudburs
 The two clients differ when something fails:
 
 - start, commit, abort and continue have a deadline. The original waits for ever.
+- A sidecar that drains or restarts is waited for, except inside a transaction.
 - A late answer is never taken for the answer to the next request.
 - An error from which the transaction cannot recover is raised. The original returns ``None``, and its
   caller repeats the call for ever.
@@ -23,13 +24,14 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from aft import _flows
+from aft import _flows, _key_values
 from aft._driver import Driver
 from aft._ipc import IpcDir
 from aft._key_values import raise_if_failed
-from aft._operations import COMMIT_DEADLINE_S, DEADLINE_S, settings_for
+from aft._operations import COMMIT_DEADLINE_S, DEADLINE_S, RESTART_DEADLINE_S, settings_for
 from aft._pool import Pool
 from aft._requests import Get, Items, Put, Status, Tag, last_writer_wins
+from aft._restarts import outlasting
 from aft._wire import anna_pb2 as anna
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable
 from aft.lattices import LWWPairLattice
@@ -68,6 +70,7 @@ class AftIpcClient:
         ipc_dir: str | os.PathLike[str] | None = None,
         deadline: float = DEADLINE_S,
         commit_deadline: float = COMMIT_DEADLINE_S,
+        restart_deadline: float = RESTART_DEADLINE_S,
         lattice: Callable[[int, bytes], Lattice] | None = None,
     ) -> None:
         """Make a client for one executor thread.
@@ -75,9 +78,9 @@ class AftIpcClient:
         ``thread_id`` and ``context`` have no effect; Cloudburst passes them. ``lattice(timestamp,
         value)`` makes the returned values. Its default is ``anna.lattices.LWWPairLattice``, which
         Cloudburst's serializer requires, or `aft.lattices.LWWPairLattice` if Anna's client is not
-        installed.
+        installed. The deadlines are those of `aft.Client`; `start` waits for a restart, too.
         """
-        self._settings = settings_for(deadline, commit_deadline)
+        self._settings = settings_for(deadline, commit_deadline, restart_deadline=restart_deadline)
         self._driver = Driver(Pool(IpcDir(ipc_dir)))
         self._lattice = lattice or _installed_lattice()
         #: Attempts with a put that got no answer.
@@ -85,7 +88,7 @@ class AftIpcClient:
 
     def start(self) -> Tag:
         """Begin a transaction. The other methods take the ``id`` of the result."""
-        return self._driver.drive(_flows.begin(self._settings, None))
+        return self._driver.drive(outlasting(self._settings, lambda: _flows.begin(self._settings, None)))
 
     def continue_txn(self, tid: str, address: str, my_ip: str) -> Tag:
         """Continue a transaction that ran on the node ``address``, unless that is this node."""
@@ -118,8 +121,8 @@ class AftIpcClient:
         """
         wanted = _as_list(keys)
         try:
-            items = self._driver.exchange.ask(
-                Get(txn_id, list(dict.fromkeys(wanted))), self._settings.deadline_s
+            items = self._driver.drive(
+                _key_values.get(self._settings, Get(txn_id, list(dict.fromkeys(wanted))))
             )
         except SidecarUnavailable as error:
             _log.error("Unexpected error while requesting keys %s: %s.", wanted, error)
@@ -139,8 +142,7 @@ class AftIpcClient:
         names = _as_list(keys)
         writes = {name: _serialized(value) for name, value in zip(names, _as_list(values), strict=True)}
         try:
-            items = self._driver.exchange.ask(Put(txn_id, writes), self._settings.deadline_s)
-            raise_if_failed(items, names, txn_id)
+            self._driver.drive(_key_values.put(self._settings, Put(txn_id, writes)))
         except InvalidRequest:
             raise
         except BaseException as error:

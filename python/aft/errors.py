@@ -75,6 +75,9 @@ class AftError(RuntimeError):
     attempts: int | None = None
     """Number of tries, if ``run`` or ``run_dag`` has raised the error."""
 
+    is_restart: bool = False
+    """Whether the sidecar is shutting down, or has ended and is expected back."""
+
     def __init__(self, message: str, id: str | None = None) -> None:  # noqa: A002
         super().__init__(message, id)
         self.message = message

@@ -33,6 +33,7 @@ class Served:
     """A process that reports when it is ready, and that has an admin endpoint.
 
     `log` is the file for its log. `on` is a command that runs other commands on another machine.
+    `program` is the daemon, for tests that need another version.
     """
 
     def __init__(
@@ -41,11 +42,12 @@ class Served:
         command: Sequence[str],
         environment: Mapping[str, str] | None = None,
         on: Sequence[str] = (),
+        program: str = BINARY,
     ) -> None:
         self.log = log
         with self.log.open("ab") as file:
             self.process = subprocess.Popen(
-                [*on, BINARY, *command, *(() if "--admin" in command else ("--admin", "127.0.0.1:0"))],
+                [*on, program, *command, *(() if "--admin" in command else ("--admin", "127.0.0.1:0"))],
                 stdout=subprocess.PIPE,
                 stderr=file,
                 text=True,
@@ -141,11 +143,12 @@ class Daemon(Served):
         name: str = "",
         data: Path | None = None,
         on: Sequence[str] = (),
+        program: str = BINARY,
     ) -> None:
         self.arguments = tuple(arguments)
         self.ipc, self.data = place / (name + "ipc"), data or place / "data"
         given = ["sidecar", "--ipc-dir", str(self.ipc), "--data-dir", str(self.data)]
-        super().__init__(place / (name + "log"), [*given, *arguments], environment, on)
+        super().__init__(place / (name + "log"), [*given, *arguments], environment, on, program)
 
 
 def run(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:

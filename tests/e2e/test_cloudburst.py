@@ -248,6 +248,27 @@ def test_a_call_is_retried_after_the_sidecars_were_killed(
     assert cloudburst.result(prefix) == 1
 
 
+def test_calls_that_outlast_the_drain_get_no_error(
+    cloudburst: Cloudburst, prefix: str, tmp_path: Path
+) -> None:
+    dag = cloudburst.dag("ab")
+    futures = [cloudburst.submit(dag.call({"a": [["count", prefix + "0"]], "b": gate(tmp_path)}))]
+    try:
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        for node in cloudburst.nodes:
+            node.daemon.process.terminate()
+        futures.append(cloudburst.submit(dag.call({"a": [["count", prefix + "1"]]})))
+        for node in cloudburst.nodes:
+            assert node.daemon.process.wait(PATIENCE_S) == 0
+    finally:
+        (tmp_path / "open").touch()
+        for node in cloudburst.nodes:
+            node.restart()
+    for number, future in enumerate(futures):
+        assert isinstance(result := cloudburst.result(future), dict), result
+        assert cloudburst.result(f"{prefix}{number}") == 1
+
+
 def test_no_error_and_no_fracture_while_sidecars_fail(cloudburst: Cloudburst, prefix: str) -> None:
     dags, left, right = [cloudburst.dag("ab ac bd cd") for _ in range(3)], prefix + "l", prefix + "r"
     writes, reads = {}, []

@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from aft._effects import NeedsTransaction
 from aft._network.answers import answer
 from aft._network.service import Refused, Service, Unanswered
 from aft._network.target import Remote
@@ -15,6 +16,9 @@ from aft._requests import Kind, Limits, Request
 from aft.errors import AccessDenied, AftError, InvalidRequest, SidecarUnavailable, Unsupported
 
 R = TypeVar("R")
+
+_TIMER_SLACK_S = 0.01
+"""A time-out of gRPC can end this much before its deadline, in seconds."""
 
 _open_pools: weakref.WeakSet[NetworkPool] = weakref.WeakSet()
 
@@ -29,6 +33,8 @@ class NetworkPool:
         self._service = self._new_service(remote)
         self._is_closed = False
         self._limits: Limits | None = None
+        #: A sidecar has answered at this address, so the client waits for it when it is gone.
+        self._has_answered = False
         #: An entry for each request in progress. No lock: a signal handler may use the client, too.
         self._running: set[object] = set()
         #: Services of a parent process. They are kept, since their destructors would end its calls.
@@ -46,16 +52,22 @@ class NetworkPool:
             self._running.add(this)
             if self._is_closed:
                 raise InvalidRequest("the client is closed")
+            if request.is_autocommit_write:
+                raise NeedsTransaction
             self._check_limits(request, until)
             is_sent = True
             result: R = answer(self._service, request, until)
+            self._has_answered = True
             return result
         except Refused as refused:
             raise self._error(request, refused, is_sent) from None
         except Unanswered as unanswered:
             # The next sidecar at this address may have other limits.
             self._limits = None
-            raise self._unavailable(request, str(unanswered), is_sent and unanswered.is_sent) from None
+            error = self._unavailable(request, str(unanswered), is_sent and unanswered.is_sent)
+            # A sidecar that has ended refuses or closes connections. Silence has other causes.
+            error.is_restart = self._has_answered and time.monotonic() < until - _TIMER_SLACK_S
+            raise error from None
         finally:
             self._running.discard(this)
             if self._is_closed:
@@ -83,7 +95,10 @@ class NetworkPool:
         if refused.code == "UNSUPPORTED":
             return Unsupported(refused.detail, request.transaction_id)
         if refused.code not in {"UNAUTHENTICATED", "FORBIDDEN"}:
-            return self._unavailable(request, why, is_sent)
+            error = self._unavailable(request, why, is_sent)
+            # The ports of a sidecar stay open a little longer than its node works.
+            error.is_restart = refused.code == "SIDECAR_UNAVAILABLE"
+            return error
         if request.kind in {Kind.COMMIT, Kind.ABORT}:
             # An earlier copy of the commit may have taken effect, so this must not end its repetition.
             return self._unavailable(request, why, is_sent=False)

@@ -93,8 +93,8 @@ class AsyncAutocommit(Generic[V]):
     ) -> None:
         """Write several keys and commit them together, at once.
 
-        If the answer is lost, it is not known whether the writes took effect. Use a transaction where
-        that matters.
+        The call waits for a sidecar that drains or restarts. If the sidecar is killed before it answers,
+        it may be unknown whether the writes took effect. Use a transaction where that matters.
         """
         lifetime = lifetime_of(ttl, expires_at)
         write = _key_values.write(self._settings, None, writes, lifetime, self._settings.codec)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 import time
 from abc import ABC, abstractmethod
 from typing import Any
@@ -104,11 +105,14 @@ class CallChannel(Channel):
         except ConnectionError as error:
             if _ipc.is_raised_by_python(error):
                 raise
-            data = b""
+            # Linux resets a connection only if the other side leaves bytes unread. Those are the end of
+            # this request, since the channel carries one request at a time.
+            is_unread = isinstance(error, ConnectionResetError) and sys.platform == "linux"
+            raise self._directory.ended(request.transaction_id, is_read=not is_unread) from None
         if data is None:
             return False
         if not data:
-            raise _ipc.sidecar_ended(request.transaction_id)
+            raise self._directory.ended(request.transaction_id)
         self._answers.feed(data)
         return True
 

@@ -51,6 +51,7 @@ class AsyncClient(AsyncAutocommit[V]):
         *,
         deadline: float = _operations.DEADLINE_S,
         commit_deadline: float | None = None,
+        restart_deadline: float = _operations.RESTART_DEADLINE_S,
         isolation: Isolation = "read-atomic",
         codec: Codec[V] | None = None,
         nested: Nested = "join",
@@ -64,6 +65,9 @@ class AsyncClient(AsyncAutocommit[V]):
         client repeats a commit whose outcome is not known, in seconds; the default is 15. ``isolation``
         is the isolation of transactions that name none.
 
+        ``restart_deadline`` is how long `get`, `put` and their relatives wait for a sidecar that drains
+        or restarts, in seconds. With 0, they raise at once.
+
         ``codec`` turns values into bytes and back; the default is `BYTES`. ``nested`` is the default of
         `run`. ``on_retry`` is a plain function that receives a `Retry` before each retry; its exceptions
         are only logged.
@@ -73,7 +77,7 @@ class AsyncClient(AsyncAutocommit[V]):
         and the certificates for such a sidecar. ``unix:///DIR`` is a directory.
         """
         self._settings = _operations.settings_for(
-            deadline, commit_deadline, isolation, codec, nested, on_retry
+            deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
         )
         self._driver = AsyncDriver(exchange_for(ipc_dir, credentials))
 
@@ -202,7 +206,8 @@ class AsyncClient(AsyncAutocommit[V]):
         The function may run several times, so all its effects should go through the transaction. Errors
         that a retry can cure are retried under the same id, after a random pause that grows. Any other
         error aborts the transaction and is raised. No retry begins later than ``deadline`` seconds after
-        the call.
+        the call. Until then, the call also waits for a sidecar that drains or restarts. This wait does
+        not count against ``retries``.
 
         An ``id`` of your own takes effect once across calls and processes. If it has taken effect, the
         function does not run, and the result has ``replayed`` set.

@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar
 from aft import _ipc
 from aft._ipc import Endpoint
 from aft._limits import KnownLimits
-from aft._requests import AskLimits, Kind, Request
+from aft._requests import AskLimits, Kind, Limits, Request
 from aft.aio import _wait
 from aft.aio._channels import Channel
 from aft.errors import AftError, SidecarUnavailable
@@ -37,8 +37,7 @@ class RoundTrip(Generic[R]):
         """Send the request and wait for the answer; ``None`` if none arrives in time."""
         try:
             if limits.are_needed(endpoint, self._request):
-                answer = await self._exchange(channel, endpoint, AskLimits(), self._until)
-                self._is_sent = False
+                answer = await self._ask_limits(channel, endpoint)
                 if answer is None:
                     return None
                 limits.learn(endpoint, answer)
@@ -64,6 +63,16 @@ class RoundTrip(Generic[R]):
             raise _ipc.system_error(
                 error, self._request.transaction_id, is_sent=self._is_sent
             ) from error
+
+    async def _ask_limits(self, channel: Channel, endpoint: Endpoint) -> Limits | None:
+        try:
+            answer = await self._exchange(channel, endpoint, AskLimits(), self._until)
+        except SidecarUnavailable as error:
+            # The caller's own request has not left.
+            error.sent = False
+            raise
+        self._is_sent = False
+        return answer
 
     async def _exchange(
         self, channel: Channel, endpoint: Endpoint, request: Request[Q], until: float

@@ -88,6 +88,7 @@ class FakeAft:
         *,
         deadline: float = _operations.DEADLINE_S,
         commit_deadline: float | None = None,
+        restart_deadline: float = _operations.RESTART_DEADLINE_S,
         isolation: Isolation = "read-atomic",
         codec: Codec[V] | None = None,
         nested: Nested = "join",
@@ -95,7 +96,7 @@ class FakeAft:
     ) -> Client[V]:
         """Make a client of a node; nodes count from 0. The options are those of `Client`."""
         settings = _operations.settings_for(
-            deadline, commit_deadline, isolation, codec, nested, on_retry
+            deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
         )
         driver = Driver(_Exchange(self, self._nodes[node]), self._pass)
         return Client._with_driver(driver, self._with_clock(settings))
@@ -106,6 +107,7 @@ class FakeAft:
         *,
         deadline: float = _operations.DEADLINE_S,
         commit_deadline: float | None = None,
+        restart_deadline: float = _operations.RESTART_DEADLINE_S,
         isolation: Isolation = "read-atomic",
         codec: Codec[V] | None = None,
         nested: Nested = "join",
@@ -113,7 +115,7 @@ class FakeAft:
     ) -> AsyncClient[V]:
         """Make an asyncio client of a node, with the options of `client`."""
         settings = _operations.settings_for(
-            deadline, commit_deadline, isolation, codec, nested, on_retry
+            deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
         )
         driver = AsyncDriver(_AsyncExchange(self, self._nodes[node]), self._pass_async)
         return AsyncClient._with_driver(driver, self._with_clock(settings))
@@ -186,8 +188,10 @@ class FakeAft:
                 self._dead.add(attempt)
             if fault is Fault.KILL or (attempt is not None and attempt in self._dead):
                 raise Killed(f"killed before {request.kind.value}")
-            if fault is Fault.NO_SIDECAR:
-                raise _ipc.not_sent("there is no sidecar: planned by the test", request.transaction_id)
+            if fault in (Fault.NO_SIDECAR, Fault.RESTARTING):
+                error = _ipc.not_sent("there is no sidecar: planned by the test", request.transaction_id)
+                error.is_restart = fault is Fault.RESTARTING
+                raise error
             frame = None
             if fault is not Fault.LOSE_REQUEST:
                 self.requests[request.kind.value] += 1

@@ -30,6 +30,9 @@ class Fault(enum.Enum):
     NO_SIDECAR = enum.auto()
     """No sidecar runs. The client notices at once."""
 
+    RESTARTING = enum.auto()
+    """The sidecar has ended, and the client expects the next one."""
+
     LOSE_REQUEST = enum.auto()
     """The request is lost."""
 
