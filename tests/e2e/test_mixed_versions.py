@@ -1,0 +1,190 @@
+"""Tests docs/compatibility.md against an older program, which `scripts/test-upgrade` builds."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import shutil
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import aft
+import pytest
+
+from cluster import at, on_this_machine
+from daemon import BINARY, Daemon, Served, until
+from redis_server import Redis
+from restarts import PATIENCE_S, Load, Site, sites_on
+
+OLD, NEW = os.environ.get("AFT_PREVIOUS_BIN", ""), BINARY
+
+pytestmark = pytest.mark.skipif(
+    not OLD, reason="AFT_PREVIOUS_BIN names no older aft: run scripts/test-upgrade"
+)
+
+
+class Mixed:
+    """A manager and three nodes on one Redis. All begin with the old program."""
+
+    def __init__(
+        self, launch: Callable[..., Daemon], place: Path, cleanup: contextlib.ExitStack
+    ) -> None:
+        self._place, self._cleanup = place, cleanup
+        self._redis = Redis(place).start()
+        cleanup.callback(self._redis.kill)
+        self.address = on_this_machine(1)[0][0]
+        self.manager = self._start_manager(OLD)
+        self.sites = sites_on(self._redis, launch, [OLD] * 3, "--manager", self.address)
+
+    def serve(self, program: str, role: str, *options: str) -> Served:
+        served = Served(self._place / f"{role}.log", [role, *options], program=program)
+        self._cleanup.callback(served.kill)
+        return served.wait_until_ready()
+
+    def restart_manager(self, program: str) -> None:
+        assert self.manager.terminate(PATIENCE_S) == 0
+        self.manager = self._start_manager(program)
+
+    def wait_until_all_know_each_other(self) -> None:
+        until(lambda: len(self.manager.status()["cluster"]["nodes"]) == len(self.sites), PATIENCE_S)
+
+        def live_members() -> set[int]:
+            return {site.daemon.status()["node"]["members_live"] for site in self.sites}
+
+        until(lambda: live_members() == {len(self.sites) - 1}, PATIENCE_S)
+
+    def assert_all_messages_were_understood(self) -> None:
+        assert self.manager.status()["cluster"]["bad_messages"] == 0
+        for site in self.sites:
+            assert site.daemon.counter("aft_peer_messages_bad_total") == 0
+
+    def _start_manager(self, program: str) -> Served:
+        store = ("--storage", "redis", "--redis-url", self._redis.url)
+        return self.serve(program, "manager", *at(self.address), *store)
+
+
+@pytest.fixture
+def mixed(launch: Callable[..., Daemon], place: Path) -> Iterator[Mixed]:
+    if shutil.which("redis-server") is None:
+        pytest.skip("redis-server is not installed")
+    with contextlib.ExitStack() as cleanup:
+        yield Mixed(launch, place, cleanup)
+
+
+def test_a_rolling_upgrade_and_its_rollback_cause_no_error(mixed: Mixed) -> None:
+    mixed.wait_until_all_know_each_other()
+    with Load(mixed.sites) as load:
+
+        def check() -> None:
+            mixed.wait_until_all_know_each_other()
+            load.wait_for_progress()
+            mixed.assert_all_messages_were_understood()
+
+        mixed.restart_manager(NEW)
+        check()
+        for program, site in itertools.product([NEW, OLD], mixed.sites):
+            site.restart(program)
+            check()
+        mixed.restart_manager(OLD)
+        check()
+
+
+@pytest.mark.parametrize("manager", [OLD, NEW], ids=["old manager", "new manager"])
+def test_old_and_new_nodes_work_together(mixed: Mixed, manager: str) -> None:
+    old, new, _ = mixed.sites
+    mixed.restart_manager(manager)
+    new.restart(NEW)
+    mixed.wait_until_all_know_each_other()
+    for first, second in itertools.permutations([old, new]):
+        assert_gossip_arrives(first, second)
+        assert_a_transaction_migrates(first, second)
+    mixed.assert_all_messages_were_understood()
+
+
+def assert_gossip_arrives(sender: Site, receiver: Site) -> None:
+    """The receiver would also find the commit in the store, so its status must show the gossip."""
+    key = f"gossip/{sender.name}"
+    with sender.client() as writer, receiver.client() as reader:
+        writer.run(lambda txn: txn.put(key, b"1"))
+        told = sender.daemon.status()["node"]["commits_told"]
+
+        def is_heard() -> bool:
+            heard = receiver.daemon.status()["node"]["heard"]
+            return any(one["node"] == sender.name and one["complete_to"] >= told > 0 for one in heard)
+
+        until(is_heard, PATIENCE_S)
+        until(lambda: reader.run(lambda txn: txn.get(key)).value, PATIENCE_S)
+
+
+def assert_a_transaction_migrates(first: Site, second: Site) -> None:
+    """Each node reads what the other has written, and the second one commits both writes."""
+    keys = [f"dag/{first.name}/{number}" for number in (1, 2)]
+    with first.client() as here, second.client() as there:
+
+        def dag(name: str) -> aft.Uncommitted[None]:
+            with here.step(id=name) as source:
+                source.put(keys[0], b"first")
+            with there.step(source.token) as middle:
+                middle.put(keys[1], middle[keys[0]] + b" second")
+            with here.step(middle.token) as sink:
+                assert sink[keys[1]] == b"first second"
+            return aft.Uncommitted(None, sink.token)
+
+        done = there.run_dag(dag, isolation="update-atomic")
+        assert done.token is not None
+        found = here.run(lambda txn: txn.get_many(keys), after=done.token).value
+        assert found == {keys[0]: b"first", keys[1]: b"first second"}
+        assert here.run(lambda txn: pytest.fail("the id ran again"), id=done.id).replayed
+
+
+@pytest.mark.parametrize("program", [OLD, NEW], ids=["old", "new"])
+def test_a_load_balancer_names_old_and_new_nodes(mixed: Mixed, program: str) -> None:
+    mixed.sites[0].restart(NEW)
+    options = (*at(on_this_machine(1)[0][0]), "--manager", mixed.address, "--http", "127.0.0.1:0")
+    balancer = mixed.serve(program, "lb", *options)
+
+    def live_nodes() -> int:
+        with urllib.request.urlopen(f"{balancer.url('http')}/v1/nodes", timeout=PATIENCE_S) as answer:
+            return int(answer.read().count(b'"live"'))
+
+    until(lambda: live_nodes() == len(mixed.sites), PATIENCE_S)
+
+
+def test_an_embedded_store_goes_to_the_new_version_and_back(launch: Callable[..., Daemon]) -> None:
+    site = Site(launch, "embedded", program=OLD)
+    with Load([site]) as load, site.client() as client:
+        for number, program in enumerate([NEW, OLD]):
+            leave_traces(client, number)
+            site.restart(program)
+            assert_traces(client, number)
+            load.wait_for_progress()
+
+
+@pytest.mark.parametrize("way", ["call", "grpc", "http"])
+def test_the_current_client_works_with_the_old_sidecar(launch: Callable[..., Daemon], way: str) -> None:
+    with Site(launch, "embedded", program=OLD).client(way) as client:
+        assert client.info().version
+        leave_traces(client, 0)
+        assert_traces(client, 0)
+
+
+def leave_traces(client: aft.Client, number: int) -> None:
+    """Store one of each: a value, a deleted key, a value that expires, a message, and an outcome."""
+
+    def write(txn: aft.Transaction) -> int:
+        txn.put(f"{number}/kept", b"1")
+        txn.put(f"{number}/expires", b"2", ttl=86_400)
+        txn.delete(f"{number}/deleted")
+        txn.emit(f"topic{number}", b"3")
+        return 4
+
+    client.run(lambda txn: txn.put(f"{number}/deleted", b"0"))
+    client.run(write, id=f"traces-{number}", isolation="serializable")
+
+
+def assert_traces(client: aft.Client, number: int) -> None:
+    assert dict(client.items(f"{number}/")) == {f"{number}/expires": b"2", f"{number}/kept": b"1"}
+    assert [message.payload for message in client.consume(f"topic{number}", "test")] == [b"3"]
+    assert client.run(lambda txn: 0, id=f"traces-{number}").value == 4
