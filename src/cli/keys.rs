@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan};
+use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan, SessionToken};
 use aft_daemon::config::units::seconds;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::output;
 
@@ -21,6 +22,14 @@ const EXIT_MISSING: u8 = 3;
 const PAGE_KEYS: u32 = 1000;
 /// Clients keep their own data under keys that begin with this text.
 const RESERVED: &str = "_aft.";
+/// How long a command waits for a sidecar that drains or restarts.
+const RESTART_WITHIN: Duration = Duration::from_secs(30);
+/// Pause between two looks for the next sidecar.
+const RESTART_PAUSE: Duration = Duration::from_millis(150);
+/// The refusal of a sidecar that drains begins with this text.
+const DRAINING: &str = "this sidecar is shutting down";
+/// A directory has this file if a sidecar has run there.
+const LOCK_FILE: &str = ".aft.lock";
 
 /// The options that all four commands have.
 #[derive(Args)]
@@ -114,7 +123,7 @@ pub struct ScanArgs {
 pub fn get(args: &GetArgs) -> ExitCode {
     args.common.run(async |client| {
         let keys: Vec<&str> = args.keys.iter().map(String::as_str).collect();
-        let values = client.get(None, &keys).await?;
+        let values = args.common.outlasting(|| client.get(None, &keys)).await?;
         for (key, value) in keys.iter().zip(&values) {
             let bytes = value.as_ref().map(|value| &value.bytes[..]);
             if args.common.json {
@@ -139,7 +148,9 @@ pub fn put(args: &PutArgs) -> ExitCode {
             let key = &pair[0];
             let value = match pair.get(1) {
                 Some(value) => value.as_bytes().to_vec(),
-                None if args.pairs.len() == 1 => read_input(client.limits().await?.value_bytes)?,
+                None if args.pairs.len() == 1 => {
+                    read_input(args.common.outlasting(|| client.limits()).await?.value_bytes)?
+                }
                 None => return Err(invalid(format!("no value follows the key {key:?}"))),
             };
             let key =
@@ -150,20 +161,21 @@ pub fn put(args: &PutArgs) -> ExitCode {
             };
             changes.push((key.to_owned(), change));
         }
-        commit(client, args.id.clone(), changes, args.common.json).await
+        commit(client, args.id.clone(), &changes, &args.common).await
     })
 }
 
 pub fn delete(args: &DeleteArgs) -> ExitCode {
     args.common.run(async |client| {
-        let changes = args.keys.iter().map(|key| (key.clone(), Change::Delete)).collect();
-        commit(client, args.id.clone(), changes, args.common.json).await
+        let changes: Vec<_> = args.keys.iter().map(|key| (key.clone(), Change::Delete)).collect();
+        commit(client, args.id.clone(), &changes, &args.common).await
     })
 }
 
 pub fn scan(args: &ScanArgs) -> ExitCode {
     args.common.run(async |client| {
-        let transaction = client.begin(&Options::default()).await?;
+        let options = Options::default();
+        let transaction = args.common.outlasting(|| client.begin(&options)).await?;
         let mut scan = Scan {
             prefix: args.prefix.clone().unwrap_or_default(),
             start_after: args.after.clone(),
@@ -207,6 +219,40 @@ impl Common {
             ExitCode::FAILURE
         })
     }
+
+    /// Runs `step`, and runs it again while a restart of the sidecar leaves it without effect.
+    async fn outlasting<T, S>(&self, step: impl Fn() -> S) -> Result<T, Error>
+    where
+        S: Future<Output = Result<T, Error>>,
+    {
+        let until = Instant::now() + RESTART_WITHIN;
+        let mut is_reported = false;
+        loop {
+            let error = match step().await {
+                Err(error) if self.is_restart(&error) && Instant::now() < until => error,
+                done => return done,
+            };
+            if !is_reported {
+                let (why, seconds) = (error.detail, RESTART_WITHIN.as_secs());
+                output::print_error(format_args!("{why}; trying again for up to {seconds} s"));
+                is_reported = true;
+            }
+            sleep(RESTART_PAUSE).await;
+        }
+    }
+
+    /// Whether an error can come from a restart. A sidecar that has never run is not waited for.
+    fn is_restart(&self, error: &Error) -> bool {
+        match error.code {
+            ErrorCode::StoreUnavailable => error.detail.starts_with(DRAINING),
+            ErrorCode::SidecarUnavailable => {
+                self.ipc_dir.join(LOCK_FILE).exists() && !error.detail.contains("Permission denied")
+            }
+            // The next sidecar does not know the transactions of the last one.
+            ErrorCode::Aborted => true,
+            _ => false,
+        }
+    }
 }
 
 /// What the user of a command can do about an error.
@@ -241,24 +287,33 @@ fn read_input(bytes_max: u64) -> Result<Vec<u8>, Error> {
 async fn commit(
     client: &Client,
     id: Option<String>,
-    changes: Vec<(String, Change)>,
-    is_json: bool,
+    changes: &[(String, Change)],
+    common: &Common,
 ) -> Result<ExitCode, Error> {
-    let (token, is_repeated) =
-        match client.begin_or_find(&Options { id, ..Options::default() }).await? {
-            Begun::Running(transaction) => {
-                transaction.change(changes).await?;
-                (transaction.commit().await?, false)
-            }
-            Begun::Committed(token) => (token, true),
-        };
-    if is_json {
+    let options = Options { id, ..Options::default() };
+    let (token, is_repeated) = common.outlasting(|| commit_once(client, &options, changes)).await?;
+    if common.json {
         let token = token.map(|token| token.to_string());
         output::print_line(json!({ "committed": true, "repeated": is_repeated, "token": token }));
     } else if is_repeated {
         output::print_error("this id has taken effect before, so nothing was changed now");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the session token of the commit, and whether the id had taken effect before.
+async fn commit_once(
+    client: &Client,
+    options: &Options,
+    changes: &[(String, Change)],
+) -> Result<(Option<SessionToken>, bool), Error> {
+    match client.begin_or_find(options).await? {
+        Begun::Running(transaction) => {
+            transaction.change(changes.to_vec()).await?;
+            Ok((transaction.commit().await?, false))
+        }
+        Begun::Committed(token) => Ok((token, true)),
+    }
 }
 
 /// A key with its value, as JSON.

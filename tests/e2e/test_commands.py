@@ -98,6 +98,21 @@ def test_a_scan_does_not_let_data_control_the_terminal(command: Command) -> None
     assert command("scan", "--values").stdout.decode() == "ä\\tb\t\\u{1b}[2J\\n\\xff\\\\\n"
 
 
+@pytest.mark.parametrize("arguments", [("get", "k"), ("put", "k", "v"), ("delete", "k"), ("scan",)])
+def test_a_command_waits_for_the_next_sidecar(
+    start: Callable[..., Daemon], arguments: tuple[str, ...]
+) -> None:
+    daemon = start()
+    assert run("put", "k", "v", "--ipc-dir", str(daemon.ipc)).returncode == 0
+    assert daemon.terminate(60) == 0
+    command = [BINARY, *arguments, "--ipc-dir", str(daemon.ipc)]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as waiting:
+        assert waiting.stderr
+        assert b"trying again" in waiting.stderr.readline()
+        start()
+        assert waiting.wait(60) == 0
+
+
 def test_a_missing_sidecar_is_named(place: Path) -> None:
     for arguments in (("get", "k"), ("put", "k", "v"), ("delete", "k"), ("scan",)):
         ended = run(*arguments, "--ipc-dir", str(place))

@@ -145,8 +145,13 @@ impl Shared {
         state.unsent.put_u8(kind as u8);
         state.unsent.put_slice(body);
         if !had_unsent {
-            // An error shows again when the background task reads or writes.
-            let _ = self.flush(&mut state);
+            if self.flush(&mut state).is_err() {
+                // The sidecar has closed the connection, and has at most a part of this request.
+                state.is_closed = true;
+                state.unsent.clear();
+                state.waiting.remove(&number);
+                return None;
+            }
             if !state.unsent.is_empty() {
                 self.has_unsent.notify_one();
             }

@@ -214,10 +214,10 @@ impl Socket {
         self.call_or(ErrorCode::SidecarUnavailable, kind, request, within).await
     }
 
-    /// Sends a request. `if_late` is the code of the error if no reply comes in time.
+    /// Sends a request. `if_lost` is the code of the error if the request was sent, and no reply comes.
     async fn call_or(
         &self,
-        if_late: ErrorCode,
+        if_lost: ErrorCode,
         kind: Kind,
         request: &[u8],
         within: Duration,
@@ -229,8 +229,8 @@ impl Socket {
         let connection = self.connection().await.map_err(|why| unavailable(&why))?;
         connection.call(kind, request, within).await.map_err(|why| match why {
             NoReply::NotSent => unavailable("takes no more requests"),
-            NoReply::Closed => unavailable("has closed the connection"),
-            NoReply::Late => failed(if_late, "did not reply in time"),
+            NoReply::Closed => failed(if_lost, "has closed the connection"),
+            NoReply::Late => failed(if_lost, "did not reply in time"),
         })
     }
 
@@ -296,9 +296,9 @@ impl Socket {
         let request = KeyRequest { r#type: request_type.into(), tuples, ..KeyRequest::default() };
         // A put without a transaction commits, so it may have taken effect.
         let commits = kind == Kind::Put && attempt.is_none();
-        let if_late =
+        let if_lost =
             if commits { ErrorCode::OutcomeUnknown } else { ErrorCode::SidecarUnavailable };
-        let reply = self.call_or(if_late, kind, &request.encode_to_vec(), KEYS_WITHIN).await?;
+        let reply = self.call_or(if_lost, kind, &request.encode_to_vec(), KEYS_WITHIN).await?;
         let reply = KeyResponse::decode(reply).map_err(unreadable)?;
         match reply.error() {
             AnnaError::NoError | AnnaError::KeyDne => Ok(reply),

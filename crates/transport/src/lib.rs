@@ -189,8 +189,9 @@ pub struct Sockets {
     poller: Option<RuntimePoller>,
     context: zmq::Context,
     limits: OutboxLimits,
-    unix_server: Option<UnixServer>,
     inboxes: Vec<Inbox>,
+    // Must be dropped after the inboxes. A client that finds them without this socket takes the sidecar for the original AFT.
+    unix_server: Option<UnixServer>,
     rep_servers: Vec<RepServer>,
     outbox: Outbox,
     joiner: Joiner,
