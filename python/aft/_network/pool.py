@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from aft._effects import NeedsTransaction
 from aft._network.answers import answer
-from aft._network.service import Refused, Service, Unanswered
+from aft._network.service import TRACE_HEADERS, Refused, Service, Unanswered
 from aft._network.target import Remote
 from aft._requests import Kind, Limits, Request
 from aft.errors import AccessDenied, AftError, InvalidRequest, SidecarUnavailable, Unsupported
@@ -48,6 +48,8 @@ class NetworkPool:
     def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
         until, this, is_sent = time.monotonic() + within_s, object(), False
+        traceparent = request.traceparent
+        outer = TRACE_HEADERS.set((("traceparent", traceparent),) if traceparent else ())
         try:
             self._running.add(this)
             if self._is_closed:
@@ -69,6 +71,7 @@ class NetworkPool:
             error.is_restart = self._has_answered and time.monotonic() < until - _TIMER_SLACK_S
             raise error from None
         finally:
+            TRACE_HEADERS.reset(outer)
             self._running.discard(this)
             if self._is_closed:
                 self.close()
