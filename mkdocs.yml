@@ -41,6 +41,7 @@ nav:
       - Errors: docs/errors.md
       - Python API: docs/python-api.md
       - Protocol of the socket: docs/calls.md
+      - Compatibility: docs/compatibility.md
       - Formats and versions: docs/formats.md
       - Glossary: docs/glossary.md
       - Changelog: CHANGELOG.md
