@@ -30,6 +30,8 @@ nav:
       - Node.js, Go and Java: examples/grpc/README.md
   - Operate:
       - Operations: docs/operations.md
+      - Watch a daemon: docs/observability.md
+      - Back up and move: docs/backup.md
       - Run a cluster: docs/cluster.md
       - Stores: docs/stores.md
       - Garbage collection: docs/garbage.md
@@ -39,10 +41,12 @@ nav:
   - Reference:
       - Configuration: docs/configuration.md
       - Errors: docs/errors.md
+      - Log events: docs/log-events.md
       - Python API: docs/python-api.md
       - Protocol of the socket: docs/calls.md
       - Compatibility: docs/compatibility.md
       - Formats and versions: docs/formats.md
+      - Compatibility: docs/compatibility.md
       - Glossary: docs/glossary.md
       - Changelog: CHANGELOG.md
   - Design:

@@ -144,10 +144,26 @@ need_grpc_examples() {
     need_packages "${packages[@]}" || echo "warning: the examples in examples/grpc may not be tested" >&2
 }
 
-# The tester of the HTTP interface, and the library that draws the figures.
+# The tester of the HTTP interface, the driver of a browser, the messages of OTLP, and the library that draws the figures.
 need_test_tools() {
-    say "Installing schemathesis and matplotlib into $venv (pip)"
-    "$venv/bin/pip" install -q --disable-pip-version-check 'schemathesis==4.32.*' -r "$root/scripts/bench/requirements.txt"
+    say "Installing schemathesis, playwright, opentelemetry-proto and matplotlib into $venv (pip)"
+    "$venv/bin/pip" install -q --disable-pip-version-check 'schemathesis==4.32.*' 'playwright>=1.48' 'opentelemetry-proto>=1.25' \
+        -r "$root/scripts/bench/requirements.txt"
+}
+
+# Chromium and the checker of accessibility, for the tests of the admin page. Ubuntu has Chromium only as a snap, and
+# these tests are skipped there unless the machine has a program `chromium`.
+need_browser() {
+    local axe=axe-core-4.14.1
+    if ! command -v chromium >/dev/null && grep -qx ID=debian /etc/os-release; then need_packages chromium; fi
+    if [ -f "$target/axe-core/axe.min.js" ] || ! command -v npm >/dev/null; then return; fi
+    say "Unpacking $axe into $target (npm)"
+    mkdir -p "$target/axe-core"
+    (
+        cd "$target/axe-core" || exit
+        npm pack --silent "${axe/core-/core@}" >/dev/null
+        tar -xf "$axe.tgz" --strip-components=1 package/axe.min.js
+    )
 }
 
 # Redis for tests, which start servers of their own. The package redis-server would also start and enable a service

@@ -17,7 +17,7 @@ groups:
           summary: "{{ $labels.instance }} cannot reach its store."
           runbook: aft health prints the error of the store. Repair the store or the network; the sidecar needs no restart.
       - alert: AftStoreErrors
-        expr: sum by (instance, kind) (rate(aft_store_errors_total[5m])) > 0.1
+        expr: sum by (instance, kind) (rate(aft_store_errors_total{kind!~"conflict|stale"}[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -35,6 +35,9 @@ const EXAMPLES: &str = "Examples:
   aft explain alice
   aft explain alice --node 10.0.0.8:9464,10.0.0.9:9464";
 
+/// Number of versions that the text describes.
+const VERSIONS_SHOWN: usize = 3;
+
 /// The answers of all sidecars, joined.
 #[derive(Serialize, Default)]
 struct Report {
@@ -99,9 +102,12 @@ fn render(report: &Report) -> String {
             "none: no transaction has written the key, or its deletion has left the store",
         ));
     }
-    for (number, version) in report.versions.iter().enumerate() {
+    for (number, version) in report.versions.iter().enumerate().take(VERSIONS_SHOWN) {
         rows.push(line("", ""));
         rows.extend(describe(if number == 0 { "newest" } else { "older" }, version));
+    }
+    if let more @ 1.. = report.versions.len().saturating_sub(VERSIONS_SHOWN) {
+        rows.extend([line("", ""), line("older", format!("{more} or more versions; --json lists them"))]);
     }
     if !report.not_asked.is_empty() || !report.errors.is_empty() {
         rows.push(line("", ""));

@@ -1,4 +1,4 @@
-"""A collector of traces. It takes OTLP's JSON, and accepts only what OpenTelemetry's own messages can hold."""
+"""A collector of traces in OTLP's JSON. It accepts only what OpenTelemetry's own messages can hold."""
 
 from __future__ import annotations
 

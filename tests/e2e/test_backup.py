@@ -143,11 +143,15 @@ def test_a_reader_that_stalls_keeps_neither_requests_nor_the_end_waiting(
     daemon = start()
     fill(daemon)
     command = [BINARY, "export", "--data-dir", str(daemon.data)]
-    readers = [subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) for _ in range(2)]
+    readers = [
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) for _ in range(2)
+    ]
     for reader in readers:
         assert reader.stdout
         assert reader.stdout.read(10) == b"aft export"
-    assert "2 other commands" in run("backup", "--data-dir", str(daemon.data), str(place / "copy")).stderr
+    assert (
+        "2 other commands" in run("backup", "--data-dir", str(daemon.data), str(place / "copy")).stderr
+    )
     assert len(contents(daemon)) == 103
     assert daemon.terminate(60) == 0
     assert "store.not_closed" not in daemon.logged()
@@ -164,7 +168,9 @@ def test_a_backup_overwrites_nothing(start: Callable[..., Daemon], place: Path) 
     for occupied in (place / "copy", place / "papers", daemon.data):
         ended = run("backup", "--data-dir", str(daemon.data), str(occupied))
         assert (ended.returncode, "name a new directory" in ended.stderr) == (1, True)
-    assert "there is no store" in run("backup", f"--data-dir={place / 'typo'}", str(place / "new")).stderr
+    assert (
+        "there is no store" in run("backup", f"--data-dir={place / 'typo'}", str(place / "new")).stderr
+    )
     assert not (place / "new").exists()
     assert (place / "copy").stat().st_mode & 0o077 == 0
 
@@ -180,7 +186,9 @@ def test_other_users_get_no_snapshot(start: Callable[..., Daemon]) -> None:
         f"s = socket.socket({int(socket.AF_UNIX)}); s.connect('\\0' + sys.argv[1]);"
         "s.shutdown(socket.SHUT_WR); print(s.makefile('rb').read())"
     )
-    as_root, as_other = (subprocess.check_output([sys.executable, "-c", code, name, uid]) for uid in ("0", "65534"))
+    as_root, as_other = (
+        subprocess.check_output([sys.executable, "-c", code, name, uid]) for uid in ("0", "65534")
+    )
     assert b"private" in as_root
     assert b"private" not in as_other
     assert b"only the sidecar's user and root" in as_other

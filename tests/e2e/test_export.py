@@ -26,7 +26,9 @@ MANY = {f"many/{number:03}": b"x" for number in range(150)}
 
 
 @pytest.fixture
-def shared(request: pytest.FixtureRequest, place: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sequence[str]]:
+def shared(
+    request: pytest.FixtureRequest, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Sequence[str]]:
     """The options of an empty shared store."""
     with contextlib.ExitStack() as stack:
         if request.param.startswith("redis"):
@@ -50,7 +52,9 @@ def shared(request: pytest.FixtureRequest, place: Path, monkeypatch: pytest.Monk
 
 
 def command(*arguments: str, given: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-    return subprocess.run([BINARY, *arguments], input=given, capture_output=True, timeout=300, check=False)
+    return subprocess.run(
+        [BINARY, *arguments], input=given, capture_output=True, timeout=300, check=False
+    )
 
 
 def exported(*options: str) -> bytes:
@@ -85,7 +89,9 @@ def facts(daemon: Daemon) -> object:
         return dict(client.items()), outcomes, version["expires_ns"], raw.payloads(["a"])["a"].timestamp
 
 
-@pytest.mark.parametrize("shared", ["redis", "redis-cluster", "postgres", "dynamodb", "s3", "anna"], indirect=True)
+@pytest.mark.parametrize(
+    "shared", ["redis", "redis-cluster", "postgres", "dynamodb", "s3", "anna"], indirect=True
+)
 def test_old_data_moves_to_another_store_and_back(
     launch: Callable[..., Daemon], start: Callable[..., Daemon], place: Path, shared: Sequence[str]
 ) -> None:
@@ -122,7 +128,9 @@ def test_an_export_of_a_shared_store_that_changes_is_not_accepted(
 ) -> None:
     daemon = start(*shared)
     fill(daemon)
-    export = subprocess.Popen([BINARY, "export", *shared], stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+    export = subprocess.Popen(
+        [BINARY, "export", *shared], stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0
+    )
     assert export.stdout
     # The command has read the log, and waits for its reader.
     beginning = export.stdout.read(10)
@@ -135,7 +143,9 @@ def test_an_export_of_a_shared_store_that_changes_is_not_accepted(
 
 
 @pytest.mark.parametrize("shared", ["redis"], indirect=True)
-def test_check_finds_a_value_that_a_shared_store_has_lost(start: Callable[..., Daemon], shared: Sequence[str]) -> None:
+def test_check_finds_a_value_that_a_shared_store_has_lost(
+    start: Callable[..., Daemon], shared: Sequence[str]
+) -> None:
     daemon = start(*shared)
     with Raw(daemon.ipc) as raw:
         raw.write({"victim": b"1", "partner": b"2"})
@@ -147,7 +157,9 @@ def test_check_finds_a_value_that_a_shared_store_has_lost(start: Callable[..., D
     assert (ended.returncode, "the value of victim" in ended.stdout) == (3, True), ended
 
 
-def test_a_damaged_export_leaves_a_store_that_no_sidecar_uses(start: Callable[..., Daemon], place: Path) -> None:
+def test_a_damaged_export_leaves_a_store_that_no_sidecar_uses(
+    start: Callable[..., Daemon], place: Path
+) -> None:
     source = start()
     fill(source)
     export, new = exported("--data-dir", str(source.data)), f"--data-dir={place / 'new'}"
@@ -161,7 +173,10 @@ def test_a_damaged_export_leaves_a_store_that_no_sidecar_uses(start: Callable[..
     ]:
         ended = command("import", new, "--resume", given=given)
         assert (ended.returncode, why in ended.stderr.decode()) == (1, True), ended.stderr
-    assert "unfinished copy" in run("sidecar", new, f"--ipc-dir={place / 'new-ipc'}", "--admin=127.0.0.1:0").stderr
+    assert (
+        "unfinished copy"
+        in run("sidecar", new, f"--ipc-dir={place / 'new-ipc'}", "--admin=127.0.0.1:0").stderr
+    )
     imported(export, new, "--resume")
     assert facts(start(name="new", data=place / "new")) == facts(source)
     assert b"uses the store" in command("import", new, given=export).stderr

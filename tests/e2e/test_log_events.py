@@ -11,15 +11,19 @@ ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/log-events.md"
 INTRODUCTION = """# Log events
 
-<!-- Generated from the code. After a change: AFT_WRITE_GENERATED=1 pytest tests/e2e/test_log_events.py -->
+<!-- Generated. After a change: AFT_WRITE_GENERATED=1 pytest tests/e2e/test_log_events.py -->
 
-Each line at the levels error, warn and info has the field `event`. Programs may rely on the event's name, but not on the
-message. If clients see an error because of the event, the field `code` has that [error's code](errors.md).
+Each line of aft at the levels error, warn and info has the field `event`. Programs may rely on the
+event's name, but not on the message. If clients see an error because of the event, the field `code` has
+that [error's code](errors.md).
 
 | event | level | code | message |
 | --- | --- | --- | --- |
 """
-CALL = re.compile(r"\b(error|warn|info|debug)!\(((?:\"(?:[^\"\\]|\\.)*\"|[^\";])*?)\)(?:;|\n|,\n(?=\s*(?:\}|[^\n]*=>)))", re.DOTALL)
+CALL = re.compile(
+    r"\b(error|warn|info|debug)!\(((?:\"(?:[^\"\\]|\\.)*\"|[^\";])*?)\)(?:;|\n|,\n(?=\s*(?:\}|[^\n]*=>)))",
+    re.DOTALL,
+)
 
 
 def lines() -> Iterator[tuple[str, str, str, str]]:
@@ -42,7 +46,10 @@ def test_the_page_lists_each_event() -> None:
     assert len(found) > 100
     assert {code for _, _, code, _ in found} <= {"", *codes}
     assert [event for event, *_ in found if not re.fullmatch(r"[a-z_]+\.[a-z_]+", event)] == []
-    rows = (f"| `{event}` | {level} | {code and f'`{code}`'} | {text} |\n" for event, level, code, text in found)
+    rows = (
+        f"| `{event}` | {level} | {code and f'`{code}`'} | {text} |\n"
+        for event, level, code, text in found
+    )
     text = INTRODUCTION + "".join(rows)
     if os.environ.get("AFT_WRITE_GENERATED"):
         PAGE.write_text(text)

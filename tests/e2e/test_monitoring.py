@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from anna import Server, storage
+from cluster import Cluster
 from daemon import Daemon, Served, until
 from manifests import CLUSTER, ROOT, program
 from ports import free_offset
@@ -66,7 +67,10 @@ def test_promtool_accepts_the_metrics(start: Callable[..., Daemon], server: Serv
     promtool("check", "metrics", text=metrics_of(place, "lb", "--peer", "127.0.0.1"))
 
 
-def test_each_query_names_metrics_and_labels_that_exist(daemon: Daemon, place: Path) -> None:
+def test_each_query_names_metrics_and_labels_that_exist(cluster: Cluster, place: Path) -> None:
+    daemon = cluster[0].daemon
+    until(lambda: "aft_gossip_lag_seconds" in daemon.admin("/metrics"), 60)
+    promtool("check", "metrics", text=daemon.admin("/metrics"))
     text = metrics_after_work(daemon) + metrics_of(place, "lb", "--peer", "127.0.0.1")
     # This counter appears with the first panic, which a test cannot cause.
     assert '"aft_panics_total"' in (ROOT / "crates/daemon/src/runtime/panics.rs").read_text()
@@ -93,7 +97,10 @@ BUCKET = 'aft_request_seconds_bucket{kind="commit",le="%s"}'
 CASES = {
     "AftDown": {'up{job="aft-nodes"}': ("1x30", "0x30")},
     "AftStoreUnreachable": {"aft_store_reachable": ("1x30", "0x30")},
-    "AftStoreErrors": {"aft_store_errors_total": ("0+1x30", "0+60x30")},
+    "AftStoreErrors": {
+        'aft_store_errors_total{kind="unconfirmed"}': ("0+1x30", "0+60x30"),
+        'aft_store_errors_total{kind="conflict"}': ("0+600x30", "0x30"),
+    },
     "AftClockOff": {"aft_clock_off_seconds": ("0x30", "-90x30")},
     "AftPeersSilent": {"aft_members": ("2x30", "2x30"), "aft_members_live": ("2x30", "1x30")},
     "AftCommitsSlow": {

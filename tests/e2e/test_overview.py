@@ -60,10 +60,10 @@ def ask(daemon: Served, *command: str) -> Any:
     return json.loads(ended.stdout)
 
 
-def conflict(client: aft.Client, key: str) -> None:
+def conflict(client: aft.Client, key: str, rival: aft.Client | None = None) -> None:
     with pytest.raises(aft.Conflict), client.transaction(isolation="update-atomic") as txn:  # noqa: PT012
         txn.get(key)
-        other = threading.Thread(target=client.put, args=(key, b"first"))
+        other = threading.Thread(target=(rival or client).put, args=(key, b"first"))
         other.start()
         other.join()
         txn.put(key, b"second")
@@ -152,6 +152,21 @@ def test_the_lag_is_the_time_that_a_commit_waits_for_gossip(cluster_of: Callable
     assert until(lambda: (seconds := lag()) > 0.5 and seconds, 60) < 60
 
 
+def test_a_conflict_is_no_failure_of_the_store(place: Path, start: Callable[..., Daemon]) -> None:
+    redis = Redis(place).start()
+    try:
+        daemon = start("--storage=redis", "--redis-url", redis.url)
+        other = start("--storage=redis", "--redis-url", redis.url, "--port-offset=10", name="other")
+        with aft.Client(daemon.ipc, deadline=60) as client, aft.Client(other.ipc, deadline=60) as rival:
+            # Only the store finds the conflict, unless the node has just read the log.
+            while not daemon.counter("aft_store_call_errors_total"):
+                conflict(client, "k", rival)
+        assert daemon.terminate() == 0
+        assert "CONFLICT" not in daemon.logged()
+    finally:
+        redis.kill()
+
+
 def test_txns_lists_the_oldest_first_with_what_they_wait_for(
     place: Path, start: Callable[..., Daemon]
 ) -> None:
@@ -170,7 +185,11 @@ def test_txns_lists_the_oldest_first_with_what_they_wait_for(
             raw.send("commit", raw.commit_request(younger))
             waits = ["the client", "the store's decision"]
             until(lambda: [row["waits_for"] for row in ask(daemon, "txns")] == waits, 60)
-            assert re.search(rf"^{older} .* the client$", run("txns", "--admin", daemon.admin_address).stdout, re.MULTILINE)
+            assert re.search(
+                rf"^{older} .* the client$",
+                run("txns", "--admin", daemon.admin_address).stdout,
+                re.MULTILINE,
+            )
     finally:
         redis.kill()
 
@@ -290,7 +309,9 @@ def test_top_follows_a_daemon_and_leaves_the_terminal_as_it_was(daemon: Daemon, 
 
     resize(40, 120)
     command = [BINARY, "top", "--admin", daemon.admin_address]
-    top = subprocess.Popen(command, stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True)
+    top = subprocess.Popen(
+        command, stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True
+    )
     try:
         wait_for(b"ready")
         raw.start("order-17")

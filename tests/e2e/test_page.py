@@ -38,12 +38,12 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def page(browser: Browser) -> Iterator[Page]:
-    """A page that must have no fault in its script, and must ask for nothing but itself and its events."""
+    """A page whose script must not fail, and which must ask for nothing but itself and its events."""
     page = browser.new_page(viewport={"width": 1300, "height": 900})
     page.set_default_timeout(PATIENCE_MS)
     faults: list[object] = []
     urls: list[str] = []
-    page.on("pageerror", lambda error: faults.append(error))  # noqa: PLW0108
+    page.on("pageerror", lambda error: faults.append(error))
     page.on("request", lambda asked: urls.append(asked.url))
     yield page
     assert faults == []
@@ -75,9 +75,13 @@ def test_the_page_follows_a_sidecar(page: Page, daemon: Daemon) -> None:
         with aft.Client(daemon.ipc, deadline=60) as other:
             conflict(other, hostile)
         expect(panel(page, "Hot keys")).to_contain_text("<img src=x")
-        expect(panel(page, "Oldest running transactions")).to_contain_text(re.compile("order-17.*the client"))
+        expect(panel(page, "Oldest running transactions")).to_contain_text(
+            re.compile("order-17.*the client")
+        )
         expect(panel(page, "Aborts by reason")).to_contain_text("conflict150 %")
-        expect(panel(page, "Recent errors")).to_contain_text(re.compile("CONFLICT.*Advice: nothing took effect"))
+        expect(panel(page, "Recent errors")).to_contain_text(
+            re.compile("CONFLICT.*Advice: nothing took effect")
+        )
         assert page.locator("img").count() == 0
 
         # A page that opens later has the same history.
@@ -114,7 +118,9 @@ def test_the_keyboard_pauses_the_page(page: Page, daemon: Daemon) -> None:
         expect(running).to_contain_text("order-17")
 
 
-def test_the_page_says_what_is_wrong_and_recovers(page: Page, start: Callable[..., Daemon], place: Path) -> None:
+def test_the_page_says_what_is_wrong_and_recovers(
+    page: Page, start: Callable[..., Daemon], place: Path
+) -> None:
     options = ("--admin", f"127.0.0.1:{free_port()}")
     daemon = start(*options)
     with contextlib.ExitStack() as others:

@@ -16,7 +16,7 @@ from cluster import Cluster
 from collector import Collector
 from daemon import Daemon, run, until
 from test_overview import conflict
-from wire import Calling, Raw
+from wire import Calling
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 #: OpenTelemetry has one provider for a whole process. So programs with spans are processes of their own.
@@ -31,7 +31,7 @@ recorded, provider = InMemorySpanExporter(), TracerProvider()
 provider.add_span_processor(SimpleSpanProcessor(recorded))
 trace.set_tracer_provider(provider)
 {}
-ids = lambda span: (span.name, format(span.context.trace_id, "032x"), format(span.context.span_id, "016x"))
+ids = lambda span: (span.name, "%032x" % span.context.trace_id, "%016x" % span.context.span_id)
 print(json.dumps([ids(span) for span in recorded.get_finished_spans()]))
 """
 
@@ -72,14 +72,19 @@ def test_a_transaction_over_three_nodes_is_one_trace_without_help_of_the_client(
     assert [visits[node.name].parent for node in cluster] == ["", root.id, root.id]
     assert visits[third.name].attributes["aft.outcome"] == "committed"
     assert root.attributes["aft.id"] == "order-17"
-    below = {name: [span for span in collector.spans if span.parent == visit.id and span.node == name] for name, visit in visits.items()}
+    below = {
+        name: [span for span in collector.spans if span.parent == visit.id and span.node == name]
+        for name, visit in visits.items()
+    }
     assert [{span.name for span in below[node.name]} for node in cluster] == [
         {"aft.start", "aft.put"},
         {"aft.continue", "aft.get"},
         {"aft.continue", "aft.store.commit", "aft.commit"},
     ]
     for name, visit in visits.items():
-        assert all(visit.times[0] <= span.times[0] <= span.times[1] <= visit.times[1] for span in below[name])
+        assert all(
+            visit.times[0] <= span.times[0] <= span.times[1] <= visit.times[1] for span in below[name]
+        )
     assert b"private" not in b"".join(collector.bodies)
 
 
@@ -96,7 +101,9 @@ def test_the_token_carries_the_trace_to_a_function_on_another_node(
     """
     (name, trace, step), _ = spans_of_program(code, *(node.daemon.ipc for node in cluster))
     assert name == "aft.step"
-    assert [(span.trace, span.parent) for span in collector.named("aft.attempt", 2)] == [(trace, step)] * 2
+    assert [(span.trace, span.parent) for span in collector.named("aft.attempt", 2)] == [
+        (trace, step)
+    ] * 2
 
 
 @pytest.mark.parametrize("way", ["call", "grpc", "http"])
@@ -116,7 +123,9 @@ def test_the_spans_of_the_sidecar_are_below_those_of_the_client(
     assert [[span.trace, span.parent] for span in found] == [of_run[1:], of_handler[1:]]
 
 
-def test_an_error_has_its_code_and_a_long_transaction_is_cut(daemon: Daemon, collector: Collector) -> None:
+def test_an_error_has_its_code_and_a_long_transaction_is_cut(
+    daemon: Daemon, collector: Collector
+) -> None:
     with aft.Client(daemon.ipc, deadline=60) as client:
         conflict(client, "k")
         client.run(lambda txn: [txn.get(str(number)) for number in range(200)])
@@ -135,7 +144,9 @@ def test_the_client_decides_about_its_traces_and_the_share_about_all_others(
     with Calling(daemon.ipc) as raw:
         for number in range(400):
             raw.write({"k": b"v"}, f"id-{number}")
-        for traceparent in [f"00-{TRACE}-{SPAN}-00"] * 40 + [f"00-{TRACE}-{SPAN}-01"] * 30 + ["x" * 9999]:
+        for traceparent in (
+            [f"00-{TRACE}-{SPAN}-00"] * 40 + [f"00-{TRACE}-{SPAN}-01"] * 30 + ["x" * 9999]
+        ):
             asked = raw.request("get", None)
             asked.tuples.add(key="k")
             asked.traceparent = traceparent
@@ -146,9 +157,13 @@ def test_the_client_decides_about_its_traces_and_the_share_about_all_others(
     assert 70 < len(collector.named("aft.attempt")) < 130
 
 
-def test_a_collector_that_hangs_or_is_gone_costs_only_spans(daemon: Daemon, collector: Collector) -> None:
+def test_a_collector_that_hangs_or_is_gone_costs_only_spans(
+    daemon: Daemon, collector: Collector
+) -> None:
     def spans(result: str) -> int:
-        found = re.findall(rf'aft_trace_spans_total\{{result="{result}"\}} (\d+)', daemon.admin("/metrics"))
+        found = re.findall(
+            rf'aft_trace_spans_total\{{result="{result}"\}} (\d+)', daemon.admin("/metrics")
+        )
         return sum(map(int, found))
 
     collector.is_answering.clear()
@@ -159,14 +174,19 @@ def test_a_collector_that_hangs_or_is_gone_costs_only_spans(daemon: Daemon, coll
         until(lambda: raw.get("k") and spans("sent"), 60)
         collector.close()
         until(lambda: raw.get("k") and "cannot send traces" in daemon.logged(), 60)
-    with Raw(daemon.ipc) as raw:
         raw.write({"k": b"v"})
     assert spans("failed")
     assert daemon.terminate() == 0
 
 
 @pytest.mark.parametrize(
-    "option", ["--otlp-endpoint=collector:4318", "--otlp-endpoint=https://c", "--otlp-sample=2", "--otlp-sample=nan"]
+    "option",
+    [
+        "--otlp-endpoint=collector:4318",
+        "--otlp-endpoint=https://c",
+        "--otlp-sample=2",
+        "--otlp-sample=nan",
+    ],
 )
 def test_a_wrong_option_is_refused_by_name(option: str) -> None:
     ended = run("sidecar", "--storage=memory", option)

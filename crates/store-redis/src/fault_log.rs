@@ -29,7 +29,10 @@ impl Server {
             if fault.kind == FaultKind::Mismatch {
                 self.reconnect();
             }
-            self.log("an operation failed", fault.group(), &fault.why);
+            // A server that finds a conflict works as it should.
+            if !matches!(fault.kind, FaultKind::Conflict | FaultKind::Stale) {
+                self.log("an operation failed", fault.group(), &fault.why);
+            }
         })
     }
 

@@ -15,6 +15,7 @@ function duration(seconds) {
 }
 
 const millis = (ms) => (ms === null ? NOTHING : duration(ms / 1000));
+const ago = (ms) => (ms < 1000 ? "just now" : `${millis(ms)} ago`);
 const percent = (part, all) => (all ? `${number((100 * part) / all)} %` : NOTHING);
 const sum = (values) => values.reduce((all, value) => all + value, 0);
 

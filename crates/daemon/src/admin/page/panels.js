@@ -29,7 +29,7 @@ const ERRORS = {
   span: 6,
   draw: ({ overview }) =>
     table(overview.errors, "No error in the last hour.", [
-      ["Last", "number", (error) => `${millis(Math.max(0, overview.sample.at_ms - error.at_ms))} ago`],
+      ["Last", "number", (error) => ago(overview.sample.at_ms - error.at_ms)],
       ["Count", "number", (error) => number(error.count)],
       ["Code", "name", (error) => error.code || error.name],
       ["What has happened", "prose", (error) => [error.detail, element("small", {}, error.advice && `Advice: ${error.advice}`)]],
@@ -44,11 +44,11 @@ const SIDECAR = {
     ["Cache hits", ({ now }) => percent(now.total(readsFrom("cache")), now.total(({ reads }) => reads.cache + reads.store))],
     ["Running", ({ overview }) => number(overview.sample.running)],
     [
-      "Store",
+      "Store call",
       ({ now, overview }) => {
         const calls = now.total(field("store_calls"));
         if (overview.failures.store) return element("span", { "data-tone": "bad" }, "failing");
-        return calls ? `${duration(now.total(field("store_us")) / calls / 1e6)} a call` : "idle";
+        return calls ? duration(now.total(field("store_us")) / calls / 1e6) : "idle";
       },
     ],
   ],
@@ -88,11 +88,10 @@ const SIDECAR = {
     {
       title: "Garbage",
       span: 2,
-      draw: (view) =>
-        bars(view, [
-          ["superseded versions", "grey", largest("superseded")],
-          ["deletions per second", "teal", perSecond(field("garbage_deleted"))],
-        ]),
+      draw: (view) => [
+        bars(view, [["superseded versions", "grey", largest("superseded")]]),
+        element("small", {}, `${number(view.whole.total(field("garbage_deleted")))} deletions from the store in this period`),
+      ],
     },
     {
       title: "Oldest running transactions",
