@@ -83,6 +83,8 @@ def write_any(
 
 def put(settings: Settings, request: Put) -> Flow[None]:
     """Send a put, and raise if it fails. Without an attempt, the put waits for a restart."""
+    if request.attempt is None and request.is_merge:
+        return outlasting(settings, lambda: _put(settings, request))
     return _autocommit(settings, request) if request.attempt is None else _put(settings, request)
 
 

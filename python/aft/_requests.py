@@ -140,7 +140,7 @@ class Request(ABC, Generic[R]):
     @property
     def is_autocommit_write(self) -> bool:
         """Whether the request commits without an id, so that it must not be sent twice."""
-        return self.kind is Kind.PUT and self.can_take_effect
+        return False
 
     @property
     def isolation(self) -> Level:
@@ -291,7 +291,7 @@ class _KeyRequest(Request[Items]):
         if response.response_id != self.number and not is_unnamed_error:
             return None
         return Items(
-            {tuple_.key: _item(tuple_) for tuple_ in response.tuples},
+            {tuple_.key: _item(tuple_, self.kind) for tuple_ in response.tuples},
             response.error,
             response.detail,
         )
@@ -314,6 +314,19 @@ class Get(_KeyRequest):
 
     kind = Kind.GET
 
+    @property
+    def needs_limits(self) -> bool:
+        return super().needs_limits or sum(map(len, self.keys)) >= CHECKED_BYTES_MIN
+
+    def check_limits(self, limits: Limits) -> None:
+        super().check_limits(limits)
+        if 0 < limits.message_bytes < (size := sum(map(len, self.keys))):
+            raise InvalidRequest(
+                f"the keys have {size} bytes or more, at most {limits.message_bytes} are allowed in "
+                "one request (message-bytes-max): read them in several requests",
+                self.transaction_id,
+            )
+
     def encode(self, reply_to: str) -> bytes:
         request = self._request(anna.GET, reply_to)
         for key in self.keys:
@@ -335,8 +348,17 @@ class Put(_KeyRequest):
         return self.attempt is None
 
     @property
+    def is_merge(self) -> bool:
+        """Whether the store merges the values. A merge may be repeated, and has no transaction."""
+        return any(isinstance(one, tuple) and one[0] != anna.LWW for one in self.writes.values())
+
+    @property
+    def is_autocommit_write(self) -> bool:
+        return self.attempt is None and not self.is_merge
+
+    @property
     def _bytes(self) -> int:
-        return sum(map(_size, self.writes.values()))
+        return sum(map(_size, self.writes.values())) + sum(map(len, self.writes))
 
     @property
     def needs_limits(self) -> bool:
@@ -354,7 +376,7 @@ class Put(_KeyRequest):
             raise about_key(InvalidRequest(f"{why} (value-bytes-max)", self.transaction_id), largest)
         if 0 < limits.message_bytes < self._bytes:
             raise InvalidRequest(
-                f"the values have {self._bytes} bytes, at most {limits.message_bytes} are allowed in "
+                f"the writes have {self._bytes} bytes, at most {limits.message_bytes} are allowed in "
                 "one request (message-bytes-max): write them in several requests",
                 self.transaction_id,
             )
@@ -478,10 +500,10 @@ def _tag(frame: bytes) -> Tag | None:
         return None
 
 
-def _item(tuple_: anna.KeyTuple) -> Item:
+def _item(tuple_: anna.KeyTuple, kind: Kind) -> Item:
     if tuple_.error == anna.KEY_DNE:
         return Item()
-    if tuple_.error != anna.NO_ERROR or tuple_.lattice_type == anna.NONE:
+    if tuple_.error != anna.NO_ERROR or tuple_.lattice_type == anna.NONE or kind is Kind.PUT:
         return Item(error=tuple_.error)
     if tuple_.lattice_type != anna.LWW:
         return Item(error=anna.LATTICE)

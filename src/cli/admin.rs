@@ -17,6 +17,9 @@ use super::output;
 use super::store::StoreArgs;
 use super::text::escaped;
 
+/// A stream ends after this time, because a connection to a machine that has died would stay silent for ever.
+const STREAM_FOR: Duration = Duration::from_secs(60);
+
 /// How a command finds the daemon: as the daemon finds its own address.
 #[derive(Args)]
 pub struct AdminArgs {
@@ -95,11 +98,13 @@ impl Endpoint {
         self.json(self.with_token(request).send_empty())
     }
 
-    /// Asks for a stream without an end.
+    /// Asks for a stream.
     #[cfg_attr(not(feature = "top"), allow(dead_code))]
     pub(super) fn stream(&self, path: &str) -> Result<impl Read + use<>, String> {
         let within = self.agent.config().timeouts().global;
         let request = self.request(path).config().timeout_global(None).timeout_connect(within);
+        let request =
+            request.timeout_recv_response(Some(STREAM_FOR)).timeout_recv_body(Some(STREAM_FOR));
         Ok(self.accepted(request.build().call())?.into_reader())
     }
 

@@ -15,7 +15,8 @@ use super::{output, text};
 /// Show who wrote a key, when, with which other keys, and which nodes have the value.
 ///
 /// The command asks the sidecar at --admin and its store. It shows the newest version first, and then older versions that a
-/// sidecar still keeps for running transactions. It shows no values: aft get does that.
+/// sidecar still keeps for running transactions. It shows no values: aft get does that. The exit status is 1 if a sidecar or
+/// the store has not answered.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES, mut_args(admin::adapt_arg))]
 pub struct ExplainArgs {
@@ -62,13 +63,19 @@ struct Version {
 
 pub fn run(args: &ExplainArgs) -> ExitCode {
     let query = [("key", args.key.as_str())];
-    let first = args.daemon.endpoint().get("/explain", &query);
-    admin::finish(first.map(|first| {
-        let others =
-            args.node.iter().map(|node| args.daemon.endpoint_at(*node).get("/explain", &query));
-        let report = join(&args.key, [Ok(first)].into_iter().chain(others));
-        if args.json { output::print_json(&report) } else { output::print(render(&report)) }
-    }))
+    let first = match args.daemon.endpoint().get("/explain", &query) {
+        Ok(first) => first,
+        Err(why) => return admin::finish(Err(why)),
+    };
+    let others =
+        args.node.iter().map(|node| args.daemon.endpoint_at(*node).get("/explain", &query));
+    let report = join(&args.key, [Ok(first)].into_iter().chain(others));
+    if args.json {
+        output::print_json(&report)
+    } else {
+        output::print(render(&report))
+    }
+    if report.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn join(key: &str, answers: impl Iterator<Item = Result<Explanation, String>>) -> Report {
@@ -97,17 +104,18 @@ fn join(key: &str, answers: impl Iterator<Item = Result<Explanation, String>>) -
 fn render(report: &Report) -> String {
     let mut rows = vec![line("key", &report.key)];
     if report.versions.is_empty() {
-        rows.push(line(
-            "newest",
-            "none: no transaction has written the key, or its deletion has left the store",
-        ));
+        let none = "none: no transaction has written the key, or its deletion has left the store";
+        rows.push(line("newest", if report.errors.is_empty() { none } else { "not known" }));
     }
     for (number, version) in report.versions.iter().enumerate().take(VERSIONS_SHOWN) {
         rows.push(line("", ""));
         rows.extend(describe(if number == 0 { "newest" } else { "older" }, version));
     }
     if let more @ 1.. = report.versions.len().saturating_sub(VERSIONS_SHOWN) {
-        rows.extend([line("", ""), line("older", format!("{more} or more versions; --json lists them"))]);
+        rows.extend([
+            line("", ""),
+            line("older", format!("{more} or more versions; --json lists them")),
+        ]);
     }
     if !report.not_asked.is_empty() || !report.errors.is_empty() {
         rows.push(line("", ""));

@@ -118,6 +118,10 @@ pub fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(answer) => return output::print_usage(&answer),
     };
+    if let Err(why) = transfer::check_options(&parsed.matches) {
+        output::print_error(why);
+        return ExitCode::from(EXIT_USAGE);
+    }
     match cli.command {
         Command::Sidecar(args) | Command::Grpc(args) => sidecar::run(*args, parsed, line),
         Command::Dev(args) => dev::run(*args, parsed, line),

@@ -2,6 +2,9 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+/// A longer cell does not make its column wider, in characters.
+const PADDED_MAX: usize = 200;
+
 /// Text for one line of a terminal. Stored bytes must not begin a line or move the cursor.
 pub(super) fn escaped(bytes: &[u8]) -> String {
     let mut text = String::new();
@@ -53,7 +56,8 @@ pub(super) fn table<const N: usize>(rows: impl IntoIterator<Item = [String; N]>)
     let rows = rows.into_iter().map(|row| row.map(|cell| escaped(cell.as_bytes())));
     let rows: Vec<_> = rows.collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let widths: [usize; N] =
+        std::array::from_fn(|column| width(column).unwrap_or(0).min(PADDED_MAX));
     let line = |row: &[String; N]| {
         let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}  "));
         format!("{}\n", cells.collect::<String>().trim_end())

@@ -6,8 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_daemon::config::Config;
+use aft_daemon::stores::StorageKind;
 use aft_daemon::transfer::{self, Totals, TransferError};
-use clap::Args;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args};
 
 use super::store::{self, StoreArgs};
 use super::{EXIT_USAGE, output, text};
@@ -150,8 +152,28 @@ pub fn check(args: CheckArgs) -> ExitCode {
     if found.problems == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DAMAGED) }
 }
 
+/// Refuses an option of another store than the chosen one. A sidecar ignores such an option. These commands would then read
+/// or fill a store that the user does not mean.
+pub fn check_options(given: &ArgMatches) -> Result<(), String> {
+    let Some(("backup" | "check" | "export" | "import", given)) = given.subcommand() else {
+        return Ok(());
+    };
+    let chosen = given.get_one::<StorageKind>("storage").copied();
+    let typed =
+        given.ids().filter(|id| given.value_source(id.as_str()) == Some(ValueSource::CommandLine));
+    for option in typed.map(|id| id.as_str().replace('_', "-")) {
+        if let Some(kind) = StorageKind::of_option(&option).filter(|kind| Some(*kind) != chosen) {
+            return Err(format!(
+                "--{option} belongs to another store; add --storage {}",
+                kind.name()
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Runs a command with a progress line. After an error, prints the error and returns the exit status.
-fn run<T>(
+fn run<T: AsRef<Totals>>(
     store: StoreArgs,
     command: impl FnOnce(&Config, &mut dyn FnMut(&Totals)) -> Result<T, TransferError>,
 ) -> Result<T, ExitCode> {
@@ -165,7 +187,11 @@ fn run<T>(
         }
     });
     line.finish_and_clear();
-    done.map_err(|error| super::fail(&error, 1))
+    let done = done.map_err(|error| super::fail(&error, 1))?;
+    if done.as_ref().outcomes == 0 {
+        output::print_error(format_args!("the store {} is empty", config.store.description()));
+    }
+    Ok(done)
 }
 
 fn report(verb: &str, totals: &Totals, is_json: bool) -> ExitCode {

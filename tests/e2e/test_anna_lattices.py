@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import threading
+from collections.abc import Callable, Iterable
 
 import pytest
 from aft._wire import anna_pb2 as anna
+from aft.cloudburst import AftIpcClient
 from google.protobuf.message import Message
 
 from anna import Reader
+from daemon import Daemon
 from wire import COMMITTED, Raw, lww, response
 
 Tuple = tuple[str, anna.LatticeType, bytes]
@@ -214,3 +217,22 @@ def test_reserved_names(executor: Raw, store: Reader, prefix: str) -> None:
         assert "reserved" in answer.detail
     assert store.elements("aft~nodes") == nodes
     assert store.get(f"ANNA_METADATA|{prefix}").error == anna.KEY_DNE
+
+
+def test_the_client_for_cloudburst_merges_a_set_also_across_a_restart(
+    serve: Callable[..., Daemon], store: Reader, prefix: str
+) -> None:
+    class Elements(frozenset[bytes]):
+        def serialize(self) -> tuple[anna.SetValue, anna.LatticeType]:
+            return anna.SetValue(values=list(self)), anna.SET
+
+    first = serve()
+    client = AftIpcClient(ipc_dir=first.ipc, lattice=lambda _, value: value)
+    client.put(prefix, Elements([b"before"]))
+    assert first.terminate() == 0
+    restart = threading.Thread(target=serve)
+    restart.start()
+    client.put(prefix, Elements([b"after"]))
+    restart.join()
+    client.close()
+    assert store.elements(prefix) == {b"before", b"after"}

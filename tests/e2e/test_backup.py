@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -20,6 +21,7 @@ import aft
 import pytest
 
 from daemon import BINARY, Daemon, run, until
+from test_export import FORGETFUL
 
 ACCOUNTS = [f"account/{number}" for number in range(200)]
 #: The sidecar deletes garbage, and forgets deleted keys, as soon as it may.
@@ -84,6 +86,21 @@ def test_a_backup_under_load_shows_one_moment(start: Callable[..., Daemon], plac
             ids = ["transfer-0", f"transfer-{last}", f"transfer-{last + 1}", "given-up"]
             committed = [client.resolve(one) is aft.Outcome.COMMITTED for one in ids]
             assert committed == [True, True, False, False]
+
+
+def test_a_copy_does_not_call_a_forgotten_id_aborted(start: Callable[..., Daemon], place: Path) -> None:
+    daemon = start(*FORGETFUL)
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        forgotten = client.run(lambda txn: txn.put("k", b"1")).id
+        client.put("k", b"2")
+    until(lambda: re.search(r'"outcome_swept"} [1-9]', daemon.admin("/metrics")), 120)
+    backup(daemon, place / "copy")
+    restored = start(name="copy", data=place / "copy")
+    with (
+        aft.Client(restored.ipc, deadline=60) as client,
+        pytest.raises(aft.AftError, match="cannot be retried"),
+    ):
+        client.resolve(forgotten)
 
 
 def fill(daemon: Daemon) -> None:

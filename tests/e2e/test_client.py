@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 
 import aft
+import pytest
 
 from daemon import Daemon
 
@@ -63,3 +64,13 @@ def test_each_function_takes_effect_once_while_the_daemon_dies(start: Callable[.
             assert client.get(f"count/{worker}") == b"%d" % len(ids)
             names = [f"by/{worker}/{number}" for number in range(1, len(ids) + 1)]
             assert [value and value.decode() for value in client.get_many(names).values()] == ids
+
+
+def test_too_many_bytes_of_keys_are_not_taken_for_a_restart(start: Callable[..., Daemon]) -> None:
+    daemon = start("--storage=memory", "--message-bytes-max=1MiB", "--value-bytes-max=512KiB")
+    keys = [f"{number:01000}" for number in range(10_000)]
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        with pytest.raises(aft.InvalidRequest, match="message-bytes-max"):
+            client.get_many(keys)
+        with pytest.raises(aft.InvalidRequest, match="message-bytes-max"):
+            client.put_many(dict.fromkeys(keys, b""))

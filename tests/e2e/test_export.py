@@ -12,7 +12,7 @@ from pathlib import Path
 import aft
 import pytest
 
-from anna import Server, storage
+from anna import Reader, Server, storage
 from daemon import BINARY, Daemon, run, until
 from ministack import CREDENTIALS, S3, DynamoDb
 from ports import free_offset
@@ -23,6 +23,15 @@ from wire import Raw
 LONG_ID = "an id with a dot. " * 12
 VALUES = {"a": b"new", "b": b"", "schlüssel/ ~": bytes(range(256)), "large": os.urandom(1 << 20)}
 MANY = {f"many/{number:03}": b"x" for number in range(150)}
+#: Options with which deleted keys and outcomes leave a store within seconds.
+FORGETFUL = (
+    "--collect-each=50ms",
+    "--sweep-each=300ms",
+    "--txn-lifetime=1s",
+    "--txn-timeout=1s",
+    "--clock-bound=1s",
+    "--retry-window=10s",
+)
 
 
 @pytest.fixture
@@ -180,3 +189,58 @@ def test_a_damaged_export_leaves_a_store_that_no_sidecar_uses(
     imported(export, new, "--resume")
     assert facts(start(name="new", data=place / "new")) == facts(source)
     assert b"uses the store" in command("import", new, given=export).stderr
+
+
+@pytest.mark.parametrize("shared", ["redis", "postgres", "dynamodb", "s3"], indirect=True)
+def test_a_key_whose_deletion_has_left_the_store_stays_missing(
+    start: Callable[..., Daemon], place: Path, shared: Sequence[str]
+) -> None:
+    """The record of the first commit still names the key."""
+    daemon = start(*shared, *FORGETFUL)
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.put_many({"deleted": b"1", "partner": b"2"})
+        client.delete("deleted")
+    until(lambda: json.loads(daemon.admin("/inspect"))["usage"]["log_entries"] == 1, 120)
+    assert daemon.terminate(60) == 0
+    assert command("check", *shared).returncode == 0
+    imported(exported(*shared), f"--data-dir={place / 'copy'}")
+    for later in (start(*shared), start(name="copy", data=place / "copy")):
+        with aft.Client(later.ipc, deadline=60) as client:
+            assert client.run(lambda txn: txn.get("deleted")).value is None
+            assert dict(client.items()) == {"partner": b"2"}
+
+
+def test_a_value_that_anna_has_lost_is_not_taken_for_deleted(
+    serve: Callable[..., Daemon], server: Server, store: Reader
+) -> None:
+    daemon = serve()
+    with Raw(daemon.ipc) as raw:
+        attempt = raw.write({"large": b"x" * 500_000, "partner": b"1"})
+    assert daemon.terminate(60) == 0
+    stored = store.lww(name := f"aft~v~{attempt}~0")
+    assert stored
+    store.put_lww(name, stored.timestamp + 1, b"")
+    assert [command(one, *storage(server)).returncode for one in ("check", "export")] == [3, 1]
+
+
+@pytest.mark.parametrize("shared", ["redis"], indirect=True)
+def test_a_wrong_command_harms_no_store(
+    start: Callable[..., Daemon], place: Path, shared: Sequence[str]
+) -> None:
+    source, healthy = start(), f"--data-dir={place / 'healthy'}"
+    fill(source)
+    export = exported("--data-dir", str(source.data))
+    for daemon in (start(*shared, name="shared"), start(name="healthy", data=place / "healthy")):
+        with aft.Client(daemon.ipc, deadline=60) as client:
+            client.put("a", b"precious")
+        assert daemon.terminate(60) == 0
+    for store in (shared, [healthy]):
+        before = exported(*store)
+        assert b"no unfinished import" in command("import", "--resume", *store, given=export).stderr
+        assert exported(*store) == before
+
+    assert command("import", f"--data-dir={place / 'half'}", given=export[:-1]).returncode == 1
+    assert b"name a new directory" in command("backup", healthy, str(place / "half")).stderr
+    assert b"add --storage redis" in command("import", *shared[1:], healthy, given=export).stderr
+    assert b"would lack the keys" in command("export", *shared, "--redis-original").stderr
+    assert b"is empty" in command("check", *shared, "--redis-prefix=typo").stderr

@@ -16,6 +16,7 @@ import subprocess
 import termios
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -101,8 +102,15 @@ def test_hot_keys_and_errors_with_their_advice(daemon: Daemon, client: aft.Clien
     (hot,) = until(lambda: [hot for hot in hottest() if hot["conflicts"]], 60)
     assert hot["key"] == "contested"
     with Raw(daemon.ipc) as raw:
-        raw.push["get"].send(b"\xff\xff")
-        until(lambda: len(overview(daemon)["errors"]) >= 2, 60)
+        for _ in range(50):
+            raw.push["get"].send(b"\xff\xff")
+        # The log has only one of these lines for each second.
+        until(
+            lambda: (
+                ("INVALID", 50) in [(one["code"], one["count"]) for one in overview(daemon)["errors"]]
+            ),
+            60,
+        )
     errors = {error["code"]: error for error in overview(daemon)["errors"]}
     assert "contested" in errors["CONFLICT"]["detail"]
     assert "run the transaction again" in errors["CONFLICT"]["advice"]
@@ -216,6 +224,27 @@ def test_explain_names_the_writer_and_the_nodes_that_have_the_value(cluster: Clu
     assert "secret" not in text + json.dumps(report)
     assert "\x1b" not in text
     assert ask(writer.daemon, "explain", "never written")["versions"] == []
+    assert run("explain", "\x01" * 15_000, "--admin", writer.daemon.admin_address).returncode == 0
+
+
+def test_questions_to_a_store_that_hangs_leave_room_for_probes(
+    place: Path, start: Callable[..., Daemon]
+) -> None:
+    redis = Redis(place).start()
+    try:
+        daemon = start("--storage=redis", "--redis-url", redis.url)
+        redis.cli("CLIENT", "PAUSE", "600000")
+        ended = run("explain", "k", "--timeout=25", "--admin", daemon.admin_address)
+        assert (ended.returncode, "not known" in ended.stdout) == (1, True)
+
+        def status(_: int) -> int:
+            with request(daemon, "/explain?key=k") as response:
+                return int(response.status)
+
+        with ThreadPoolExecutor(20) as threads:
+            assert set(threads.map(status, range(20))) == {200, 503}
+    finally:
+        redis.kill()
 
 
 def test_the_log_level_changes_while_the_daemon_runs(start: Callable[..., Daemon]) -> None:
@@ -293,7 +322,10 @@ def test_top_prints_one_screen_without_a_terminal(daemon: Daemon, raw: Raw) -> N
     assert ask(daemon, "top")["transactions"][0]["attempt"] == tid
 
 
-def test_top_follows_a_daemon_and_leaves_the_terminal_as_it_was(daemon: Daemon, raw: Raw) -> None:
+@pytest.mark.parametrize("end", ["key", "signal"])
+def test_top_follows_a_daemon_and_leaves_the_terminal_as_it_was(
+    daemon: Daemon, raw: Raw, end: str
+) -> None:
     window, terminal = os.openpty()
     # Echo, line editing and signals.
     before = termios.tcgetattr(terminal)[3]
@@ -321,7 +353,10 @@ def test_top_follows_a_daemon_and_leaves_the_terminal_as_it_was(daemon: Daemon, 
             wait_for(b"\x1b[2J")
         daemon.kill()
         wait_for(b"answers")
-        os.write(window, b"q")
+        if end == "key":
+            os.write(window, b"q")
+        else:
+            top.terminate()
         wait_for(b"\x1b[?1049l")
         assert top.wait(60) == 0
         assert termios.tcgetattr(terminal)[3] == before

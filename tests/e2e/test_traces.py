@@ -18,7 +18,7 @@ from daemon import Daemon, run, until
 from test_overview import conflict
 from wire import Calling
 
-TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
+TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0b1902b7"
 #: OpenTelemetry has one provider for a whole process. So programs with spans are processes of their own.
 WITH_SPANS = """
 import asyncio, json, sys, aft, aft.aio

@@ -51,9 +51,11 @@ impl Node {
         let running = &transactions.attempts.running;
         let mut oldest = BinaryHeap::new();
         for (id, attempt) in running.iter() {
-            oldest.push((attempt.begun, id));
-            if oldest.len() > max {
-                oldest.pop();
+            if oldest.len() < max {
+                oldest.push((attempt.begun, id));
+            } else if let Some(mut youngest) = oldest.peek_mut().filter(|one| attempt.begun < one.0)
+            {
+                *youngest = (attempt.begun, id);
             }
         }
         let waits: BTreeMap<&AttemptId, ReadWait> = reads.waits().collect();

@@ -315,6 +315,12 @@ pub trait Storage: Send + Sync + 'static {
         None
     }
 
+    /// Notes that this store is a copy of one that has [forgotten](Profile::forgotten_before) outcomes. A store that keeps no
+    /// such time does nothing.
+    async fn note_forgotten(&self, _before: Timestamp) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Publishes a committed value as a plain value, unless the plain key already has a newer value.
     async fn publish(
         &self,

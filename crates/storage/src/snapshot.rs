@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{CommitBatch, StorageError};
-use aft_core::{Commit, TransactionId};
+use aft_core::{Commit, Timestamp, TransactionId};
 
 /// One part of a store's contents.
 #[derive(Debug, Clone)]
@@ -14,6 +14,8 @@ pub enum SnapshotItem {
     Received(Arc<Commit>),
     /// An id whose outcome is ABORTED.
     Aborted(TransactionId),
+    /// The store may have forgotten the outcomes of ids that were made before this time.
+    ForgottenBefore(Timestamp),
     /// A reader that has stored all earlier items can give this text to a later snapshot of the same store.
     Checkpoint(String),
 }

@@ -469,6 +469,12 @@ impl Storage for EmbeddedStore {
         Some(begun.map(|snapshot| Box::new(snapshot) as Snapshot))
     }
 
+    async fn note_forgotten(&self, before: Timestamp) -> Result<(), StorageError> {
+        let latest = self.forgets_before.fetch_max(before.0, Ordering::SeqCst).max(before.0);
+        let nothing = Deletions { forgotten_before: Timestamp(latest), ..Deletions::default() };
+        self.write(WriteRequest::Delete(nothing), 0).await.map(drop)
+    }
+
     async fn close(&self) {
         if let Some(workers) = self.stop() {
             let ended = self.ended.lock().take();

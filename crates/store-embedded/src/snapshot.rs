@@ -83,7 +83,10 @@ impl EmbeddedSnapshot {
             stored_keys: 0,
         };
         reader.checkpoint(received_before);
-        Some(Ok(Self { engine: Arc::downgrade(engine), moment: engine.tables().moment()?, reader }))
+        let moment = engine.tables().moment()?;
+        // Read after the moment: the time only grows, and a later time is safe.
+        reader.ready.push_back(engine.forgotten_before().map(SnapshotItem::ForgottenBefore));
+        Some(Ok(Self { engine: Arc::downgrade(engine), moment, reader }))
     }
 
     fn step(&mut self) -> Result<(), StorageError> {

@@ -509,7 +509,7 @@ impl Writer {
             let entries = deletions.entries.iter().filter(|entry| *entry + 1 != header.next_entry);
             entries.for_each(|entry| batch.delete_entry(*entry));
             deletions.outcomes.iter().for_each(|id| batch.delete_outcome(id));
-            if !deletions.outcomes.is_empty() {
+            if deletions.forgotten_before.0 > 0 {
                 batch.forgets(deletions.forgotten_before);
             }
         }

@@ -8,6 +8,10 @@
 //! as an object. The node calls `set_latest_versions` when it evicts the key from its version index. So this module
 //! keeps no more keys in memory than the node does. The latest version of a key is the newer one of the version in
 //! memory and the stored version.
+//!
+//! A deleted key leaves the store with its deletion. An older commit may still name the key, because the commit is needed
+//! for other keys. Only that commit's outcome shows that its value is gone. So this module remembers which values a read has
+//! found collected. If the logs have no newer version afterwards, the key has no latest version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +31,8 @@ use aft_storage::{LogScope, StorageError, codec, remains};
 
 /// How often the write of a latest version is tried again because others write the same object at the same time.
 const TRIES: u32 = 20;
+/// The most collected versions that are remembered. A node asks for the latest version right after it has missed a value.
+const COLLECTED_MAX: usize = 1 << 17;
 
 /// Latest versions that were read from the logs and are not stored as objects yet.
 #[derive(Debug, Default)]
@@ -39,6 +45,8 @@ pub(crate) struct LatestVersions {
 #[derive(Debug, Default)]
 struct State {
     commits: BTreeMap<Key, Arc<Commit>>,
+    /// For some keys, the newest version whose value a read has found collected.
+    collected: BTreeMap<Key, Version>,
     /// Position up to which commits of other processes are in `commits`. Commits of this process are always added at
     /// once.
     position: Position,
@@ -60,6 +68,21 @@ impl LatestVersions {
             }
         }
         state.position.marks.retain(|log, _| to.marks.contains_key(log));
+    }
+
+    /// Notes that the outcome of a commit no longer has its value of a key.
+    pub fn note_collected(&self, key: &Key, version: &Version) {
+        let collected = &mut self.state.lock().collected;
+        if collected.len() >= COLLECTED_MAX {
+            collected.clear();
+        }
+        if collected.get(key).is_none_or(|known| known < version) {
+            collected.insert(key.clone(), version.clone());
+        }
+    }
+
+    fn collected(&self, key: &Key) -> Option<Version> {
+        self.state.lock().collected.get(key).cloned()
     }
 
     fn position(&self) -> Position {
@@ -103,6 +126,9 @@ impl Engine {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
+        // Read before the logs: only then do the logs have the version that superseded a collected one, if it still exists.
+        let collected: Vec<_> =
+            keys.iter().map(|key| self.latest_versions.collected(key)).collect();
         self.catch_up().await?;
         self.restore().await?;
         // Memory must be read first: a version that is stored in the meantime leaves the memory only after it was
@@ -122,7 +148,10 @@ impl Engine {
             let stored = stored.unwrap_or_else(|| replaced.get(key).cloned());
             in_log.into_iter().chain(stored).max_by(|a, b| a.version.cmp(&b.version))
         });
-        Ok(latest.collect())
+        let unless_collected = |(latest, collected): (Option<Arc<Commit>>, Option<Version>)| {
+            latest.filter(|latest| Some(&latest.version) != collected.as_ref())
+        };
+        Ok(latest.zip(collected).map(unless_collected).collect())
     }
 
     /// Finds the latest versions of keys whose stored ones are damaged, and stores them again.

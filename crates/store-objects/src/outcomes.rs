@@ -113,7 +113,13 @@ impl Engine {
             return Ok(None);
         }
         match outcome.value(key) {
-            ValueLocation::Missing => Ok(None),
+            ValueLocation::Missing => {
+                // A commit that is gone as a whole names no key any more.
+                if outcome.commit().is_some_and(|commit| commit.written(key).is_some()) {
+                    self.latest_versions.note_collected(key, version);
+                }
+                Ok(None)
+            }
             ValueLocation::Inline(value) => Ok(Some(value)),
             ValueLocation::OutOfLine(names) => self.out_of_line(key, version, names).await,
         }

@@ -5,6 +5,8 @@ mod screen;
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aft_daemon::admin::overview::Overview;
@@ -13,6 +15,7 @@ use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::Rect;
 use ratatui::widgets::Widget;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::admin::{self, AdminArgs, Endpoint};
 use super::output;
@@ -67,9 +70,17 @@ fn print(endpoint: &Endpoint) -> Result<(), String> {
 
 fn watch(endpoint: Endpoint, first: Overview) -> io::Result<()> {
     let feed = Feed::start(endpoint, first)?;
+    // Without these handlers, a signal would leave the terminal without echo.
+    let is_ended = Arc::new(AtomicBool::new(false));
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, is_ended.clone())?;
+    }
     let mut terminal = ratatui::try_init()?;
     let mut paused: Option<View> = None;
     let mut show = || loop {
+        if is_ended.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let view = paused.clone().unwrap_or_else(|| feed.view());
         terminal.draw(|frame| frame.render_widget(&view, frame.area()))?;
         let Some(Event::Key(key)) = event::poll(LOOK_EACH)?.then(event::read).transpose()? else {

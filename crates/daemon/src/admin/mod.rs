@@ -81,6 +81,7 @@ struct Admin {
     prometheus: PrometheusHandle,
     /// Permits for inspections. Each inspection reads the whole store, and holds a connection until the end.
     inspections: Arc<Semaphore>,
+    questions: Arc<operations::Questions>,
     live: Arc<Live>,
     access: AdminAccess,
 }
@@ -120,6 +121,7 @@ pub(crate) async fn serve(
 ) {
     tokio::spawn(access.clone().refresh());
     let inspections = Arc::new(Semaphore::new(operations::INSPECTIONS_MAX));
+    let questions = Arc::new(operations::Questions::new());
     let live = Live::start(daemon.clone());
     let router = Router::new()
         .route("/", get(page::show))
@@ -133,7 +135,7 @@ pub(crate) async fn serve(
         .route("/transactions", get(operations::transactions))
         .route("/explain", get(operations::explain))
         .route("/log-level", get(operations::log_level).put(operations::set_log_level))
-        .with_state(Admin { daemon, prometheus, inspections, live, access });
+        .with_state(Admin { daemon, prometheus, inspections, questions, live, access });
     http::serve(listener, router).await;
 }
 

@@ -49,19 +49,20 @@ pub(super) fn all() -> Vec<RecentError> {
     all
 }
 
-/// Notes the warnings and errors of the log.
+/// Notes the warnings and errors of the log. As the outermost layer, it also counts the lines that the limiter drops.
 pub(crate) struct FromLog;
 
 impl<S: Subscriber> Layer<S> for FromLog {
-    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         if *event.metadata().level() > Level::WARN {
-            return;
+            return true;
         }
         let mut line = Line::default();
         event.record(&mut line);
         if !line.event.is_empty() && !line.event.starts_with("logging.") {
             note(&line.event, line.code, &(line.message + &line.fields), 1);
         }
+        true
     }
 }
 

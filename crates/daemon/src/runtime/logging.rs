@@ -39,8 +39,8 @@ pub fn init(filter: &str, format: LogFormat) -> Result<Log, ConfigError> {
         LogFormat::Text => lines.boxed(),
         LogFormat::Json => lines.json().boxed(),
     };
-    let layers = tracing_subscriber::registry().with(filter).with(lines).with(FromLog);
-    let done = layers.with(LogLimiter::default()).try_init();
+    let layers = tracing_subscriber::registry().with(filter).with(lines);
+    let done = layers.with(LogLimiter::default()).with(FromLog).try_init();
     // This fails only in a program that has already set up its own logging. That logging stays in effect.
     if done.is_ok() {
         panics::log_all();

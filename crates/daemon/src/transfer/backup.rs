@@ -25,12 +25,12 @@ pub fn backup(
     directory: &Path,
     progress: impl FnMut(&Totals),
 ) -> Result<Totals, TransferError> {
-    let mark = Mark::of(directory);
+    let mark = Mark::of("backup", directory);
     let checkpoint = mark.checkpoint();
     if checkpoint.is_none() && has_files(directory) {
         return Err(TransferError::Occupied(directory.to_owned()));
     }
-    let source = Source::open(config, checkpoint.as_deref().unwrap_or_default())?;
+    let source = Source::to_copy(config, checkpoint.as_deref().unwrap_or_default())?;
     if checkpoint.is_none() {
         mark.set("")?;
     }
@@ -50,7 +50,7 @@ pub fn backup(
             current.extend(commit.keys.iter().map(|written| name(&written.key, commit)));
         }
     });
-    let totals = import::copy(items, &store, |checkpoint| mark.set(checkpoint), progress)?;
+    let totals = import::copy(items, &store, false, |checkpoint| mark.set(checkpoint), progress)?;
     if let Some(current) = current {
         store.block_on(prune(&*store.storage, &current)).map_err(TransferError::Destination)?;
     }

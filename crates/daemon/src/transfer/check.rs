@@ -23,6 +23,12 @@ pub struct Findings {
     pub changed: bool,
 }
 
+impl AsRef<Totals> for Findings {
+    fn as_ref(&self) -> &Totals {
+        &self.totals
+    }
+}
+
 /// Checks the configured store. An error means that the check has not reached its end.
 pub fn check(
     config: &Config,

@@ -13,7 +13,7 @@ pub fn export(
     out: impl Write,
     mut progress: impl FnMut(&Totals),
 ) -> Result<Totals, TransferError> {
-    let source = Source::open(config, "")?;
+    let source = Source::to_copy(config, "")?;
     let mut stream = stream::Writer::begin(out).map_err(TransferError::Output)?;
     let mut totals = Totals::default();
     for item in source {

@@ -5,7 +5,7 @@
 
 use std::io::BufRead;
 
-use super::unfinished::{self, Mark};
+use super::unfinished::Mark;
 use super::{Item, Totals, TransferError, stream};
 use crate::config::Config;
 use crate::runtime::offline::{OpenStore, patiently};
@@ -27,15 +27,19 @@ pub fn import(
 ) -> Result<Totals, TransferError> {
     let items = stream::Reader::begin(input)?;
     let store = OpenStore::to_fill(config)?;
-    if !resume && !store.block_on(is_empty(&*store.storage)).map_err(TransferError::Destination)? {
+    let has_data =
+        !store.block_on(is_empty(&*store.storage)).map_err(TransferError::Destination)?;
+    let is_embedded = config.store.kind == StorageKind::Embedded;
+    let mark = is_embedded.then(|| Mark::of("import", &config.store.data_dir));
+    if has_data && !resume {
         return Err(TransferError::NotEmpty);
     }
-    let directory = &config.store.data_dir;
-    let mark = (config.store.kind == StorageKind::Embedded).then(|| Mark::of(directory));
-    if let Some(mark) = mark.as_ref().filter(|_| unfinished::refusal(directory).is_none()) {
-        mark.set("")?;
+    match &mark {
+        Some(mark) if !has_data => mark.set("")?,
+        Some(mark) if mark.checkpoint().is_none() => return Err(TransferError::NotResumable),
+        _ => {}
     }
-    let totals = copy(items, &store, |_| Ok(()), progress)?;
+    let totals = copy(items, &store, has_data, |_| Ok(()), progress)?;
     mark.map_or(Ok(()), |mark| mark.remove())?;
     Ok(totals)
 }
@@ -52,10 +56,12 @@ async fn is_empty(store: &dyn Storage) -> Result<bool, StorageError> {
     }
 }
 
-/// Writes all items. Calls `reached` for a checkpoint when all items before the checkpoint are durable.
+/// Writes all items. Calls `reached` for a checkpoint when all items before the checkpoint are durable. With
+/// `must_overlap`, no value is written unless the store has one of the first commits already.
 pub(super) fn copy(
     items: impl Iterator<Item = Item>,
     store: &OpenStore,
+    mut must_overlap: bool,
     mut reached: impl FnMut(&str) -> Result<(), TransferError>,
     mut progress: impl FnMut(&Totals),
 ) -> Result<Totals, TransferError> {
@@ -72,19 +78,45 @@ pub(super) fn copy(
         };
         let is_full = group.len() == GROUP_ITEMS || totals.bytes - written_bytes >= GROUP_BYTES;
         if is_full || checkpoint.is_some() {
-            write_group(store, std::mem::take(&mut group))?;
+            write_group(store, std::mem::take(&mut group), &mut must_overlap)?;
             written_bytes = totals.bytes;
             progress(&totals);
         }
         checkpoint.map_or(Ok(()), |checkpoint| reached(&checkpoint))?;
     }
-    write_group(store, group)?;
+    write_group(store, group, &mut must_overlap)?;
     Ok(totals)
 }
 
-fn write_group(store: &OpenStore, group: Vec<SnapshotItem>) -> Result<(), TransferError> {
+fn write_group(
+    store: &OpenStore,
+    group: Vec<SnapshotItem>,
+    must_overlap: &mut bool,
+) -> Result<(), TransferError> {
+    let with_values = group.iter().filter_map(|item| match item {
+        SnapshotItem::Commit(batch) if !batch.values.is_empty() => Some(&*batch.commit),
+        _ => None,
+    });
+    // An import writes a group only after the one before. So an interrupted import has left a commit of its first values.
+    if with_values.clone().next().is_some() && std::mem::take(must_overlap) {
+        store.block_on(expect_any(&*store.storage, with_values))?;
+    }
     let each = group.iter().map(|item| write(&*store.storage, item));
     store.block_on(futures_util::future::join_all(each)).into_iter().collect()
+}
+
+async fn expect_any(
+    store: &dyn Storage,
+    commits: impl Iterator<Item = &Commit>,
+) -> Result<(), TransferError> {
+    for commit in commits {
+        let id = commit.version.writer.transaction_id();
+        let stored = patiently(|| store.outcome(&id)).await.map_err(TransferError::Destination)?;
+        if expect(commit, stored).is_ok() {
+            return Ok(());
+        }
+    }
+    Err(TransferError::NotResumable)
 }
 
 async fn write(store: &dyn Storage, item: &SnapshotItem) -> Result<(), TransferError> {
@@ -105,6 +137,9 @@ async fn write(store: &dyn Storage, item: &SnapshotItem) -> Result<(), TransferE
             Ok(Outcome::Committed(_)) => Err(TransferError::Mismatch(id.to_string())),
             Err(error) => Err(failed(error)),
         },
+        SnapshotItem::ForgottenBefore(time) => {
+            patiently(|| store.note_forgotten(*time)).await.map_err(failed)
+        }
         SnapshotItem::Checkpoint(_) => Ok(()),
     }
 }

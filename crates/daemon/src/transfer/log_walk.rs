@@ -8,15 +8,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Item, TransferError};
+use super::{Item, Totals, TransferError};
 use crate::runtime::offline::{OpenStore, patiently};
 use aft_core::{Commit, Key, Timestamp, Version, WrittenKey};
 use aft_storage::clock::wall_ns;
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{CommitBatch, LogPosition, LogScope, Storage, StorageError};
 
-/// Number of commits whose values are read at the same time.
-const COMMITS_AT_ONCE: usize = 32;
+/// The most commits whose values are read at the same time. The number starts at 1, and grows while a step reads fewer than
+/// [`STEP_BYTES`].
+const COMMITS_AT_ONCE_MAX: usize = 32;
+const STEP_BYTES: u64 = 8 << 20;
 /// Number of values in one call to the store.
 const VALUES_AT_ONCE: usize = 64;
 
@@ -29,12 +31,13 @@ pub(super) struct LogWalk {
     /// The end of the log at the beginning of the walk. `None` when the walk has ended.
     position: Option<LogPosition>,
     ready: VecDeque<Item>,
+    commits_at_once: usize,
 }
 
 impl LogWalk {
     pub(super) fn begin(store: Arc<OpenStore>) -> Result<Self, TransferError> {
         let (commits, latest, ready) = Default::default();
-        let mut walk = Self { store, commits, latest, position: None, ready };
+        let mut walk = Self { store, commits, latest, position: None, ready, commits_at_once: 1 };
         walk.position = Some(walk.read_log(LogPosition::default())?.0);
         Ok(walk)
     }
@@ -73,12 +76,17 @@ impl LogWalk {
     }
 
     fn step(&mut self) {
-        let some = std::iter::from_fn(|| self.commits.pop_first()).take(COMMITS_AT_ONCE);
+        let some = std::iter::from_fn(|| self.commits.pop_first()).take(self.commits_at_once);
         let some: Vec<_> = some.map(|(_, commit)| commit).collect();
         if !some.is_empty() {
             let each =
                 some.iter().map(|commit| current(&*self.store.storage, commit, &self.latest));
-            return self.ready.extend(self.store.block_on(futures_util::future::join_all(each)));
+            let items = self.store.block_on(futures_util::future::join_all(each));
+            let mut read = Totals::default();
+            items.iter().flatten().for_each(|item| read.add(item));
+            let grown = (2 * self.commits_at_once).min(COMMITS_AT_ONCE_MAX);
+            self.commits_at_once = if read.bytes < STEP_BYTES { grown } else { 1 };
+            return self.ready.extend(items);
         }
         match self.position.take().map(|position| self.read_log(position)) {
             Some(Ok((_, true))) => self.ready.push_back(Err(TransferError::Changed)),
@@ -135,8 +143,13 @@ async fn explain_missing(
     let found: Result<_, StorageError> =
         patiently(|| store.latest_versions(std::slice::from_ref(key))).await;
     match found.map_err(TransferError::of_source)?.pop().flatten() {
-        None => Ok(()),
-        Some(newer) if newer.version > *version => Err(TransferError::Changed),
+        // A store with plain keys never forgets a deleted key.
+        None if !store.profile().has_plain_keys => Ok(()),
+        Some(newer) if newer.version > *version => match newer.has_value(key, Timestamp(wall_ns()))
+        {
+            true => Err(TransferError::Changed),
+            false => Ok(()),
+        },
         _ => Err(TransferError::Damaged(format!(
             "the value of {} that {} wrote is missing",
             key.abbreviated(),

@@ -66,6 +66,15 @@ pub enum TransferError {
         "the store is not empty; import into a new store, or add --resume if an import of the same export was interrupted"
     )]
     NotEmpty,
+    /// The destination of an import with `--resume` has other commits.
+    #[error("the store has data, but no unfinished import of this export; import into a new store")]
+    NotResumable,
+    /// The source also shows data of the original AFT. Holds the kind of the store.
+    #[error(
+        "a copy would lack the keys that only the original AFT has written; write these keys once through a sidecar, or leave \
+         out --{0}-original to copy without them"
+    )]
+    Original(&'static str),
     /// The destination has another outcome for an id. Holds the id.
     #[error(
         "the new store has other data for the transaction id {0}, so it is no copy of this source; begin again with an empty \
@@ -108,6 +117,12 @@ pub struct Totals {
     pub keys_resumed: u64,
 }
 
+impl AsRef<Self> for Totals {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
 impl Totals {
     fn add(&mut self, item: &SnapshotItem) {
         match item {
@@ -120,7 +135,7 @@ impl Totals {
                 self.keys_resumed += commit.keys.len() as u64;
             }
             SnapshotItem::Aborted(_) => {}
-            SnapshotItem::Checkpoint(_) => return,
+            SnapshotItem::Checkpoint(_) | SnapshotItem::ForgottenBefore(_) => return,
         }
         self.outcomes += 1;
     }

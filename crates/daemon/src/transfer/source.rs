@@ -6,6 +6,7 @@ use super::log_walk::LogWalk;
 use super::{Item, TransferError, handout};
 use crate::config::Config;
 use crate::runtime::offline::{OfflineError, OpenStore};
+use crate::stores::StorageKind;
 
 /// The items of a store. The store stays open until this value is dropped.
 pub(super) struct Source {
@@ -15,6 +16,21 @@ pub(super) struct Source {
 }
 
 impl Source {
+    /// Opens a store as [`open`](Self::open) does, unless a copy would lack keys that its sidecars read.
+    pub(super) fn to_copy(config: &Config, checkpoint: &str) -> Result<Self, TransferError> {
+        let store = &config.store;
+        let has_original = match store.kind {
+            StorageKind::Redis => store.redis.original,
+            StorageKind::S3 => store.s3.original,
+            StorageKind::DynamoDb => store.dynamodb.original.is_some(),
+            _ => false,
+        };
+        if has_original {
+            return Err(TransferError::Original(store.kind.name()));
+        }
+        Self::open(config, checkpoint)
+    }
+
     /// `checkpoint` is empty, or comes from an earlier snapshot of an embedded store.
     pub(super) fn open(config: &Config, checkpoint: &str) -> Result<Self, TransferError> {
         let store = match OpenStore::to_read(config) {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Item, TransferError};
-use aft_core::TransactionId;
+use aft_core::{Timestamp, TransactionId};
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{CommitBatch, VALUE_BYTES_MAX, codec};
 
@@ -30,6 +30,8 @@ const VALUE: u8 = b'V';
 const RECEIVED: u8 = b'R';
 /// The name of a transaction id.
 const ABORTED: u8 = b'A';
+/// A time in nanoseconds since the Unix epoch, in decimal digits.
+const FORGOTTEN_BEFORE: u8 = b'T';
 const CHECKPOINT: u8 = b'P';
 /// The text of [`TransferError::Damaged`], and that of an error which ends the stream.
 const DAMAGED: u8 = b'D';
@@ -58,6 +60,9 @@ impl<W: Write> Writer<W> {
                 self.frame(RECEIVED, &codec::encode_commit(commit))
             }
             Ok(SnapshotItem::Aborted(id)) => self.frame(ABORTED, id.as_str().as_bytes()),
+            Ok(SnapshotItem::ForgottenBefore(time)) => {
+                self.frame(FORGOTTEN_BEFORE, time.0.to_string().as_bytes())
+            }
             Ok(SnapshotItem::Checkpoint(text)) => self.frame(CHECKPOINT, text.as_bytes()),
             Err(TransferError::Damaged(what)) => self.frame(DAMAGED, what.as_bytes()),
             Err(TransferError::Source(why)) => self.frame(FAILED, why.as_bytes()),
@@ -133,6 +138,9 @@ impl<R: BufRead> Reader<R> {
             ABORTED => SnapshotItem::Aborted(
                 TransactionId::parse(&text()).map_err(|why| self.damaged(why))?,
             ),
+            FORGOTTEN_BEFORE => SnapshotItem::ForgottenBefore(Timestamp(
+                text().parse().map_err(|why| self.damaged(why))?,
+            )),
             CHECKPOINT => SnapshotItem::Checkpoint(text()),
             DAMAGED => return Err(TransferError::Damaged(text())),
             FAILED => return Err(TransferError::Source(text())),
@@ -214,7 +222,7 @@ pub fn parse(bytes: &[u8]) {
 mod tests {
     use std::sync::Arc;
 
-    use aft_core::{AttemptId, Commit, Key, Timestamp, Version, WrittenKey};
+    use aft_core::{AttemptId, Commit, Key, Version, WrittenKey};
 
     use super::*;
 
@@ -229,6 +237,7 @@ mod tests {
             Ok(SnapshotItem::Checkpoint("here".into())),
             Ok(SnapshotItem::Commit(batch)),
             Ok(SnapshotItem::Received(commit)),
+            Ok(SnapshotItem::ForgottenBefore(Timestamp(5))),
             Ok(SnapshotItem::Aborted(TransactionId::of("b").unwrap())),
         ]
     }

@@ -10,9 +10,10 @@ use aft_store_embedded::UNFINISHED;
 
 use super::TransferError;
 
-/// The mark of one directory. The mark's file holds the last checkpoint of a backup.
+/// The mark of one directory for one command. The mark's file has a line with the command's name and its last checkpoint.
 pub(super) struct Mark {
     directory: PathBuf,
+    command: &'static str,
 }
 
 /// Why the store in a directory must not be used, if the store is unfinished.
@@ -26,25 +27,25 @@ pub(crate) fn refusal(directory: &Path) -> Option<String> {
 }
 
 impl Mark {
-    pub(super) fn of(directory: &Path) -> Self {
-        Self { directory: directory.to_owned() }
+    pub(super) fn of(command: &'static str, directory: &Path) -> Self {
+        Self { directory: directory.to_owned(), command }
     }
 
-    /// The checkpoint in the mark. `None` if the directory has no mark.
+    /// The checkpoint in the mark. `None` if the directory has no mark of this command.
     pub(super) fn checkpoint(&self) -> Option<String> {
-        let text = fs::read(self.directory.join(UNFINISHED)).ok()?;
-        let text = String::from_utf8_lossy(&text);
-        // Each checkpoint is a line. A crash may have cut the last one.
-        let mut lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
-        Some(lines.next_back().unwrap_or_default().to_owned())
+        let text = fs::read_to_string(self.directory.join(UNFINISHED)).ok()?;
+        // An empty file is left by a crash before the copy began.
+        let Some(line) = text.lines().next() else { return Some(String::new()) };
+        Some(line.strip_prefix(self.command)?.trim().to_owned())
     }
 
     /// Makes the directory and the mark, without a checkpoint or with the given one.
     pub(super) fn set(&self, checkpoint: &str) -> Result<(), TransferError> {
         self.change(|path| {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-            let mut file = File::create(path)?;
-            writeln!(file, "{checkpoint}")?;
+            // One short write over the old line, so that a crash leaves the old line or the new one.
+            let mut file = File::options().create(true).truncate(false).write(true).open(path)?;
+            file.write_all(format!("{} {checkpoint}\n", self.command).as_bytes())?;
             file.sync_all()
         })
     }
