@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from aft import _framing
 from aft._abilities import Limits as Limits
-from aft._attempt_id import AttemptId, transaction_id_of
+from aft._attempt_id import AttemptId, traceparent_of, transaction_id_of
 from aft._isolation import Level
 from aft._lifetime import UNLIMITED, Lifetime
 from aft._wire import aft_pb2 as wire
@@ -128,9 +128,19 @@ class Request(ABC, Generic[R]):
         return None
 
     @property
+    def traceparent(self) -> str:
+        """The span below which the sidecar's spans belong. Empty without OpenTelemetry."""
+        return traceparent_of(getattr(self, "attempt", None))
+
+    @property
     def can_take_effect(self) -> bool:
         """Whether the request may have committed something, if it was sent and got no answer."""
         return self.kind in (Kind.COMMIT, Kind.ABORT)
+
+    @property
+    def is_autocommit_write(self) -> bool:
+        """Whether the request commits without an id, so that it must not be sent twice."""
+        return False
 
     @property
     def isolation(self) -> Level:
@@ -221,6 +231,7 @@ class Commit(_AttemptRequest):
             responseAddress=reply_to,
             addresses=self.addresses,
             isolation=wire.Isolation.Name(self.isolation),
+            traceparent=self.traceparent,
         )
         return request.SerializeToString()
 
@@ -250,6 +261,7 @@ class Continue(Request[Tag]):
 
     def encode(self, reply_to: str) -> bytes:
         request = wire.MetadataRequest(tid=self.attempt, responseAddress=reply_to, address=self.upstream)
+        request.traceparent = self.traceparent
         return request.SerializeToString()
 
     def decode(self, frame: bytes) -> Tag:
@@ -279,13 +291,15 @@ class _KeyRequest(Request[Items]):
         if response.response_id != self.number and not is_unnamed_error:
             return None
         return Items(
-            {tuple_.key: _item(tuple_) for tuple_ in response.tuples},
+            {tuple_.key: _item(tuple_, self.kind) for tuple_ in response.tuples},
             response.error,
             response.detail,
         )
 
     def _request(self, kind: anna.RequestType, reply_to: str) -> anna.KeyRequest:
         request = anna.KeyRequest(type=kind, response_address=reply_to, request_id=self.number)
+        if traceparent := traceparent_of(self.attempt):
+            request.traceparent = traceparent
         if self.attempt is not None:
             request.tuples.add(key=TRANSACTION_ID, payload=self.attempt.encode())
         return request
@@ -299,6 +313,19 @@ class Get(_KeyRequest):
     isolation: Level = Level.READ_ATOMIC
 
     kind = Kind.GET
+
+    @property
+    def needs_limits(self) -> bool:
+        return super().needs_limits or sum(map(len, self.keys)) >= CHECKED_BYTES_MIN
+
+    def check_limits(self, limits: Limits) -> None:
+        super().check_limits(limits)
+        if 0 < limits.message_bytes < (size := sum(map(len, self.keys))):
+            raise InvalidRequest(
+                f"the keys have {size} bytes or more, at most {limits.message_bytes} are allowed in "
+                "one request (message-bytes-max): read them in several requests",
+                self.transaction_id,
+            )
 
     def encode(self, reply_to: str) -> bytes:
         request = self._request(anna.GET, reply_to)
@@ -321,8 +348,17 @@ class Put(_KeyRequest):
         return self.attempt is None
 
     @property
+    def is_merge(self) -> bool:
+        """Whether the store merges the values. A merge may be repeated, and has no transaction."""
+        return any(isinstance(one, tuple) and one[0] != anna.LWW for one in self.writes.values())
+
+    @property
+    def is_autocommit_write(self) -> bool:
+        return self.attempt is None and not self.is_merge
+
+    @property
     def _bytes(self) -> int:
-        return sum(map(_size, self.writes.values()))
+        return sum(map(_size, self.writes.values())) + sum(map(len, self.writes))
 
     @property
     def needs_limits(self) -> bool:
@@ -340,7 +376,7 @@ class Put(_KeyRequest):
             raise about_key(InvalidRequest(f"{why} (value-bytes-max)", self.transaction_id), largest)
         if 0 < limits.message_bytes < self._bytes:
             raise InvalidRequest(
-                f"the values have {self._bytes} bytes, at most {limits.message_bytes} are allowed in "
+                f"the writes have {self._bytes} bytes, at most {limits.message_bytes} are allowed in "
                 "one request (message-bytes-max): write them in several requests",
                 self.transaction_id,
             )
@@ -404,6 +440,7 @@ class Scan(Request[Page]):
             startAfter=self.start_after,
             limit=self.limit,
             values=self.values,
+            traceparent=self.traceparent,
         )
         return request.SerializeToString()
 
@@ -463,10 +500,10 @@ def _tag(frame: bytes) -> Tag | None:
         return None
 
 
-def _item(tuple_: anna.KeyTuple) -> Item:
+def _item(tuple_: anna.KeyTuple, kind: Kind) -> Item:
     if tuple_.error == anna.KEY_DNE:
         return Item()
-    if tuple_.error != anna.NO_ERROR or tuple_.lattice_type == anna.NONE:
+    if tuple_.error != anna.NO_ERROR or tuple_.lattice_type == anna.NONE or kind is Kind.PUT:
         return Item(error=tuple_.error)
     if tuple_.lattice_type != anna.LWW:
         return Item(error=anna.LATTICE)

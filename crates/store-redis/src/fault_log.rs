@@ -29,7 +29,10 @@ impl Server {
             if fault.kind == FaultKind::Mismatch {
                 self.reconnect();
             }
-            self.log("an operation failed", fault.group(), &fault.why);
+            // A server that finds a conflict works as it should.
+            if !matches!(fault.kind, FaultKind::Conflict | FaultKind::Stale) {
+                self.log("an operation failed", fault.group(), &fault.why);
+            }
         })
     }
 
@@ -51,7 +54,12 @@ impl Server {
         if logged.len() < KINDS_MAX && !logged.contains_key(kind) {
             logged.insert(kind.to_owned(), now);
             let why: String = why.chars().take(TEXT_MAX).collect();
-            tracing::warn!("Redis at {}: {what}: {why}", self.options.servers);
+            tracing::warn!(
+                event = "store.request_failed",
+                code = "STORE_UNAVAILABLE",
+                "Redis at {}: {what}: {why}",
+                self.options.servers
+            );
         }
     }
 }

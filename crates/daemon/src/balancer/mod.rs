@@ -19,12 +19,13 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
+use crate::admin;
 use crate::peer::BadAddress;
 use crate::runtime::announce::announce;
 use crate::runtime::io_runtime::io_runtime;
+use crate::runtime::limits;
 use crate::runtime::members::{self, MemberSource, Members};
 use crate::runtime::signals::{self, Signals};
-use crate::runtime::{admin, limits};
 use aft_node::Address;
 use aft_transport::TransportError;
 
@@ -100,6 +101,7 @@ fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> BalancerError {
 pub fn run(options: &Options) -> Result<(), BalancerError> {
     let name = crate::peer::node_name(options.ip, options.port_offset);
     tracing::info!(
+        event = "daemon.starting",
         version = env!("CARGO_PKG_VERSION"),
         address = name,
         node_timeout_s = options.node_timeout.as_secs_f64(),
@@ -134,7 +136,10 @@ pub fn run(options: &Options) -> Result<(), BalancerError> {
             shown(admin_address)
         ));
         let signal = signals.termination().await;
-        tracing::info!("{signal}: ending at once, as a load balancer has nothing to finish");
+        tracing::info!(
+            event = "daemon.ending",
+            "{signal}: ending at once, as a load balancer has nothing to finish"
+        );
         Ok::<(), BalancerError>(())
     })?;
     runtime.shutdown_background();

@@ -14,6 +14,7 @@
 mod follow;
 mod health;
 mod nodes;
+mod roster;
 mod server;
 mod unannounced;
 
@@ -22,13 +23,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::admin;
 use crate::config::Config;
 use crate::peer::BadAddress;
 use crate::runtime::announce::announce;
 use crate::runtime::io_runtime::io_runtime;
+use crate::runtime::limits;
 use crate::runtime::offline::{self, OfflineError};
 use crate::runtime::signals::{self, Signals};
-use crate::runtime::{admin, limits};
 use aft_storage::Storage;
 use aft_transport::TransportError;
 
@@ -143,6 +145,7 @@ pub fn run(
     let storage = store.map_or("none".to_owned(), |config| config.store.description());
     let name = crate::peer::node_name(options.ip, options.port_offset);
     tracing::info!(
+        event = "daemon.starting",
         version = env!("CARGO_PKG_VERSION"),
         address = name,
         node_timeout_s = options.node_timeout.as_secs_f64(),
@@ -176,13 +179,16 @@ pub fn run(
         }
         announce(ready(&name, &storage, address));
         let signal = signals.termination().await;
-        tracing::info!("{signal}: ending at once, as a manager has nothing to finish");
+        tracing::info!(
+            event = "daemon.ending",
+            "{signal}: ending at once, as a manager has nothing to finish"
+        );
         manager.end();
         Ok::<(), ManagerError>(())
     })?;
     // The manager writes nothing to the store, so its open requests can be dropped.
     runtime.shutdown_background();
-    tracing::info!("ended");
+    tracing::info!(event = "daemon.ended", "ended");
     Ok(())
 }
 

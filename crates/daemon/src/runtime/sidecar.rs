@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::admin;
 use super::announce::announce;
 use super::clock::{self, Clock};
 use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
@@ -21,11 +20,14 @@ use super::signals::{self, Signals};
 use super::store_health::{self, MonitoredStore};
 use super::store_tasks;
 use super::systemd;
+use super::traces;
 use super::worker::{Command, Handle, Worker, WorkerError};
+use crate::admin;
 use crate::config::{Config, ConsistencyKind, DEFAULT_ADMIN};
 use crate::frontend::ipc::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
 use crate::peer::{PeerError, PeerSockets};
 use crate::stores::{self, StorageKind, StoreError};
+use crate::transfer::handout;
 use aft_core::{Consistency, LastWriterWins, ReadAtomic};
 use aft_node::{Node, NodeConfig};
 use aft_storage::clock::wall_ns;
@@ -119,7 +121,7 @@ fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> SidecarError {
 /// Runs a sidecar in the calling thread until a signal ends it. `file` is the configuration file, if there is one.
 pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError> {
     let config = &loaded.config;
-    tracing::info!(
+    tracing::info!(event = "daemon.starting",
         version = env!("CARGO_PKG_VERSION"),
         storage = config.store.description(),
         node = config.node_address(),
@@ -215,7 +217,11 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     };
     let monitored = MonitoredStore::new(store.clone());
     runtime.spawn(store_health::watch(monitored.clone()));
-    let worker = Worker::new(node, frontend, peers, sockets, monitored.clone(), clock, history);
+    if config.store.kind == StorageKind::Embedded {
+        runtime.spawn(handout::serve(store.clone(), config.store.data_dir.clone()));
+    }
+    let recorders = (history, traces::start(config).map_err(system("a thread for traces"))?);
+    let worker = Worker::new(node, frontend, peers, sockets, monitored.clone(), clock, recorders);
     let handle = worker.handle();
     runtime.spawn(systemd::feed_watchdog(handle.clone()));
     let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
@@ -235,6 +241,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
             about,
             kind: config.store.kind,
             counting: tokio::sync::Mutex::default(),
+            sampler: parking_lot::Mutex::default(),
         };
         runtime.spawn(admin::serve(listener, Arc::new(health), prometheus, admin_access));
     }
@@ -268,7 +275,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     // The end does not wait for a manager that does not answer.
     drop(entered);
     runtime.shutdown_background();
-    tracing::info!("ended");
+    tracing::info!(event = "daemon.ended", "ended");
     if has_panicked { Err(SidecarError::Panicked) } else { Ok(()) }
 }
 
@@ -285,7 +292,7 @@ fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runti
 /// Sends the worker the list of the other nodes now, and after each change.
 fn follow_members(runtime: &tokio::runtime::Runtime, config: &Config, worker: &Handle) -> Members {
     if let Some(why) = config.address_warning() {
-        tracing::warn!("{why}");
+        tracing::warn!(event = "node.address_local", "{why}");
     }
     let own = Some(config.node_address().into());
     let listener = worker.clone();
@@ -413,7 +420,11 @@ async fn load(
                 if clock.elapsed()
                     < *failed_since.get_or_insert(clock.elapsed()) + LOG_WAIT_MAX =>
             {
-                tracing::warn!("reading the commit log again: {error}");
+                tracing::warn!(
+                    event = "log.read_repeated",
+                    code = "STORE_UNAVAILABLE",
+                    "reading the commit log again: {error}"
+                );
                 tokio::time::sleep(LOG_PAUSE).await;
                 continue;
             }
@@ -438,6 +449,7 @@ async fn load(
         if page.end {
             if damaged > 0 {
                 tracing::warn!(
+                    event = "log.incomplete",
                     damaged,
                     "entries of the commit log cannot be read; each key is looked up in the store before it is read"
                 );
@@ -458,6 +470,7 @@ async fn make_room(store: &dyn Storage, node: &mut Node) {
         Ok(()) => node.evict(&heads),
         Err(error) => {
             tracing::warn!(
+                event = "index.over_limit",
                 "more keys than --index-keys-max stay in memory, because the store cannot record latest versions: {error}"
             );
             node.keep(&heads);

@@ -76,7 +76,7 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
     }
 }
 
-async fn maintain(store: MonitoredStore) {
+pub(super) async fn maintain(store: MonitoredStore) {
     let mut error_log = LogOnChange::new("the regular maintenance of the store failed");
     let mut ticks = interval(MAINTENANCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -96,6 +96,7 @@ async fn recover_dead_logs(store: Arc<dyn Storage>, worker: Handle) {
         if let Some(commits) = error_log.note(store.recover_dead_logs(clock.now().wall_ns).await) {
             if !commits.is_empty() {
                 tracing::info!(
+                    event = "log.commits_recovered",
                     commits = commits.len(),
                     "found commits in the logs of dead processes"
                 );
