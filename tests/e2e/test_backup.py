@@ -8,6 +8,7 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import socket
 import subprocess
@@ -111,21 +112,19 @@ def fill(daemon: Daemon) -> None:
 
 
 def interrupt(daemon: Daemon, copy: Path) -> None:
-    """Kill a backup after a checkpoint. The backup runs in short steps, so that it cannot end first."""
-    process = subprocess.Popen([BINARY, "backup", "--data-dir", daemon.data, copy])
+    """Kill a backup after a checkpoint. If the backup ends first, try again."""
+    while not has_checkpoint(copy):
+        shutil.rmtree(copy, ignore_errors=True)
+        process = subprocess.Popen([BINARY, "backup", "--data-dir", daemon.data, copy])
+        until(lambda: has_checkpoint(copy) or process.poll() is not None, 200)  # noqa: B023
+        process.kill()
+        assert process.wait() in {0, -signal.SIGKILL}
 
-    def has_checkpoint() -> bool:
-        process.send_signal(signal.SIGSTOP)
-        os.waitpid(process.pid, os.WUNTRACED)
-        with contextlib.suppress(FileNotFoundError, ValueError):
-            if int((copy / "unfinished").read_text().partition("/")[2]) > 0:
-                return True
-        process.send_signal(signal.SIGCONT)
-        return False
 
-    until(has_checkpoint, 200)
-    process.kill()
-    process.wait()
+def has_checkpoint(copy: Path) -> bool:
+    with contextlib.suppress(FileNotFoundError, ValueError):
+        return int((copy / "unfinished").read_text().partition("/")[2]) > 0
+    return False
 
 
 def test_an_interrupted_backup_goes_on_and_shows_the_later_moment(

@@ -50,6 +50,12 @@ def page(browser: Browser) -> Iterator[Page]:
     assert [url for url in urls if not re.fullmatch(r"http://127.0.0.1:\d+/(events)?", url)] == []
 
 
+@pytest.fixture
+def daemon(start: Callable[..., Daemon]) -> Daemon:
+    """A transaction stays open while the browser works."""
+    return start("--storage=memory", "--txn-timeout=9m")
+
+
 def show(page: Page, daemon: Served, state: str = "Ready") -> None:
     page.goto(f"http://{daemon.admin_address.replace('0.0.0.0', '127.0.0.1')}/")
     expect(page.get_by_role("status")).to_have_text(state)
@@ -74,7 +80,9 @@ def test_the_page_follows_a_sidecar(page: Page, daemon: Daemon) -> None:
     with aft.Client(daemon.ipc, deadline=60) as client, client.transaction(id="order-17"):
         with aft.Client(daemon.ipc, deadline=60) as other:
             conflict(other, hostile)
-        expect(panel(page, "Hot keys")).to_contain_text("<img src=x")
+            until(
+                lambda: other.get(hostile) and "<img src=x" in panel(page, "Hot keys").inner_text(), 90
+            )
         expect(panel(page, "Oldest running transactions")).to_contain_text(
             re.compile("order-17.*the client")
         )
