@@ -226,8 +226,11 @@ def test_the_client_for_cloudburst_merges_a_set_also_across_a_restart(
         def serialize(self) -> tuple[anna.SetValue, anna.LatticeType]:
             return anna.SetValue(values=list(self)), anna.SET
 
+        def reveal(self) -> frozenset[bytes]:
+            return self
+
     first = serve()
-    client = AftIpcClient(ipc_dir=first.ipc, lattice=lambda _, value: value)
+    client = AftIpcClient(ipc_dir=first.ipc, lattice=lambda _, value: Elements([value]))
     client.put(prefix, Elements([b"before"]))
     assert first.terminate() == 0
     restart = threading.Thread(target=serve)

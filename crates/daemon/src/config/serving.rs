@@ -26,7 +26,7 @@ pub struct Serving {
     /// Offsets that differ by 10 do not collide. Offsets that differ by 1 or 100 do.
     #[arg(long, value_name = "N", default_value = "0")]
     pub port_offset: u16,
-    /// Address of the HTTP endpoint with the status page, /metrics, /livez and /readyz
+    /// Address of the HTTP endpoint for the status page, probes and /metrics
     ///
     /// If another process uses the default address, the sidecar starts without this endpoint. On an address that
     /// other machines can reach, all but the probes and /metrics need a token of --tokens with admin = true.
