@@ -5,6 +5,13 @@ mod dynamodb;
 mod postgres;
 mod redis;
 mod s3;
+#[cfg(any(
+    feature = "anna",
+    feature = "redis",
+    feature = "postgres",
+    feature = "dynamodb",
+    feature = "s3"
+))]
 mod wait;
 
 use std::net::IpAddr;
