@@ -202,12 +202,12 @@ def test_gossip_of_a_newer_node_is_refused_and_not_misread(cluster: Cluster) -> 
     node = cluster[0]
     peer = Peer()
     for _ in range(3):
-        newer = aft.TransactionList(origin="10.0.0.8", incarnation="x", first=1, last=1, protocol=2)
+        newer = aft.TransactionList(origin="127.255.0.8", incarnation="x", first=1, last=1, protocol=2)
         peer.send(node, GOSSIP, newer)
     until(lambda: 'aft_peer_messages_bad_total{why="newer_protocol"} 3' in node.daemon.admin("/metrics"))
     node.daemon.wait_for_log("version 2 of the protocol")
     lines = [line for line in node.daemon.logged().splitlines() if "version 2 of the protocol" in line]
     assert len(lines) == 1, "the log has one line for each node"
-    assert "10.0.0.8" in lines[0]
+    assert "127.255.0.8" in lines[0]
     assert "upgrade this aft" in lines[0]
     peer.close()
