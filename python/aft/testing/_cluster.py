@@ -30,6 +30,8 @@ class Write:
 
     hops: int
     node: str
+    #: The number of the put among those of the attempt on ``node``, from 1 on.
+    put: int
     stored: Stored
 
 
@@ -46,13 +48,22 @@ class View:
     hops: int = 0
     #: The node to which the attempt migrated from here.
     migrated_to: str | None = None
+    #: Keys whose written value the attempt has read back.
+    read_back: set[str] = field(default_factory=set)
+    #: Keys that were read, and that parallel branches wrote. The merge has dropped one of the writes.
+    lost_updates: set[str] = field(default_factory=set)
 
     def for_node(self, node: str) -> View:
         """Copy the view for the next node."""
         clock = {name: ClockEntry(entry.steps, entry.puts) for name, entry in self.clock.items()}
         writes = dict(self.writes)
         hops = self.hops if node in clock else self.hops + 1
-        return View(self.began_ms, self.reads.copy(), writes, clock, hops)
+        read_back, lost = set(self.read_back), set(self.lost_updates)
+        return View(self.began_ms, self.reads.copy(), writes, clock, hops, None, read_back, lost)
+
+    def knows(self, write: Write) -> bool:
+        """Whether a write happened before this view, by the branch clock."""
+        return write.node in self.clock and self.clock[write.node].puts >= write.put
 
     def includes(self, other: View) -> bool:
         """Whether this view is as new as the other or newer, by the branch clocks."""
@@ -64,9 +75,14 @@ class View:
     def merge(self, other: View) -> None:
         """Join a parallel branch."""
         self.reads.merge(other.reads)
+        self.read_back |= other.read_back
+        self.lost_updates |= other.lost_updates
         for key, write in other.writes.items():
             mine = self.writes.get(key)
-            if mine is None or (mine.hops, mine.node) < (write.hops, write.node):
+            is_parallel = mine is not None and not self.knows(write) and not other.knows(mine)
+            if is_parallel and (key in self.reads or key in self.read_back):
+                self.lost_updates.add(key)
+            if mine is None or (mine.hops, mine.node, mine.put) < (write.hops, write.node, write.put):
                 self.writes[key] = write
         for name, entry in other.clock.items():
             if name not in self.clock or self.clock[name].steps < entry.steps:
@@ -154,6 +170,8 @@ class Cluster:
                 return f"node {name} does not have what it wrote there any more"
             if name != here and view is not None and view.clock[name].puts > entry.puts:
                 return f"this transaction wrote on node {name} after it had gone on from there"
+        if mine.lost_updates and isolation is not Level.READ_ATOMIC:
+            raise Conflict(f"parallel branches have read and written the key {min(mine.lost_updates)!r}")
         changed = self.versions.changed_since(mine.reads, mine.writes, isolation)
         if changed is not None:
             raise Conflict(f"another transaction has written the key {changed!r}")

@@ -156,6 +156,7 @@ class Node:
         except NoFittingVersion:
             self.end(attempt or "")
             return _refused(request, anna.GET, tuples, anna.RETRY, "no version of a key fits")
+        view.read_back.update(tuple_.key for tuple_ in tuples if tuple_.key in view.writes)
         values |= self._written(view)
         response = anna.KeyResponse(type=anna.GET, response_id=request.request_id)
         for tuple_ in tuples:
@@ -183,7 +184,9 @@ class Node:
             error = anna.NO_ERROR if tuple_.lattice_type == anna.LWW else anna.LATTICE
             response.tuples.add(key=tuple_.key, lattice_type=anna.LWW, error=error)
             if error == anna.NO_ERROR:
-                view.writes[tuple_.key] = Write(view.hops, self.address, self._stored(tuple_))
+                view.writes[tuple_.key] = Write(
+                    view.hops, self.address, entry.puts, self._stored(tuple_)
+                )
         if attempt is None:
             self.versions.commit({key: write.stored for key, write in view.writes.items()})
         return request.response_address, response.SerializeToString()
@@ -207,26 +210,34 @@ class Node:
         if view is None:
             why = "no such transaction runs here"
             return "", wire.ScanResponse(error=anna.RETRY, detail=why).SerializeToString()
-        rest = Range(request.prefix, request.startAfter, "")
-        written = self._written(view)
-        keys = sorted({*self.versions.keys_in(rest), *(key for key in written if key in rest)})
-        page, is_last = keys[: request.limit], len(keys) <= request.limit
         try:
-            stored = [key for key in page if key not in written]
-            values = self.versions.read(stored, view.reads, view.began_ms) | written
+            page, up_to = self._page(view, Range(request.prefix, request.startAfter, ""), request.limit)
         except NoFittingVersion:
             self.end(request.tid)
             why = "no version of a key fits"
             return "", wire.ScanResponse(error=anna.RETRY, detail=why).SerializeToString()
         self._clock_entry(view).steps += 1
-        up_to = "" if is_last else page[-1]
-        view.reads.ranges.add(Range(request.prefix, request.startAfter, up_to))
+        view.reads.ranges.add(Range(request.prefix, request.startAfter, up_to, frozenset(view.writes)))
         response = wire.ScanResponse(next=up_to)
-        for key in page:
-            value = values[key]
-            if value is not None:
-                response.keys.add(key=key, value=value if request.values else b"")
+        for key, value in page.items():
+            response.keys.add(key=key, value=value if request.values else b"")
         return "", response.SerializeToString()
+
+    def _page(self, view: View, rest: Range, limit: int) -> tuple[dict[str, bytes], str]:
+        """Read up to ``limit`` keys that have a value. Also gives the last key, if more keys follow."""
+        written = self._written(view)
+        page: dict[str, bytes] = {}
+        for key in sorted({*self.versions.keys_in(rest), *(key for key in written if key in rest)}):
+            if page and len(page) >= limit:
+                return page, max(page)
+            if key in written:
+                view.read_back.add(key)
+                value = written[key]
+            else:
+                value = self.versions.read([key], view.reads, view.began_ms)[key]
+            if value is not None:
+                page[key] = value
+        return page, ""
 
     def _new_view(self) -> View:
         return View(self.cluster.now_ms())

@@ -41,9 +41,12 @@ class Range:
     up_to: str
     """The last key of the range. Empty if the range ends with the prefix."""
 
+    own_writes: frozenset[str] = frozenset()
+    """Keys that the transaction wrote before the scan. The scan has not read their stored versions."""
+
     def __contains__(self, key: str) -> bool:
-        is_before_end = not self.up_to or key <= self.up_to
-        return key.startswith(self.prefix) and key > self.start_after and is_before_end
+        is_between = key > self.start_after and (not self.up_to or key <= self.up_to)
+        return key.startswith(self.prefix) and is_between and key not in self.own_writes
 
 
 class NoFittingVersion(Exception):
@@ -57,18 +60,31 @@ class ReadSet:
     versions: dict[str, Version] = field(default_factory=dict)
     missing: set[str] = field(default_factory=set)
     ranges: set[Range] = field(default_factory=set)
+    #: Keys that were missing and had a version at a later read. The commit guards both reads.
+    appeared: set[str] = field(default_factory=set)
+    #: The numbers of the commits that wrote ``versions``.
+    commits: set[int] = field(default_factory=set)
+
+    def __contains__(self, key: str) -> bool:
+        """Whether a get or a scan has shown the stored state of a key."""
+        is_listed = any(key in scanned for scanned in self.ranges)
+        return key in self.versions or key in self.missing or is_listed
 
     def copy(self) -> ReadSet:
         """Copy the read set for another branch."""
-        return ReadSet(dict(self.versions), set(self.missing), set(self.ranges))
+        return ReadSet(**{name: part.copy() for name, part in vars(self).items()})
 
     def merge(self, other: ReadSet) -> None:
         """Add the reads of a parallel branch; raises if both together are not read-atomic."""
         versions = {**self.versions, **other.versions}
         agree = all(versions[key] is version for key, version in self.versions.items())
-        together = ReadSet(versions, self.missing | other.missing, self.ranges | other.ranges)
-        if not agree or not all(fits(version, together) for version in versions.values()):
+        together = ReadSet(**{name: part | vars(other)[name] for name, part in vars(self).items()})
+        one_of_each_commit = {version.number: version for version in versions.values()}
+        if not agree or not all(fits(version, together) for version in one_of_each_commit.values()):
             raise NoFittingVersion
+        # A key that one branch found missing and the other one read.
+        together.appeared |= {key for key in self.versions if key in other and key not in other.versions}
+        together.appeared |= {key for key in other.versions if key in self and key not in self.versions}
         self.__dict__.update(vars(together))
 
 
@@ -82,9 +98,10 @@ class Versions:
     def commit(self, writes: Mapping[str, bytes | Stored]) -> int:
         """Add the writes of one transaction. Returns the number of the commit."""
         self._number += 1
+        write_set = frozenset(writes)
         for key, written in writes.items():
             stored = written if isinstance(written, Stored) else Stored(written)
-            version = Version(self._number, stored, frozenset(writes))
+            version = Version(self._number, stored, write_set)
             self._by_key.setdefault(key, []).append(version)
         return self._number
 
@@ -98,8 +115,11 @@ class Versions:
 
         Values that expire by ``time_ms`` are missing.
         """
-        seen.missing.difference_update(keys)
-        return {key: self._read_one(key, seen, time_ms) for key in keys}
+        again = seen.missing.intersection(keys)
+        seen.missing -= again
+        values = {key: self._read_one(key, seen, time_ms) for key in keys}
+        seen.appeared |= again - seen.missing
+        return values
 
     def keys_in(self, scanned: Range) -> list[str]:
         """List the keys of a range that have had a value, in order."""
@@ -112,13 +132,15 @@ class Versions:
         place = self._number if writes else newest_read
         if isolation is Level.READ_ATOMIC:
             return None
-        read = seen.versions.keys() | seen.missing
         if isolation is Level.UPDATE_ATOMIC:
-            read &= set(writes)
+            read = {key for key in writes if key in seen}
         else:
-            read |= {key for scanned in seen.ranges for key in self.keys_in(scanned)}
-        changed = (key for key in sorted(read) if self._at(place, key) is not seen.versions.get(key))
-        return next(changed, None)
+            listed = {key for scanned in seen.ranges for key in self.keys_in(scanned)}
+            read = seen.versions.keys() | seen.missing | listed
+        for key in sorted(read):
+            if key in seen.appeared or self._at(place, key) is not seen.versions.get(key):
+                return key
+        return None
 
     def _at(self, place: int, key: str) -> Version | None:
         """Find the latest version of a key up to a place in the order of commits."""
@@ -131,13 +153,14 @@ class Versions:
             seen.missing.add(key)
             return None
         seen.versions[key] = version
+        seen.commits.add(version.number)
         return version.stored.at(time_ms)
 
     def _choose(self, key: str, seen: ReadSet) -> Version | None:
         # The latest version that fits is the one to read.
         versions = self._by_key.get(key, [])
         for version in reversed(versions):
-            if fits(version, seen):
+            if version.number in seen.commits or fits(version, seen):
                 return version
         if any(key in read.write_set for read in seen.versions.values()):
             raise NoFittingVersion
