@@ -1,3 +1,3 @@
 """The version of this package. A test compares it with pyproject.toml."""
 
-VERSION = "0.1.0"
+VERSION = "0.3.0"
