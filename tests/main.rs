@@ -15,7 +15,6 @@ mod gossip;
 mod grpc;
 mod manager;
 mod memory;
-mod mutants;
 mod parsers;
 mod simulation;
 mod storage_anna;
