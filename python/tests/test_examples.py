@@ -57,7 +57,17 @@ def test_messages_reach_redis(
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    command = [str(REDIS), "--port", str(port), "--save", "", "--dir", str(ipc_dir)]
+    command = [
+        str(REDIS),
+        "--port",
+        str(port),
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+        "--dir",
+        str(ipc_dir),
+    ]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as redis:
         try:
             until(lambda: is_open(port))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import resource
 import shutil
 import subprocess
@@ -16,12 +17,27 @@ import pytest
 from anna import Reader, Server, storage
 from cluster import Cluster, on_this_machine
 from daemon import Daemon
+from loopback import confine
 from ports import free_offset
 from tls import authority, certify
 from wire import Raw
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "own_network: runs in a network namespace with only loopback")
+    # Otherwise these programs would ask the cloud's metadata service or a registry of packages.
+    os.environ.update(
+        AWS_EC2_METADATA_DISABLED="true", CARGO_NET_OFFLINE="true", npm_config_offline="true"
+    )
+    raise_file_limit()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    confine(items)
+
+
+def raise_file_limit() -> None:
     """Raise the limit of open files. libzmq ends the whole process when it has no descriptor left."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = 65_536 if hard == resource.RLIM_INFINITY else min(hard, 65_536)

@@ -33,7 +33,8 @@ class Redis:
     def start(self, *, plain: bool = True) -> Redis:
         """Start the server, also after it was killed."""
         port = ["--port", str(self.port)] if plain else ["--port", "0", "--tls-port", str(self.port)]
-        arguments: Sequence[str] = [str(self.file), *port, "--dir", str(self.place), *self.options]
+        where = [*port, "--bind", "127.0.0.1", "--dir", str(self.place)]
+        arguments: Sequence[str] = [str(self.file), *where, *self.options]
         self.process = subprocess.Popen(
             ["redis-server", *arguments], stdout=(self.place / "log").open("ab")
         )

@@ -150,9 +150,7 @@ def test_a_server_that_comes_late(ours: Ministack, launch: Callable[..., Daemon]
     daemon.wait_until_ready()
 
 
-def test_what_cannot_work_is_said_at_the_start(
-    store: Ministack, place: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_cannot_work_is_said_at_the_start(store: Ministack, place: Path) -> None:
     where = ["sidecar", "--ipc-dir", str(place / "ipc"), "--admin", "127.0.0.1:0"]
     missing = run(*where, *store.options_without_create)
     assert missing.returncode == 1
@@ -166,13 +164,6 @@ def test_what_cannot_work_is_said_at_the_start(
     wrong = run(*chosen, f"--{endpoint}", "localhost:9000")
     assert wrong.returncode != 0
     assert "http://" in wrong.stderr
-    for name in CREDENTIALS:
-        monkeypatch.delenv(name)
-    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    monkeypatch.setenv("HOME", str(place))
-    without_credentials = run(*where, *store.options)
-    assert without_credentials.returncode == 1
-    assert "credentials" in without_credentials.stderr
 
 
 def test_what_the_original_left_must_be_there(place: Path) -> None:

@@ -14,6 +14,7 @@ from aft._wire import anna_pb2 as anna
 
 from anna import IP, Reader, Server, cpu_seconds, ours, storage
 from daemon import Daemon, until
+from loopback import UNRESOLVABLE
 from wire import ABORTED, COMMITTED, RUNNING, Raw, tag
 from workload import Workload
 
@@ -346,7 +347,7 @@ def test_routing_may_be_called_by_name(
 ) -> None:
     port = server.routing.rpartition(":")[2]
     # Names are resolved in the background, so an unknown name delays nothing.
-    routing = f"unknown.invalid:{port},localhost:{port}"
+    routing = f"{UNRESOLVABLE}:{port},localhost:{port}"
     options = ("--storage", "anna", "--anna-routing", routing, "--ip", IP)
     with Raw(start(*options).ipc) as raw:
         raw.write({f"{prefix}k": b"v"})

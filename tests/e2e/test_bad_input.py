@@ -73,7 +73,7 @@ def whole_request(raw: Raw, kind: str) -> bytes:
     if kind == "commit":
         return raw.commit_request("some-id")
     if kind == "continue":
-        return raw.go_on_request("some-id", "10.9.8.7")
+        return raw.go_on_request("some-id", "127.255.8.7")
     keys = raw.request(kind, None)
     for number in range(3):
         keys.tuples.add(key=f"k{number}", lattice_type=anna.LWW, payload=lww(b"v"))

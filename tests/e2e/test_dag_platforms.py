@@ -38,7 +38,14 @@ def show(name: str, daemon: Daemon, *arguments: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "needs"), [("processes", "aft"), ("lambda", "aft"), ("dask", "distributed"), ("ray", "ray")]
+    ("name", "needs"),
+    [
+        ("processes", "aft"),
+        ("lambda", "aft"),
+        ("dask", "distributed"),
+        # Ray listens on all addresses, and reports its use.
+        pytest.param("ray", "ray", marks=pytest.mark.own_network),
+    ],
 )
 def test_example(name: str, needs: str, daemon: Daemon) -> None:
     pytest.importorskip(needs)
@@ -117,6 +124,7 @@ def test_dask_outlasts_a_death(outlast: Outlast, place: Path) -> None:
         outlast(importlib.import_module("aft.dag.dask").Dask(client))
 
 
+@pytest.mark.own_network
 def test_ray_outlasts_a_death(outlast: Outlast) -> None:
     ray = pytest.importorskip("ray")
     with ray.init(num_cpus=2, include_dashboard=False):

@@ -73,6 +73,7 @@ def refused(client: Grpc) -> grpc.StatusCode:
     return error.value.code()
 
 
+@pytest.mark.own_network
 def test_only_clients_with_a_certificate_and_a_token_come_in(
     certificates: Path, start: Callable[..., Daemon]
 ) -> None:
@@ -105,6 +106,7 @@ def test_only_clients_with_a_certificate_and_a_token_come_in(
     until(is_renewed)
 
 
+@pytest.mark.own_network
 def test_a_port_for_other_machines_needs_a_proof(launch: Callable[..., Daemon]) -> None:
     daemon = launch("--storage", "memory", "--grpc=0.0.0.0:0")
     assert daemon.process.wait(10) == 64

@@ -25,6 +25,7 @@ from aft._wire import anna_pb2 as anna
 from anna import ours
 from cluster import Node, at, on_this_machine
 from daemon import Daemon, Served, run, until
+from loopback import UNRESOLVABLE
 from ministack import CREDENTIALS, S3, DynamoDb
 from redis_server import Redis
 
@@ -250,10 +251,10 @@ def test_garbage_does_no_harm(manager: Manager, join: Callable[..., Node]) -> No
         asker.send_multipart([rng.randbytes(rng.randrange(20)) or b"x" for _ in range(round_ % 5 + 1)])
         teller.send(rng.randbytes(rng.randrange(200)))
     teller.send_multipart([b"two", b"frames"])
-    for origin in ("somebody", "10.0.0.1:99999", "\0", "x" * 10_000):
+    for origin in ("somebody", "127.255.0.1:99999", "\0", "x" * 10_000):
         teller.send(aft.TransactionList(origin=origin, first=1).SerializeToString())
     record = aft.TransactionRecord(id="no id", timestamp=-1, writeSet=["", "a" * 100_000])
-    teller.send(aft.TransactionList(records=[record], origin="10.0.0.1").SerializeToString())
+    teller.send(aft.TransactionList(records=[record], origin="127.255.0.1").SerializeToString())
     for port in (MEMBERS, GOSSIP):
         garbage_over_tcp(manager.name, port, rng)
     # Some clients ask and do not wait for the answer.
@@ -273,7 +274,7 @@ def test_the_originals_lists_are_no_heartbeats(manager: Manager) -> None:
         id="5c0b5a2e-7a4b-4f34-9c38-0c0ee7ff7f3b",
         timestamp=time.time_ns(),
         status=aft.COMMITTED,
-        replicaId="10.0.0.1",
+        replicaId="127.255.0.1",
         writeSet=["k"],
     )
     teller = manager.socket(zmq.PUSH, GOSSIP)
@@ -361,7 +362,7 @@ def test_names_are_resolved(node: Callable[..., Node], names: Iterator[str]) -> 
     assert len(members(second)) == 2, "the members are the named and the resolved nodes together"
     own = node("--dns", name := next(names), name=name)
     assert members(own) == []
-    lost = node("--dns", "no-such-name.invalid", "--peer", first.name)
+    lost = node("--dns", UNRESOLVABLE, "--peer", first.name)
     until(lambda: "does not resolve" in lost.daemon.logged())
     assert members(lost) == [first.name]
     lost.raw.write({"k": b"v"})
@@ -369,9 +370,9 @@ def test_names_are_resolved(node: Callable[..., Node], names: Iterator[str]) -> 
 
 
 def test_the_peers_are_read_again(node: Callable[..., Node], place: Path, names: Iterator[str]) -> None:
-    first = node("--peer", "10.255.255.1")
+    first = node("--peer", "127.255.0.1")
     file = place / "aft.toml"
-    file.write_text('peer = "10.255.255.1"\n')
+    file.write_text('peer = "127.255.0.1"\n')
     one = node("--config", str(file))
 
     def reload(text: str, logged: str) -> None:
@@ -415,7 +416,7 @@ def test_peers_that_come_too_late_are_said_to(serve: Callable[..., Daemon], plac
     file = place / "aft.toml"
     file.write_text("")
     daemon = serve("--config", str(file))
-    file.write_text('peer = "10.0.0.1"\n')
+    file.write_text('peer = "127.255.0.1"\n')
     os.kill(daemon.process.pid, signal.SIGHUP)
     until(lambda: "a restart is needed for the first peers" in daemon.logged())
     assert daemon.terminate() == 0
@@ -427,11 +428,11 @@ def test_a_store_of_its_own_has_no_other_nodes(
 ) -> None:
     """Otherwise the other nodes would delete versions that they take for superseded."""
     for option in ("--peer", "--manager", "--dns"):
-        refused = run("sidecar", "--storage", storage, option, "10.0.0.1")
+        refused = run("sidecar", "--storage", storage, option, "127.255.0.1")
         assert refused.returncode == 64
         assert option in refused.stderr
         name = "AFT_" + option.strip("-").upper()
-        assert run("sidecar", "--storage", storage, **{name: "10.0.0.1"}).returncode == 64
+        assert run("sidecar", "--storage", storage, **{name: "127.255.0.1"}).returncode == 64
     file = place / "aft.toml"
     file.write_text("")
     daemon = start("--storage", storage, "--config", str(file))
@@ -439,7 +440,7 @@ def test_a_store_of_its_own_has_no_other_nodes(
     def refusals() -> int:
         return daemon.logged().count("the peers stay as they were")
 
-    lines = ('peer = "10.0.0.1"\n', 'manager = "10.0.0.1"\n', 'dns = "nodes"\n')
+    lines = ('peer = "127.255.0.1"\n', 'manager = "127.255.0.1"\n', 'dns = "nodes"\n')
     for number, line in enumerate(lines):
         file.write_text(line)
         os.kill(daemon.process.pid, signal.SIGHUP)
@@ -494,7 +495,7 @@ def test_options_that_are_the_sidecars_do_no_harm(
     name = next(names)
     monkeypatch.setenv("AFT_MANAGER", name)
     file = place / "aft.toml"
-    file.write_text(f'manager = "{name}"\npeer = "10.0.0.1"\nipc-dir = "/tmp/one"\n')
+    file.write_text(f'manager = "{name}"\npeer = "127.255.0.1"\nipc-dir = "/tmp/one"\n')
     process = Served(place / "managerlog", ("manager", *at(name), "--config", str(file)))
     try:
         process.wait_until_ready()

@@ -25,6 +25,8 @@ AXE = Path(os.environ.get("AFT_TEST_AXE") or Path(__file__).parents[2] / "target
 QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-quic"]
 PATIENCE_MS = 90_000
 expect.set_options(timeout=PATIENCE_MS)
+# Chromium calls other machines in spite of `QUIET`.
+pytestmark = pytest.mark.own_network
 
 
 @pytest.fixture

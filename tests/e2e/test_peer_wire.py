@@ -145,7 +145,7 @@ def garbage(tid: str, reply_to: str) -> Iterator[bytes]:
     """Noise, and every kind of message with noise in it."""
     dice = random.Random(1)
     record = aft.TransactionRecord(id=tid, writeSet=["k", ""], status=COMMITTED, timestamp=2**62)
-    visit = aft.Visit(node="10.0.0.1", incarnation="x", steps=2**63, puts=2**63)
+    visit = aft.Visit(node="127.255.0.1", incarnation="x", steps=2**63, puts=2**63)
     record.visited.append(visit)
     record.held.add(key="k", visit=77, depth=2**31)
     record.reads.add(key="k", commit=99)
@@ -154,7 +154,7 @@ def garbage(tid: str, reply_to: str) -> Iterator[bytes]:
         record,
         aft.TransactionList(records=[record], origin="x", incarnation="y", first=9, last=3),
         aft.TransactionList(records=[record], origin="~", first=0, last=2**64 - 1),
-        aft.TransactionList(origin="10.0.0.1", incarnation="y", first=1, last=2**64 - 1, resend=True),
+        aft.TransactionList(origin="127.255.0.1", incarnation="y", first=1, last=2**64 - 1, resend=True),
         aft.AftQuery(key="", tid=tid, responseAddress=reply_to),
         aft.AftQuery(key="k", tid="", responseAddress="nonsense"),
         aft.AftQuery(key="k", tid=tid, responseAddress="ipc:///tmp/somewhere"),

@@ -450,6 +450,6 @@ def test_continue_from_this_node_and_from_nowhere(raw: Raw) -> None:
     tid = raw.start().id
     assert raw.go_on("unknown", "127.0.0.1"), "the answer gives the reason"
     assert raw.go_on(tid, "127.0.0.1") == ""
-    assert "10.9.8.7" in raw.go_on(tid, "10.9.8.7")
+    assert "127.255.8.7" in raw.go_on(tid, "127.255.8.7")
     raw.put({"k": b"v"}, tid)
     assert raw.commit(tid).status == COMMITTED

@@ -140,6 +140,7 @@ def status_of(daemon: Served, path: str, name: str = "") -> int:
 
 
 @pytest.mark.parametrize("kind", ["sidecar", "manager", "lb"])
+@pytest.mark.own_network
 def test_other_machines_see_only_probes_and_metrics_without_a_token(
     place: Path, tokens: str, kind: str
 ) -> None:
