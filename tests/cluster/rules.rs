@@ -1,5 +1,4 @@
-//! Rules that only a certain schedule can show as broken. Random schedules rarely do. For each rule, a patch
-//! in `tests/mutants` breaks it on purpose.
+//! Rules that only a certain schedule can show as broken. Random schedules rarely do.
 
 use std::time::Duration;
 
