@@ -1,8 +1,12 @@
 # Daily commands; `just --list` shows them.
 
-# Run all tests
-test:
-    scripts/test
+# Run the tests; `just test --all` adds those with Chromium, Node.js, Go and Java
+test *options:
+    scripts/test {{options}}
+
+# Run all linters and type checkers
+lint:
+    scripts/lint
 
 # Everything CI runs
 ci:
@@ -11,7 +15,7 @@ ci:
 # Format Rust and Python
 fmt:
     cargo fmt
-    target/venv/bin/ruff format python tests/e2e scripts
+    scripts/check-files --list --only format | cut -d ' ' -f 2- | xargs target/venv/bin/ruff format
 
 # Run the simulator over many seeds
 sim seeds="10000":

@@ -23,22 +23,54 @@ fi
 
 say() { printf '\n== %s\n' "$*"; }
 
+log_of() { echo "$logs/${1//[^A-Za-z0-9]/-}.log"; }
+
 # step NAME COMMAND...: runs a step, keeps what it prints, and goes on if it fails. `finish` tells.
 step() {
-    local name=$1 log began=$SECONDS
+    local name=$1 log began=$SECONDS status=0
     shift
     mkdir -p "$logs"
-    log=$logs/${name//[^A-Za-z0-9]/-}.log
+    log=$(log_of "$name")
     say "$name: $*"
-    if ! "$@" 2>&1 | tee "$log"; then
+    "$@" 2>&1 | tee "$log" || status=$?
+    record "$name" "$status" "$began"
+}
+
+# meanwhile NAME COMMAND...: begins a step in the background, one at a time. `await` waits for it, and shows its log.
+meanwhile() {
+    background=$1 background_began=$SECONDS
+    shift
+    mkdir -p "$logs"
+    say "$background, in the background: $*"
+    # A process group of its own lets the script end all processes of the step.
+    set -m
+    "$@" >"$(log_of "$background")" 2>&1 </dev/null &
+    background_group=$!
+    set +m
+    trap 'kill -- "-$background_group" 2>/dev/null || true' EXIT
+}
+
+await() {
+    local status=0
+    say "$background: waiting for the end"
+    wait "$background_group" || status=$?
+    trap - EXIT
+    cat "$(log_of "$background")"
+    record "$background" "$status" "$background_began"
+}
+
+# record NAME STATUS BEGAN: notes for `finish` how a step ended.
+record() {
+    local name=$1 status=$2 began=$3 log line
+    log=$(log_of "$name")
+    if [ "$status" -ne 0 ]; then
         failed+=("$name")
         closing+=("$name: FAILED, see $log")
     fi
     # The lines with which test runners end, but not those of runs without tests.
-    local line
     while IFS= read -r line; do
         closing+=("$name: $line")
-    done < <(grep -aE '^ *Summary \[|^test result: |^(=+ )?[0-9]+ (passed|failed|error|skipped).* in [0-9.]+s' \
+    done < <(grep -aE '^test result: |^(=+ )?[0-9]+ (passed|failed|error|skipped).* in [0-9.]+s' \
         "$log" | grep -av ' 0 passed; 0 failed')
     closing+=("$name: $((SECONDS - began)) s")
 }
@@ -46,7 +78,7 @@ step() {
 # Prints how the steps ended; fails if one of them did.
 finish() {
     say "$1"
-    printf '%s\n' "${closing[@]}"
+    printf '%s\n' "${closing[@]}" "In all: $SECONDS s"
     if [ ${#failed[@]} -gt 0 ]; then
         printf '\n%s failed: %s\n' "$1" "$(IFS=,; echo "${failed[*]}")"
         return 1
@@ -95,7 +127,7 @@ need_tools() {
     need_packages g++
 }
 
-# Makes a virtual environment with the Python client; an argument names extra requirements.
+# Makes a virtual environment with the Python client. The first argument names its extras; the others go to pip.
 need_python() {
     # An environment made by another Python, or for another folder, does not work.
     # A patch of Python does not count: the installation of python3-venv below may bring one.
@@ -110,8 +142,11 @@ need_python() {
         printf '%s\n' "$made_for" >"$venv/made-for"
     fi
     say "Installing the Python client and what it needs into $venv (pip)"
-    "$venv/bin/pip" install -q --disable-pip-version-check -e "$root/python${1:-}"
+    pip_install -e "$root/python${1:-}" "${@:2}"
 }
+
+# Python compiles the few modules that are used. pip would compile all of them.
+pip_install() { "$venv/bin/pip" install -q --disable-pip-version-check --no-compile "$@"; }
 
 # The Python and the libraries of Cloudburst's images, if this machine has that Python. Tests do without it otherwise.
 want_python36() {
@@ -127,34 +162,32 @@ want_python36() {
     say "No usable Python 3.6: the tests of Cloudburst run under the newer Python only"
 }
 
-# The server that tests of the stores in DynamoDB and S3 use.
-need_dynamodb_server() {
-    say "Installing ministack (a server of DynamoDB and S3 for tests) into $venv (pip)"
-    "$venv/bin/pip" install -q --disable-pip-version-check 'ministack==1.5.*'
+# The client with all that tests import or start: ministack serves DynamoDB and S3, and schemathesis tests the HTTP interface.
+need_python_for_tests() {
+    need_python '[dev,checks,release]' 'ministack==1.5.*' 'schemathesis==4.32.*' 'opentelemetry-proto>=1.25' \
+        -r "$root/scripts/bench/requirements.txt"
 }
 
-# What the examples in Node.js, Go and Java need. Without these packages, their tests are skipped.
+# Builds the examples in Node.js, Go and Java. Their tests reach no registry of packages.
 need_grpc_examples() {
-    local packages=(golang-github-golang-protobuf-1-5-dev golang-google-grpc-dev protoc-gen-go protoc-gen-go-grpc
+    local language packages=(golang-github-golang-protobuf-1-5-dev golang-google-grpc-dev protoc-gen-go protoc-gen-go-grpc
         protobuf-compiler-grpc-java-plugin libgrpc-java libprotobuf-java libnetty-java libguava-java libperfmark-java
         libgeronimo-annotation-1.3-spec-java)
     command -v npm >/dev/null || packages+=(npm)
     command -v go >/dev/null || packages+=(golang-go)
     command -v javac >/dev/null || packages+=(default-jdk-headless)
     need_packages "${packages[@]}" || echo "warning: the examples in examples/grpc may not be tested" >&2
+    for language in node go java; do
+        step "Example in $language" "$root/examples/grpc/run" "$language"
+    done
 }
 
-# The tester of the HTTP interface, the driver of a browser, the messages of OTLP, and the library that draws the figures.
-need_test_tools() {
-    say "Installing schemathesis, playwright, opentelemetry-proto and matplotlib into $venv (pip)"
-    "$venv/bin/pip" install -q --disable-pip-version-check 'schemathesis==4.32.*' 'playwright>=1.48' 'opentelemetry-proto>=1.25' \
-        -r "$root/scripts/bench/requirements.txt"
-}
-
-# Chromium and the checker of accessibility, for the tests of the admin page. Ubuntu has Chromium only as a snap, and
-# these tests are skipped there unless the machine has a program `chromium`.
+# Chromium, its driver and the checker of accessibility, for the tests of the admin page. Ubuntu has Chromium only as a
+# snap: there the machine must have a program `chromium`.
 need_browser() {
     local axe=axe-core-4.14.1
+    say "Installing playwright into $venv (pip)"
+    pip_install 'playwright>=1.48'
     if ! command -v chromium >/dev/null && grep -qx ID=debian /etc/os-release; then need_packages chromium; fi
     if [ -f "$target/axe-core/axe.min.js" ] || ! command -v npm >/dev/null; then return; fi
     say "Unpacking $axe into $target (npm)"
@@ -200,17 +233,16 @@ need_postgres() {
     postgres --version >/dev/null
 }
 
-# kubectl and promtool for the tests of cluster/, and the tools that make packages. The package of Prometheus would also
-# start a service, and that of kubectl may conflict with another kubectl. So their files only go into the target directory.
+# kubectl and promtool for the tests of cluster/. The package of Prometheus would also start a service, and that of
+# kubectl may conflict with another kubectl. So their files only go into the target directory.
 need_cluster_tools() {
     local pair package program
-    need_packages binutils dpkg-dev iproute2
     mkdir -p "$target/bin"
     for pair in kubernetes-client:kubectl prometheus:promtool; do
         package=${pair%:*} program=${pair#*:}
         if [ -x "$target/bin/$program" ]; then continue; fi
         say "Unpacking $program of $package into $target/bin (apt)"
-        # Ubuntu has no kubernetes-client. Tests then use the kubectl of the machine, or are skipped.
+        # Ubuntu has no kubernetes-client. Tests then use the kubectl of the machine.
         (
             cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq "$package" &&
                 dpkg -x "$package"_*.deb . && mv "usr/bin/$program" "$target/bin"

@@ -24,10 +24,25 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v7.0.1
+        with:
+          # Tests take the clients of earlier releases from the history.
+          fetch-depth: 0
       - run: rustup toolchain install stable --profile default && rustup default stable
       - run: .ci/run
 
-  # The job above tests the client with the real sidecar, on one version of Python.
+  upgrade:
+    name: Nodes of the previous release
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7.0.1
+        with:
+          fetch-depth: 0
+      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - run: scripts/test-upgrade
+
+  # The job `ci` tests the client with the real sidecar, on one version of Python.
   pythons:
     name: Python ${{ matrix.python }}
     if: github.event_name != 'schedule'

@@ -21,7 +21,7 @@ Object: TypeAlias = dict[str, Any]
 
 def program(name: str) -> str:
     """The path of an outside program. The test is skipped without it."""
-    return shutil.which(name) or pytest.skip(f"{name} is not installed; scripts/test provides it")
+    return shutil.which(name) or pytest.skip(f"{name} is not installed; scripts/test --all provides it")
 
 
 def parse(text: str) -> list[Object]:

@@ -69,7 +69,7 @@ def panel(page: Page, title: str) -> Locator:
 
 def check_accessibility(page: Page) -> None:
     if not AXE.exists():
-        pytest.skip("needs axe-core: scripts/test gets it")
+        pytest.skip("needs axe-core: scripts/test --all gets it")
     page.evaluate(AXE.read_text())
     found = page.evaluate("axe.run().then(({violations}) => violations)")
     assert [(one["id"], one["nodes"][0]["html"]) for one in found] == []

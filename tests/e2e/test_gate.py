@@ -1,0 +1,116 @@
+"""The scripts that keep a skipped test or an unchecked file from passing CI."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+ALLOWED = """
+[Known]
+tests = test_some::test_known store::known
+says = no server
+
+[Not installed by default]
+tests = test_some::test_rare
+says = no tool
+scope = default
+"""
+SKIPPING = """
+import pytest
+def test_known(): pytest.skip("no server")
+def test_rare(): pytest.skip("no tool")
+def test_other(): pytest.skip("no server")
+@pytest.mark.xfail
+def test_expected(): assert False
+"""
+OF_CARGO = """
+test store::passes ... ok
+test store::slow ... ignored, takes long
+test src/lib.rs - example (line 3) ... ignored
+---- store::known stdout ----
+skipped: no server
+---- store::returns stdout ----
+skipped: no server
+"""
+
+
+@pytest.fixture
+def project(place):
+    """A repository that has only the scripts under test."""
+    for folder in ("scripts", "tests"):
+        (place / folder).mkdir()
+    for name in ("check-skips", "check-files"):
+        shutil.copy(ROOT / "scripts" / name, place / "scripts")
+    (place / "tests/allowed-skips.ini").write_text(ALLOWED)
+    (place / "scripts/unchecked.txt").write_text("scripts/check-* ruff format mypy\n")
+    subprocess.run(["git", "init", "--quiet"], cwd=place, check=True)
+    return place
+
+
+def python(project, *arguments):
+    command = [sys.executable, *arguments]
+    return subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
+
+
+def unlisted(project, *arguments):
+    ended = python(project, "scripts/check-skips", *arguments)
+    names = [line.split(": ")[1] for line in ended.stdout.splitlines() if line.startswith("not in")]
+    assert ended.returncode == bool(names), ended.stderr
+    return names
+
+
+def test_skips_of_pytest_need_an_entry(project):
+    (project / "test_some.py").write_text(SKIPPING)
+    (project / "test_module.py").write_text("import pytest\npytest.importorskip('missing')")
+    assert python(project, "-m", "pytest", "-n1", "--junitxml=report.xml").returncode == 0
+    always = ["test_module", "test_some::test_expected", "test_some::test_other"]
+    assert unlisted(project, "--scope=default", "report.xml") == always
+    assert unlisted(project, "report.xml") == [*always, "test_some::test_rare"]
+
+
+def test_skips_of_cargo_need_an_entry_with_their_reason(project):
+    (project / "log").write_text(OF_CARGO)
+    assert unlisted(project, "log") == ["src/lib.rs - example (line 3)", "store::returns", "store::slow"]
+    for reason, names in (("no server", []), ("too slow", ["store::known"])):
+        (project / "log").write_text(f"---- store::known stdout ----\nskipped: {reason}\n")
+        assert unlisted(project, "log") == names
+
+
+def test_new_files_are_found_by_extension_and_first_line(project):
+    files = {
+        "tool": "#!/usr/bin/env python3",
+        "run": "#!/bin/sh",
+        "common.sh": "",
+        "main.rs": "",
+        "tests/test_new.py": "",
+        "notes.txt": "python",
+    }
+    for name, text in files.items():
+        (project / name).write_text(text)
+    assert python(project, "scripts/check-files", "--list").stdout.splitlines() == [
+        "rustfmt main.rs",
+        "shellcheck common.sh",
+        "shellcheck run",
+        "ruff tests/test_new.py",
+        "ruff tool",
+        "format tests/test_new.py",
+        "format tool",
+        "mypy tool",
+    ]
+
+
+def test_a_finding_fails_the_check(project):
+    for text, status in (("print(unknown)\n", 1), ("print(1)\n", 0)):
+        (project / "new.py").write_text(text)
+        assert python(project, "scripts/check-files", "--only=ruff").returncode == status
+
+
+def test_an_exemption_without_a_file_is_refused(project):
+    (project / "scripts/unchecked.txt").write_text("gone.py mypy\n")
+    ended = python(project, "scripts/check-files", "--list")
+    assert (ended.returncode, "gone.py" in ended.stderr) == (1, True)
