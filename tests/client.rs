@@ -155,6 +155,32 @@ async fn a_fenced_attempt_learns_that_another_one_took_effect() {
 }
 
 #[tokio::test]
+async fn a_put_without_a_transaction_tells_its_commit() {
+    for (_sidecar, client) in both_ways() {
+        let changes = vec![("key".to_owned(), Change::Value("value".into()))];
+        let token = client.put_for_token(None, changes).await.unwrap().expect("a token");
+        let found = client.get(None, &["key"]).await.unwrap().remove(0).unwrap();
+        assert_eq!(token.timestamp(), Some(found.timestamp));
+    }
+}
+
+#[tokio::test]
+async fn each_request_after_the_commit_says_that_the_id_has_taken_effect() {
+    for (_sidecar, client) in both_ways() {
+        let transaction = client.begin(&with_id("once")).await.unwrap();
+        transaction.put("key", "value").await.unwrap();
+        let token = transaction.commit().await.unwrap();
+        let scan = Scan { keys_max: 1, ..Scan::default() };
+        let errors = [
+            transaction.get("key").await.unwrap_err(),
+            transaction.put("key", "again").await.unwrap_err(),
+            transaction.scan(&scan).await.unwrap_err(),
+        ];
+        assert_eq!(errors, [(); 3].map(|()| Error::already_committed(token.clone())));
+    }
+}
+
+#[tokio::test]
 async fn a_client_over_grpc_shows_its_token_inside_tls() {
     let place = tempfile::tempdir().unwrap();
     let path = |name: &str| place.path().join(name).display().to_string();

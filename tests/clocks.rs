@@ -99,7 +99,7 @@ impl One {
         let writes = vec![(key(name), Bytes::from_static(b"v").into())];
         self.handle(Event::Put { request_id: RequestId(1), txn: None, writes });
         match self.answers.pop().expect("an answer") {
-            ClientReply::Written(mut results) => results.remove(0),
+            ClientReply::Autocommitted { mut results, .. } => results.remove(0),
             ClientReply::Refused(why) => Err(why),
             answer => panic!("{answer:?}"),
         }

@@ -97,7 +97,7 @@ impl Pair {
         let writes =
             vec![(Key::parse(key).expect("a key"), Bytes::from_static(value.as_bytes()).into())];
         let answer = self.ask(number, |request_id| Event::Put { request_id, txn: None, writes });
-        assert!(matches!(answer, ClientReply::Written(_)), "{answer:?}");
+        assert!(matches!(answer, ClientReply::Autocommitted { .. }), "{answer:?}");
     }
 
     fn read(&mut self, number: usize, key: &str) -> Option<Bytes> {

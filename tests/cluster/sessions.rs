@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use aft_node::{ClientReply, Event, NodeConfig, PeerMessage};
+use aft_core::AttemptId;
+use aft_node::{ClientReply, Event, NodeConfig, PeerMessage, SessionToken};
 
-use super::harness::{Cluster, address, decided, some};
+use super::harness::{Cluster, address, decided, key, some};
 
 /// No gossip arrives, but the token is enough.
 #[test]
@@ -183,4 +184,97 @@ fn a_node_waits_only_once_for_the_log_because_of_a_collected_commit() {
     let txn = cluster.begin_after(0, vec![token]).expect("a start");
     assert_eq!(cluster.go_on(1, &txn, 0), Ok(()));
     assert_eq!(cluster.get(1, &txn, &["k"]), Ok(vec![some("two")]));
+}
+
+fn without_gossip(nodes: usize) -> Cluster {
+    let mut cluster = Cluster::new(nodes);
+    cluster.network(|_, message| !matches!(message, PeerMessage::Commits(_)));
+    cluster
+}
+
+fn cumulative(token: Option<SessionToken>) -> SessionToken {
+    SessionToken { at: SessionToken::CUMULATIVE, ..token.expect("a token") }
+}
+
+/// Begins a transaction on a node that gets one log scan, and no other node gets one.
+fn begin_with_one_scan(cluster: &mut Cluster, node: usize, after: Vec<SessionToken>) -> AttemptId {
+    let start =
+        cluster.send_request(node, |request_id| Event::Start { request_id, id: None, after });
+    scan_once(cluster, node);
+    let ClientReply::Started(txn) = cluster.answer(start) else { panic!("it does not begin") };
+    txn
+}
+
+fn scan_once(cluster: &mut Cluster, node: usize) {
+    let found = cluster.begin_reading(node);
+    cluster.end_reading(node, found);
+    cluster.pass(Duration::from_millis(50));
+}
+
+#[test]
+fn a_put_without_a_transaction_has_a_token() {
+    let mut cluster = without_gossip(2);
+    let writes = vec![(key("k"), bytes::Bytes::from_static(b"v").into())];
+    let put = cluster.send_request(0, |request_id| Event::Put { request_id, txn: None, writes });
+    let ClientReply::Autocommitted { token: Some(token), .. } = cluster.answer(put) else {
+        panic!("no token")
+    };
+    let txn = cluster.begin_after(1, vec![token]).expect("a start");
+    assert_eq!(cluster.get(1, &txn, &["k"]), Ok(vec![some("v")]));
+}
+
+/// The store was restored from a backup that lacks the commits.
+#[test]
+fn tokens_of_lost_commits_are_dropped_after_one_log_scan() {
+    let mut cluster = without_gossip(2);
+    cluster.write(0, &[("k", "kept")]);
+    let lost: Vec<_> = (0..32).filter_map(|_| cluster.write(0, &[("k", "lost")])).collect();
+    lost.iter().for_each(|token| cluster.lose(token));
+    let txn = begin_with_one_scan(&mut cluster, 1, lost.clone());
+    assert_eq!(cluster.get(1, &txn, &["k"]), Ok(vec![some("kept")]));
+    assert!(cluster.begin_after(1, lost).is_some(), "the next start succeeds at once");
+}
+
+#[test]
+fn a_cumulative_token_shows_earlier_commits_on_each_node_of_the_transaction() {
+    let mut cluster = without_gossip(3);
+    cluster.write(0, &[("early", "1")]);
+    let token = cumulative(cluster.write(0, &[("late", "2")]));
+    let txn = cluster.begin_after(0, vec![token.clone()]).expect("a start");
+    for (node, name, value) in [(1, "late", "2"), (2, "early", "1")] {
+        let (moved, upstream) = (txn.clone(), address(node - 1));
+        let asked = cluster.send_request(node, |request_id| Event::Continue {
+            request_id,
+            txn: moved,
+            upstream,
+        });
+        scan_once(&mut cluster, node);
+        assert!(matches!(cluster.answer(asked), ClientReply::Continued));
+        assert_eq!(cluster.get(node, &txn, &[name]), Ok(vec![some(value)]));
+    }
+    assert!(cluster.begin_after(2, vec![token]).is_some(), "a node waits only once");
+}
+
+#[test]
+fn a_cumulative_token_needs_no_log_scan_after_gossip() {
+    let mut cluster = Cluster::new(2);
+    cluster.write(0, &[("early", "1")]);
+    let token = cumulative(cluster.write(0, &[("late", "2")]));
+    cluster.settle();
+    let txn = cluster.begin_after(1, vec![token]).expect("a start");
+    assert_eq!(cluster.get(1, &txn, &["early"]), Ok(vec![some("1")]));
+}
+
+/// Gossip first reaches the node with the second commit.
+#[test]
+fn a_cumulative_token_shows_commits_from_before_the_first_gossip() {
+    let mut cluster = without_gossip(2);
+    cluster.restart(1);
+    cluster.write(0, &[("early", "1")]);
+    cluster.settle();
+    cluster.network(|_, _| true);
+    let token = cumulative(cluster.write(0, &[("late", "2")]));
+    cluster.settle();
+    let txn = begin_with_one_scan(&mut cluster, 1, vec![token]);
+    assert_eq!(cluster.get(1, &txn, &["early"]), Ok(vec![some("1")]));
 }

@@ -1,4 +1,4 @@
-//! An outcome that a node has reported is never taken back, on any node.
+//! A stored outcome that a node has reported is never taken back, on any node.
 
 use std::time::Duration;
 
@@ -59,7 +59,8 @@ fn a_commit_without_writes_under_a_chosen_id_stays() {
     }
 }
 
-/// The same under an id that the node made costs no write. A node that is asked later does not say ABORTED.
+/// The same under an id that the node made costs no write. A node that is asked later says ABORTED, because
+/// it cannot tell the attempt from a lost one.
 #[test]
 fn a_commit_without_writes_under_a_generated_id_leaves_no_trace() {
     for aborts in [false, true] {
@@ -76,14 +77,28 @@ fn a_commit_without_writes_under_a_generated_id_leaves_no_trace() {
                 true => cluster.abort_answer(node, &txn),
                 false => cluster.commit_naming(node, &txn, &[]),
             };
-            assert_eq!(why(&answer), Some(&Refusal::NothingKnown), "node {node}: {answer:?}");
+            assert_eq!(decided(&answer), Some(false), "node {node}: {answer:?}");
         }
     }
 }
 
-/// The transaction continues on B and commits there. No later message from B reaches A.
+/// Clients repeat a commit until it has an outcome, and run the transaction again only after ABORTED.
 #[test]
-fn an_upstream_node_does_not_report_aborted_for_a_migrated_transaction() {
+fn the_commit_of_a_lost_attempt_is_aborted() {
+    let mut cluster = Cluster::new(2);
+    let txn = cluster.begin(0);
+    assert!(cluster.put(0, &txn, "k", "lost"));
+    cluster.kill(0);
+    cluster.restart(0);
+    for node in [0, 1, 0] {
+        assert_eq!(cluster.commit(node, &txn), Some(false), "node {node}");
+        assert_eq!(cluster.read(node, "k"), None);
+    }
+}
+
+/// The transaction continues on B and commits there without writes. No later message from B reaches A.
+#[test]
+fn an_upstream_node_does_not_claim_to_know_why_a_migrated_transaction_ended() {
     let mut cluster = Cluster::new(2);
     let txn = cluster.begin(0);
     assert_eq!(cluster.get(0, &txn, &["k"]), Ok(vec![None]));
@@ -92,7 +107,8 @@ fn an_upstream_node_does_not_report_aborted_for_a_migrated_transaction() {
     assert_eq!(cluster.commit(1, &txn), Some(true));
     cluster.kill(1);
     let answer = cluster.commit_naming(0, &txn, &[]);
-    assert_eq!(why(&answer), Some(&Refusal::NothingKnown), "{answer:?}");
+    let ClientReply::Decided { committed: false, why, .. } = answer else { panic!("{answer:?}") };
+    assert_eq!(why, Some(Refusal::NothingKnown));
 }
 
 /// A retry runs on A, and B settles the same id as aborted. A client that asks A about the earlier attempt

@@ -8,6 +8,9 @@ use bytes::Bytes;
 use crate::ids::{SUCCESSORS_MAX, new_id, successor};
 use crate::{Client, Error, Isolation, Limits, SessionToken};
 
+/// The most session tokens that a sidecar takes in a start.
+const TOKENS_MAX: usize = 1_024;
+
 /// The reply to a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Started {
@@ -86,9 +89,26 @@ pub struct Scan {
 }
 
 impl Client {
-    /// Begins a transaction. With an id, this is an attempt at the id. The transaction reads the commits `after` or newer
-    /// versions.
+    /// Begins a transaction. With an id, this is an attempt at the id. The transaction reads the commits `after` and the
+    /// earlier commits of this client, or newer versions.
     pub async fn start(&self, id: Option<&str>, after: &[SessionToken]) -> Result<Started, Error> {
+        let mut tokens = after.to_vec();
+        if let Some(session) = &self.session {
+            let room = TOKENS_MAX.saturating_sub(after.len());
+            tokens.extend(session.lock().tokens().take(room).cloned());
+        }
+        let started = self.start_as_owner(id, &tokens).await?;
+        if let Started::Committed { token, .. } = &started {
+            self.add_to_session(token.as_ref());
+        }
+        Ok(started)
+    }
+
+    async fn start_as_owner(
+        &self,
+        id: Option<&str>,
+        after: &[SessionToken],
+    ) -> Result<Started, Error> {
         let Some(owner) = &self.owner else { return self.way.start(id, after).await };
         // An id that the node generates would belong to no owner.
         let id = id.map_or_else(new_id, |id| Ok(id.to_owned()))?;
@@ -118,15 +138,26 @@ impl Client {
     pub async fn put(
         &self,
         attempt: Option<&str>,
-        mut changes: Vec<(String, Change)>,
+        changes: Vec<(String, Change)>,
     ) -> Result<(), Error> {
+        self.put_for_token(attempt, changes).await.map(drop)
+    }
+
+    /// Like [`put`](Self::put). Outside of a transaction, returns the session token of the commit if the sidecar tells it.
+    pub async fn put_for_token(
+        &self,
+        attempt: Option<&str>,
+        mut changes: Vec<(String, Change)>,
+    ) -> Result<Option<SessionToken>, Error> {
         let attempt = attempt.map(|attempt| self.stored(attempt)).transpose()?;
         for (key, _) in &mut changes {
             if let Some(stored) = self.owner.as_ref().and_then(|owner| owner.stored_key(key)) {
                 *key = stored;
             }
         }
-        self.way.put(attempt.as_deref(), changes).await
+        let token = self.way.put(attempt.as_deref(), changes).await?;
+        self.add_to_session(token.as_ref());
+        Ok(token)
     }
 
     /// Lists keys, in a transaction or as a transaction of its own.
@@ -150,6 +181,7 @@ impl Client {
         isolation: Isolation,
     ) -> Result<Option<SessionToken>, Error> {
         let token = self.way.commit(&self.stored(attempt)?, branches, isolation).await?;
+        self.add_to_session(token.as_ref());
         if token.as_ref().is_some_and(|token| token.is_of_another_attempt(attempt)) {
             return Err(Error::already_committed(token));
         }
@@ -158,7 +190,7 @@ impl Client {
 
     /// Aborts an attempt. It may have committed before: the outcome tells.
     pub async fn abort(&self, attempt: &str) -> Result<Outcome, Error> {
-        self.way.abort(&self.stored(attempt)?).await
+        self.way.abort(&self.stored(attempt)?).await.inspect(|outcome| self.learn(outcome))
     }
 
     /// Aborts an attempt without waiting for the reply.
@@ -171,7 +203,7 @@ impl Client {
     /// Finds out whether the work under a transaction id has taken effect, also under a successor of the id. An id without
     /// an outcome becomes aborted, unless a node still works on it.
     pub async fn outcome(&self, id: &str) -> Result<Outcome, Error> {
-        match self.way.decide(&self.stored_id(id)?).await? {
+        match self.way.decide(&self.stored_id(id)?).await.inspect(|outcome| self.learn(outcome))? {
             Outcome::Aborted => Ok(self.peek(&successor(id)).await?.unwrap_or(Outcome::Aborted)),
             committed => Ok(committed),
         }
@@ -183,7 +215,7 @@ impl Client {
         for _ in 0..SUCCESSORS_MAX {
             match self.way.peek(&self.stored_id(&id)?).await? {
                 Some(Outcome::Aborted) => id = successor(&id),
-                found => return Ok(found),
+                found => return Ok(found.inspect(|outcome| self.learn(outcome))),
             }
         }
         Ok(Some(Outcome::Aborted))
@@ -192,6 +224,18 @@ impl Client {
     /// Asks what the sidecar and its store can do.
     pub async fn limits(&self) -> Result<Limits, Error> {
         self.way.limits().await
+    }
+
+    fn learn(&self, outcome: &Outcome) {
+        if let Outcome::Committed(token) = outcome {
+            self.add_to_session(token.as_ref());
+        }
+    }
+
+    fn add_to_session(&self, commit: Option<&SessionToken>) {
+        if let Some((session, commit)) = self.session.as_ref().zip(commit) {
+            session.lock().add(commit);
+        }
     }
 
     /// The attempt id as the node knows it.

@@ -110,12 +110,12 @@ impl Way for Socket {
         &self,
         attempt: Option<&str>,
         changes: Vec<(String, Change)>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<SessionToken>, Error> {
         let tuples = changes.into_iter().map(|(key, change)| tuple(key, change)).collect();
         let reply = self.keys(Kind::Put, attempt, tuples).await?;
         match reply.tuples.iter().map(KeyTuple::error).find(|error| *error != AnnaError::NoError) {
             Some(error) => Err(refused(error, reply.detail)),
-            None => Ok(()),
+            None => Ok(SessionToken::of(&reply.token)),
         }
     }
 

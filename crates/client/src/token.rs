@@ -9,6 +9,11 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use prost::Message;
 
+/// The timestamp in the token of a commit without writes.
+const NO_WRITES: u64 = 1;
+/// The timestamp in a cumulative token: see `docs/calls.md`.
+const CUMULATIVE: u64 = 2;
+
 /// Names a commit. A transaction that starts with the token reads this commit or newer versions, on any node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionToken(Bytes);
@@ -24,6 +29,23 @@ impl SessionToken {
     pub fn timestamp(&self) -> Option<u64> {
         let token = CommitToken::decode(self.0.clone()).ok()?;
         Some(token.timestamp).filter(|timestamp| *timestamp != 0)
+    }
+
+    /// The incarnation that made the commit, and the number of the commit there. `None` if the token does not tell.
+    pub(crate) fn place(&self) -> Option<(String, u64)> {
+        let token = CommitToken::decode(self.0.clone()).ok()?;
+        (!token.node.is_empty()).then_some((token.incarnation, token.number))
+    }
+
+    /// Whether the token only tells which attempt has committed.
+    pub(crate) fn wrote_nothing(&self) -> bool {
+        self.timestamp() == Some(NO_WRITES)
+    }
+
+    /// The token that names this commit and all earlier commits of the same incarnation.
+    pub(crate) fn cumulative(&self) -> Option<Self> {
+        let token = CommitToken::decode(self.0.clone()).ok()?;
+        Some(Self(CommitToken { timestamp: CUMULATIVE, ..token }.encode_to_vec().into()))
     }
 
     /// Whether the commit is that of another attempt at the same transaction id. The nonces tell the attempts apart.

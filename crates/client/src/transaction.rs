@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::ids::{SUCCESSORS_MAX, successor};
 use crate::{
-    Change, Client, Error, ErrorCode, Isolation, Page, Scan, SessionToken, Started, Value,
+    Change, Client, Error, ErrorCode, Isolation, Outcome, Page, Scan, SessionToken, Started, Value,
 };
 
 /// How long a commit is repeated while its outcome is not known.
@@ -18,6 +19,10 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(30);
 /// The longest pause before the first retry. It doubles with each further retry.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The longest pause after a conflict. The rival has committed, so the pause only spreads the next tries.
+const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The refusal of a request whose transaction id has taken effect begins with this text: see `docs/calls.md`.
+const COMMITTED_ALREADY: &str = "the transaction has committed already";
 
 /// A running transaction. Clones are the same transaction.
 ///
@@ -32,8 +37,8 @@ struct Running {
     node: String,
     isolation: Isolation,
     is_over: AtomicBool,
-    /// Whether a request failed in a way that a new attempt may avoid.
-    is_worth_a_retry: AtomicBool,
+    /// The code of the last request that failed in a way that a new attempt may avoid.
+    retryable: Mutex<Option<ErrorCode>>,
 }
 
 /// How a transaction runs.
@@ -84,7 +89,7 @@ impl Client {
                     node,
                     isolation: options.isolation,
                     is_over: AtomicBool::new(false),
-                    is_worth_a_retry: AtomicBool::new(false),
+                    retryable: Mutex::default(),
                 }))))
             }
             Started::Committed { token, .. } => Ok(Begun::Committed(token)),
@@ -113,7 +118,8 @@ impl Client {
 
     /// Runs `work` in a transaction and commits it. If nothing took effect and a retry may help, runs `work` again.
     ///
-    /// Errors of `work` itself abort the transaction and are returned.
+    /// Errors of `work` itself abort the transaction and are returned. If the id has taken effect, before this call or
+    /// while `work` runs, the error is [`ErrorCode::AlreadyCommitted`].
     pub async fn run<T, E, W>(
         &self,
         options: &Options,
@@ -130,22 +136,28 @@ impl Client {
                 Ok(transaction) => match work(transaction.clone()).await {
                     Ok(result) => match transaction.commit().await {
                         Ok(_) => return Ok(result),
-                        Err(error) => (error.code.is_retryable(), error.into()),
+                        Err(error) => (Some(error.code), error.into()),
                     },
-                    Err(error) => (transaction.0.is_worth_a_retry.load(Ordering::Relaxed), error),
+                    Err(error) => (*transaction.0.retryable.lock(), error),
                 },
-                Err(error) => (error.code.is_retryable(), error.into()),
+                Err(error) => (Some(error.code), error.into()),
             };
-            let (may_retry, error) = failed;
+            let (code, error) = failed;
+            let Some(code) = code.filter(|code| code.is_retryable()) else { return Err(error) };
             // A random pause keeps transactions apart that failed together.
-            let random_pause = pause.mul_f64(fastrand::f64());
-            if !may_retry || Instant::now() + random_pause >= until {
+            let random_pause = longest_pause(code, pause).mul_f64(fastrand::f64());
+            if Instant::now() + random_pause >= until {
                 return Err(error);
             }
             sleep(random_pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
     }
+}
+
+/// The longest pause after an error. `backoff` grows with the number of failures.
+fn longest_pause(code: ErrorCode, backoff: Duration) -> Duration {
+    if code == ErrorCode::Conflict { backoff.min(CONFLICT_PAUSE_MAX) } else { backoff }
 }
 
 impl Transaction {
@@ -167,7 +179,7 @@ impl Transaction {
 
     /// Reads keys, and returns their values in the same order.
     pub async fn get_many(&self, keys: &[&str]) -> Result<Vec<Option<Value>>, Error> {
-        self.noted(self.0.client.get(Some(&self.0.attempt), keys).await)
+        self.noted(self.0.client.get(Some(&self.0.attempt), keys).await).await
     }
 
     /// Writes a key.
@@ -182,12 +194,12 @@ impl Transaction {
 
     /// Changes any number of keys.
     pub async fn change(&self, changes: Vec<(String, Change)>) -> Result<(), Error> {
-        self.noted(self.0.client.put(Some(&self.0.attempt), changes).await)
+        self.noted(self.0.client.put(Some(&self.0.attempt), changes).await).await
     }
 
     /// Lists keys in order, one page at a time.
     pub async fn scan(&self, scan: &Scan) -> Result<Page, Error> {
-        self.noted(self.0.client.scan(Some(&self.0.attempt), scan).await)
+        self.noted(self.0.client.scan(Some(&self.0.attempt), scan).await).await
     }
 
     /// Commits the transaction. Returns the session token of the commit, or `None` if the transaction wrote nothing.
@@ -202,7 +214,7 @@ impl Transaction {
             let unknown = || Error::new(ErrorCode::OutcomeUnknown, "");
             let unknown = match timeout_at(until, commit).await.unwrap_or_else(|_| Err(unknown())) {
                 Err(error) if error.code == ErrorCode::OutcomeUnknown => error,
-                known => return self.noted(known),
+                known => return self.noted(known).await,
             };
             if Instant::now() + pause >= until {
                 return Err(unknown);
@@ -212,12 +224,24 @@ impl Transaction {
         }
     }
 
-    /// Notes whether a new attempt may succeed where this one failed.
-    fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        if result.as_ref().is_err_and(|error| error.code.is_retryable()) {
-            self.0.is_worth_a_retry.store(true, Ordering::Relaxed);
+    /// Notes whether a new attempt may succeed where this one failed, and recognizes an id that has taken effect.
+    async fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        let error = match result {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        if error.code == ErrorCode::Invalid && error.detail.starts_with(COMMITTED_ALREADY) {
+            // Only the reply to an abort or a commit has the session token, and the store's confirmation.
+            return Err(match self.0.client.abort(&self.0.attempt).await {
+                Ok(Outcome::Committed(token)) => Error::already_committed(token),
+                Ok(Outcome::Aborted) => error,
+                Err(unconfirmed) => Error::new(ErrorCode::OutcomeUnknown, unconfirmed.detail),
+            });
         }
-        result
+        if error.code.is_retryable() {
+            *self.0.retryable.lock() = Some(error.code);
+        }
+        Err(error)
     }
 }
 
@@ -232,5 +256,16 @@ impl Drop for Running {
 impl fmt::Debug for Transaction {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_tuple("Transaction").field(&self.0.attempt).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_after_a_conflict_stays_short() {
+        assert!(longest_pause(ErrorCode::Conflict, PAUSE_MAX) < Duration::from_millis(250));
+        assert_eq!(longest_pause(ErrorCode::StoreUnavailable, PAUSE_MAX), PAUSE_MAX);
     }
 }

@@ -16,8 +16,12 @@ pub(crate) trait Way: Send + Sync {
 
     async fn get(&self, attempt: Option<&str>, keys: &[&str]) -> Result<Vec<Option<Value>>, Error>;
 
-    async fn put(&self, attempt: Option<&str>, changes: Vec<(String, Change)>)
-    -> Result<(), Error>;
+    /// Returns the session token, if the put has committed.
+    async fn put(
+        &self,
+        attempt: Option<&str>,
+        changes: Vec<(String, Change)>,
+    ) -> Result<Option<SessionToken>, Error>;
 
     async fn scan(&self, attempt: Option<&str>, scan: &Scan) -> Result<Page, Error>;
 

@@ -31,6 +31,13 @@ const ASKING: &str = "ask";
 const LOOKING: &str = "look";
 const NONCE_DIGITS: usize = 16;
 
+/// A nonce: 32 random bits, and 32 check bits that follow from them. The check bits tell the id of an attempt from a
+/// transaction id that only looks like one. Clients compute them, too: see `docs/calls.md`.
+fn checked_nonce(random: u32) -> String {
+    let check = random.wrapping_mul(0x9E37_79B1).wrapping_add(0xAF7A_77E5);
+    format!("{random:08x}{check:08x}")
+}
+
 /// Why a text is not a valid transaction id or attempt id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
@@ -76,8 +83,12 @@ impl TransactionId {
         }
     }
 
-    /// Parses the id in a request. A text without '=' is the id itself, a text with '=' is an escaped id.
+    /// Parses the id in a request. A text without '=' is the id itself, a text with '=' is an escaped id. An attempt id
+    /// that a node has created stands for its transaction id. An escaped id has no dot, so it is never taken for one.
     pub fn requested(text: &str) -> Result<Self, IdError> {
+        if let Some(attempt) = AttemptId::parse(text).ok().filter(AttemptId::is_made_by_node) {
+            return Ok(attempt.transaction_id());
+        }
         if !text.contains(name::ESCAPE) {
             return Self::of(text);
         }
@@ -181,6 +192,19 @@ impl AttemptId {
         TransactionId(self.0.clone())
     }
 
+    /// Whether the text shows that a node has created this attempt id.
+    fn is_made_by_node(&self) -> bool {
+        match self.nonce() {
+            Some(FIRST) => self.transaction_id().created_ns().is_some(),
+            Some(nonce) => {
+                let random =
+                    nonce.get(..NONCE_DIGITS / 2).map(|half| u32::from_str_radix(half, 16));
+                random.is_some_and(|random| random.is_ok_and(|bits| checked_nonce(bits) == nonce))
+            }
+            None => false,
+        }
+    }
+
     fn nonce(&self) -> Option<&str> {
         self.0.split_once('.').map(|(_, nonce)| nonce)
     }
@@ -265,7 +289,8 @@ impl IdSource {
 
     /// Creates a new attempt at an id that a client has chosen.
     pub fn attempt(&mut self, base: &TransactionId) -> AttemptId {
-        AttemptId(format!("{base}.{:0NONCE_DIGITS$x}", self.random.u64(..)).into())
+        let [a, b, c, d, ..] = self.random.u64(..).to_be_bytes();
+        AttemptId(format!("{base}.{}", checked_nonce(u32::from_be_bytes([a, b, c, d]))).into())
     }
 }
 
@@ -353,6 +378,19 @@ mod tests {
         assert_eq!(TransactionId::requested(&escaped), Ok(id(&longest)));
         assert!(TransactionId::requested(&format!("{escaped}=00")).is_err());
         assert!(TransactionId::requested(&format!("{longest}a")).is_err());
+    }
+
+    #[test]
+    fn only_an_attempt_id_of_a_node_stands_for_its_transaction_id() {
+        let mut source = IdSource::new(1);
+        let chosen = TransactionId::of("order.17").expect("valid");
+        for attempt in [source.attempt(&chosen), source.first_attempt(5)] {
+            assert_eq!(TransactionId::requested(attempt.as_str()), Ok(attempt.transaction_id()));
+        }
+        for text in ["a.0", "a.1", "a.ask", "a.0123456789abcdef", "a.0000000000000000"] {
+            assert_eq!(TransactionId::requested(text), TransactionId::of(text));
+        }
+        assert_eq!(checked_nonce(1), "000000014db1f196", "clients compute the same check bits");
     }
 
     /// Any text that may be an id, in particular texts that look like names.

@@ -147,7 +147,7 @@ impl Gateway {
     pub fn open(options: Options) -> Result<Self, GatewayError> {
         let (tls, tokens) = options.files()?;
         let shared = Shared {
-            client: Client::new(&options.ipc_dir),
+            client: Client::new(&options.ipc_dir).without_session(),
             tls,
             tokens,
             all_rights: Arc::new(Rights::all()),

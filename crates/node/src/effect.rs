@@ -131,6 +131,13 @@ pub enum ClientReply {
     },
     /// Answer to a put or merge: one result for each write, in the order of the request.
     Written(Vec<Result<(), Refusal>>),
+    /// Answer to a put without a transaction that has committed.
+    Autocommitted {
+        /// One result for each write, in the order of the request.
+        results: Vec<Result<(), Refusal>>,
+        /// Session token of the commit. `None` if there is no token to show.
+        token: Option<SessionToken>,
+    },
     /// Answer to a continue: the attempt may go on on this node.
     Continued,
     /// Answer to a get, scan, put, merge or continue: the request was not carried out, for this reason.

@@ -118,7 +118,9 @@ pub enum Refusal {
     )]
     AheadOfTime(Duration),
     /// The transaction id has the final outcome ABORTED.
-    #[error("the outcome of this transaction id is ABORTED, which is final; use a new id")]
+    #[error(
+        "the outcome of this transaction id is ABORTED, which is final; start it again under its successor, as client libraries do"
+    )]
     SettledAborted,
 
     /// Another write of the same request was refused.
@@ -152,8 +154,11 @@ pub enum Refusal {
         "this store cannot list its keys, and the sidecar has only a part of them in memory; start the sidecar with a greater index-keys-max"
     )]
     NotListed,
-    /// The transaction has already committed.
-    #[error("the transaction has committed already; begin a new one")]
+    /// The transaction id has taken effect, in this attempt or in another one. Clients recognize the beginning of the
+    /// message: see `docs/calls.md`.
+    #[error(
+        "the transaction has committed already; its id has taken effect, so do not run it again"
+    )]
     AlreadyCommitted,
     /// The transaction is being committed.
     #[error("the transaction is being committed and takes no more reads or writes")]
@@ -184,21 +189,21 @@ pub enum Refusal {
     },
     /// The read set of the transaction is full.
     #[error(
-        "the read set of the transaction is full: the commits that it has read wrote {max} keys in all; begin a new one"
+        "the read set of the transaction is full: the commits that it has read wrote {max} keys in all; read fewer keys in one transaction"
     )]
     TooManyReads {
         /// Most keys in a read set. All keys of a commit count if one of them was read.
         max: usize,
     },
     /// The transaction has run on too many nodes.
-    #[error("the transaction has run on {max} nodes, no more are allowed; begin a new one")]
+    #[error("the transaction has run on {max} nodes, no more are allowed; use fewer nodes")]
     TooManyNodes {
         /// Most nodes on which a transaction may run.
         max: usize,
     },
     /// The transaction has too many session tokens.
     #[error(
-        "the transaction has session tokens of {max} commits, no more are allowed; begin a new one"
+        "the transaction has session tokens of {max} commits, no more are allowed; name fewer tokens"
     )]
     TooManyRequiredCommits {
         /// Most commits that a transaction may name with session tokens.

@@ -47,6 +47,6 @@ impl LateCommitFence {
 pub fn too_late(commit: &Commit) -> StorageError {
     let id = commit.version.writer.transaction_id();
     StorageError::Forgotten(format!(
-        "the commit of {id} arrived too late; begin a new transaction with a new id"
+        "the commit of {id} arrived too late; another attempt may have taken effect, so check its keys before you repeat the work"
     ))
 }

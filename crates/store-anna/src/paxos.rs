@@ -294,7 +294,7 @@ pub(super) fn contested(id: &TransactionId) -> StorageError {
 /// The error for an id whose outcome the store has forgotten.
 fn forgotten(id: &TransactionId) -> StorageError {
     StorageError::Forgotten(format!(
-        "{id} was used too long ago; begin a new transaction with a new id"
+        "{id} was used too long ago; it may have taken effect, so check its keys before you repeat the work"
     ))
 }
 

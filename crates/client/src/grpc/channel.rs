@@ -15,7 +15,7 @@ use tonic_types::StatusExt;
 
 use super::connect::{Connection, Credentials, Tls, open, origin, service};
 use super::v1::aft_client::AftClient;
-use super::{ERROR_DOMAIN, ERROR_ID, ERROR_SESSION_TOKEN, v1};
+use super::{ERROR_DOMAIN, ERROR_ID, ERROR_SESSION_TOKEN, SESSION_TOKEN, v1};
 use crate::way::{Fields, Way};
 use crate::{
     Change, Error, ErrorCode, Isolation, Limits, Outcome, Page, Scan, SessionToken, Started, Value,
@@ -79,7 +79,7 @@ impl Way for Channel {
         &self,
         attempt: Option<&str>,
         changes: Vec<(String, Change)>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<SessionToken>, Error> {
         let change = |(key, change): (String, Change)| {
             let Fields { value, ttl_ms, expires_ms, deletes } = change.into();
             v1::Change { key, value, ttl_ms, expires_ms, deletes }
@@ -87,7 +87,13 @@ impl Way for Channel {
         let changes = changes.into_iter().map(change).collect();
         let request = v1::PutRequest { attempt: text(attempt), changes };
         let if_lost = if attempt.is_some() { NO_EFFECT } else { MAYBE_COMMITTED };
-        self.reply(if_lost, self.stub().await?.put(request)).await.map(drop)
+        let mut stub = self.stub().await?;
+        let put = async move {
+            let reply = stub.put(request).await?;
+            let token = reply.metadata().get(SESSION_TOKEN).and_then(|token| token.to_str().ok());
+            Ok(Response::new(token.and_then(|token| token.parse().ok())))
+        };
+        self.reply(if_lost, put).await
     }
 
     async fn scan(&self, attempt: Option<&str>, scan: &Scan) -> Result<Page, Error> {

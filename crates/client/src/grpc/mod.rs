@@ -15,6 +15,8 @@ pub const ERROR_DOMAIN: &str = "aft";
 pub const ERROR_SESSION_TOKEN: &str = "session_token";
 /// The name of the transaction id in the metadata of a google.rpc.ErrorInfo.
 pub const ERROR_ID: &str = "id";
+/// The name of the session token in the metadata of the reply to a put without a transaction.
+pub const SESSION_TOKEN: &str = "aft-session-token";
 
 #[allow(missing_docs, clippy::all)]
 pub mod v1 {

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aft_client::grpc::SESSION_TOKEN;
 use aft_client::{Change, Error, ErrorCode, Outcome, SessionToken};
 use futures_util::Stream;
 use tonic::{Request, Response, Status};
@@ -88,8 +89,12 @@ impl Aft for Service {
             caller.rights.check_write(&change.key).map_err(failed)?;
             asked.push(change_of(change)?);
         }
-        caller.client.put(attempt, asked).await.map_err(failed)?;
-        Ok(Response::new(v1::PutResponse {}))
+        let token = caller.client.put_for_token(attempt, asked).await.map_err(failed)?;
+        let mut response = Response::new(v1::PutResponse {});
+        if let Some(token) = token.and_then(|token| token.to_string().parse().ok()) {
+            response.metadata_mut().insert(SESSION_TOKEN, token);
+        }
+        Ok(response)
     }
 
     type ScanStream = Pin<Box<dyn Stream<Item = Result<v1::ScanResponse, Status>> + Send>>;

@@ -18,6 +18,10 @@ impl Attempt {
             .required
             .entry(required.token.attempt.transaction_id())
             .or_insert_with(|| required.clone());
+        // A cumulative token includes its own commit.
+        if required.token.is_cumulative() {
+            known.token.clone_from(&required.token);
+        }
         if known.commit.is_none() {
             known.commit.clone_from(&required.commit);
         }

@@ -83,12 +83,13 @@ impl Attempts {
         let Some(decided) = decided else {
             return turn.reply(waiter.request_id, waiter.wants.undecided(Refusal::Undecided));
         };
-        let is_committed = matches!(decided, Decided::Committed(_));
-        let answer = match waiter.wants {
-            Wants::Outcome(asked) => self.decided_answer(&asked, decided),
-            Wants::Start(base) => self.decided_start(&base, decided),
-            Wants::Put(results) if is_committed => ClientReply::Written(results),
-            Wants::Put(_) => ClientReply::Refused(Refusal::SettledAborted),
+        let answer = match (waiter.wants, decided) {
+            (Wants::Outcome(asked), _) => self.decided_answer(&asked, decided),
+            (Wants::Start(base), _) => self.decided_start(&base, decided),
+            (Wants::Put(results), Decided::Committed(token)) => {
+                ClientReply::Autocommitted { results, token: token.clone() }
+            }
+            (Wants::Put(_), Decided::Aborted) => ClientReply::Refused(Refusal::SettledAborted),
         };
         turn.reply(waiter.request_id, answer);
     }
@@ -103,17 +104,17 @@ impl Attempts {
                 };
                 committed(txn, token.as_ref().filter(shows).cloned())
             }
-            Decided::Aborted if self.is_certain(txn) => {
-                let why = Some(self.why_gone(txn));
-                ClientReply::Decided { id, committed: false, why, token: None }
+            Decided::Aborted => {
+                let is_certain = self.is_certain(txn);
+                let why = if is_certain { self.why_gone(txn) } else { Refusal::NothingKnown };
+                ClientReply::Decided { id, committed: false, why: Some(why), token: None }
             }
-            Decided::Aborted => ClientReply::Undecided { id, why: Refusal::NothingKnown },
         }
     }
 
-    /// Whether an attempt certainly had no effect, given that its id is settled as aborted. Only the first attempt of
-    /// an id that a node generated can be uncertain: if it wrote nothing, its client was told COMMITTED and nothing was
-    /// stored.
+    /// Whether no client was told COMMITTED of an attempt, given that its id is settled as aborted. Only the first attempt
+    /// of an id that a node generated can be uncertain: if it wrote nothing, its commit was not stored. The answer is
+    /// ABORTED all the same, because it does no harm to run such an attempt again.
     fn is_certain(&self, txn: &AttemptId) -> bool {
         !leaves_no_trace(txn)
             || self.outcomes.wrote(txn) == Some(true)

@@ -117,6 +117,8 @@ pub struct OriginStatus {
 struct OriginProgress {
     /// The commits up to this number have arrived, or are in the store's log.
     prefix: u64,
+    /// When the first message arrived, if it came too late for some commits. Only the store's log has these commits.
+    left_to_log: Option<Duration>,
     /// Number ranges that arrived after a gap: first number to last number.
     beyond: BTreeMap<u64, u64>,
     /// The greatest commit number of the origin that this node knows of.
@@ -348,6 +350,7 @@ impl Gossip {
     /// Returns `required` with its commit, if this node has made that commit recently.
     pub(crate) fn with_commit(&self, me: &Origin, required: &RequiredCommit) -> RequiredCommit {
         let number = match &required.token.place {
+            Some(_) if required.token.is_cumulative() => None,
             Some((origin, number)) if origin == me => number.checked_sub(self.recent_from()),
             _ => None,
         };
@@ -360,6 +363,18 @@ impl Gossip {
             commit: required.commit.clone().or_else(|| own.cloned()),
             ..required.clone()
         }
+    }
+
+    /// Whether all commits of an origin up to a number have arrived, by gossip or in a log scan.
+    pub(super) fn has_arrived(
+        &self,
+        origin: &Origin,
+        number: u64,
+        has_read_log_since: impl Fn(Duration) -> bool,
+    ) -> bool {
+        self.heard.get(origin).is_some_and(|heard| {
+            heard.prefix >= number && heard.left_to_log.is_none_or(has_read_log_since)
+        })
     }
 
     /// Number of the oldest own commit that this node can send again.
@@ -597,6 +612,7 @@ impl Replication {
         let before = batch.first.saturating_sub(1);
         let heard = heard.entry(batch.origin).or_insert_with(|| OriginProgress {
             prefix: before,
+            left_to_log: (before > 0).then_some(turn.now.elapsed),
             last: before,
             ..OriginProgress::default()
         });

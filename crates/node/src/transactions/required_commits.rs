@@ -10,7 +10,7 @@
 use super::Transactions;
 use super::peer_calls::AfterMigration;
 use super::store_continuation::StoreContinuation;
-use crate::peer::SessionToken;
+use crate::peer::{RequiredCommit, SessionToken};
 use crate::{StoreRequest, Turn};
 use aft_core::{AttemptId, Outcome};
 
@@ -24,10 +24,16 @@ impl Transactions {
     ) {
         let unknown = self.attempts.get_mut(txn).and_then(|attempt| {
             // For a superseded commit, the store would give the same answer again, which must wait for another log scan.
-            attempt.required.retain(|_, required| {
-                required.commit.is_some() || !self.replication.is_superseded(&required.token)
+            // A cumulative token stays, because each further node must check it.
+            attempt.required.retain(|_, RequiredCommit { token, commit }| {
+                commit.is_some() || token.is_cumulative() || !self.replication.is_superseded(token)
             });
-            let unknown = attempt.required.values().find(|required| required.commit.is_none());
+            let unknown = attempt.required.values().find(|RequiredCommit { token, commit }| {
+                match token.is_cumulative() {
+                    true => !self.replication.knows_all_up_to(token),
+                    false => commit.is_none(),
+                }
+            });
             unknown.map(|required| required.token.clone())
         });
         // A branch that is merged for a commit reads nothing more.
@@ -40,7 +46,8 @@ impl Transactions {
         self.store_ops.send(turn, request, continuation, Some(within));
     }
 
-    /// Handles a required commit whose versions have left the store. This node knows the newer versions that superseded it.
+    /// Handles a token for which a log scan was enough: the token is cumulative, or the versions of its commit have left
+    /// the store.
     pub(super) fn shown_superseded(
         &mut self,
         turn: &mut Turn<'_>,
@@ -48,7 +55,7 @@ impl Transactions {
         token: &SessionToken,
         then: AfterMigration,
     ) {
-        if let Some(attempt) = self.attempts.get_mut(txn) {
+        if let Some(attempt) = self.attempts.get_mut(txn).filter(|_| !token.is_cumulative()) {
             attempt.required_found(token, None);
         }
         self.replication.note_superseded(token);

@@ -2,7 +2,10 @@
 //! this node can read the commit.
 //!
 //! Usually, gossip has already announced the commit. Otherwise, the node asks the store. The store has the commit,
-//! because clients learn of a commit only after the store has it.
+//! because clients learn of a commit only after the store has it. If the store has lost or forgotten the commit, the
+//! transaction begins without it after a log scan.
+//!
+//! A client with a long session sends a *cumulative token* in place of its older tokens.
 
 use super::Transactions;
 use super::store_continuation::StoreContinuation;
@@ -10,7 +13,17 @@ use crate::attempts::Decided;
 use crate::event::{PendingRequest, RequestId};
 use crate::peer::{RequiredCommit, SessionToken};
 use crate::{StoreRequest, Turn};
-use aft_core::{Outcome, TransactionId};
+use aft_core::{Outcome, Timestamp, TransactionId};
+
+impl SessionToken {
+    /// Timestamp in a cumulative token. No commit has this timestamp.
+    pub const CUMULATIVE: Timestamp = Timestamp(2);
+
+    /// Whether the token names its commit and all earlier commits of the same incarnation.
+    pub fn is_cumulative(&self) -> bool {
+        self.at == Self::CUMULATIVE
+    }
+}
 
 /// A start request that waits for commits of other nodes.
 #[derive(Debug)]
@@ -75,11 +88,14 @@ impl Transactions {
         self.start_when_readable(turn, waiting);
     }
 
-    /// Handles a commit that the store has forgotten. This node knows the newer versions that superseded it.
+    /// Handles a token for which a log scan was enough: the token is cumulative, or the store does not have its commit.
     pub(super) fn session_superseded(&mut self, turn: &mut Turn<'_>, mut waiting: PendingStart) {
         self.end_opening_of(&waiting);
         let token = waiting.after.remove(0);
         self.replication.note_superseded(&token);
+        if token.is_cumulative() {
+            waiting.required.push(RequiredCommit { token, commit: None });
+        }
         self.start_when_readable(turn, waiting);
     }
 
@@ -92,6 +108,9 @@ impl Transactions {
 
     /// Whether the commit of a session token can be read on this node.
     fn is_readable(&self, token: &SessionToken) -> bool {
+        if token.is_cumulative() {
+            return self.replication.knows_all_up_to(token);
+        }
         // An attempt that ended here without writes says nothing about other attempts of the id.
         let decided = self.attempts.outcomes.decided(&token.attempt.transaction_id());
         matches!(decided, Some(Decided::Committed(Some(_)))) || self.replication.is_readable(token)

@@ -40,11 +40,13 @@ pub(crate) enum StoreContinuation {
 }
 
 impl StoreContinuation {
-    /// The token of the required commit, if the request looks one up.
-    pub(super) fn token(&self) -> Option<&SessionToken> {
+    /// The token of the required commit, if the request looks one up, and the client's request that waits for it.
+    pub(super) fn token(&self) -> Option<(&SessionToken, PendingRequest)> {
         match self {
-            Self::Session { waiting } => waiting.after.first(),
-            Self::RequiredCommit { token, .. } => Some(token),
+            Self::Session { waiting } => Some((waiting.after.first()?, waiting.asked)),
+            Self::RequiredCommit { token, then: AfterMigration::Reply(asked), .. } => {
+                Some((token, *asked))
+            }
             _ => None,
         }
     }

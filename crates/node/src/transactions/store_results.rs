@@ -4,9 +4,10 @@
 use super::Transactions;
 use super::store_continuation::StoreContinuation;
 use crate::event::{OpId, StoreResult};
+use crate::replication::nanos;
 use crate::store_ops::StoreOp;
 use crate::{ClientReply, NodeConfig, Refusal, StoreRequest, Turn};
-use aft_core::{Outcome, Timestamp};
+use aft_core::Outcome;
 use aft_storage::CommitBatch;
 use aft_storage::StorageError;
 
@@ -19,11 +20,11 @@ impl Transactions {
     pub(crate) fn stored(&mut self, turn: &mut Turn<'_>, id: OpId, result: StoreResult) {
         match result.error().cloned() {
             Some(error) => self.store_failed(turn, id, error),
-            // The required commit is not in the store yet.
-            None if matches!(&result, StoreResult::Outcome(Ok(None))) && self.is_session(id) => {
-                if self.is_superseded_session(turn, id) {
-                    self.session_forgotten(turn, id);
+            None if self.is_left_to_log(id, &result) => {
+                if self.has_log_for_token(turn, id) {
+                    self.token_served_by_log(turn, id);
                 } else {
+                    self.replication.want_log_scan();
                     self.ask_once_more(turn, id);
                 }
             }
@@ -246,25 +247,32 @@ impl Transactions {
         !self.replication.has_read_log_since(told)
     }
 
-    /// Whether the store has forgotten a required commit because newer versions superseded all of it long ago. This
-    /// node then knows the newer versions, because it has scanned the log since.
-    fn is_superseded_session(&mut self, turn: &Turn<'_>, id: OpId) -> bool {
-        let now_ns = self.replication.not_after(turn.now);
-        let window_ns = u64::try_from(self.config.retry_window.as_nanos()).unwrap_or(u64::MAX);
-        let Some(op) = self.store_ops.get_mut(id) else { return false };
-        let told = *op.remains_told.get_or_insert(turn.now.elapsed);
-        let has_own_store = !self.config.shares_store;
-        let is_old = op.continuation.token().is_some_and(|token| {
-            // A node with its own store may have made the commit while its clock was ahead. Such a store loses a commit
-            // only when the commit is old, so the timestamp in the future does not count.
-            let is_ahead = token.at.0 > now_ns.saturating_add(window_ns);
-            let is_past = token.at.0.saturating_add(window_ns) < now_ns;
-            token.at != Timestamp::default() && (is_past || is_ahead && has_own_store)
-        });
-        is_old && (!self.config.shares_store || self.replication.has_read_log_since(told))
+    /// Whether a result is about a session token that no outcome can serve: the token is cumulative, or the store has
+    /// lost or forgotten its commit.
+    fn is_left_to_log(&self, id: OpId, result: &StoreResult) -> bool {
+        let token = self.store_ops.get(id).and_then(|op| op.continuation.token());
+        token.is_some_and(|(token, _)| {
+            token.is_cumulative() || matches!(result, StoreResult::Outcome(Ok(None)))
+        })
     }
 
-    fn session_forgotten(&mut self, turn: &mut Turn<'_>, id: OpId) {
+    /// Whether this node knows all that the store's log has for such a token.
+    fn has_log_for_token(&mut self, turn: &Turn<'_>, id: OpId) -> bool {
+        let now_ns = self.replication.not_after(turn.now);
+        let Some(op) = self.store_ops.get_mut(id) else { return false };
+        let told = *op.remains_told.get_or_insert(turn.now.elapsed);
+        let Some((token, asked)) = op.continuation.token() else { return false };
+        if token.is_cumulative() && self.replication.knows_all_up_to(token) {
+            return true;
+        }
+        // An old commit may have been superseded and forgotten just now. For all other tokens of a request, one scan is
+        // enough.
+        let is_old = token.at.0.saturating_add(nanos(self.config.retry_window)) < now_ns;
+        let since = if is_old && !token.is_cumulative() { told } else { asked.at };
+        !self.config.shares_store || self.replication.has_read_log_since(since)
+    }
+
+    fn token_served_by_log(&mut self, turn: &mut Turn<'_>, id: OpId) {
         match self.store_ops.close(turn, id).map(|op| op.continuation) {
             Some(StoreContinuation::Session { waiting }) => self.session_superseded(turn, waiting),
             Some(StoreContinuation::RequiredCommit { attempt, then, token }) => {
@@ -272,10 +280,6 @@ impl Transactions {
             }
             _ => {}
         }
-    }
-
-    fn is_session(&self, id: OpId) -> bool {
-        self.store_ops.get(id).is_some_and(|op| op.continuation.token().is_some())
     }
 
     /// Handles the deadline of the client request behind a store request.

@@ -8,7 +8,8 @@ const LOST: &str = "nothing lost";
 const AGREE: &str = "answers agree";
 
 impl Judge<'_> {
-    /// The answers about an attempt are true and agree with each other. This holds for a commit without writes, too.
+    /// The answers about an attempt are true and agree with each other. This holds for a commit without writes, too,
+    /// unless its outcome was never stored: to run such an attempt again does no harm.
     pub(super) fn verdicts(&mut self, attempt: &Attempt) {
         let name = name(attempt);
         let own = self.commit_of(attempt);
@@ -24,13 +25,15 @@ impl Judge<'_> {
             since.is_some_and(|(at, base)| self.history.may_be_forgotten(base, at, told.at))
         };
         // An attempt id can end without writes on one node although the transaction wrote on another.
-        let was_told = is_empty && !wrote && attempt.verdicts.iter().any(says_committed);
+        let is_stored = without.is_some_and(|without| without.is_stored);
+        let was_told =
+            is_empty && !wrote && is_stored && attempt.verdicts.iter().any(says_committed);
         let is_taken_back =
             |told: &ReportedVerdict| was_told && !says_committed(told) && !may_be_forgotten(told);
         for told in &attempt.verdicts {
             match told.verdict {
                 Verdict::Committed => self.is_committed(&name, base.as_ref(), own, told),
-                // An outcome that a client received is never taken back, whether it is stored or not.
+                // A stored outcome that a client received is never taken back.
                 _ if is_taken_back(told) => {
                     let what = format!(
                         "{name} wrote nothing, and was reported both as COMMITTED and as ABORTED"

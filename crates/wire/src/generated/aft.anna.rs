@@ -63,6 +63,9 @@ pub struct KeyResponse {
     /// The limits of a sidecar. Only in the reply to an empty GET on its socket `call`.
     #[prost(message, optional, tag = "17")]
     pub limits: ::core::option::Option<Limits>,
+    /// The session token of the commit: a serialized aft.CommitToken. Only in a sidecar's reply to a put without a transaction.
+    #[prost(bytes = "bytes", tag = "18")]
+    pub token: ::prost::bytes::Bytes,
 }
 /// The limits of a sidecar on requests.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,7 +10,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 use super::request::{BadRequest, PendingReply, ReplyContext, ReplyTuple};
 use super::{RequestLimits, token};
 use aft_core::{IdError, Key};
-use aft_node::{Advice, ClientReply, ReadValue, Refusal, ValueSource};
+use aft_node::{Advice, ClientReply, ReadValue, Refusal, SessionToken, ValueSource};
 use aft_storage::GuardSupport;
 use aft_transport::MessageParts;
 use aft_wire::anna::{AnnaError, KeyResponse, KeyTuple, LatticeType, Limits, RequestType};
@@ -52,7 +52,12 @@ fn encode_small(pending: &PendingReply, answer: ClientReply, address: &str) -> V
                 );
                 refused_keys(&pending.context, AnnaError::Invalid, &detail)
             }
-            ClientReply::Written(results) => written_response(request_id, reply_tuples, &results),
+            ClientReply::Written(results) => {
+                written_response(request_id, reply_tuples, &results, None)
+            }
+            ClientReply::Autocommitted { results, token } => {
+                written_response(request_id, reply_tuples, &results, token.as_ref())
+            }
             ClientReply::Refused(why) => {
                 refused_keys(&pending.context, code(&why), &why.to_string())
             }
@@ -188,7 +193,7 @@ fn reply_name(answer: &ClientReply) -> &'static str {
         ClientReply::Decided { .. } => "decided",
         ClientReply::Undecided { .. } => "undecided",
         ClientReply::Values(_) => "values",
-        ClientReply::Written(_) => "written",
+        ClientReply::Written(_) | ClientReply::Autocommitted { .. } => "written",
         ClientReply::Listed { .. } => "listed",
         ClientReply::Continued => "continued",
         ClientReply::Refused(_) => "refused",
@@ -251,6 +256,7 @@ fn written_response(
     request_id: &str,
     reply_tuples: &[ReplyTuple],
     results: &[Result<(), Refusal>],
+    commit: Option<&SessionToken>,
 ) -> Vec<u8> {
     let mut results = results.iter();
     let mut detail = String::new();
@@ -287,6 +293,7 @@ fn written_response(
         response_id: request_id.to_owned(),
         error: AnnaError::NoError as i32,
         detail,
+        token: commit.map(token::encode).unwrap_or_default().into(),
         ..KeyResponse::default()
     }
     .encode_to_vec()
