@@ -17,7 +17,7 @@ from aft._scans import Scanner
 from aft._stored_results import ResultStore
 from aft.codecs import BYTES, Codec, decoded, encoded
 from aft.errors import AftError, AlreadyCommitted, InvalidRequest, OutcomeUnknown, quoted
-from aft.ids import id_of_attempt
+from aft.ids import id_of_attempt, nonce_of
 from aft.tokens import (
     Token,
     Tokens,
@@ -323,7 +323,7 @@ class Attempt:
         """Raise if another attempt has committed: the writes of this attempt did not take effect."""
         winner = attempt_of_commit(tag.token) if tag.token else ""
         # Only the nonces count: a sidecar with tokens stores each owner's ids under other names.
-        if winner and winner.partition(".")[2] != self.attempt_id.partition(".")[2]:
+        if winner and nonce_of(winner) != nonce_of(self.attempt_id):
             why = "another attempt at the transaction has taken effect, and this one has not"
             raise AlreadyCommitted(why, self.id, session_of_commit(tag.token))
 
@@ -334,6 +334,9 @@ class Attempt:
 
     def _check_writes(self) -> None:
         """Raise if a write or a nested call has failed or is still in progress."""
+        for error in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
+            if isinstance(error, AlreadyCommitted) and error.id == self.id:
+                raise error
         for error in self._doubtful_writes.values():
             why = error.message if isinstance(error, AftError) else error and quoted(error)
             why = why or "the write has not ended"

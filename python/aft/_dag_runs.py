@@ -2,35 +2,32 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-from aft._effects import Flow, call_function, pause
+from aft._effects import Flow, call_function
 from aft._flows import (
     SUCCESSORS_MAX,
     RunResult,
     Settings,
-    abort_quietly,
-    begin,
     count_tries,
+    find_commit,
     is_retryable,
+    look_for_commit,
+    meant_id,
     pause_s,
     retry_after,
     single_errors,
 )
-from aft._restarts import is_restart
-from aft.errors import (
-    AlreadyCommitted,
-    InvalidRequest,
-    OutcomeUnknown,
-    RetryableError,
-    SidecarUnavailable,
-)
+from aft._restarts import is_restart, outlasting
+from aft._session import in_session
+from aft.errors import AlreadyCommitted, InvalidRequest, OutcomeUnknown, TransactionAborted
 from aft.ids import id_of_attempt, successor
 from aft.policy import Retry, RetryPolicy
 from aft.results import Uncommitted
-from aft.tokens import as_tuple
+from aft.tokens import as_tuple, commits_of
 
 
 def run_dag(
@@ -49,13 +46,15 @@ def run_dag(
     An unknown outcome is retried, too: the id takes effect at most once, and the next attempt learns the
     outcome. A try that has met a restart does not count against the retries of the policy.
     """
+    id = yield from outlasting(settings, functools.partial(meant_id, settings, id), until)  # noqa: A001
     failures = counted = 0
     #: An earlier try may have committed.
     is_unknown = False
     while True:
         began = settings.clock()
         try:
-            value = yield from call_function(lambda: call(id))
+            # Another client may begin the transaction, and the id is all that it gets.
+            value = yield from call_function(lambda: call(in_session(id, settings.session)))
             if isinstance(value, Uncommitted):
                 _check_is_of(value, id)
                 committed = yield from commit_dag(value)
@@ -69,7 +68,9 @@ def run_dag(
         except BaseException as error:
             done = _find_already_committed(error, id)
             if done is not None:
-                return RunResult(done.id or id, None, True, failures + 1, done.token)
+                if done.token is None:
+                    done = (yield from find_commit(settings, id, until)) or done
+                return _replay(settings, done, id, failures + 1)
             failures += 1
             count_tries(error, failures)
             if not is_retryable(error, begun=False):
@@ -80,19 +81,31 @@ def run_dag(
             counted += not all(map(is_restart, single_errors(error)))
             wait_s = pause_s(settings, policy, counted, until, settings.clock() - began, error)
             if wait_s is None:
+                # A duplicate that has taken effect may have caused the failure. No retry finds that out.
+                if isinstance(error, TransactionAborted) and not is_unknown:
+                    done = yield from look_for_commit(settings, id)
+                    if done is not None:
+                        return _replay(settings, done, id, failures)
                 if is_unknown and not isinstance(error, OutcomeUnknown):
                     raise _unknown_after(error, id) from error
                 raise
             retry = Retry(id, failures, error, wait_s)
         else:
             try:
-                done = yield from _find_commit(settings, id, until)
+                done = yield from _commit_of_functions(settings, id, until)
             except InvalidRequest as error:
                 if is_unknown:
                     raise _unknown_after(error, id) from error
                 raise
             return RunResult(done.id or id, value, False, failures + 1, done.token)
         yield from retry_after(settings, retry)
+
+
+def _replay(settings: Settings, done: AlreadyCommitted, id: str, tries: int) -> RunResult:  # noqa: A002
+    # The client of a function may have found the commit.
+    for commit in commits_of(done.token):
+        settings.session.add(commit)
+    return RunResult(done.id or id, None, True, tries, done.token)
 
 
 def _check_is_of(dag: Uncommitted[Any], id: str) -> None:  # noqa: A002
@@ -110,23 +123,12 @@ def _unknown_after(error: BaseException, id: str) -> OutcomeUnknown:  # noqa: A0
     return OutcomeUnknown(f"an earlier try may have committed, and the last one failed: {error}", id)
 
 
-def _find_commit(settings: Settings, id: str, until: float) -> Flow[AlreadyCommitted]:  # noqa: A002
+def _commit_of_functions(settings: Settings, id: str, until: float) -> Flow[AlreadyCommitted]:  # noqa: A002
     """Find the commit of a DAG whose functions have ended. Without one, raise ``InvalidRequest``."""
-    failures = 0
-    while True:
-        try:
-            tag = yield from begin(settings, id)
-        except AlreadyCommitted as done:
-            return done
-        except (RetryableError, SidecarUnavailable, OutcomeUnknown) as error:
-            failures += 1
-            wait_s = pause_s(settings, RetryPolicy(), failures, until, error=error)
-            if wait_s is None:
-                raise OutcomeUnknown(f"the functions are done, but: {error.message}", id) from error
-        else:
-            yield from abort_quietly(tag.id, None)
-            raise InvalidRequest("the functions are done, and none of them has committed", id)
-        yield from pause(wait_s)
+    done = yield from find_commit(settings, id, until)
+    if done is None:
+        raise InvalidRequest("the functions are done, and none of them has committed", id)
+    return done
 
 
 def _is_successor(found: str | None, id: str) -> bool:  # noqa: A002

@@ -12,6 +12,7 @@ from aft.errors import (
     StoreUnavailable,
     TransactionAborted,
     Unsupported,
+    UsedAfterCommit,
 )
 
 _EXCEPTIONS: dict[int, type[AftError]] = {
@@ -37,6 +38,9 @@ _MESSAGES: dict[int, str] = {
 _DRAINING = "this sidecar is shutting down"
 """The refusal of a sidecar that drains begins with this text: see docs/calls.md."""
 
+COMMITTED_ALREADY = "the transaction has committed already"
+"""The refusal of a request whose id has taken effect begins with this text: see docs/calls.md."""
+
 
 def exception_for(
     error: int,
@@ -48,6 +52,8 @@ def exception_for(
     if error not in anna.AnnaError.values():
         why = f"the sidecar answered with unknown error code {error}, so it is newer than this client"
         return Unsupported(f"{why} ({VERSION}): update the client. {detail}".rstrip(), id)
+    if error == anna.INVALID and detail.startswith(COMMITTED_ALREADY):
+        return UsedAfterCommit(COMMITTED_ALREADY, id)
     kind = _EXCEPTIONS.get(error, InvalidRequest)
     message = detail or _MESSAGES.get(error) or f"the sidecar answered with the error code {error}"
     made = OutcomeUnknown(message, id, attempt) if kind is OutcomeUnknown else kind(message, id)

@@ -13,11 +13,12 @@ from typing import Any
 from aft import _telemetry
 from aft._attempt_id import AttemptId, transaction_id_of
 from aft._effects import Flow, ask, pause
-from aft._error_codes import exception_for
+from aft._error_codes import COMMITTED_ALREADY, exception_for
 from aft._isolation import Level
 from aft._nesting import Nested
-from aft._requests import Abort, Commit, Continue, Start, Status, Tag
+from aft._requests import Abort, Commit, Continue, LookUp, Start, Status, Tag
 from aft._restarts import is_restart, outlasting, poll_pause_s
+from aft._session import IdInSession, Session
 from aft._wire import anna_pb2 as anna
 from aft.codecs import BYTES, Codec
 from aft.errors import (
@@ -29,17 +30,21 @@ from aft.errors import (
     RetryableError,
     SidecarUnavailable,
     TransactionAborted,
+    UsedAfterCommit,
 )
-from aft.ids import id_of_attempt, name_of_id, successor
+from aft.ids import has_check_bits, id_if_attempt, id_of_attempt, name_of_id, nonce_of, successor
 from aft.policy import Retry, RetryPolicy
 from aft.results import Outcome
-from aft.tokens import Token, session_of_commit
+from aft.tokens import START_COMMITS_MAX, Token, attempt_of_commit, session_of_commit
 
 SUCCESSORS_MAX = 1024
 """How many successors of an aborted id are tried."""
 
 CONFLICT_PAUSE_TRIES = 8
 """The longest pause after a conflict, as a multiple of the duration of a try."""
+
+CONFLICT_PAUSE_MAX_S = 0.2
+"""The longest pause after a conflict, however long the try took, in seconds."""
 
 QUIET_ABORT_S = 1.0
 """How long to wait for the answer to an abort whose outcome changes nothing, in seconds."""
@@ -50,10 +55,14 @@ _DECIDE = "ask"
 _PEEK = "look"
 """A commit of the attempt ``<id>.look`` returns the id's outcome. An open id stays open."""
 
+_NOT_CONFIRMED = "the outcome is not known yet"
+"""The answer about an outcome that the store has not told begins with this text."""
+
 
 def _draw() -> float:
     # A pickled `random.random` would carry its state along, and all receivers would pause alike.
-    return random.random()
+    # So would processes that were forked without Python's hooks, if they used that generator.
+    return random.SystemRandom().random()
 
 
 @dataclass
@@ -76,6 +85,8 @@ class Settings:
     codec: Codec[Any] = BYTES
     nested: Nested = "join"
     on_retry: Callable[[Retry], object] | None = None
+    #: Copies of the settings, such as those for another codec, share the session.
+    session: Session = field(default_factory=Session)
 
     def level(self, isolation: str | None) -> Level:
         """Check the isolation that a call names, or give the default."""
@@ -88,17 +99,81 @@ def begin(
     after: Sequence[bytes] = (),
     isolation: Level = Level.READ_ATOMIC,
 ) -> Flow[Tag]:
-    """Begin an attempt that reads the commits ``after``. If the id was aborted, use its successor."""
+    """Begin an attempt that reads the commits ``after``, and those of the client's session.
+
+    If the id was aborted, its successor is used.
+    """
+    brought = id.commits if isinstance(id, IdInSession) else ()
+    after = tuple(dict.fromkeys((*settings.session.commits(), *brought, *after)))[-START_COMMITS_MAX:]
+    if id is not None:
+        id = yield from meant_id(settings, id)  # noqa: A001
     for _ in range(SUCCESSORS_MAX):
         tag = yield from ask(Start(id, after, isolation), settings.deadline_s)
         if tag.status is Status.RUNNING and tag.id:
             return tag
         if tag.status is Status.COMMITTED:
-            raise _already_committed(tag, id or id_of_attempt(tag.id))
+            raise _already_committed(settings, tag, id or id_of_attempt(tag.id))
         if id is None or tag.status is Status.RUNNING or tag.error == anna.INVALID:
             raise exception_for(tag.error, tag.detail, id)
         id = successor(id)  # noqa: A001
     raise InvalidRequest(f"this id and its next {SUCCESSORS_MAX} successors are aborted", id)
+
+
+def meant_id(settings: Settings, given: str) -> Flow[str]:
+    """Give the transaction id for a caller's id, which is the id itself unless it names an attempt.
+
+    Any text can be an id, so the form is no proof. Proofs are the check bits of the nonce, or a commit
+    of this very attempt.
+    """
+    if isinstance(given, AttemptId) and given.transaction_id:
+        return given.transaction_id
+    found = id_if_attempt(given)
+    if found is None or has_check_bits(given):
+        return found or str(given)
+    tag = yield from _look_up(found, settings.outcome_s)
+    if tag.error == anna.UNDECIDED and tag.detail.startswith(_NOT_CONFIRMED):
+        raise OutcomeUnknown(tag.detail, str(given))
+    return found if nonce_of(attempt_of_commit(tag.token)) == nonce_of(given) else str(given)
+
+
+def _look_up(id: str, within_s: float) -> Flow[Tag]:  # noqa: A002
+    return ask(LookUp(AttemptId(f"{name_of_id(id)}.{_PEEK}", id)), within_s)
+
+
+def find_commit(settings: Settings, id: str, until: float) -> Flow[AlreadyCommitted | None]:  # noqa: A002
+    """Find the commit of an id whose work has ended. This fences the attempts that still run."""
+    failures = 0
+    while True:
+        try:
+            tag = yield from begin(settings, id)
+        except AlreadyCommitted as done:
+            return done
+        except (RetryableError, SidecarUnavailable, OutcomeUnknown) as error:
+            failures += 1
+            wait_s = pause_s(settings, RetryPolicy(), failures, until, error=error)
+            if wait_s is None:
+                raise OutcomeUnknown(f"the functions are done, but: {error.message}", id) from error
+        else:
+            yield from abort_quietly(tag.id, None)
+            return None
+        yield from pause(wait_s)
+
+
+def look_for_commit(settings: Settings, id: str) -> Flow[AlreadyCommitted | None]:  # noqa: A002
+    """Find the commit of an id or of its successor, if that is quick. Never raises ``AftError``."""
+    try:
+        tried = id
+        for _ in range(SUCCESSORS_MAX):
+            tag = yield from _look_up(tried, QUIET_ABORT_S)
+            if tag.status is not Status.ABORTED:
+                break
+            tried = successor(tried)
+        # Only a start tells which successor has committed. Without a commit, it would fence a duplicate.
+        if tag.status is Status.COMMITTED:
+            return (yield from find_commit(settings, id, settings.clock()))
+    except AftError:
+        pass
+    return None
 
 
 def continue_attempt(
@@ -106,9 +181,12 @@ def continue_attempt(
 ) -> Flow[Tag]:
     """Continue on this node an attempt that ran on the node ``upstream``."""
     tag = yield from ask(Continue(attempt, upstream, isolation), settings.deadline_s)
-    if tag.error == anna.INVALID:
-        # The attempt may have committed. Then `abort` raises `AlreadyCommitted`.
-        yield from abort(settings, attempt)
+    # The refusal may quote the node upstream. An abort finds out whether the id has committed.
+    if tag.error == anna.INVALID or COMMITTED_ALREADY in tag.detail:
+        try:
+            yield from abort(settings, attempt)
+        except AlreadyCommitted as done:
+            raise UsedAfterCommit(done.message, done.id, done.token) from None
     if tag.error != anna.NO_ERROR:
         raise exception_for(tag.error, tag.detail, transaction_id_of(attempt), attempt)
     return tag
@@ -163,6 +241,7 @@ def resolve(
 def resolve_id(settings: Settings, id: str, until: float | None = None) -> Flow[Outcome]:  # noqa: A002
     """Find the outcome of a transaction id. This does not commit an attempt that still runs."""
     try:
+        id = yield from meant_id(settings, id)  # noqa: A001
         outcome = yield from resolve(settings, AttemptId(f"{name_of_id(id)}.{_DECIDE}", id), until)
         if outcome is Outcome.ABORTED:
             outcome = yield from resolve_successors(settings, id, until)
@@ -206,6 +285,7 @@ def _decide(settings: Settings, request: Commit | Abort, until: float | None) ->
         else:
             is_sent, reason = True, tag.detail or reason
             if tag.status is not Status.RUNNING:
+                _add_to_session(settings, tag)
                 return tag
             # The sidecar refuses the request, or does not know the attempt: its writes take no effect.
             if tag.error in (anna.INVALID, anna.RETRY):
@@ -224,14 +304,20 @@ def abort(settings: Settings, attempt: str) -> Flow[None]:
     """Abort an attempt. Raises ``AlreadyCommitted`` if its transaction id has committed."""
     tag = yield from ask(Abort(attempt), settings.outcome_s)
     if tag.status is Status.COMMITTED:
-        raise _already_committed(tag, transaction_id_of(attempt))
+        raise _already_committed(settings, tag, transaction_id_of(attempt))
     # RETRY means that the sidecar does not know the attempt: its writes take no effect.
     if tag.status is Status.RUNNING and tag.error != anna.RETRY:
         error = tag.error if tag.error != anna.NO_ERROR else anna.UNDECIDED
         raise exception_for(error, tag.detail, transaction_id_of(attempt), attempt)
 
 
-def _already_committed(tag: Tag, id: str | None) -> AlreadyCommitted:  # noqa: A002
+def _add_to_session(settings: Settings, tag: Tag) -> None:
+    if tag.token and session_of_commit(tag.token) is not None:
+        settings.session.add(tag.token)
+
+
+def _already_committed(settings: Settings, tag: Tag, id: str | None) -> AlreadyCommitted:  # noqa: A002
+    _add_to_session(settings, tag)
     return AlreadyCommitted("the transaction has taken effect before", id, session_of_commit(tag.token))
 
 
@@ -266,6 +352,7 @@ class RunResult:
     attempts: int
     token: Token | None
     joined: bool = False
+    has_value: bool = True
 
 
 def run(
@@ -285,7 +372,7 @@ def run(
 
     ``retried`` chooses among the errors that allow a retry.
     """
-    failures = 0
+    failures, may_have_duplicate = 0, id is not None
     #: The last attempt that has begun, and its error.
     last: tuple[str, BaseException] | None = None
     while True:
@@ -302,10 +389,9 @@ def run(
         except BaseException as error:
             if tag is not None and isinstance(tag.id, AttemptId) and not tag.id.is_of_this_process:
                 raise
-            if isinstance(error, AlreadyCommitted) and (tag is None or error.id == id):
-                session = Token.merge((Token(commits=tuple(after)), error.token or Token()))
-                tries = failures + (tag is not None)
-                return RunResult(error.id or "", None, True, tries, session)
+            done = yield from _commit_told_by(settings, error, None if tag is None else id, until)
+            if done is not None:
+                return _replay(done, after, failures + (tag is not None))
             failures += 1
             last = last if tag is None else (tag.id, error)
             took_s = settings.clock() - began
@@ -313,6 +399,11 @@ def run(
             if wait_s is None or not (is_retryable(error, begun=tag is not None) and retried(error)):
                 count_tries(error, failures)
                 yield from _abort_last(last)
+                # A duplicate that has taken effect may have caused the failure. No retry finds that out.
+                if id is not None and may_have_duplicate and isinstance(error, TransactionAborted):
+                    done = yield from look_for_commit(settings, id)
+                    if done is not None:
+                        return _replay(done, after, failures)
                 raise
             retry = Retry(id, failures, error, wait_s)
         try:
@@ -322,6 +413,27 @@ def run(
         except BaseException:
             yield from _abort_last(last)
             raise
+
+
+def _commit_told_by(
+    settings: Settings, error: BaseException, begun_id: str | None, until: float
+) -> Flow[AlreadyCommitted | None]:
+    """Find the error which says that the id of a run has taken effect, also in an exception group.
+
+    ``begun_id`` is the id of the attempt that has failed; ``None`` if the start has failed.
+    """
+    for one in single_errors(error):
+        if isinstance(one, AlreadyCommitted) and begun_id in (None, one.id):
+            # The refusal of a read or a write has no session token, and the store has not confirmed it.
+            if begun_id is not None and isinstance(one, UsedAfterCommit) and one.token is None:
+                return (yield from find_commit(settings, begun_id, until)) or one
+            return one
+    return None
+
+
+def _replay(done: AlreadyCommitted, after: Sequence[bytes], tries: int) -> RunResult:
+    session = Token.merge((Token(commits=tuple(after)), done.token or Token()))
+    return RunResult(done.id or "", None, True, tries, session)
 
 
 def retry_after(settings: Settings, retry: Retry) -> Flow[None]:
@@ -368,8 +480,8 @@ def pause_s(
     if policy.is_last(failures) or not left_s > 0:
         return None
     draw = settings.draw()
-    if isinstance(error, Conflict):
-        return min(draw * took_s * CONFLICT_PAUSE_TRIES, left_s)
+    if error is not None and any(isinstance(one, Conflict) for one in single_errors(error)):
+        return min(draw * min(took_s * CONFLICT_PAUSE_TRIES, CONFLICT_PAUSE_MAX_S), left_s)
     if is_restart(error):
         return min(max(poll_pause_s(draw), draw * min(took_s, policy.longest_pause_s)), left_s)
     try_s = draw * 2 * took_s if failures > 1 else 0.0

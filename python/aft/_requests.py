@@ -99,6 +99,8 @@ class Items:
     by_key: Mapping[str, Item]
     error: int = anna.NO_ERROR
     detail: str = ""
+    token: bytes = b""
+    """Names the commit of a put without a transaction. Empty in all other answers."""
 
 
 class Request(ABC, Generic[R]):
@@ -236,6 +238,14 @@ class Commit(_AttemptRequest):
         return request.SerializeToString()
 
 
+class LookUp(Commit):
+    """Ask for the outcome of an id that the caller has not asked about. This changes nothing."""
+
+    @property
+    def can_take_effect(self) -> bool:
+        return False
+
+
 class Abort(_AttemptRequest):
     """Abort an attempt."""
 
@@ -294,6 +304,7 @@ class _KeyRequest(Request[Items]):
             {tuple_.key: _item(tuple_, self.kind) for tuple_ in response.tuples},
             response.error,
             response.detail,
+            response.token,
         )
 
     def _request(self, kind: anna.RequestType, reply_to: str) -> anna.KeyRequest:

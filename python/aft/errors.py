@@ -212,3 +212,7 @@ class AlreadyCommitted(AftError):
         self.args = (message, id, token)
         self.token = token
         """The session token of the commit, to read its writes on any node; ``None`` if not known."""
+
+
+class UsedAfterCommit(AlreadyCommitted, InvalidRequest):
+    """A read, a write or a step came after the transaction id had taken effect."""

@@ -32,6 +32,7 @@ _UUID7 = re.compile(
     "[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE
 )
 """Ids that tell their age. The sidecar has the same pattern, so both agree on the age of a successor."""
+_NONCE = re.compile("0|[0-9a-f]{16}")
 _HASHED = re.compile("=x[0-9a-f]{64}$")
 
 
@@ -62,6 +63,31 @@ def id_of_attempt(attempt: str) -> str | None:
         return _ESCAPED.sub(lambda found: chr(int(found[1], 16)), name).encode("latin-1").decode()
     except UnicodeError:
         return None
+
+
+def id_if_attempt(text: str) -> str | None:
+    """Give the transaction id that a text tells, if the text has the form of a sidecar's attempt id."""
+    name, _, nonce = text.partition(".")
+    if not _NONCE.fullmatch(nonce) or (nonce == "0" and created_ms(name) is None):
+        return None
+    found = id_of_attempt(name)
+    return found if found and name_of_id(found) == name else None
+
+
+def checked_nonce(random: int) -> str:
+    """Make a nonce as a sidecar does: 32 random bits, and 32 check bits that follow from them."""
+    return f"{random:08x}{(random * 0x9E3779B1 + 0xAF7A77E5) & 0xFFFFFFFF:08x}"
+
+
+def has_check_bits(attempt: str) -> bool:
+    """Whether the nonce of an attempt id shows that a sidecar has made it."""
+    nonce = nonce_of(attempt)
+    return bool(_NONCE.fullmatch(nonce)) and checked_nonce(int(nonce[:8], 16)) == nonce
+
+
+def nonce_of(attempt: str) -> str:
+    """Give the part of an attempt id that tells it from the other attempts of its transaction id."""
+    return attempt.partition(".")[2]
 
 
 def name_of_attempt(attempt: str) -> str:

@@ -16,6 +16,8 @@ _ANSWER_S, _OUTCOME_S = 5.0, 11.0
 #: An abort only frees memory, so its answer is not worth a long wait.
 _ABORT_S = 1.0
 _SUCCESSORS_MAX = 1024
+#: The refusal of a request whose transaction id has taken effect begins with this text.
+_COMMITTED_ALREADY = "the transaction has committed already"
 
 
 class Attempt(NamedTuple):
@@ -137,6 +139,9 @@ def _attempt_of(tag: Any) -> Attempt:
 
 
 def _failure(error: int, detail: str) -> Exception:
+    if detail.startswith(_COMMITTED_ALREADY):
+        # The start of the next attempt gets the session token of that commit.
+        return TemporaryError(detail)
     kind = Refused if error in (wire.INVALID, wire.LATTICE) else TemporaryError
     return kind(detail or f"the sidecar answered with the error code {error}")
 

@@ -72,9 +72,9 @@ def test_each_id_is_done_once(clients: Both) -> None:
     for one in ids:
         assert client.run(lambda txn: pytest.fail("twice"), id=one).replayed, one
         assert client.resolve(one) is aft.Outcome.COMMITTED
-    # A text that looks like an attempt id is an ordinary transaction id.
-    for one in set(attempts) - set(ids):
-        assert client.resolve(one) is aft.Outcome.ABORTED, one
+    # An attempt id stands for its transaction id.
+    for one in attempts:
+        assert client.resolve(one) is aft.Outcome.COMMITTED, one
 
 
 def test_each_id_is_done_once_by_coroutines(clients: Both) -> None:

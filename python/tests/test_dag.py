@@ -223,12 +223,9 @@ def test_a_session_goes_on_elsewhere(fake: FakeAft) -> None:
     assert fake.running == []
 
 
-def test_a_session_that_is_not_readable_yet_is_a_retry(fake: FakeAft) -> None:
-    other = FakeAft()
-    token = other.client().run(lambda txn: txn.put("a", b"1")).token
-    assert token is not None
-    with pytest.raises(aft.StoreUnavailable, match="cannot be read"):
-        fake.client().transaction(after=token).__enter__()
+def test_a_commit_that_the_store_lacks_is_dropped_from_a_session(fake: FakeAft) -> None:
+    token = FakeAft().client().run(lambda txn: txn.put("a", b"1")).token
+    assert fake.client().run(lambda txn: txn.get("a"), after=token, retries=0).value is None
 
 
 def test_a_transaction_without_writes_adds_nothing_to_a_session(fake: FakeAft) -> None:

@@ -275,16 +275,18 @@ def test_tests_can_plan_a_conflict() -> None:
         fake.fail_next("put", Fault.CONFLICT)
 
 
-def test_pauses_after_conflicts_last_a_few_tries() -> None:
+@pytest.mark.parametrize(("took_s", "pause_s"), [(0.001, 0.004), (1, 0.1), (5, 0.1)])
+def test_pauses_after_conflicts_stay_short(took_s: float, pause_s: float) -> None:
     fake = FakeAft()
     client = fake.client()
     began: list[float] = []
 
     def work(txn: aft.Transaction) -> None:
         began.append(fake._now_s)
-        fake.advance(1)
+        fake.advance(took_s)
         if len(began) < 5:
             raise aft.Conflict("another transaction was faster", txn.id)
 
     client.run(work)
-    assert [later - earlier for earlier, later in itertools.pairwise(began)] == [1 + 4] * 4
+    pauses = [later - earlier - took_s for earlier, later in itertools.pairwise(began)]
+    assert pauses == pytest.approx([pause_s] * 4)

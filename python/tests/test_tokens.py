@@ -101,11 +101,7 @@ def test_a_session_may_come_from_an_iterator() -> None:
     session = elsewhere.run(lambda txn: txn.put("k", b"v")).token
     assert session is not None
     client = FakeAft().client()
-    for begin in (
-        lambda: client.transaction(after=iter([session])).__enter__(),
-        lambda: client.step(after=iter([session])).__enter__(),
-        lambda: client.run(lambda txn: txn.get("k"), after=iter([session]), retries=0),
-    ):
-        # This node cannot read the commit, and says so only if a token names the commit.
-        with pytest.raises(aft.StoreUnavailable):
-            begin()
+    with client.transaction(after=iter([session])) as txn, client.step(after=iter([session])) as step:
+        pass
+    result = client.run(lambda txn: txn.get("k"), after=iter([session]))
+    assert txn.token == result.token == aft.Token(commits=step.token.commits) == session

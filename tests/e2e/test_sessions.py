@@ -116,24 +116,20 @@ def test_without_writes_there_is_nothing_to_wait_for(cluster: Cluster) -> None:
     assert raw.commit(raw.start().id).token == b""
 
 
-def test_the_token_of_what_never_committed_is_refused_in_time(cluster: Cluster) -> None:
+def test_the_token_of_a_commit_that_the_store_lacks_is_dropped(cluster: Cluster) -> None:
     unheard = wire.CommitToken(id="never")
-    placed = wire.CommitToken(id="never", node=cluster[0].name, incarnation="gone", number=7)
-    began = time.monotonic()
-    asked = [(cluster[1].another(), token.SerializeToString()) for token in (unheard, placed)]
-    for raw, token in asked:
-        raw.push["start"].send(raw.start_request(None, token))
-    with (
-        pytest.raises(aft.StoreUnavailable),
-        cluster[2].client.transaction(after=aft.Token(commits=(unheard.SerializeToString(),))),
-    ):
-        pytest.fail("the block must not run")
-    for raw, _ in asked:
-        tag = wire.TransactionTag.FromString(raw.receive("start"))
-        assert (tag.id, tag.status) == ("", RUNNING)
-        assert tag.error in (anna.NO_SERVERS, anna.TIMEOUT), "the client may try again"
-        assert tag.detail
-    assert time.monotonic() - began < DEADLINE_S + SLACK_S
+    placed = wire.CommitToken(
+        id="never", node=cluster[0].name, incarnation="gone", number=7, timestamp=time.time_ns()
+    )
+    tokens = tuple(token.SerializeToString() for token in (unheard, placed))
+    for token in tokens:
+        tag = cluster[1].raw.start(None, token)
+        assert (bool(tag.id), tag.status, tag.error) == (True, RUNNING, anna.NO_ERROR)
+    with cluster[2].client.step(after=aft.Token(commits=tokens)) as first:
+        first.put("k", b"v")
+    with cluster[0].client.join(first.token):
+        pass
+    assert cluster[0].client.get("k") == b"v"
 
 
 @ours

@@ -68,20 +68,22 @@ class KeyRequest(_message.Message):
     def __init__(self, type: _Optional[_Union[RequestType, str]] = ..., tuples: _Optional[_Iterable[_Union[KeyTuple, _Mapping]]] = ..., response_address: _Optional[str] = ..., request_id: _Optional[str] = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class KeyResponse(_message.Message):
-    __slots__ = ["detail", "error", "limits", "response_id", "tuples", "type"]
+    __slots__ = ["detail", "error", "limits", "response_id", "token", "tuples", "type"]
     DETAIL_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     RESPONSE_ID_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
     TUPLES_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     detail: str
     error: AnnaError
     limits: Limits
     response_id: str
+    token: bytes
     tuples: _containers.RepeatedCompositeFieldContainer[KeyTuple]
     type: RequestType
-    def __init__(self, type: _Optional[_Union[RequestType, str]] = ..., tuples: _Optional[_Iterable[_Union[KeyTuple, _Mapping]]] = ..., response_id: _Optional[str] = ..., error: _Optional[_Union[AnnaError, str]] = ..., detail: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ...) -> None: ...
+    def __init__(self, type: _Optional[_Union[RequestType, str]] = ..., tuples: _Optional[_Iterable[_Union[KeyTuple, _Mapping]]] = ..., response_id: _Optional[str] = ..., error: _Optional[_Union[AnnaError, str]] = ..., detail: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., token: _Optional[bytes] = ...) -> None: ...
 
 class KeyTuple(_message.Message):
     __slots__ = ["address_cache_size", "deletes", "error", "expires_ms", "invalidate", "key", "lattice_type", "payload", "ttl_ms"]

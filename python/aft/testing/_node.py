@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Callable
 
+from aft._error_codes import COMMITTED_ALREADY
 from aft._isolation import Level
 from aft._requests import TRANSACTION_ID, AskLimits, Kind, Limits, last_writer_wins
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.errors import InvalidRequest
-from aft.ids import id_from_request, name_of_attempt, name_of_id, new_id
+from aft.ids import checked_nonce, id_from_request, name_of_attempt, name_of_id, new_id
 from aft.testing import _refusals
 from aft.testing._cluster import ClockEntry, Cluster, Conflict, View, Write
 from aft.testing._versions import NoFittingVersion, Range, Stored
@@ -18,6 +18,8 @@ from aft.testing._versions import NoFittingVersion, Range, Stored
 ADDRESS = "127.0.0.1"
 
 LIMITS = _refusals.default_limits()
+
+_COMMITTED = f"{COMMITTED_ALREADY}; its id has taken effect, so do not run it again"
 
 
 class Node:
@@ -66,12 +68,8 @@ class Node:
 
     def _start(self, frame: bytes) -> tuple[str, bytes]:
         reply_to, _, rest = frame.decode().partition("~")
-        brought, *after = rest.split("~")
-        for text in after:
-            token = wire.CommitToken.FromString(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)))
-            if self.outcomes.get(name_of_attempt(token.id)) != wire.COMMITTED:
-                why = f"the commit {token.id} cannot be read on this node yet"
-                return reply_to, self._tag("", wire.RUNNING, anna.NO_SERVERS, why)
+        # All nodes see a commit at once, so session tokens change nothing.
+        brought = rest.partition("~")[0]
         if not brought:
             return reply_to, self._begin(f"{new_id()}.0")
         try:
@@ -86,7 +84,17 @@ class Node:
         # Attempts on other nodes are not fenced: the first to commit takes effect.
         for attempt in [one for one in self.running if name_of_attempt(one) == name]:
             self.end(attempt)
-        return reply_to, self._begin(f"{name}.{next(self.cluster.nonces):x}")
+        return reply_to, self._begin(f"{name}.{checked_nonce(next(self.cluster.nonces))}")
+
+    def _has_committed(self, attempt: str) -> bool:
+        return self.outcomes.get(name_of_attempt(attempt)) == wire.COMMITTED
+
+    def _has_lost(self, attempt: str | None) -> bool:
+        """End a running attempt if another attempt of its id has committed, and say so."""
+        if not attempt or not self._has_committed(attempt):
+            return False
+        self.end(attempt)
+        return True
 
     def _begin(self, attempt: str) -> bytes:
         self.running[attempt] = self._new_view()
@@ -94,9 +102,8 @@ class Node:
 
     def _continue(self, frame: bytes) -> tuple[str, bytes]:
         request = wire.MetadataRequest.FromString(frame)
-        if self.outcomes.get(name_of_attempt(request.tid)) == wire.COMMITTED:
-            why = "the transaction has committed already; begin a new one"
-            return request.responseAddress, f"{self.address}~{int(anna.INVALID)}~{why}".encode()
+        if self._has_committed(request.tid):
+            return request.responseAddress, f"{self.address}~{int(anna.INVALID)}~{_COMMITTED}".encode()
         why = self.cluster.migrate(request.tid, request.address, self.address)
         answer = f"{self.address}~{int(anna.RETRY)}~{why}" if why else self.address
         return request.responseAddress, answer.encode()
@@ -147,6 +154,8 @@ class Node:
         view = self._new_view() if attempt is None else self.running.get(attempt)
         if view is None:
             return _refused(request, anna.GET, tuples, anna.RETRY, "no such transaction runs here")
+        if self._has_lost(attempt):
+            return _refused(request, anna.GET, tuples, anna.INVALID, _COMMITTED)
         if why := _refusals.of_keys([tuple_.key for tuple_ in tuples], self.limits):
             return _refused(request, anna.GET, tuples, anna.INVALID, why)
         stored = [tuple_.key for tuple_ in tuples if tuple_.key not in view.writes]
@@ -174,6 +183,8 @@ class Node:
         view = self._new_view() if attempt is None else self.running.get(attempt)
         if view is None:
             return _refused(request, anna.PUT, tuples, anna.RETRY, "no such transaction runs here")
+        if self._has_lost(attempt):
+            return _refused(request, anna.PUT, tuples, anna.INVALID, _COMMITTED)
         why = _refusals.of_keys([tuple_.key for tuple_ in tuples], self.limits)
         if why := why or _refusals.of_written_bytes(_bytes_after(view, tuples)):
             return _refused(request, anna.PUT, tuples, anna.INVALID, why)
@@ -210,6 +221,8 @@ class Node:
         if view is None:
             why = "no such transaction runs here"
             return "", wire.ScanResponse(error=anna.RETRY, detail=why).SerializeToString()
+        if self._has_lost(request.tid):
+            return "", wire.ScanResponse(error=anna.INVALID, detail=_COMMITTED).SerializeToString()
         try:
             page, up_to = self._page(view, Range(request.prefix, request.startAfter, ""), request.limit)
         except NoFittingVersion:
