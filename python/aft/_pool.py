@@ -18,6 +18,7 @@ from aft import _ipc
 from aft._channels import CallChannel, Channel
 from aft._ipc import CALL, Endpoint, IpcDir
 from aft._limits import KnownLimits
+from aft._per_process import PerProcess
 from aft._requests import Request
 from aft._round_trip import RoundTrip
 from aft.errors import InvalidRequest
@@ -39,62 +40,13 @@ POLL_PAUSES_S = (0.0005, 0.02)
 _open_pools: weakref.WeakSet[Pool] = weakref.WeakSet()
 
 
-class Pool:
-    """The channels of one client, shared by all threads of this process."""
+class _Channels:
+    """The channels of one client in one process."""
 
     def __init__(self, directory: IpcDir) -> None:
+        self.is_closed = False
         self._directory = directory
-        self._is_closed = False
-        self._limits = KnownLimits()
-        #: Objects of a parent process. They are kept, since their destructors would close its sockets.
-        self._inherited: list[object] = []
-        self._reset()
-        _open_pools.add(self)
-
-    @property
-    def address(self) -> str:
-        """The IPC directory."""
-        return self._directory.path
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle without the channels: the receiver opens its own."""
-        return type(self), (self._directory,)
-
-    def ask(self, request: Request[R], within_s: float) -> R:
-        """Send a request and wait for the answer."""
-        until = time.monotonic() + within_s
-        round_trip = RoundTrip(request, until)
-        with round_trip.explained_errors():
-            endpoint = self._directory.endpoint(request)
-            channel = self._acquire_in_time(endpoint, request.transaction_id, until)
-            try:
-                answer = round_trip.run(channel, endpoint, self._limits)
-            finally:
-                # A late answer must not reach another request.
-                self._release(channel, is_reusable=round_trip.is_complete)
-        if answer is None:
-            raise _ipc.not_answered(within_s, request.transaction_id)
-        return answer
-
-    def close(self) -> None:
-        """Close idle channels now, and the others at the end of their requests."""
-        self._is_closed = True
-        self.close_idle()
-
-    def close_idle(self) -> None:
-        """Close all channels that no request uses."""
-        with self._lock:
-            self._close_idle()
-
-    def reset_after_fork(self) -> None:
-        """Leave the parent's channels to the parent: sockets work in one process only."""
-        inherited = [*self._idle, *self._in_use]
-        for channel in inherited:
-            channel.release_after_fork()
-        self._inherited += [self._request_sockets, inherited]
-        self._reset()
-
-    def _reset(self) -> None:
+        self._pid = os.getpid()
         # A signal handler may use the client while the interrupted thread holds the lock.
         self._lock = threading.RLock()
         self._idle: list[Channel] = []
@@ -102,7 +54,20 @@ class Pool:
         self._in_use: weakref.WeakSet[Channel] = weakref.WeakSet()
         self._request_sockets: RequestSockets | None = None
 
-    def _acquire_in_time(self, endpoint: Endpoint, transaction_id: str | None, until: float) -> Channel:
+    def close_idle(self) -> None:
+        """Close all channels that no request uses."""
+        with self._lock:
+            self._close_idle()
+
+    def release_after_fork(self) -> None:
+        """Release, in a forked process, what would keep the parent's connections open."""
+        # Holds the channels in use, whose threads do not exist in this process.
+        self._idle += self._in_use
+        for channel in self._idle:
+            channel.release_after_fork()
+
+    def acquire_in_time(self, endpoint: Endpoint, transaction_id: str | None, until: float) -> Channel:
+        """Lend a channel for one request."""
         # Polls instead of waiting for a condition: a signal handler may use the client while the
         # interrupted thread holds the condition's lock.
         pause_s, longest_s = POLL_PAUSES_S
@@ -116,7 +81,7 @@ class Pool:
 
     def _acquire(self, endpoint: Endpoint) -> Channel | None:
         with self._lock:
-            if self._is_closed:
+            if self.is_closed:
                 raise InvalidRequest("the client is closed")
             if len(self._in_use) >= CHANNELS_MAX:
                 return None
@@ -142,14 +107,18 @@ class Pool:
             self._request_sockets = RequestSockets(self._directory)
         return ZmqChannel(self._directory, self._request_sockets)
 
-    def _release(self, channel: Channel, is_reusable: bool) -> None:
+    def release(self, channel: Channel, is_reusable: bool) -> None:
+        """Take a channel back, or close it."""
+        if self._pid != os.getpid():
+            # A signal handler has forked during the request.
+            return
         with self._lock:
             self._in_use.discard(channel)
             if is_reusable and len(self._idle) < IDLE_CHANNELS_MAX:
                 self._idle.append(channel)
             else:
                 channel.close()
-            if self._is_closed:
+            if self.is_closed:
                 self._close_idle()
 
     def _close_idle(self) -> None:
@@ -159,8 +128,57 @@ class Pool:
             self._request_sockets.close()
             self._request_sockets = None
 
+
+class Pool:
+    """The channels of one client, shared by all threads. A forked process opens channels of its own."""
+
+    def __init__(self, directory: IpcDir) -> None:
+        self._directory = directory
+        self._is_closed = False
+        self._limits = KnownLimits()
+        self._channels = PerProcess(lambda: _Channels(directory), _Channels.release_after_fork)
+        _open_pools.add(self)
+
+    @property
+    def address(self) -> str:
+        """The IPC directory."""
+        return self._directory.path
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the channels: the receiver opens its own."""
+        return type(self), (self._directory,)
+
+    def ask(self, request: Request[R], within_s: float) -> R:
+        """Send a request and wait for the answer."""
+        until = time.monotonic() + within_s
+        round_trip, channels = RoundTrip(request, until), self._channels.get()
+        if self._is_closed:
+            channels.is_closed = True
+        with round_trip.explained_errors():
+            endpoint = self._directory.endpoint(request)
+            channel = channels.acquire_in_time(endpoint, request.transaction_id, until)
+            try:
+                answer = round_trip.run(channel, endpoint, self._limits)
+            finally:
+                # A late answer must not reach another request.
+                channels.release(channel, is_reusable=round_trip.is_complete)
+        if answer is None:
+            raise _ipc.not_answered(within_s, request.transaction_id)
+        return answer
+
+    def close(self) -> None:
+        """Close idle channels now, and the others at the end of their requests."""
+        self._is_closed = True
+        self.close_idle()
+
+    def close_idle(self) -> None:
+        """Close all channels of this process that no request uses."""
+        if (channels := self._channels.existing()) is not None:
+            channels.is_closed = self._is_closed
+            channels.close_idle()
+
     def __del__(self) -> None:
-        if hasattr(self, "_lock"):
+        if hasattr(self, "_channels"):
             self.close()
 
 
@@ -170,10 +188,4 @@ def _close_idle_in_all_pools() -> None:
         pool.close_idle()
 
 
-def _reset_all_after_fork() -> None:
-    for pool in list(_open_pools):
-        pool.reset_after_fork()
-
-
 atexit.register(_close_idle_in_all_pools)
-os.register_at_fork(after_in_child=_reset_all_after_fork)

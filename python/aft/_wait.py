@@ -5,6 +5,7 @@ A signal handler can use the client while the thread that it interrupts is in on
 
 from __future__ import annotations
 
+import os
 import socket
 import threading
 import time
@@ -27,8 +28,8 @@ CANCELLED: tuple[type[BaseException], ...] = ()
 
 
 def lock_domain() -> object:
-    """Name the callers that can share a lock: all threads."""
-    return None
+    """Name the callers that can share a lock: all threads of this process."""
+    return os.getpid()
 
 
 def acquire(lock: threading.RLock, until: float) -> bool:

@@ -1,10 +1,11 @@
 """A connection to the sidecar's socket ``call``: see docs/calls.md."""
 
+import os
 import select
 import socket
 import struct
 import threading
-from typing import Optional
+from typing import Dict, Optional
 
 from ._errors import TemporaryError
 
@@ -14,6 +15,20 @@ _LENGTH_BYTES = 4
 
 
 class Connection:
+    """Gives each process a socket of its own: a function may fork, and use its library in the child."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._by_pid: Dict[int, _Stream] = {}
+
+    def ask(self, kind: int, message: bytes, timeout_s: float) -> bytes:
+        """Return the reply to a request. Raises ``TemporaryError`` if there is no reply."""
+        pid = os.getpid()
+        stream = self._by_pid.get(pid) or self._by_pid.setdefault(pid, _Stream(self._path))
+        return stream.ask(kind, message, timeout_s)
+
+
+class _Stream:
     """Sends one request at a time. Connects again after a failure, so a late reply is never read."""
 
     def __init__(self, path: str) -> None:

@@ -413,4 +413,4 @@ def test_connections_are_bounded_and_most_end_with_their_use(
             while thread.is_alive():
                 responder.release()
                 thread.join(0.01)
-        assert len(cast(Pool, client._driver.exchange)._idle) <= IDLE_CHANNELS_MAX
+        assert len(cast(Pool, client._driver.exchange)._channels.get()._idle) <= IDLE_CHANNELS_MAX

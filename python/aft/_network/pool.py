@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import time
-import weakref
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -12,6 +10,7 @@ from aft._effects import NeedsTransaction
 from aft._network.answers import answer
 from aft._network.service import TRACE_HEADERS, Refused, Service, Unanswered
 from aft._network.target import Remote
+from aft._per_process import PerProcess
 from aft._requests import Kind, Limits, Request
 from aft.errors import AccessDenied, AftError, InvalidRequest, SidecarUnavailable, Unsupported
 
@@ -20,7 +19,18 @@ R = TypeVar("R")
 _TIMER_SLACK_S = 0.01
 """A time-out of gRPC can end this much before its deadline, in seconds."""
 
-_open_pools: weakref.WeakSet[NetworkPool] = weakref.WeakSet()
+
+class _Connected:
+    """The connections of one client in one process."""
+
+    def __init__(self, service: Service) -> None:
+        self.service = service
+        #: An entry for each request in progress. No lock: a signal handler may use the client, too.
+        self.running: set[object] = set()
+
+    def release_after_fork(self) -> None:
+        """Leave the parent's connections to the parent."""
+        self.service.release_after_fork()
 
 
 class NetworkPool:
@@ -29,17 +39,16 @@ class NetworkPool:
     def __init__(self, remote: Remote) -> None:
         self._remote = remote
         self.address = remote.name
-        self._new_service = _service_for(remote)
-        self._service = self._new_service(remote)
+        new_service = _service_for(remote)
+        self._connected = PerProcess(
+            lambda: _Connected(new_service(remote)), _Connected.release_after_fork
+        )
         self._is_closed = False
         self._limits: Limits | None = None
         #: A sidecar has answered at this address, so the client waits for it when it is gone.
         self._has_answered = False
-        #: An entry for each request in progress. No lock: a signal handler may use the client, too.
-        self._running: set[object] = set()
-        #: Services of a parent process. They are kept, since their destructors would end its calls.
-        self._inherited: list[Service] = []
-        _open_pools.add(self)
+        # Refuses unusable credentials now.
+        self._connected.get()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle without the connections: the receiver opens its own."""
@@ -48,17 +57,17 @@ class NetworkPool:
     def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
         until, this, is_sent = time.monotonic() + within_s, object(), False
-        traceparent = request.traceparent
+        traceparent, connected = request.traceparent, self._connected.get()
         outer = TRACE_HEADERS.set((("traceparent", traceparent),) if traceparent else ())
         try:
-            self._running.add(this)
+            connected.running.add(this)
             if self._is_closed:
                 raise InvalidRequest("the client is closed")
             if request.is_autocommit_write:
                 raise NeedsTransaction
-            self._check_limits(request, until)
+            self._check_limits(connected.service, request, until)
             is_sent = True
-            result: R = answer(self._service, request, until)
+            result: R = answer(connected.service, request, until)
             self._has_answered = True
             return result
         except Refused as refused:
@@ -72,25 +81,20 @@ class NetworkPool:
             raise error from None
         finally:
             TRACE_HEADERS.reset(outer)
-            self._running.discard(this)
+            connected.running.discard(this)
             if self._is_closed:
                 self.close()
 
     def close(self) -> None:
         """Accept no more requests. Close the connections when all requests have ended."""
         self._is_closed = True
-        if not self._running:
-            self._service.close()
+        connected = self._connected.existing()
+        if connected is not None and not connected.running:
+            connected.service.close()
 
-    def reset_after_fork(self) -> None:
-        """Leave the parent's connections to the parent."""
-        self._service.release_after_fork()
-        self._inherited.append(self._service)
-        self._service, self._running = self._new_service(self._remote), set()
-
-    def _check_limits(self, request: Request[Any], until: float) -> None:
+    def _check_limits(self, service: Service, request: Request[Any], until: float) -> None:
         if request.needs_limits:
-            limits = self._limits = self._limits or self._service.limits(until)
+            limits = self._limits = self._limits or service.limits(until)
             request.check_limits(limits)
 
     def _error(self, request: Request[Any], refused: Refused, is_sent: bool) -> AftError:
@@ -116,7 +120,7 @@ class NetworkPool:
         return error
 
     def __del__(self) -> None:
-        if hasattr(self, "_running"):
+        if hasattr(self, "_connected"):
             self.close()
 
 
@@ -132,11 +136,3 @@ def _service_for(remote: Remote) -> Callable[[Remote], Service]:
         why = f"{remote} needs the package grpcio: install it, or use the sidecar's --http ({error})"
         raise InvalidRequest(why) from error
     return GrpcService
-
-
-def _reset_all_after_fork() -> None:
-    for pool in list(_open_pools):
-        pool.reset_after_fork()
-
-
-os.register_at_fork(after_in_child=_reset_all_after_fork)

@@ -9,6 +9,7 @@ All waiting is in `aft.aio._wait`.
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import sys
 import time
@@ -58,11 +59,13 @@ class CallChannel(Channel):
         self._connection: socket.socket | None = None
         self._answers = AnswerBuffer()
         self._number = 0
+        self._pid = os.getpid()
 
     def serves(self, endpoint: Endpoint) -> bool:
         return endpoint == self._endpoint
 
     async def send(self, request: Request[Any], endpoint: Endpoint, until: float) -> None:
+        self._leave_to_parent()
         self._number = (self._number + 1) % REQUEST_NUMBERS
         try:
             connection = self._connection or await self._connect(until)
@@ -98,6 +101,7 @@ class CallChannel(Channel):
                 return answer[1]
 
     async def _read(self, request: Request[Any], until: float) -> bool:
+        self._leave_to_parent()
         if self._connection is None:
             return False
         try:
@@ -115,6 +119,12 @@ class CallChannel(Channel):
             raise self._directory.ended(request.transaction_id)
         self._answers.feed(data)
         return True
+
+    def _leave_to_parent(self) -> None:
+        """Notice a fork during a request: the answers on the connection belong to the parent."""
+        if self._pid != os.getpid():
+            self._pid = os.getpid()
+            self.release_after_fork()
 
     def close(self) -> None:
         if self._connection is not None:

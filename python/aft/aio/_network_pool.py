@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import contextvars
 import functools
-import os
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
@@ -18,6 +17,7 @@ from typing import Any, TypeVar
 from aft import _ipc
 from aft._network.pool import NetworkPool
 from aft._network.target import Remote
+from aft._per_process import PerProcess
 from aft._requests import Request
 from aft._round_trip import UNDO_S
 from aft.errors import InvalidRequest
@@ -35,7 +35,7 @@ class AsyncNetworkPool:
         self._remote, self.address = remote, remote.name
         self._pool = NetworkPool(remote)
         self._is_closed = False
-        self._pid, self._threads = os.getpid(), _new_threads()
+        self._threads = PerProcess(_new_threads)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle without the connections: the receiver opens its own."""
@@ -45,11 +45,9 @@ class AsyncNetworkPool:
         """Send a request and wait for the answer."""
         if self._is_closed:
             raise InvalidRequest("the client is closed")
-        if self._pid != os.getpid():
-            self._pid, self._threads = os.getpid(), _new_threads()
         # The thread needs the current span.
         in_context = contextvars.copy_context().run
-        asking = self._threads.submit(in_context, self._ask, request, time.monotonic() + within_s)
+        asking = self._threads.get().submit(in_context, self._ask, request, time.monotonic() + within_s)
         try:
             return await asyncio.wrap_future(asking)
         except asyncio.CancelledError:
@@ -59,7 +57,7 @@ class AsyncNetworkPool:
     def close(self) -> None:
         """Accept no more requests. Close the connections when all requests have ended."""
         self._is_closed = True
-        self._threads.shutdown(wait=False)
+        self._threads.get().shutdown(wait=False)
         self._pool.close()
 
     def _ask(self, request: Request[R], until: float) -> R:
@@ -77,7 +75,7 @@ class AsyncNetworkPool:
         if abort is not None:
             # A closed client has no threads. The sidecar then ends the transaction after its time-out.
             with contextlib.suppress(RuntimeError):
-                self._threads.submit(self._pool.ask, abort, UNDO_S)
+                self._threads.get().submit(self._pool.ask, abort, UNDO_S)
 
 
 def _new_threads() -> ThreadPoolExecutor:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from aft import _ipc
 from aft._ipc import CALL, Endpoint, IpcDir
 from aft._limits import KnownLimits
+from aft._per_process import keep_inherited
 from aft._requests import Request
 from aft.aio import _wait
 from aft.aio._channels import CallChannel, Channel
@@ -66,9 +67,10 @@ class _Channels:
     def close(self) -> None:
         """Close idle channels now, and the others at the end of their requests.
 
-        Does nothing in a forked process: the sockets belong to its parent.
+        A forked process closes only its copies: the sockets belong to its parent.
         """
         if self._pid != os.getpid():
+            self.release_after_fork()
             return
         self._is_closed = True
         while self._idle:
@@ -81,6 +83,7 @@ class _Channels:
         """Release, in a forked process, what would keep the parent's connections open."""
         for channel in list(self._all):
             channel.release_after_fork()
+        keep_inherited(self)
 
     def _open(self, endpoint: Endpoint) -> Channel:
         channel: Channel

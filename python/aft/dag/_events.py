@@ -13,6 +13,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeAlias, TypeVar
 
 from aft import errors
+from aft._per_process import PerProcess
 from aft.client import Client
 from aft.dag._errors import FunctionFailed
 from aft.dag._functions import Source, by_name
@@ -115,7 +116,9 @@ class ThreadedPlatform:
     """A platform whose calls block. Each call in progress takes one thread."""
 
     def __init__(self, concurrency: int, lost: tuple[type[BaseException], ...]) -> None:
-        self._threads = ThreadPoolExecutor(concurrency, "aft-dag")
+        self._threads = PerProcess(lambda: ThreadPoolExecutor(concurrency, "aft-dag"))
+        # Refuses a wrong concurrency now.
+        self._threads.get()
         self._lost = lost
 
     def start(self, task: Task) -> Future[Reply]:
@@ -126,7 +129,7 @@ class ThreadedPlatform:
             "tokens": [str(token) for token in task.tokens],
             "number": task.number,
         }
-        return self._threads.submit(self._reply_to, task, event)
+        return self._threads.get().submit(self._reply_to, task, event)
 
     def _reply_to(self, task: Task, event: Json) -> Reply:
         try:
@@ -140,7 +143,7 @@ class ThreadedPlatform:
 
     def close(self) -> None:
         """End the threads when their calls have ended."""
-        self._threads.shutdown(wait=False, cancel_futures=True)
+        self._threads.get().shutdown(wait=False, cancel_futures=True)
 
     def __enter__(self: PlatformT) -> PlatformT:
         return self

@@ -18,6 +18,7 @@ from concurrent.futures import (
 )
 from typing import Any, Protocol
 
+from aft._per_process import PerProcess
 from aft.client import Client
 from aft.dag._errors import FunctionLost
 from aft.dag._tasks import Reply, Task
@@ -61,6 +62,27 @@ class OnExecutor:
         return self._executor.submit(task.run, self._client, may_repeat=self._may_repeat)
 
 
+class _RenewedPool:
+    """A pool of processes that is replaced when it breaks."""
+
+    def __init__(self, new_pool: Callable[[], ProcessPoolExecutor]) -> None:
+        self._new_pool = new_pool
+        self._pool = new_pool()
+        self._lock = threading.Lock()
+
+    def submit(self, task: Task) -> Future[Reply]:
+        with self._lock:
+            try:
+                return self._pool.submit(task.run, may_repeat=False)
+            except BrokenExecutor:
+                self._pool.shutdown(wait=False)
+                self._pool = self._new_pool()
+                return self._pool.submit(task.run, may_repeat=False)
+
+    def close(self) -> None:
+        self._pool.shutdown(cancel_futures=True)
+
+
 class Processes:
     """A pool of processes that survives the death of a process, unlike a ``ProcessPoolExecutor``.
 
@@ -69,23 +91,18 @@ class Processes:
 
     def __init__(self, max_workers: int | None = None, **options: Any) -> None:
         options.setdefault("mp_context", multiprocessing.get_context("spawn"))
-        self._new_pool = functools.partial(ProcessPoolExecutor, max_workers, **options)
-        self._pool = self._new_pool()
-        self._lock = threading.Lock()
+        new_pool = functools.partial(ProcessPoolExecutor, max_workers, **options)
+        self._pool = PerProcess(lambda: _RenewedPool(new_pool))
+        # Refuses wrong options now.
+        self._pool.get()
 
     def start(self, task: Task) -> Future[Reply]:
-        with self._lock:
-            try:
-                future = self._pool.submit(task.run, may_repeat=False)
-            except BrokenExecutor:
-                self._pool.shutdown(wait=False)
-                self._pool = self._new_pool()
-                future = self._pool.submit(task.run, may_repeat=False)
-        return watched(future, task, (BrokenExecutor,))
+        return watched(self._pool.get().submit(task), task, (BrokenExecutor,))
 
     def close(self) -> None:
         """Wait for the running functions, and end the processes."""
-        self._pool.shutdown(cancel_futures=True)
+        if (pool := self._pool.existing()) is not None:
+            pool.close()
 
     def __enter__(self) -> Processes:
         return self

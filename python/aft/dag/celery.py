@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
 import celery
@@ -52,7 +53,15 @@ class Celery(ThreadedPlatform):
         super().__init__(concurrency, _LOST)
         self._app = app
         self._options = options
+        self._pid = os.getpid()
 
     def _deliver(self, task: Task, event: Json) -> Reply:
-        result = self._app.send_task(TASK, (event,), shadow=task.name, **self._options)
+        if self._pid == os.getpid():
+            return self._send(task, event, self._options)
+        # Celery notices only some forks, so its pool may hold connections of the parent process.
+        with self._app.connection_for_write() as connection:
+            return self._send(task, event, {"connection": connection, **self._options})
+
+    def _send(self, task: Task, event: Json, options: dict[str, Any]) -> Reply:
+        result = self._app.send_task(TASK, (event,), shadow=task.name, **options)
         return reply_in(result.get(task.timeout_s, interval=0.02), task)

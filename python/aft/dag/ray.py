@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from concurrent.futures import Future
 from typing import Any
 
@@ -9,7 +10,7 @@ import ray
 
 from aft.dag._platforms import watched
 from aft.dag._tasks import Reply, Task
-from aft.errors import WrongType
+from aft.errors import InvalidRequest, WrongType
 
 __all__ = ["Ray"]
 
@@ -40,7 +41,16 @@ class Ray:
         if "max_retries" in options:
             raise WrongType("Ray may not retry a single function: give `retries` to aft.dag.run")
         self._options = options
+        #: The process whose connection to Ray this platform uses.
+        self._pid = os.getpid() if ray.is_initialized() else None
 
     def start(self, task: Task) -> Future[Reply]:
+        self._pid = self._pid or os.getpid()
+        if self._pid != os.getpid():
+            raise InvalidRequest(
+                "this process was forked after ray.init, and Ray's connection works only in the parent: "
+                "call ray.init and make the platform after the fork",
+                task.id,
+            )
         reference = _remote_run.options(**{"name": task.name, **self._options}).remote(task)
         return watched(reference.future(), task, _LOST, lambda: ray.cancel(reference))
