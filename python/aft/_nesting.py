@@ -2,10 +2,12 @@
 
 A context variable holds the open *blocks*: the ``with`` blocks of transactions, and the functions that
 ``run`` calls. A thread has blocks of its own. An asyncio task inherits those of its creator.
+A block in a generator counts only for calls inside that generator: see `aft._call_stacks`.
 """
 
 from __future__ import annotations
 
+import weakref
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
@@ -13,6 +15,7 @@ from aft.errors import InvalidRequest, quoted
 
 if TYPE_CHECKING:
     from aft._attempt import Attempt
+    from aft._call_stacks import EntryStack
 
 __all__ = ["Nested"]
 
@@ -26,16 +29,27 @@ _blocks: ContextVar[tuple[Block, ...]] = ContextVar("aft_blocks", default=())
 class Block:
     """Code that runs in an attempt. The constructor opens the block."""
 
-    __slots__ = ("address", "attempt", "has_failed", "is_open")
+    __slots__ = ("_entry", "address", "attempt", "has_failed", "is_open")
 
-    def __init__(self, attempt: Attempt, address: object) -> None:
+    def __init__(self, attempt: Attempt, address: object, entry: EntryStack | None = None) -> None:
         self.attempt = attempt
         #: Names the sidecar. A client of another sidecar may use another store, so it never joins.
         self.address = address
         self.is_open = True
         self.has_failed = False
-        outer = _blocks.get()
-        _blocks.set((*(block for block in outer if block.is_open), self) if outer else (self,))
+        # Weak: the frames can refer to a generator, which ends its block only when it is collected.
+        self._entry = None if entry is None else weakref.ref(entry)
+        earlier = [block for block in _blocks.get() if block.is_open]
+        outer = [block for block in earlier if block.includes_caller()]
+        # A suspended generator that is resumed in this block runs inside this block.
+        _blocks.set((*outer, self, *(block for block in earlier if block not in outer)))
+
+    def includes_caller(self) -> bool:
+        """Whether the present call runs in this block, and not beside its suspended generator."""
+        if self._entry is None:
+            return True
+        entry = self._entry()
+        return entry is not None and entry.includes_caller()
 
     def close(self, has_failed: bool) -> None:
         """End the block. Blocks may end in any order, and in another context."""
@@ -61,7 +75,7 @@ def enclosing(address: object) -> Attempt | None:
                 "the transaction, or call with nested='separate'",
                 attempt.id,
             )
-        if block.is_open and attempt.is_running:
+        if block.is_open and attempt.is_running and block.includes_caller():
             return attempt
     return None
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import enum
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
@@ -12,6 +13,7 @@ from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
 from aft._attempt import Attempt
+from aft._call_stacks import EntryStack, entry_stack
 from aft._driver import Driver
 from aft._effects import Flow
 from aft._lifetime import lifetime_of
@@ -235,6 +237,7 @@ class TransactionScope(Generic[V]):
         self._begin = begin
         self._hands_on = hands_on
         self._block: Block | None = None
+        self._entry: EntryStack | None = None
         self._span: Any = None
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
         self._is_open = threading.Lock()
@@ -256,7 +259,8 @@ class TransactionScope(Generic[V]):
             if span is not None:
                 _telemetry.end_span(span, None, error)
             raise
-        self._block = Block(attempt, self._driver.address)
+        self._entry = entry_stack(sys._getframe(1))
+        self._block = Block(attempt, self._driver.address, self._entry)
         return Transaction(self._driver, attempt, attempt.settings.codec)
 
     def __exit__(
@@ -265,11 +269,14 @@ class TransactionScope(Generic[V]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        block, span, self._block = self._block, self._span, None
+        block, span, entry = self._block, self._span, self._entry
+        self._block = self._entry = None
         self._is_open.release()
         if block is None:
             return
-        block.close(has_failed=error is not None)
+        # The tasks of a generator's caller have inherited the block. They go on after a `break`.
+        is_abandoned = isinstance(error, GeneratorExit) and entry is not None
+        block.close(has_failed=error is not None and not is_abandoned)
         try:
             self._driver.drive(block.attempt.leave(error, self._hands_on))
         except BaseException as refused:
