@@ -101,7 +101,7 @@ def transactional(
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
-    serializer: Serializer | None = "json",
+    serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
 ) -> Decorator: ...
@@ -115,7 +115,7 @@ def transactional(
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
-    serializer: Serializer | None = "json",
+    serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
 ) -> Any:

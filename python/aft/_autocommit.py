@@ -17,6 +17,7 @@ from aft._operations import RunOptions
 from aft._outbox import Consumer, Message
 from aft._scans import Scanner
 from aft._turns import turn
+from aft._user_functions import given
 from aft.codecs import BYTES, V, Value, decoded, encoded
 from aft.errors import AlreadyCommitted
 from aft.results import Result
@@ -37,7 +38,9 @@ class Autocommit(Generic[V]):
 
         run = _operations.run(self._settings, self._driver.address, call, options)
         done = self._driver.drive(run)
-        return Result(done.id, done.value, done.replayed, done.attempts, done.token, done.joined)
+        return Result(
+            done.id, done.value, done.replayed, done.attempts, done.token, done.joined, done.has_value
+        )
 
     def get(self, key: str) -> V | None:
         """Read one key without a transaction; ``None`` if the key has no value."""
@@ -60,7 +63,7 @@ class Autocommit(Generic[V]):
     ) -> None:
         """Write one key and commit at once. The options are those of `Transaction.put`."""
         if isinstance(expected, AnyValue):
-            self.put_many({key: value}, ttl=ttl, expires_at=expires_at)
+            self.put_many({key: value}, **given(ttl=ttl, expires_at=expires_at))
             return
 
         def write(txn: Transaction[V]) -> None:

@@ -46,8 +46,13 @@ def use(*clients: Client[Any] | AsyncClient[Any]) -> Choice:
     if len(set(kinds)) < len(kinds):
         raise InvalidRequest("aft.use takes at most one Client and one AsyncClient")
     earlier, _chosen = _chosen, clients
-    _of_environment.clear()
+    forget()
     return Choice(earlier)
+
+
+def forget() -> None:
+    """Let the next call read ``AFT_IPC_DIR`` again."""
+    _of_environment.clear()
 
 
 def client_of(kind: type[C]) -> C:
@@ -63,6 +68,14 @@ def client_of(kind: type[C]) -> C:
         )
     found: C = _of_environment.get(kind) or _of_environment.setdefault(kind, kind())
     return found
+
+
+def is_of_kind(client: object, kind: type) -> bool:
+    """Whether an object can stand for a client of a kind. A wrapper needs only the method ``run``."""
+    if isinstance(client, kind):
+        return True
+    is_of_other_kind = hasattr(type(client), "_with_driver")
+    return hasattr(client, "run") and not is_of_other_kind
 
 
 def _is_asyncio(client: object) -> bool:

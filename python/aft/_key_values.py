@@ -14,7 +14,7 @@ from aft._flows import Settings
 from aft._isolation import Level
 from aft._lifetime import DELETION, UNLIMITED, Lifetime
 from aft._requests import TRANSACTION_ID, Get, Items, Put, Tag, Value
-from aft._reserved_keys import RESERVED
+from aft._reserved_keys import is_reserved
 from aft._restarts import is_restart, outlasting
 from aft._wire import anna_pb2 as anna
 from aft.codecs import BYTES, Codec, decoded, encoded
@@ -118,6 +118,7 @@ def _is_lost_attempt(error: BaseException) -> bool:
 def _put(settings: Settings, request: Put) -> Flow[None]:
     items = yield from ask(request, settings.deadline_s)
     raise_if_failed(items, list(request.writes), request.attempt)
+    settings.session.add(items.token)
 
 
 def raise_if_failed(items: Items, wanted: Iterable[str], attempt: str | None) -> None:
@@ -148,10 +149,9 @@ def checked_key(key: str) -> str:
     checked_text(key, "a key")
     if key in {"", TRANSACTION_ID}:
         raise InvalidRequest(f"{key!r} is not a usable key")
-    if key.startswith(RESERVED):
-        raise InvalidRequest(
-            f"the key {quoted(key)} is reserved, as all keys that begin with {RESERVED}"
-        )
+    if is_reserved(key):
+        prefix = key[: key.index("/") + 1]
+        raise InvalidRequest(f"the key {quoted(key)} is reserved, as all keys that begin with {prefix}")
     return key
 
 

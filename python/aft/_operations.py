@@ -165,7 +165,7 @@ class RunOptions:
     after: Tokens = ()
     deadline: float = RUN_DEADLINE_S
     isolation: str | None = None
-    serializer: Serializer | None = "json"
+    serializer: Serializer | None = "auto"
     fingerprint: str | bytes | None = None
     nested: Nested | None = "separate"
 

@@ -1,4 +1,4 @@
-"""Keys that this client uses for itself. Users neither use these keys nor see them in scans.
+"""Keys that the clients use for themselves. Users neither use these keys nor see them in scans.
 
 Each purpose has a prefix of its own that ends in a slash. A store may guard all keys up to the first
 slash together, so a guarded transaction with one purpose does not slow the others down.
@@ -9,10 +9,24 @@ from __future__ import annotations
 from aft.ids import escaped, name_of_id
 
 RESERVED = "_aft."
-"""All reserved keys begin with this text."""
+"""All reserved prefixes begin with this text. Other keys that begin so belong to the user."""
 
-LAST_RESERVED = f"{RESERVED}{chr(0x10FFFF)}"
-"""Sorts after all reserved keys."""
+PREFIXES = tuple(
+    f"{RESERVED}{purpose}/"
+    for purpose in ("acknowledged", "cloudburst", "groups", "messages", "results", "types")
+)
+"""The reserved prefixes, also those of the HTTP port and of the adapter for Cloudburst."""
+
+
+def is_reserved(key: str) -> bool:
+    """Whether a key, or each key with this prefix, is reserved."""
+    return key.startswith(PREFIXES)
+
+
+def start_after_page(last: str) -> str:
+    """Give the key after which a scan continues. Skips the rest of a reserved prefix."""
+    ends = (prefix + chr(0x10FFFF) for prefix in PREFIXES if last.startswith(prefix))
+    return max((last, *ends))
 
 
 def result_key(id: str) -> str:  # noqa: A002

@@ -10,7 +10,7 @@ from aft._error_codes import exception_for
 from aft._flows import Settings
 from aft._key_values import checked_key, checked_text
 from aft._requests import Page, Scan
-from aft._reserved_keys import LAST_RESERVED, RESERVED
+from aft._reserved_keys import is_reserved, start_after_page
 from aft._restarts import outlasting
 from aft._wire import anna_pb2 as anna
 from aft.codecs import BYTES, Codec, decoded
@@ -41,8 +41,8 @@ class Scanner:
         limit = PAGE_KEYS if self._left is None else min(PAGE_KEYS, self._left)
         scan = Scan(attempt, self._prefix, self._after, limit, self._values)
         page = yield from scan_page(settings, scan)
-        found = [item for item in page.items if not item[0].startswith(RESERVED)]
-        self._after = LAST_RESERVED if page.next.startswith(RESERVED) else page.next
+        found = [item for item in page.items if not is_reserved(item[0])]
+        self._after = start_after_page(page.next)
         if self._left is not None:
             self._left -= len(found)
         self.is_done = not page.next or self._left == 0
@@ -69,7 +69,7 @@ def _ask_page(settings: Settings, scan: Scan) -> Flow[Page]:
 
 def checked_prefix(prefix: str) -> str:
     """Return a prefix, or raise if users cannot use it."""
-    if checked_text(prefix, "prefix").startswith(RESERVED):
+    if is_reserved(checked_text(prefix, "prefix")):
         raise InvalidRequest(f"prefix is {quoted(prefix)}, and keys that begin so are reserved")
     return prefix
 

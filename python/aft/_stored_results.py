@@ -3,6 +3,9 @@
 The transaction that takes effect writes a *record* under a key of its own id. A record consists of a
 byte for the serializer, a byte for the length of the fingerprint, the fingerprint, and the serialized
 value.
+
+A client of version 0.2.0 refuses an unknown first byte, and ignores the body of a record that begins
+with ``-``. So the formats that it lacks begin with ``-``, and the first byte of the body names them.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Literal, TypeAlias
 
-from aft import _flows, _key_values
+from aft import _flows, _key_values, _tagged_json, _telemetry
 from aft._effects import Flow, pause
 from aft._flows import RunResult, Settings
 from aft._lifetime import Lifetime
@@ -36,8 +39,8 @@ from aft.tokens import commits_of
 
 __all__ = ["Serializer"]
 
-Serializer: TypeAlias = Literal["json", "pickle", "bytes"]
-"""How a return value is stored."""
+Serializer: TypeAlias = Literal["auto", "json", "pickle", "bytes"]
+"""How a return value is stored. Only ``"auto"`` commits a function whose value it cannot store."""
 
 RESULT_BYTES_MAX = 1 << 20
 """The largest serialized value."""
@@ -82,13 +85,21 @@ _FORMATS: dict[str, Format] = {
     "bytes": Format(b"b", _bytes_of, bytes),
 }
 
+_SERIALIZERS = ("auto", *_FORMATS)
+_TAGGED = Format(b"-t", _tagged_json.dump, _tagged_json.load)
+_NONE = b"-"
+_NOT_STORED = b"-?"
+
+_warned_of: set[str] = set()
+"""The types of the values that this process could not store."""
+
 
 class ResultStore:
     """Stores and finds return values, with the options that the user chose."""
 
     def __init__(self, serializer: Serializer | None, fingerprint: str | bytes | None) -> None:
-        if serializer is not None and serializer not in _FORMATS:
-            names = ", ".join(map(repr, _FORMATS))
+        if serializer is not None and serializer not in _SERIALIZERS:
+            names = ", ".join(map(repr, _SERIALIZERS))
             raise InvalidRequest(
                 f"serializer is {quoted(serializer)}, and must be one of {names}, or None to store "
                 "nothing"
@@ -98,66 +109,118 @@ class ResultStore:
 
     def save(self, settings: Settings, attempt: str, id: str, value: Any) -> Flow[None]:  # noqa: A002
         """Write the record of a value in the attempt that is about to commit."""
-        record = self._record_of(value)
-        if record is None:
-            return
-        try:
-            yield from _key_values.put(settings, PutResult(attempt, {result_key(id): record}, LIFETIME))
-        except Unsupported:
-            # The original AFT cannot forget the record. A replay has no value there, as before.
+        if value is None or self._serializer is None:
+            # A missing record stands for `None`, so functions without a value cost no write.
             if self._fingerprint:
+                yield from self._put(settings, attempt, id, _NONE)
+        elif self._serializer != "auto":
+            yield from self._put(settings, attempt, id, *_serialized(value, self._serializer))
+        else:
+            try:
+                yield from self._put(settings, attempt, id, *_serialized_exactly(value))
+            except Unsupported:
                 raise
+            except InvalidRequest as refused:
+                # The limits of the sidecar can refuse a record, too.
+                _warn_once(value, refused)
+                yield from self._put_not_stored(settings, attempt, id)
 
     def add_to(self, settings: Settings, done: RunResult, until: float) -> Flow[RunResult]:
         """Give a replay the value of the first run."""
         if done.replayed:
             record = yield from _find(settings, done, until)
-            done.value = self._value_in(record, done.id)
+            code, body = (_NONE, b"") if record is None else self._parts_of(record, done.id)
+            done.has_value = self._serializer is not None and code != _NOT_STORED
+            done.value = self._loaded(code, body, done.id) if done.has_value else None
         return done
 
-    def _record_of(self, value: Any) -> bytes | None:
-        # A missing record stands for `None`, so functions without a value cost no write.
-        if (value is None or self._serializer is None) and not self._fingerprint:
-            return None
-        head = bytes([len(self._fingerprint)]) + self._fingerprint
-        if value is None or self._serializer is None:
-            return b"-" + head
-        chosen = _FORMATS[self._serializer]
+    def _put(
+        self,
+        settings: Settings,
+        attempt: str,
+        id: str,  # noqa: A002
+        code: bytes,
+        body: bytes = b"",
+    ) -> Flow[None]:
+        record = code[:1] + bytes([len(self._fingerprint)]) + self._fingerprint + code[1:] + body
         try:
-            body = chosen.dump(value)
-        except Exception as error:
-            raise InvalidRequest(
-                f"the function returned {type(value).__name__!r}, which serializer={self._serializer!r} "
-                f"cannot store for replays: {shortened(str(error))}. Choose another serializer, or None "
-                "to store nothing"
-            ) from error
-        if len(body) > RESULT_BYTES_MAX:
-            raise InvalidRequest(
-                f"the function returned a value of {len(body)} bytes, and at most {RESULT_BYTES_MAX} "
-                "can be stored for replays: write it to a key, or choose serializer=None"
-            )
-        return chosen.code + head + body
+            yield from _key_values.put(settings, PutResult(attempt, {result_key(id): record}, LIFETIME))
+        except Unsupported:
+            # The original AFT cannot forget the record, so a replay has no value there.
+            if self._fingerprint:
+                raise
 
-    def _value_in(self, record: bytes | None, id: str) -> Any:  # noqa: A002
-        if record is None:
-            return None
+    def _put_not_stored(self, settings: Settings, attempt: str, id: str) -> Flow[None]:  # noqa: A002
+        try:
+            yield from self._put(settings, attempt, id, _NOT_STORED)
+        except InvalidRequest:
+            # The function's own writes have filled the transaction.
+            if self._fingerprint:
+                raise
+
+    def _parts_of(self, record: bytes, id: str) -> tuple[bytes, bytes]:  # noqa: A002
+        """Check the fingerprint of a record. Gives the code of the format, and the serialized value."""
         code, body_at = record[:1], 2 + record[1]
         fingerprint, body = record[2:body_at], record[body_at:]
         if self._fingerprint and fingerprint and fingerprint != self._fingerprint:
             raise InvalidRequest("the id has taken effect with another fingerprint", id)
-        if code == b"-" or self._serializer is None:
+        return (code + body[:1], body[1:]) if code == _NONE else (code, body)
+
+    def _loaded(self, code: bytes, body: bytes, id: str) -> Any:  # noqa: A002
+        if code == _NONE:
             return None
-        if code != _FORMATS[self._serializer].code:
-            stored = next((name for name, one in _FORMATS.items() if one.code == code), "unknown")
+        formats = {**_FORMATS, "auto": _TAGGED}
+        stored = next((name for name, one in formats.items() if one.code == code), "unknown")
+        # Loading a pickle runs code, so the caller has to ask for that.
+        if stored != self._serializer and not (
+            self._serializer == "auto" and stored in ("json", "bytes")
+        ):
             raise InvalidRequest(
                 f"the first run stored its value with serializer={stored!r}, not {self._serializer!r}",
                 id,
             )
         try:
-            return _FORMATS[self._serializer].load(body)
+            return formats[stored].load(body)
         except Exception as error:
             why = f"the transaction has taken effect, and its value cannot be loaded: {quoted(error)}"
             raise AlreadyCommitted(why, id) from error
+
+
+def _serialized(value: Any, serializer: str, chosen: Format | None = None) -> tuple[bytes, bytes]:
+    """Give the code of the format and the serialized value, or raise ``InvalidRequest``."""
+    chosen = chosen or _FORMATS[serializer]
+    try:
+        body = chosen.dump(value)
+    except Exception as error:
+        raise InvalidRequest(
+            f"the function returned {type(value).__name__!r}, which serializer={serializer!r} "
+            f"cannot store for replays: {shortened(str(error))}. Choose another serializer, or None "
+            "to store nothing"
+        ) from error
+    if len(body) > RESULT_BYTES_MAX:
+        raise InvalidRequest(
+            f"the function returned a value of {len(body)} bytes, and at most {RESULT_BYTES_MAX} "
+            "can be stored for replays: write it to a key, or choose serializer=None"
+        )
+    return chosen.code, body
+
+
+def _serialized_exactly(value: Any) -> tuple[bytes, bytes]:
+    """Serialize so that a replay gets an equal value. Prefers the formats that all clients read."""
+    if type(value) is bytes:
+        return _serialized(value, "bytes")
+    try:
+        return _serialized(value, "json")
+    except InvalidRequest:
+        return _serialized(value, "auto", _TAGGED)
+
+
+def _warn_once(value: Any, refused: InvalidRequest) -> None:
+    kind = type(value).__qualname__
+    if kind not in _warned_of:
+        _warned_of.add(kind)
+        # Not `warnings.warn`: a filter can turn that into an error, which would abort the transaction.
+        _telemetry.logger().warning("a replay will have no value: %s", refused.message)
 
 
 def _digest(fingerprint: str | bytes) -> bytes:

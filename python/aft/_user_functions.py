@@ -25,6 +25,11 @@ class ShieldedError(Exception):
         self.error = error
 
 
+def given(**options: Any) -> dict[str, Any]:
+    """Leave out the options that are ``None``: a subclass may override a method without them."""
+    return {name: value for name, value in options.items() if value is not None}
+
+
 def check_function(function: Callable[..., Any]) -> None:
     """Refuse generator functions and coroutine functions: calling them does no work yet."""
     if type(function) is types.FunctionType and not function.__code__.co_flags & _DEFERRING:

@@ -196,7 +196,7 @@ class Client(Autocommit[V]):
         after: Tokens = (),
         deadline: float = _operations.RUN_DEADLINE_S,
         isolation: Isolation | None = None,
-        serializer: Serializer | None = "json",
+        serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
         nested: Nested | None = None,
     ) -> Result[T]:
@@ -214,9 +214,13 @@ class Client(Autocommit[V]):
         ``isolation`` is that of `transaction`. A conflict is retried at once.
 
         If there is an ``id``, the transaction stores the function's value, and a replay returns that
-        value. ``serializer`` says how: as ``"json"``, ``"pickle"`` or ``"bytes"``, or not at all if it
-        is ``None``. ``fingerprint`` stands for the function's arguments: if the id has taken effect with
-        another fingerprint, ``InvalidRequest`` is raised.
+        value. ``serializer`` says how. ``"auto"`` stores Python's built-in data types. With any other
+        value the function commits, a warning is logged once, and a replay has ``has_value`` unset.
+        ``"json"``, ``"pickle"`` and ``"bytes"`` raise ``InvalidRequest`` before the commit if they
+        cannot store the value. ``None`` stores nothing.
+
+        ``fingerprint`` stands for the function's arguments: if the id has taken effect with another
+        fingerprint, ``InvalidRequest`` is raised.
 
         ``nested`` says what the call does inside a running transaction of the same sidecar:
 
@@ -240,7 +244,7 @@ class Client(Autocommit[V]):
         id: str | None = None,
         deadline: float = _operations.RUN_DEADLINE_S,
         isolation: Isolation | None = None,
-        serializer: Serializer | None = "json",
+        serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
     ) -> Result[T]: ...
 
@@ -253,7 +257,7 @@ class Client(Autocommit[V]):
         id: str | None = None,
         deadline: float = _operations.RUN_DEADLINE_S,
         isolation: None = None,
-        serializer: Serializer | None = "json",
+        serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
     ) -> Result[T]: ...
 
@@ -265,7 +269,7 @@ class Client(Autocommit[V]):
         id: str | None = None,  # noqa: A002
         deadline: float = _operations.RUN_DEADLINE_S,
         isolation: Isolation | None = None,
-        serializer: Serializer | None = "json",
+        serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
     ) -> Result[Any]:
         """Run a DAG of functions as one transaction, and retry all of them together.
@@ -284,7 +288,9 @@ class Client(Autocommit[V]):
         _user_functions.check_function(dag)
         options = RunOptions(retries, id, (), deadline, isolation, serializer, fingerprint)
         done = self._driver.drive(_operations.run_dag(self._settings, dag, options))
-        return Result(done.id, done.value, done.replayed, done.attempts, done.token)
+        return Result(
+            done.id, done.value, done.replayed, done.attempts, done.token, False, done.has_value
+        )
 
     def function(self, body: F, /) -> F:
         """Let DAGs call a function, which then uses this client. See `aft.dag.function`."""

@@ -32,14 +32,25 @@ def default_client() -> Client[Any]:
     return _defaults.client_of(Client)
 
 
+# Programs call this to make the default client read the environment again.
+vars(default_client)["cache_clear"] = _defaults.forget
+
+
 class Transactional(Decorated, Generic[P, T]):
     """A decorated function. Callers leave out its first argument, the transaction."""
 
     def __init__(
         self,
         function: Callable[Concatenate[Transaction[Any], P], T],
-        options: Options,
+        client: Client[Any] | Callable[[], Client[Any]] | Options | None = None,
+        retries: int | RetryPolicy | None = None,
+        deadline: float = RUN_DEADLINE_S,
+        *,
+        options: Options | None = None,
     ) -> None:
+        """Decorate a function as `transactional` does. ``options`` replaces the rest."""
+        if options is None:
+            options = client if isinstance(client, Options) else Options(client, retries, deadline)
         super().__init__(function, options)
         _user_functions.check_function(self._function)
 
@@ -58,7 +69,14 @@ class Transactional(Decorated, Generic[P, T]):
         return self._run(checked_id(id), *args, **kwargs)
 
     def __get__(self, instance: object, owner: type | None = None) -> Transactional[P, T]:
-        """Bind a method. A method takes the transaction after ``self``."""
+        """Bind a method. A method takes the transaction after ``self``.
+
+        A function that takes the transaction first is not bound, as if it were a static method.
+        """
+        if self._is_method is False:
+            # Before Python 3.13, `classmethod` passes the class as the instance, and expects a binding.
+            is_in_classmethod = isinstance(instance, type) and owner in (None, instance)
+            return cast(Any, types.MethodType(self, instance)) if is_in_classmethod else self
         if self._is_class_method:
             instance = owner
         if instance is None:
@@ -66,6 +84,7 @@ class Transactional(Decorated, Generic[P, T]):
         bound: Transactional[P, T]
         bound = Transactional(types.MethodType(self._function, instance), self._options)
         bound._taken_from = instance, self._attribute
+        bound._may_be_plain = None if self._is_method else self._function
         return bound
 
     @functools.cached_property
@@ -98,30 +117,23 @@ class Transactional(Decorated, Generic[P, T]):
         if id is not None and options.fingerprint is not None:
             fingerprint = options.fingerprint(*args, **kwargs)
         return self._chosen_client().run(
-            lambda txn: self._call(txn, args, kwargs),
-            retries=options.retries,
-            id=id,
-            deadline=options.deadline,
-            isolation=options.isolation,
-            serializer=options.serializer,
-            fingerprint=fingerprint,
-            nested=options.nested,
+            lambda txn: self._call(txn, args, kwargs), id=id, **options.of_run(fingerprint)
         )
 
     def _call(self, txn: Transaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
-        is_class_method_call = _user_functions.is_class_method_call(self, args)
-        args = (args[0], txn, *args[1:]) if is_class_method_call else (txn, *args)
-        call: Callable[..., T] = self._function
+        has_receiver = _user_functions.is_class_method_call(self, args) and self._is_method is not False
+        args = (args[0], txn, *args[1:]) if has_receiver else (txn, *args)
+        call: Callable[..., T] = self._function_for(args, kwargs)
         return call(*args, **kwargs)
 
     def _chosen_client(self) -> Client[Any]:
         given = self._options.client
         if given is None:
             return default_client()
-        client = given() if callable(given) else given
-        if not isinstance(client, Client):
+        client = given() if callable(given) and not isinstance(given, Client) else given
+        if not _defaults.is_of_kind(client, Client):
             raise WrongType(f"{self!r} needs an aft.Client, not {type(client).__name__}")
-        return client
+        return cast("Client[Any]", client)
 
 
 class TransactionalMethod(Protocol[P, T]):
@@ -182,7 +194,7 @@ def transactional(
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
-    serializer: Serializer | None = "json",
+    serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
 ) -> Decorator: ...
@@ -196,7 +208,7 @@ def transactional(
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
-    serializer: Serializer | None = "json",
+    serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
 ) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from aft.tokens import Token, Tokens, as_tuple
@@ -44,6 +44,10 @@ class Result(Generic[T]):
 
     joined: bool = False
     """The call has joined a running transaction. Its writes take effect only if that one commits."""
+
+    has_value: bool = field(default=True, compare=False)
+    """``False`` for a replay whose first run could not store its value, or with ``serializer=None``.
+    Then ``value`` is ``None``, whatever the function returned."""
 
 
 @dataclass(frozen=True)

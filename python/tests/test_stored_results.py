@@ -102,7 +102,7 @@ def test_the_serializer_is_checked() -> None:
     with pytest.raises(aft.InvalidRequest, match="serializer is 'xml', and must be one of"):
         client.run(lambda txn: 1, serializer="xml")  # type: ignore[arg-type]
     client.run(lambda txn: 1, id="event", serializer="pickle")
-    with pytest.raises(aft.InvalidRequest, match="with serializer='pickle', not 'json'"):
+    with pytest.raises(aft.InvalidRequest, match="with serializer='pickle', not 'auto'"):
         client.run(lambda txn: 1, id="event")
 
 
@@ -208,7 +208,7 @@ def test_what_run_dag_cannot_commit_is_named() -> None:
         return aft.Uncommitted(object(), txn.token)
 
     with pytest.raises(aft.InvalidRequest, match="not JSON serializable"):
-        client.run_dag(wrong, id="event")
+        client.run_dag(wrong, id="event", serializer="json")
     assert fake.values == {}
 
     def alone(id: str) -> None:  # noqa: A002

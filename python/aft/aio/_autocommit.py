@@ -14,6 +14,7 @@ from aft._lifetime import lifetime_of
 from aft._operations import RunOptions
 from aft._outbox import Consumer, Message
 from aft._scans import Scanner
+from aft._user_functions import given
 from aft.aio._driver import AsyncDriver
 from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction
 from aft.aio._turns import turn
@@ -38,7 +39,9 @@ class AsyncAutocommit(Generic[V]):
 
         run = _operations.run(self._settings, self._driver.address, call, options)
         done = await self._driver.drive(run)
-        return Result(done.id, done.value, done.replayed, done.attempts, done.token, done.joined)
+        return Result(
+            done.id, done.value, done.replayed, done.attempts, done.token, done.joined, done.has_value
+        )
 
     async def get(self, key: str) -> V | None:
         """Read one key without a transaction; ``None`` if the key has no value."""
@@ -61,7 +64,7 @@ class AsyncAutocommit(Generic[V]):
     ) -> None:
         """Write one key and commit at once. The options are those of `AsyncTransaction.put`."""
         if isinstance(expected, AnyValue):
-            await self.put_many({key: value}, ttl=ttl, expires_at=expires_at)
+            await self.put_many({key: value}, **given(ttl=ttl, expires_at=expires_at))
             return
 
         async def write(txn: AsyncTransaction[V]) -> None:

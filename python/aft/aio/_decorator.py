@@ -31,14 +31,25 @@ def default_client() -> AsyncClient[Any]:
     return _defaults.client_of(AsyncClient)
 
 
+# Programs call this to make the default client read the environment again.
+vars(default_client)["cache_clear"] = _defaults.forget
+
+
 class AsyncTransactional(Decorated, Generic[P, T]):
     """A decorated coroutine function. Callers leave out its first argument, the transaction."""
 
     def __init__(
         self,
         function: Callable[Concatenate[AsyncTransaction[Any], P], Awaitable[T]],
-        options: Options,
+        client: AsyncClient[Any] | Callable[[], AsyncClient[Any]] | Options | None = None,
+        retries: int | RetryPolicy | None = None,
+        deadline: float = RUN_DEADLINE_S,
+        *,
+        options: Options | None = None,
     ) -> None:
+        """Decorate a coroutine function as `transactional` does. ``options`` replaces the rest."""
+        if options is None:
+            options = client if isinstance(client, Options) else Options(client, retries, deadline)
         super().__init__(function, options)
         _user_functions.check_coroutine_function(self._function)
 
@@ -57,7 +68,14 @@ class AsyncTransactional(Decorated, Generic[P, T]):
         return await self._run(checked_id(id), *args, **kwargs)
 
     def __get__(self, instance: object, owner: type | None = None) -> AsyncTransactional[P, T]:
-        """Bind a method. A method takes the transaction after ``self``."""
+        """Bind a method. A method takes the transaction after ``self``.
+
+        A function that takes the transaction first is not bound, as if it were a static method.
+        """
+        if self._is_method is False:
+            # Before Python 3.13, `classmethod` passes the class as the instance, and expects a binding.
+            is_in_classmethod = isinstance(instance, type) and owner in (None, instance)
+            return cast(Any, types.MethodType(self, instance)) if is_in_classmethod else self
         if self._is_class_method:
             instance = owner
         if instance is None:
@@ -65,6 +83,7 @@ class AsyncTransactional(Decorated, Generic[P, T]):
         bound: AsyncTransactional[P, T]
         bound = AsyncTransactional(types.MethodType(self._function, instance), self._options)
         bound._taken_from = instance, self._attribute
+        bound._may_be_plain = None if self._is_method else self._function
         return bound
 
     @functools.cached_property
@@ -97,32 +116,25 @@ class AsyncTransactional(Decorated, Generic[P, T]):
         if id is not None and options.fingerprint is not None:
             fingerprint = options.fingerprint(*args, **kwargs)
         return await self._chosen_client().run(
-            lambda txn: self._call(txn, args, kwargs),
-            retries=options.retries,
-            id=id,
-            deadline=options.deadline,
-            isolation=options.isolation,
-            serializer=options.serializer,
-            fingerprint=fingerprint,
-            nested=options.nested,
+            lambda txn: self._call(txn, args, kwargs), id=id, **options.of_run(fingerprint)
         )
 
     def _call(
         self, txn: AsyncTransaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[T]:
-        is_class_method_call = _user_functions.is_class_method_call(self, args)
-        args = (args[0], txn, *args[1:]) if is_class_method_call else (txn, *args)
-        call: Callable[..., Awaitable[T]] = self._function
+        has_receiver = _user_functions.is_class_method_call(self, args) and self._is_method is not False
+        args = (args[0], txn, *args[1:]) if has_receiver else (txn, *args)
+        call: Callable[..., Awaitable[T]] = self._function_for(args, kwargs)
         return call(*args, **kwargs)
 
     def _chosen_client(self) -> AsyncClient[Any]:
         given = self._options.client
         if given is None:
             return default_client()
-        client = given() if callable(given) else given
-        if not isinstance(client, AsyncClient):
+        client = given() if callable(given) and not isinstance(given, AsyncClient) else given
+        if not _defaults.is_of_kind(client, AsyncClient):
             raise WrongType(f"{self!r} needs an aft.aio.AsyncClient, not {type(client).__name__}")
-        return client
+        return cast("AsyncClient[Any]", client)
 
 
 class AsyncTransactionalMethod(Protocol[P, T]):
@@ -185,7 +197,7 @@ def transactional(
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
-    serializer: Serializer | None = "json",
+    serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
 ) -> AsyncDecorator: ...
@@ -199,7 +211,7 @@ def transactional(
     retries: int | RetryPolicy | None = None,
     deadline: float = RUN_DEADLINE_S,
     isolation: Isolation | None = None,
-    serializer: Serializer | None = "json",
+    serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
 ) -> Any:

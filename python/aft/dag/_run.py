@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Executor
 from dataclasses import replace
-from typing import Any, Literal
+from typing import Any
 
 from aft import _traceparent, _user_functions
 from aft._isolation import Isolation
+from aft._stored_results import Serializer
 from aft.client import Client
 from aft.dag._plans import Schedule
 from aft.dag._platforms import Local, OnExecutor, Platform
@@ -40,7 +41,7 @@ def run(
     retries: int | RetryPolicy | None = None,
     deadline: float = DEADLINE_S,
     timeout: float = TIMEOUT_S,
-    serializer: Literal["json", "pickle", "bytes"] | None = "json",
+    serializer: Serializer | None = "auto",
     fingerprint: str | bytes | None = None,
 ) -> Result[Any]:
     """Run ``plan(*args)``, and commit the writes of all functions that the plan calls, or none.

@@ -12,8 +12,8 @@ from aft._driver import Driver
 from aft._flows import Settings
 from aft._isolation import Isolation, Level
 from aft._nesting import Nested
-from aft._requests import Continue, Get, Kind, Put, Request, Scan, Start
-from aft._reserved_keys import RESERVED
+from aft._requests import Continue, Get, Kind, LookUp, Put, Request, Scan, Start
+from aft._reserved_keys import is_reserved
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.aio import AsyncClient
@@ -128,7 +128,7 @@ class FakeAft:
         """The committed values, by key."""
         with self._lock:
             newest = self._cluster.versions.newest(self._cluster.now_ms())
-            return {key: value for key, value in newest.items() if not key.startswith(RESERVED)}
+            return {key: value for key, value in newest.items() if not is_reserved(key)}
 
     def advance(self, seconds: float) -> None:
         """Let time pass, so that values expire."""
@@ -181,7 +181,9 @@ class FakeAft:
         with self._lock:
             if request.needs_limits:
                 request.check_limits(node.told_limits())
-            fault = next((p.fault for p in self._plans if p.strikes(request.kind)), None)
+            # A test plans and counts the requests of its own calls, not those that the client adds.
+            is_counted = not isinstance(request, LookUp)
+            fault = next((p.fault for p in self._plans if is_counted and p.strikes(request.kind)), None)
             # A start names no attempt: it comes from the process that the platform starts next.
             attempt = _attempt_in(request)
             if fault is Fault.KILL:
@@ -194,7 +196,7 @@ class FakeAft:
                 raise error
             frame = None
             if fault is not Fault.LOSE_REQUEST:
-                self.requests[request.kind.value] += 1
+                self.requests[request.kind.value] += is_counted
                 frame = self._served(node, request, fault)
             if frame is None:
                 self._now_s += within_s
