@@ -11,7 +11,7 @@ import pytest
 
 import aft
 from aft.testing import MemorySidecar
-from tests.sidecar import BINARY
+from tests.sidecar import BINARY, Sidecar
 from tests.world import World
 
 
@@ -85,3 +85,48 @@ def test_a_sidecar_that_cannot_start_says_why() -> None:
     if BINARY is not None:
         with pytest.raises(aft.SidecarUnavailable, match="--no-such-option"):
             MemorySidecar("--no-such-option", program=BINARY)
+
+
+MODULE_WITH_CLIENTS = """
+import asyncio, os, pickle, subprocess, sys
+import pytest
+import aft as package, aft.aio
+
+client = package.Client()
+named = package.Client(os.environ["AFT_IPC_DIR"])
+awaiting = package.aio.AsyncClient()
+
+@pytest.fixture
+def seeded():
+    client.put("seed", b"1")
+
+@pytest.mark.parametrize("again", [1, 2])
+def test_clients(seeded, aft, again):
+    named.put("named", b"1")
+    package.Client().put("new", b"1")
+    asyncio.run(awaiting.put("awaiting", b"1"))
+    with client.transaction():
+        assert aft.client().run(lambda txn: None).joined
+    assert sorted(aft.values) == ["awaiting", "named", "new", "seed"]
+
+def test_processes(aft):
+    for made in ("aft.Client()", f"pickle.loads({pickle.dumps(named)!r})"):
+        program = f"import aft, pickle; {made}.put('child', b'1')"
+        child = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+        assert "child" in aft.values or "--aft=sidecar" in child.stderr
+"""
+
+
+@pytest.mark.skipif(BINARY is None, reason="the daemon is not built")
+@pytest.mark.parametrize("way", ["call", "http"])
+def test_the_fixture_keeps_a_modules_clients_from_the_real_sidecar(tmp_path, ipc_dir, way):
+    (tmp_path / "test_shop.py").write_text(MODULE_WITH_CLIENTS)
+    real = Sidecar.over(way, ipc_dir)
+    try:
+        environment = {**os.environ, "AFT_BIN": BINARY, "AFT_IPC_DIR": real.url}
+        command = [sys.executable, "-m", "pytest", "-q", "--aft", "both"]
+        subprocess.run(command, cwd=tmp_path, env=environment, check=True)
+        with aft.Client(real.url) as client:
+            assert list(client.scan()) == []
+    finally:
+        real.end()
