@@ -33,12 +33,12 @@ step() {
     log=$(log_of "$name")
     say "$name: $*"
     "$@" 2>&1 | tee "$log" || status=$?
-    record "$name" "$status" "$began"
+    record "$name" "$status" $((SECONDS - began))
 }
 
 # meanwhile NAME COMMAND...: begins a step in the background, one at a time. `await` waits for it, and shows its log.
 meanwhile() {
-    background=$1 background_began=$SECONDS
+    background=$1 background_began=$EPOCHSECONDS
     shift
     mkdir -p "$logs"
     say "$background, in the background: $*"
@@ -51,17 +51,19 @@ meanwhile() {
 }
 
 await() {
-    local status=0
+    local status=0 log
+    log=$(log_of "$background")
     say "$background: waiting for the end"
     wait "$background_group" || status=$?
     trap - EXIT
-    cat "$(log_of "$background")"
-    record "$background" "$status" "$background_began"
+    cat "$log"
+    # The step may have ended long ago, with the last line of its log.
+    record "$background" "$status" $(($(stat -c %Y "$log") - background_began))
 }
 
-# record NAME STATUS BEGAN: notes for `finish` how a step ended.
+# record NAME STATUS SECONDS: notes for `finish` how a step ended.
 record() {
-    local name=$1 status=$2 began=$3 log line
+    local name=$1 status=$2 took=$3 log line
     log=$(log_of "$name")
     if [ "$status" -ne 0 ]; then
         failed+=("$name")
@@ -72,7 +74,7 @@ record() {
         closing+=("$name: $line")
     done < <(grep -aE '^test result: |^(=+ )?[0-9]+ (passed|failed|error|skipped).* in [0-9.]+s' \
         "$log" | grep -av ' 0 passed; 0 failed')
-    closing+=("$name: $((SECONDS - began)) s")
+    closing+=("$name: $took s")
 }
 
 # Prints how the steps ended; fails if one of them did.
