@@ -77,9 +77,20 @@ def answers(daemon: Daemon) -> bool:
 
 
 def test_too_few_descriptors_are_refused(launch: Callable[..., Daemon]) -> None:
-    daemon = launch("--storage", "memory", on=limited(LIMIT - 1))
+    daemon = launch("--storage", "memory", on=limited(47))
     assert daemon.process.wait(20) == 64
-    daemon.wait_for_log(f"{LIMIT} are needed")
+    daemon.wait_for_log("48 are needed")
+
+
+@pytest.mark.parametrize("limit", [64, 512, LIMIT - 1])
+def test_a_sidecar_with_few_descriptors_warns_and_serves(
+    launch: Callable[..., Daemon], limit: int
+) -> None:
+    daemon = launch(on=limited(limit)).wait_until_ready()
+    daemon.wait_for_log(f"only {limit} files, and {LIMIT} are needed")
+    with Calling(daemon.ipc) as calling:
+        calling.put({"k": b"v"})
+        assert calling.get("k") == {"k": b"v"}
 
 
 @pytest.mark.parametrize("says", [b"", GREETING, GREETING + READY, b"rubbish" * 20])

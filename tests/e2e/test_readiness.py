@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from anna import Server, storage
-from daemon import Daemon, until
+from daemon import Daemon, Served, until
 from ports import free_offset
 from redis_server import Redis
 from wire import Raw
@@ -30,13 +30,25 @@ def code(daemon: Daemon, path: str) -> int:
 
 
 def test_all_checks_have_names(daemon: Daemon, start: Callable[..., Daemon], server: Server) -> None:
-    own = {"worker", "store", "ipc_sockets", "call", "draining", "clock"}
+    own = {"worker", "store", "log_loaded", "ipc_sockets", "call", "draining", "clock"}
     shared = start(*storage(server, "--port-offset", free_offset()), name="shared")
     for one, names in ((daemon, own), (shared, own | {"log_followed"})):
         found = one.readiness()
         assert found["checks"] == dict.fromkeys(names, "ok")
         assert (found["ready"], found["reason"]) == (True, None)
         assert 0 <= found["seconds_since_success"]["store"] < 60
+
+
+def test_a_manager_says_whether_it_follows_a_log(place: Path, server: Server) -> None:
+    for options, log in (((), "none"), (storage(server), "followed")):
+        manager = Served(place / "log", ["manager", "--port-offset", free_offset(), *options])
+        try:
+            checks = {"worker": "ok", "sockets": "ok", "log": log}
+            manager.wait_until_ready()
+            until(lambda: manager.readiness()["checks"] == checks)  # noqa: B023
+            assert manager.readiness()["ready"]
+        finally:
+            manager.kill()
 
 
 @pytest.mark.parametrize("kind", ["redis", "anna"])

@@ -25,6 +25,10 @@ pub struct Status {
     /// Number of commits with writes that this node has made since its start. The node announces these commits to other
     /// nodes.
     pub commits_told: u64,
+    /// Number of commits that the node holds back because of their timestamps. Always 0: a node reads every stored commit,
+    /// and a node with a wrong clock refuses to commit (`clock_off`). Programs for release 0.1.0 read this field.
+    #[serde(default)]
+    pub quarantined: usize,
     /// Difference between this node's clock and most of the clocks that the node knows. The node refuses commits while
     /// this is set.
     #[serde(default)]
@@ -67,6 +71,7 @@ impl Node {
             drained: balancing.is_drained(),
             clock_off: replication.clock_status(self.elapsed),
             commits_told: replication.gossip.told(),
+            quarantined: 0,
             members_silent: members
                 .iter()
                 .filter(|one| !live.contains(one.as_str()))

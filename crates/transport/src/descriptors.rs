@@ -16,19 +16,30 @@ const NETWORK_MAX: usize = 1024;
 /// The smallest limit of open files with which connected clients are still served during a flood at all sockets at
 /// once. With fewer descriptors, connections arrive faster than a socket can be closed, and none are left for the
 /// store.
-const LIMIT_MIN: usize = 1024;
+const FLOOD_LIMIT_MIN: usize = 1024;
+/// The smallest limit of open files with which a sidecar can open its own sockets. libzmq ends a process that cannot.
+const LIMIT_MIN: usize = 48;
 
 /// The limit of open files is too low for this process.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this process may open only {0} files, and {LIMIT_MIN} are needed to survive a flood of connections; raise the \
-     hard limit (ulimit -Hn, LimitNOFILE= of systemd, --ulimit nofile= of Docker)"
+    "this process may open only {0} files, and {LIMIT_MIN} are needed; raise the hard limit (ulimit -Hn, \
+     LimitNOFILE= of systemd, --ulimit nofile= of Docker)"
 )]
 pub struct TooFewDescriptors(usize);
 
-/// Fails if the limit of open files is too low to survive a flood of connections.
+/// Fails if the limit of open files is too low to start. Warns if the limit is too low to survive a flood of connections.
 pub fn check_descriptors() -> Result<(), TooFewDescriptors> {
-    check(limit())
+    let limit = limit();
+    check(limit)?;
+    if limit < FLOOD_LIMIT_MIN {
+        tracing::warn!(
+            event = "files.limit_low",
+            "this process may open only {limit} files, and {FLOOD_LIMIT_MIN} are needed to survive a flood of connections; \
+             raise the hard limit (ulimit -Hn, LimitNOFILE= of systemd, --ulimit nofile= of Docker)"
+        );
+    }
+    Ok(())
 }
 
 /// The most connections over the network that the process should serve. Each of them also has a connection to the Unix
@@ -89,7 +100,7 @@ mod tests {
     fn too_few_are_refused_and_both_numbers_named() {
         assert!(check(LIMIT_MIN).is_ok());
         let refused = check(LIMIT_MIN - 1).unwrap_err().to_string();
-        assert!(refused.contains("1023") && refused.contains("1024"), "{refused}");
+        assert!(refused.contains("47") && refused.contains("48"), "{refused}");
     }
 
     #[test]

@@ -7,13 +7,15 @@ pub(crate) struct Check {
     pub(crate) name: &'static str,
     /// Why the condition does not hold. `None` if the condition holds.
     pub(crate) failure: Option<String>,
+    /// What `/readyz` shows while the condition holds.
+    pub(crate) state: &'static str,
     /// Time since the condition was last seen to hold, if the daemon knows this time.
     pub(crate) last_success: Option<Duration>,
 }
 
 impl Check {
     pub(crate) fn of(name: &'static str, failure: Option<String>) -> Self {
-        Self { name, failure, last_success: None }
+        Self { name, failure, state: "ok", last_success: None }
     }
 }
 
@@ -29,10 +31,9 @@ impl Readiness {
     pub(super) fn to_json(&self) -> serde_json::Value {
         let reasons: Vec<&str> =
             self.0.iter().filter_map(|check| check.failure.as_deref()).collect();
-        let checks = self
-            .0
-            .iter()
-            .map(|check| (check.name.to_owned(), check.failure.as_deref().unwrap_or("ok").into()));
+        let checks = self.0.iter().map(|check| {
+            (check.name.to_owned(), check.failure.as_deref().unwrap_or(check.state).into())
+        });
         let ages = self.0.iter().filter_map(|check| {
             let age = check.last_success?.as_secs_f64();
             Some((check.name.to_owned(), ((age * 1000.0).round() / 1000.0).into()))

@@ -28,12 +28,20 @@ impl HealthSource for ManagerHealth {
         self.manager.status().await.is_some()
     }
 
-    /// A manager serves nodes also while it reads the commit log or the store is away, so these are no conditions. `/status`
-    /// tells them.
+    /// A manager serves nodes also while it reads the commit log or the store is away, so the check `log` never fails.
     async fn readiness(&self) -> Readiness {
-        let ended =
-            (!self.is_alive().await).then(|| "the thread that serves nodes has ended".into());
-        Readiness(vec![Check::of("worker", ended)])
+        let status = self.manager.status().await;
+        let failure = |why: &str| status.is_none().then(|| why.to_owned());
+        let state = match status.as_ref().and_then(|status| status.following) {
+            Some(true) => "followed",
+            Some(false) => "being read",
+            None => "none",
+        };
+        Readiness(vec![
+            Check::of("worker", failure("the thread that serves nodes has ended")),
+            Check::of("sockets", failure("the sockets for nodes are closed")),
+            Check { state, ..Check::of("log", None) },
+        ])
     }
 
     async fn status(&self) -> Option<serde_json::Value> {

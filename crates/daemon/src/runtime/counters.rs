@@ -140,6 +140,7 @@ pub(super) fn publish(node: &Status, sockets: &SocketStatus) {
     gauge!("aft_store_operations").set(node.store_operations as f64);
     gauge!("aft_index_keys").set(node.keys as f64);
     gauge!("aft_index_versions").set(node.versions as f64);
+    gauge!("aft_commits_quarantined").set(node.quarantined as f64);
     let off = node.clock_off.as_ref().map_or(0.0, |off| off.ahead_ms as f64 / 1_000.0);
     gauge!("aft_clock_off_seconds").set(off);
     gauge!("aft_cache_bytes").set(node.cached_bytes as f64);
@@ -284,6 +285,10 @@ fn describe_transactions() {
     );
     describe_gauge!("aft_index_keys", "Number of keys in the version index");
     describe_gauge!("aft_index_versions", "Number of committed versions in the version index");
+    describe_gauge!(
+        "aft_commits_quarantined",
+        "Number of commits that the node holds back because of their timestamps; always 0, see aft_clock_off_seconds"
+    );
     describe_gauge!("aft_cache_bytes", Unit::Bytes, "Size of the cached values, in bytes");
     describe_gauge!(
         "aft_clock_off_seconds",

@@ -60,6 +60,8 @@ impl SidecarHealth {
     fn readiness_with(&self, worker: Result<(&Status, &SocketStatus), &str>) -> Readiness {
         let mut checks =
             vec![Check::of("worker", worker.err().map(Into::into)), self.store_check()];
+        // The admin endpoint answers only after the sidecar has read the commit log.
+        checks.push(Check::of("log_loaded", None));
         checks.extend(self.log_check());
         if let Ok((node, sockets)) = worker {
             checks.extend(worker_checks(node, sockets));
@@ -79,7 +81,7 @@ impl SidecarHealth {
     fn store_check(&self) -> Check {
         let failure = self.store.health.failure().or_else(|| self.store.storage.commit_refusal());
         let age = self.store.health.answer_age();
-        Check { name: "store", failure, last_success: Some(age) }
+        Check { last_success: Some(age), ..Check::of("store", failure) }
     }
 
     /// Only a shared store has commits of other nodes.
@@ -87,11 +89,8 @@ impl SidecarHealth {
         let failure =
             self.store.storage.log_read_failure().or_else(|| self.store.health.log_failure());
         let last_success = Some(self.store.health.log_age());
-        self.store.storage.profile().is_shared.then_some(Check {
-            name: "log_followed",
-            failure,
-            last_success,
-        })
+        let check = Check { last_success, ..Check::of("log_followed", failure) };
+        self.store.storage.profile().is_shared.then_some(check)
     }
 }
 

@@ -6,7 +6,9 @@ use aft_storage::StoreMetric;
 
 /// Sets the metrics to what the store reports now.
 pub(super) fn publish(metrics: &[StoreMetric]) {
+    describe_gauge!("aft_store", "Counters and gauges of the connection to the store, by name");
     for StoreMetric { name, help, value, is_counter } in metrics {
+        gauge!("aft_store", "what" => name.clone()).set(*value as f64);
         if *is_counter {
             let name = format!("aft_store_{name}_total");
             describe_counter!(name.clone(), help.clone());
