@@ -13,6 +13,8 @@ use crate::common::fake_dynamo::name;
 
 /// Partitions of the format 1 begin like this.
 const OLD: [&str; 8] = ["o=", "v=", "v~", "c=", "c~", "l=", "logs", "closed"];
+/// The sort key of the item that keeps release 0.1.0 out.
+const FENCE: &str = "a newer aft has written this table; upgrade this aft";
 /// The SHA-256 of [`long_key`].
 const LONG_HASH: &str = "e6f902c05114c3da9e775a837a5b32227ce5e77044f95ee0fcb0b72dce06506e";
 
@@ -185,7 +187,26 @@ async fn check(store: &ObjectStore, commits: &Commits) {
 }
 
 fn old_items(fake: &Fake) -> Vec<(String, String)> {
-    OLD.iter().flat_map(|pk| fake.names(pk)).collect()
+    OLD.iter().flat_map(|pk| fake.names(pk)).filter(|(_, sk)| sk != FENCE).collect()
+}
+
+/// Release 0.1.0 must not start on a table whose old items are being copied or deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conversion_changes_the_table_only_behind_the_fence() {
+    let (fake, _) = older_table();
+    let door = fake.door().await;
+    let unfenced = Arc::new(AtomicUsize::new(0));
+    let counter = unfenced.clone();
+    door.rule(move |request, items| {
+        let is_fenced = items.contains_key(&("logs".to_owned(), FENCE.to_owned()));
+        if !is_fenced && ["PutItem", "DeleteItem"].contains(&request.operation.as_str()) {
+            counter.fetch_add(1, Ordering::SeqCst);
+        }
+        Act::Pass
+    });
+    open(&door).await;
+    assert_eq!(unfenced.load(Ordering::SeqCst), 2, "the number of the format, and the fence");
+    assert_eq!(fake.names("logs"), [("logs".to_owned(), FENCE.to_owned())]);
 }
 
 /// Whether the table has the current format, and no sidecar is converting it.

@@ -18,6 +18,7 @@
 
 mod connect;
 mod convert;
+mod fence;
 mod format;
 mod interceptor;
 mod item;
@@ -90,6 +91,7 @@ pub async fn open(options: DynamoOptions) -> Result<ObjectStore, OpenError> {
     if !format.is_current() {
         Conversion::new(&connection, &client, &store).run().boxed().await?;
     }
+    connection.ensure_fence(&client).await?;
     let guards = match format {
         Format::WithClaims => GuardSupport::Keys,
         _ => GuardSupport::Nothing("its DynamoDB table was not created with --dynamodb-isolation"),

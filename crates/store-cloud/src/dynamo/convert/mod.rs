@@ -25,7 +25,7 @@
 //! names both. Such a table keeps all its items of the format 1, because an operator may still need them.
 //!
 //! Sidecars of an older version do not notice the conversion. If one of them still writes its heartbeat, the conversion does
-//! not begin.
+//! not begin. From the first stage on, the fence (`fence.rs`) keeps them from starting.
 
 mod old_items;
 mod older_writers;
@@ -40,6 +40,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::connect::ConnectOptions;
+use super::fence;
 use super::format::Format;
 use super::item::{Item, ItemKey};
 use crate::OpenError;
@@ -92,6 +93,7 @@ impl<'a> Conversion<'a> {
                     Format::Copying
                 }
                 Format::Copying => {
+                    self.patiently(|| self.connection.ensure_fence(self.client)).await?;
                     self.copy_all().await?;
                     let is_damaged = self.is_damaged.load(Ordering::Relaxed);
                     if is_damaged { Format::Current } else { Format::Deleting }
@@ -145,7 +147,8 @@ impl<'a> Conversion<'a> {
 
     async fn delete_all(&self) -> Result<(), OpenError> {
         self.for_each(Format::Deleting, |found| async move {
-            if let Some(key) = ItemKey::read(&found).ok().filter(|key| old_items::is_old(&key.pk)) {
+            let is_old = |key: &ItemKey| old_items::is_old(&key.pk) && *key != fence::key();
+            if let Some(key) = ItemKey::read(&found).ok().filter(is_old) {
                 self.delete(&key).await?;
                 self.deleted.fetch_add(1, Ordering::Relaxed);
             }
