@@ -30,7 +30,10 @@ def test_it_looks_compares_and_restarts(place: Path) -> None:
     assert int(rows[-1]["store_versions"]) >= 200
     assert {fit["figure"] for fit in report["growth"]["fits"]} >= {"memory, bytes", "disk, bytes"}
     assert report["collecting"]["transactions_per_s"]["sidecar"] > 0
+    assert report["collecting"]["cpu_us_per_request"]["floor"] > 0
     for how in ("ended", "killed"):
         assert report["restarts"][how]["second"]["transactions"] >= 1000
         assert report["restarts"][how]["first"]["seconds"] > 0
+        assert report["restarts"][how]["first"]["disk_bytes"] > 0
+        assert report["restarts"][how]["ratio"] > 0
     assert not list(place.glob("aft-bench-*")), "the benchmark deletes its files"

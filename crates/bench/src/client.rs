@@ -10,13 +10,16 @@ use aft_transport::{Client, ClientContext, UnixClient};
 use aft_wire::anna::RequestType;
 use aft_wire::{Isolation, TransactionStatus};
 
-use crate::measure::{Stopwatch, Timings, Work};
+use crate::batches::Shape;
+use crate::measure::{COMMIT, Stopwatch, Timings, Work};
 use crate::messages::{self, key};
 use crate::{BenchError, cannot};
 
 /// Longer than all time limits of the sidecar.
 const REPLY_MAX: Duration = Duration::from_secs(15);
 const KEYS_PER_FILLING_COMMIT: usize = 16;
+/// Number of requests in a [`SidecarClient::transaction`].
+pub(crate) const REQUESTS: f64 = 5.0;
 
 /// A client that is connected.
 pub(crate) struct SidecarClient {
@@ -139,6 +142,17 @@ impl SidecarClient {
     /// Such transactions as the work of a client.
     pub(crate) fn transactions(mut self, keys: usize, value: Bytes) -> Work<'static> {
         Box::new(move || self.transaction(keys, &value))
+    }
+
+    /// Transactions that only write, as the work of a client. Only the commit is timed.
+    pub(crate) fn commits(mut self, shape: Shape) -> Work<'static> {
+        Box::new(move || {
+            let txn = self.start()?;
+            self.put(Some(&txn), &shape.any_keys(), &shape.value)?;
+            let watch = Stopwatch::start();
+            self.commit(&txn)?;
+            Ok(watch.stop(COMMIT))
+        })
     }
 
     fn call(&mut self, kind: RequestKind, request: Vec<u8>) -> Result<Bytes, BenchError> {

@@ -28,6 +28,32 @@ pub(crate) struct Quantiles {
     pub(crate) p99_us: f64,
 }
 
+impl Quantiles {
+    pub(crate) fn medians(rounds: &[Self]) -> Self {
+        let p50_us = median(rounds.iter().map(|times| times.p50_us));
+        Self { p50_us, p99_us: median(rounds.iter().map(|times| times.p99_us)) }
+    }
+}
+
+/// A figure of the baseline, the same figure of the sidecar, and the ratio of the second to the first.
+#[derive(Serialize)]
+pub(crate) struct Compared {
+    pub(crate) floor: f64,
+    pub(crate) sidecar: f64,
+    ratio: f64,
+}
+
+impl Compared {
+    pub(crate) fn new(floor: f64, sidecar: f64) -> Self {
+        Self { floor, sidecar, ratio: quotient(sidecar, floor) }
+    }
+}
+
+/// The ratio of a figure to its baseline, or 0 if the baseline is 0.
+pub(crate) fn quotient(figure: f64, baseline: f64) -> f64 {
+    if baseline > 0.0 { figure / baseline } else { 0.0 }
+}
+
 /// The times of one kind of step.
 pub(crate) struct Times(Histogram<u64>);
 

@@ -10,6 +10,7 @@
 #![allow(clippy::disallowed_methods)] // A benchmark reads the clock.
 
 mod anna;
+mod batches;
 mod client;
 mod clients;
 mod cluster;
@@ -28,6 +29,7 @@ mod run;
 mod sidecar;
 mod soak;
 mod storage;
+mod target;
 mod workload;
 
 use std::fmt::Display;
@@ -41,6 +43,7 @@ pub enum Benchmark {
     Ipc(ipc::IpcOptions),
     Grpc(grpc::GrpcOptions),
     Commit(commit::CommitOptions),
+    Anna(anna::AnnaOptions),
     Cluster(cluster::ClusterOptions),
     Storage(storage::StorageOptions),
     Http(http::HttpOptions),
@@ -61,6 +64,7 @@ impl Benchmark {
             Self::Ipc(options) => ipc::run(options),
             Self::Grpc(options) => grpc::run(options),
             Self::Commit(options) => commit::run(options),
+            Self::Anna(options) => anna::run(options),
             Self::Cluster(options) => cluster::run(options),
             Self::Storage(options) => storage::run(options),
             Self::Http(options) => http::run(options),

@@ -16,6 +16,9 @@ const WARM_UP: f64 = 0.25;
 /// A way that is refused more often than this in one round fails the benchmark.
 const REFUSED_MAX: u64 = 1_000;
 
+/// The step that a commit takes, or the write that a commit is compared with.
+pub(crate) const COMMIT: &str = "commit";
+
 /// How long each step of one piece of work took.
 pub(crate) type Timings = Vec<(&'static str, Duration)>;
 
@@ -37,6 +40,11 @@ impl Stopwatch {
         let now = Instant::now();
         self.timings.push((step, now - self.last));
         self.last = now;
+    }
+
+    /// Records the time since the start. The running step goes on.
+    pub(crate) fn mark(&mut self, steps: &'static str) {
+        self.timings.push((steps, self.began.elapsed()));
     }
 
     /// The whole has ended.
@@ -203,8 +211,7 @@ fn medians(way: Way<'_>, rounds: &[Round]) -> Result<Figures, BenchError> {
     let times = steps.map(|step| {
         let times: Vec<Quantiles> =
             rounds.iter().filter_map(|round| Some(round.times.get(step)?.quantiles())).collect();
-        let p50_us = median(times.iter().map(|times| times.p50_us));
-        (*step, Quantiles { p50_us, p99_us: median(times.iter().map(|times| times.p99_us)) })
+        (*step, Quantiles::medians(&times))
     });
     let times: BTreeMap<_, _> = times.collect();
     if times.is_empty() {

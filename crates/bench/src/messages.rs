@@ -125,6 +125,10 @@ pub(crate) fn prepared_reply(kind: RequestKind, value: &Bytes) -> Vec<u8> {
 pub(crate) fn reply_to(kind: RequestKind, request: &[u8]) -> String {
     let field = match kind {
         RequestKind::Start => return String::from_utf8_lossy(request).into_owned(),
+        RequestKind::Abort => {
+            let text = String::from_utf8_lossy(request);
+            return text.split_once('~').map(|(_, address)| address.to_owned()).unwrap_or_default();
+        }
         RequestKind::Get | RequestKind::Put => 3,
         _ => 2,
     };

@@ -1,7 +1,7 @@
 //! One run of a benchmark: its directory and its processes, which do not outlive the run.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -75,6 +75,19 @@ impl Run {
 
     /// Starts a process. Its standard error goes to a log in the directory.
     pub(crate) fn spawn(&self, name: &str, command: &mut Command) -> Result<Process, BenchError> {
+        self.start(name, command.stdin(Stdio::null()))
+    }
+
+    /// Starts a process that reads the lines of [`Process::tell`].
+    pub(crate) fn spawn_with_input(
+        &self,
+        name: &str,
+        command: &mut Command,
+    ) -> Result<Process, BenchError> {
+        self.start(name, command.stdin(Stdio::piped()))
+    }
+
+    fn start(&self, name: &str, command: &mut Command) -> Result<Process, BenchError> {
         for (variable, _) in std::env::vars_os() {
             // The configuration of another sidecar must not configure this one.
             if variable.to_string_lossy().starts_with("AFT_") {
@@ -83,7 +96,7 @@ impl Run {
         }
         let log = self.path(&format!("{name}.log"));
         let errors = std::fs::File::create(&log).map_err(cannot("create a log"))?;
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(errors);
+        command.stdout(Stdio::piped()).stderr(errors);
         // Locked until the process is listed, so that a signal ends this process, too.
         let mut pids = self.pids.lock();
         let mut child = command.spawn().map_err(cannot(format!("start {name}")))?;
@@ -146,6 +159,14 @@ struct LogFile {
 impl Process {
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Writes a line to the standard input of the process.
+    pub(crate) fn tell(&mut self, line: &str) -> Result<(), BenchError> {
+        match self.child.stdin.as_mut().map(|input| writeln!(input, "{line}")) {
+            Some(Ok(())) => Ok(()),
+            _ => Err(self.failed(format!("reads no input: {}", self.log.last_line()))),
+        }
     }
 
     /// Waits for a line on standard output that contains `text`.

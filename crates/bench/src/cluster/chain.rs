@@ -13,8 +13,8 @@ use aft_transport::{Client, ClientContext, Responder};
 use super::nodes::Cluster;
 use super::{ClusterOptions, Target};
 use crate::client::SidecarClient;
-use crate::figures::{Figures, Quantiles, compare};
-use crate::measure::{Stopwatch, Timings, Way, Work, measure};
+use crate::figures::{Figures, Quantiles, compare, quotient};
+use crate::measure::{COMMIT, Stopwatch, Timings, Way, Work, measure};
 use crate::messages::key;
 use crate::report::micros;
 use crate::run::Run;
@@ -25,6 +25,9 @@ const ADDED_MAX: f64 = 2.0;
 /// The functions read these keys, and write others.
 const READ_KEYS: usize = 64;
 const WRITTEN_KEYS: usize = 1_000;
+const START: &str = "start";
+const FUNCTIONS: &str = "all before the commit";
+const CONTINUE: &str = "continue";
 const WHOLE: &str = "whole";
 const ROUND_TRIP: &str = "round trip";
 const VISIBLE_MAX: Duration = Duration::from_secs(30);
@@ -44,6 +47,8 @@ enum Kind {
 pub(super) struct Chains {
     chains: Vec<Chain>,
     round_trip: Quantiles,
+    /// The time of a start: a request that needs no other node.
+    request_p50_us: f64,
     refused: u64,
 }
 
@@ -51,7 +56,30 @@ pub(super) struct Chains {
 struct Chain {
     kind: Kind,
     whole: Quantiles,
+    functions_p50_us: f64,
+    go_on_p50_us: f64,
+    commit_p50_us: f64,
+    /// What the chain takes longer than a chain on one node, in round trips.
+    added_trips: f64,
+    added_trips_before_commit: f64,
     figures: Figures,
+}
+
+impl Chain {
+    fn new(kind: Kind, figures: &Figures, one_node: &Figures, round_trip: Quantiles) -> Self {
+        let p50 = |step| figures.time(step).p50_us;
+        let added = |step| quotient(p50(step) - one_node.time(step).p50_us, round_trip.p50_us);
+        Self {
+            kind,
+            whole: figures.time(WHOLE),
+            functions_p50_us: p50(FUNCTIONS),
+            go_on_p50_us: p50(CONTINUE),
+            commit_p50_us: p50(COMMIT),
+            added_trips: added(WHOLE),
+            added_trips_before_commit: added(FUNCTIONS),
+            figures: figures.clone(),
+        }
+    }
 }
 
 impl Chains {
@@ -77,30 +105,20 @@ impl Chains {
         let mut figures = measure(ways, options.rounds, options.seconds_per_round)?;
         let round_trip = figures.pop().map(|figures| figures.time(ROUND_TRIP)).unwrap_or_default();
         let refused = figures.iter().map(|figures| figures.refused).sum();
-        let chain = |((kind, _), figures): (_, Figures)| Chain {
-            kind,
-            whole: figures.time(WHOLE),
-            figures,
-        };
+        let one_node = figures.first().ok_or("nothing was measured").map_err(cannot("compare"))?;
+        let chain = |((kind, _), figures)| Chain::new(kind, figures, one_node, round_trip);
         Ok(Self {
-            chains: kinds.into_iter().zip(figures).map(chain).collect(),
+            chains: kinds.into_iter().zip(&figures).map(chain).collect(),
             round_trip,
+            request_p50_us: one_node.time(START).p50_us,
             refused,
         })
     }
 
-    /// What a second node adds to the time of a transaction, in round trips.
-    fn added(&self) -> f64 {
-        let time = |wanted| {
-            let chain = self.chains.iter().find(|chain| chain.kind == wanted);
-            chain.map_or(0.0, |chain| chain.whole.p50_us)
-        };
-        (time(Kind::TwoNodes) - time(Kind::OneNode)) / self.round_trip.p50_us.max(1e-9)
-    }
-
     pub(super) fn target(&self) -> Target {
         let what = "what a second node adds to a transaction, p50, in round trips";
-        Target { what, figure: self.added(), at_most: ADDED_MAX }
+        let two_nodes = self.chains.iter().find(|chain| chain.kind == Kind::TwoNodes);
+        Target::at_most(what, two_nodes.map_or(0.0, |chain| chain.added_trips), ADDED_MAX)
     }
 
     pub(super) fn render(&self) -> String {
@@ -145,6 +163,7 @@ fn chain(
     let any_written = || key(READ_KEYS + fastrand::usize(..WRITTEN_KEYS));
     let mut watch = Stopwatch::start();
     let txn = first.start()?;
+    watch.mark(START);
     let written = any_written();
     function(first, &txn, &written, [any_read(), any_read()], value)?;
     watch.lap("function A");
@@ -152,14 +171,15 @@ fn chain(
         first
     } else {
         second.continue_from(&txn, first_node)?;
-        watch.lap("continue");
+        watch.lap(CONTINUE);
         second
     };
     let read = if kind == Kind::TwoNodesReading { written } else { any_read() };
     function(next, &txn, &any_written(), [read, any_read()], value)?;
     watch.lap("function B");
+    watch.mark(FUNCTIONS);
     next.commit(&txn)?;
-    watch.lap("commit");
+    watch.lap(COMMIT);
     Ok(watch.stop(WHOLE))
 }
 

@@ -22,8 +22,9 @@ use self::nodes::NODES_MAX;
 use self::traffic::Traffic;
 use self::visibility::Visibility;
 use crate::BenchError;
-use crate::report::{Results, Table, report};
+use crate::report::{Results, report};
 use crate::run::{Run, RunOptions};
+use crate::target::{self, Target};
 
 /// Measure transactions over several nodes, and gossip.
 ///
@@ -88,6 +89,8 @@ pub struct ClusterOptions {
 
 #[derive(Serialize)]
 struct ClusterResults {
+    /// The load average of the machine in the minute before the benchmark.
+    load_before: Option<f64>,
     chains: Chains,
     visibility: Visibility,
     traffic: Traffic,
@@ -95,18 +98,11 @@ struct ClusterResults {
     targets: Vec<Target>,
 }
 
-/// A figure, and the largest value that it should have.
-#[derive(Serialize)]
-struct Target {
-    what: &'static str,
-    figure: f64,
-    at_most: f64,
-}
-
 pub(crate) fn run(options: &ClusterOptions) -> Result<String, BenchError> {
     let options = options.clone().reduced_if_quick();
     options.check()?;
     let run = Run::begin(&options.run)?;
+    let load_before = crate::process::load_average();
     // First, because the model measures how this process grows.
     run.step("simulated nodes");
     let model = Model::measure(&options)?;
@@ -114,7 +110,7 @@ pub(crate) fn run(options: &ClusterOptions) -> Result<String, BenchError> {
     let visibility = Visibility::measure(&run, &options)?;
     let traffic = Traffic::measure(&run, &options)?;
     let targets = vec![chains.target(), visibility.target()];
-    let results = ClusterResults { chains, visibility, traffic, model, targets };
+    let results = ClusterResults { load_before, chains, visibility, traffic, model, targets };
     report(options.run.json, &options, &results)
 }
 
@@ -147,12 +143,7 @@ impl ClusterOptions {
 
 impl Results for ClusterResults {
     fn render(&self) -> String {
-        let mut targets = Table::new(&["target", "measured", "at most", ""]);
-        for Target { what, figure, at_most } in &self.targets {
-            let verdict = if figure <= at_most { "met" } else { "MISSED" };
-            targets.row(*what, [format!("{figure:.2}"), at_most.to_string(), verdict.to_owned()]);
-        }
         let parts = [self.chains.render(), self.visibility.render(), self.traffic.render()];
-        [&parts[..], &[self.model.render(), targets.render()]].concat().join("\n")
+        [&parts[..], &[self.model.render(), target::render(&self.targets)]].concat().join("\n")
     }
 }

@@ -34,7 +34,11 @@ const WALL_NS: u64 = 1_790_000_000_000_000_000;
 
 #[derive(Serialize)]
 pub(super) struct Model {
+    /// Commits per second on each node.
+    rate: f64,
     rows: Vec<Row>,
+    /// Number of commits whose memory was measured.
+    commits: usize,
     /// Memory of a node for each commit of another node.
     index_bytes_per_commit: f64,
 }
@@ -50,6 +54,12 @@ struct Row {
     send_us: f64,
     /// Time for the messages of all other nodes, in each interval.
     receive_us: f64,
+    /// The names of `send_us` and `receive_us` in release 0.1.0.
+    tell_us: f64,
+    hear_us: f64,
+    /// Both times, as a share of one CPU.
+    cpu_share: f64,
+    bytes_per_s: f64,
 }
 
 impl Model {
@@ -57,7 +67,8 @@ impl Model {
         // First, because the process would use freed memory again.
         let index_bytes_per_commit = index_bytes(options.heard)?;
         let rows = options.simulated.iter().map(|count| Row::measure(*count, options));
-        Ok(Self { rows: rows.collect::<Result<_, _>>()?, index_bytes_per_commit })
+        let rows = rows.collect::<Result<_, _>>()?;
+        Ok(Self { rate: options.rate, rows, commits: options.heard, index_bytes_per_commit })
     }
 
     pub(super) fn render(&self) -> String {
@@ -97,12 +108,17 @@ impl Row {
         let micros = |time: fn(&Interval) -> Duration| {
             median(intervals.iter().map(|interval| time(interval).as_secs_f64() * 1e6))
         };
+        let (send_us, receive_us) = (micros(|one| one.send), micros(|one| one.receive));
         Ok(Self {
             nodes,
             bytes_per_commit: sum(|interval| interval.bytes) / f64::from(commits.max(1)),
             messages_per_s: sum(|interval| interval.messages) / seconds,
-            send_us: micros(|interval| interval.send),
-            receive_us: micros(|interval| interval.receive),
+            send_us,
+            receive_us,
+            tell_us: send_us,
+            hear_us: receive_us,
+            cpu_share: (send_us + receive_us) / (each.as_secs_f64() * 1e6),
+            bytes_per_s: sum(|interval| interval.bytes) / seconds,
         })
     }
 }

@@ -36,7 +36,20 @@ pub(super) struct Visibility {
     /// Commits that were measured, each on every other node.
     commits: usize,
     seen_after: Quantiles,
+    interval_us: f64,
+    p50_intervals: f64,
     p99_intervals: f64,
+    /// The time from one read of a reader to its next read.
+    look_each: Quantiles,
+    /// The time of one read.
+    look_takes: Quantiles,
+}
+
+/// What one reader saw, and when each of its reads began and ended.
+#[derive(Default)]
+struct Reader {
+    seen: Vec<Seen>,
+    reads: Vec<(Instant, Instant)>,
 }
 
 /// When the client of one node received the reply to each commit, by the commit's number.
@@ -76,11 +89,11 @@ impl Visibility {
     fn evaluate(
         options: &ClusterOptions,
         committed: &[Committed],
-        seen: &[Vec<Seen>],
+        readers: &[Reader],
         counts_from: Instant,
     ) -> Result<Self, BenchError> {
         let mut times = Times::new()?;
-        for Seen { node, before, number, at } in seen.iter().flatten() {
+        for Seen { node, before, number, at } in readers.iter().flat_map(|reader| &reader.seen) {
             let newly =
                 committed.get(*node).into_iter().flat_map(|of| of.range(before + 1..=*number));
             for (_, committed) in newly.filter(|(_, committed)| **committed >= counts_from) {
@@ -90,17 +103,29 @@ impl Visibility {
         }
         let commits = committed.iter().flat_map(BTreeMap::values);
         let seen_after = times.quantiles();
+        let interval_us = options.gossip_interval as f64 * 1e3;
+        let (mut look_each, mut look_takes) = (Times::new()?, Times::new()?);
+        for Reader { reads, .. } in readers {
+            for ((began, ended), (next, _)) in reads.iter().zip(reads.iter().skip(1)) {
+                look_each.record(*next - *began)?;
+                look_takes.record(*ended - *began)?;
+            }
+        }
         Ok(Self {
             nodes: committed.len(),
             commits: commits.filter(|committed| **committed >= counts_from).count(),
             seen_after,
-            p99_intervals: seen_after.p99_us / (options.gossip_interval as f64 * 1e3),
+            interval_us,
+            p50_intervals: seen_after.p50_us / interval_us,
+            p99_intervals: seen_after.p99_us / interval_us,
+            look_each: look_each.quantiles(),
+            look_takes: look_takes.quantiles(),
         })
     }
 
     pub(super) fn target(&self) -> Target {
         let what = "from a commit to a read on another node, p99, in gossip intervals";
-        Target { what, figure: self.p99_intervals, at_most: P99_MAX }
+        Target::at_most(what, self.p99_intervals, P99_MAX)
     }
 
     pub(super) fn render(&self) -> String {
@@ -146,25 +171,27 @@ fn read(
     options: &ClusterOptions,
     last: &[AtomicU64],
     stop: &AtomicBool,
-) -> Result<Vec<Seen>, BenchError> {
+) -> Result<Reader, BenchError> {
     let others: Vec<usize> = (0..last.len()).filter(|other| *other != own).collect();
     let keys: Vec<String> = others.iter().map(|other| probe(*other)).collect();
-    let (mut numbers, mut seen, mut give_up) = (vec![0; others.len()], Vec::new(), None);
+    let (mut numbers, mut reader, mut give_up) = (vec![0; others.len()], Reader::default(), None);
     loop {
         // Before the read, so that the read sees all commits.
         let is_over = stop.load(Ordering::Relaxed);
+        let began = Instant::now();
         let values = client.get(None, &keys)?;
         let at = Instant::now();
+        reader.reads.push((began, at));
         for ((value, node), before) in values.iter().zip(&others).zip(&mut numbers) {
             let number = <[u8; 8]>::try_from(&value[..]).map_or(0, u64::from_be_bytes);
             if number > *before {
-                seen.push(Seen { node: *node, before: *before, number, at });
+                reader.seen.push(Seen { node: *node, before: *before, number, at });
                 *before = number;
             }
         }
         let last = others.iter().map(|other| last[*other].load(Ordering::Relaxed));
         if is_over && last.zip(&numbers).all(|(last, number)| *number >= last) {
-            return Ok(seen);
+            return Ok(reader);
         }
         if is_over && at > *give_up.get_or_insert(at + SEEN_MAX) {
             let why = format!("node {own} does not read the last commits of the others");

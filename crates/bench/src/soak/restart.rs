@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use serde::Serialize;
 
+use super::sample::disk_bytes;
 use super::{Soak, accept_refusal, store};
 use crate::client::SidecarClient;
 use crate::clients::beside;
-use crate::figures::median;
+use crate::figures::{median, quotient};
 use crate::messages::key;
 use crate::report::{Table, ratio};
 use crate::sidecar::Sidecar;
@@ -33,6 +34,17 @@ pub(super) struct Restarts {
 struct Pair {
     first: Restart,
     second: Restart,
+    /// The times of the second restart, as multiples of those of the first one.
+    ratio: f64,
+    cpu_ratio: f64,
+}
+
+impl Pair {
+    fn new(first: Restart, second: Restart) -> Self {
+        let ratio = quotient(second.seconds, first.seconds);
+        let cpu_ratio = quotient(second.cpu_seconds, first.cpu_seconds);
+        Self { first, second, ratio, cpu_ratio }
+    }
 }
 
 #[derive(Serialize)]
@@ -42,6 +54,8 @@ struct Restart {
     seconds: f64,
     /// CPU time until the sidecar was ready. Other processes disturb this time less.
     cpu_seconds: f64,
+    /// Size of the store before the restart.
+    disk_bytes: u64,
 }
 
 impl Restarts {
@@ -50,15 +64,13 @@ impl Restarts {
         let many = soak.options.restart_after.max(few);
         let [ended_first, killed_first] = after(soak, 0, few)?;
         let [ended, killed] = after(soak, few, many)?;
-        Ok(Self {
-            ended: Pair { first: ended_first, second: ended },
-            killed: Pair { first: killed_first, second: killed },
-        })
+        Ok(Self { ended: Pair::new(ended_first, ended), killed: Pair::new(killed_first, killed) })
     }
 
     pub(super) fn render(&self) -> String {
         let mut table = Table::new(&["restart after", "until ready", "ratio", "CPU time", "ratio"]);
-        for (Pair { first, second }, how) in [(&self.ended, "ended"), (&self.killed, "killed")] {
+        for (Pair { first, second, .. }, how) in [(&self.ended, "ended"), (&self.killed, "killed")]
+        {
             for restart in [first, second] {
                 let cells = [
                     format!("{:.3} s", restart.seconds),
@@ -119,5 +131,5 @@ fn restart(soak: &Soak<'_>, transactions: u64) -> Result<Restart, BenchError> {
         std::fs::remove_dir_all(&copy).map_err(cannot("remove a copy of the store"))?;
     }
     let [seconds, cpu_seconds] = [seconds, cpu_seconds].map(|tries| median(tries.into_iter()));
-    Ok(Restart { transactions, seconds, cpu_seconds })
+    Ok(Restart { transactions, seconds, cpu_seconds, disk_bytes: disk_bytes(&left) })
 }

@@ -6,12 +6,14 @@ mod anna;
 #[cfg(feature = "dynamodb")]
 mod dynamo;
 mod embedded;
+mod idle;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
 #[cfg(feature = "s3")]
 mod s3;
+mod summary;
 mod work;
 
 use std::sync::Arc;
@@ -21,11 +23,14 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+use self::idle::Idle;
+use self::summary::{Commits, Paced, Paper};
 use self::work::Subject;
 use crate::figures::{Figures, compare};
 use crate::report::{Results, report};
 use crate::run::{Process, Run, RunOptions};
 use crate::sidecar::StoreArgs;
+use crate::target::{self, Target};
 use crate::{BenchError, cannot};
 
 /// The stores that can be measured.
@@ -159,12 +164,25 @@ pub(crate) struct Store {
 #[derive(Serialize)]
 struct StorageResults {
     stores: Vec<StoreResults>,
+    targets: Vec<Target>,
 }
 
 #[derive(Serialize)]
 struct StoreResults {
     store: StoreName,
     comparisons: Vec<Comparison>,
+    commits: Vec<Commits>,
+    paced: Paced,
+    paper: Paper,
+    idle: Idle,
+}
+
+impl StoreResults {
+    fn targets(&self) -> Vec<Target> {
+        let store = format!("{:?}", self.store).to_lowercase();
+        let commits = self.commits.iter().filter_map(|commits| commits.target(&store));
+        commits.chain(self.paced.targets(&store)).chain([self.idle.target(&store)]).collect()
+    }
 }
 
 /// The store's own client, and then the sidecar.
@@ -179,11 +197,11 @@ pub(crate) fn run(options: &StorageOptions) -> Result<String, BenchError> {
     let runtime = tokio::runtime::Runtime::new().map_err(cannot("start a runtime"))?;
     let measure = |name: &StoreName| {
         let store = runtime.block_on(options.servers.open(&run, *name))?;
-        let subject = Subject::start(&run, options, runtime.handle(), &store, *name)?;
-        Ok(StoreResults { store: *name, comparisons: subject.measure(&run)? })
+        Subject::start(&run, options, runtime.handle(), &store, *name)?.measure(&run, &store, *name)
     };
-    let stores = options.store.iter().map(measure).collect::<Result<_, BenchError>>()?;
-    report(options.run.json, options, &StorageResults { stores })
+    let stores: Vec<_> = options.store.iter().map(measure).collect::<Result<_, BenchError>>()?;
+    let targets = stores.iter().flat_map(StoreResults::targets).collect();
+    report(options.run.json, options, &StorageResults { stores, targets })
 }
 
 impl ServerOptions {
@@ -223,6 +241,7 @@ impl Results for StorageResults {
             compare(&format!("{store:?}, {what}"), ways) + "\n"
         };
         let stores = self.stores.iter();
-        stores.flat_map(|of| of.comparisons.iter().map(|one| table(of.store, one))).collect()
+        let tables = stores.flat_map(|of| of.comparisons.iter().map(|one| table(of.store, one)));
+        tables.chain([target::render(&self.targets)]).collect()
     }
 }

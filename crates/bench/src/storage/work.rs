@@ -5,14 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use super::{Comparison, Direct, StorageOptions, Store, StoreName};
+use super::idle::Idle;
+use super::summary::{Commits, Paced, Paper};
+use super::{Comparison, Direct, StorageOptions, Store, StoreName, StoreResults};
 use crate::BenchError;
+use crate::batches::{Library, Shape};
 use crate::client::SidecarClient;
 use crate::clients::Pace;
-use crate::measure::{Stopwatch, Way, Work, measure};
+use crate::measure::{COMMIT, Stopwatch, Way, Work, measure};
 use crate::messages::key;
 use crate::run::Run;
-use crate::sidecar::Sidecar;
+use crate::sidecar::{Sidecar, StoreArgs};
 
 /// Numbers and sizes of the values in one commit.
 const COMMITS: [(usize, usize); 2] = [(2, 4096), (16, 1024)];
@@ -20,6 +23,17 @@ const COMMITS: [(usize, usize); 2] = [(2, 4096), (16, 1024)];
 const RECORD_BYTES: usize = 200;
 const FUNCTIONS: usize = 2;
 const READS_PER_FUNCTION: usize = 2;
+/// Number of clients where the rates of commits are compared.
+const COMMITTERS: usize = 64;
+
+// The names of the ways.
+pub(super) const OWN_CLIENT: &str = "its own client";
+pub(super) const SIDECAR: &str = "sidecar";
+pub(super) const CACHED: &str = "sidecar, cached";
+pub(super) const STORE: &str = "without a sidecar";
+// The names of the steps.
+pub(super) const READ: &str = "read";
+pub(super) const TRANSACTION: &str = "transaction";
 
 /// One store with its clients.
 pub(super) struct Subject<'a> {
@@ -70,32 +84,56 @@ impl<'a> Subject<'a> {
         Ok(Self { options, direct, sidecar, uncached, value })
     }
 
-    pub(super) fn measure(&self, run: &Run) -> Result<Vec<Comparison>, BenchError> {
-        let mut comparisons = Vec::new();
-        let mut compare = |what: String, ways| {
-            run.step(&what);
-            let ways = measure(ways, self.options.rounds, self.options.seconds_per_round)?;
-            comparisons.push(Comparison { what, ways });
-            Ok::<_, BenchError>(())
-        };
-        compare(format!("reads at {}/s", self.options.rate), self.reads()?)?;
-        compare(
-            format!("the paper's transaction, {} clients", self.options.clients),
-            self.paper()?,
-        )?;
+    pub(super) fn measure(
+        &self,
+        run: &Run,
+        store: &Store,
+        name: StoreName,
+    ) -> Result<StoreResults, BenchError> {
+        let StorageOptions { rate, clients, keys, .. } = *self.options;
+        let reads = self.compare(run, format!("reads at {rate}/s"), self.reads()?)?;
+        let what = format!("the paper's transaction, {clients} clients");
+        let transactions = self.compare(run, what, self.paper()?)?;
+        let (paced, paper) = (Paced::new(rate, &reads), Paper::new(clients, &transactions));
+        let idle = Idle::measure(&self.sidecar)?;
         // Last, because the commits leave values of other sizes.
+        let library = self.library(run, store)?;
+        let (mut comparisons, mut rates) = (vec![reads, transactions], Vec::new());
+        let mut commits = Vec::new();
         for (writes, bytes) in COMMITS {
-            compare(format!("commits of {writes} x {bytes} B"), self.commits(writes, bytes)?)?;
+            let shape = Shape::new(writes, bytes, keys);
+            let [single, concurrent] = self.commits(run, &shape, library.as_ref())?;
+            commits.push(Commits::new(&shape, &single, &concurrent));
+            comparisons.push(single);
+            rates.push(concurrent);
         }
-        Ok(comparisons)
+        comparisons.extend(rates);
+        Ok(StoreResults { store: name, comparisons, commits, paced, paper, idle })
+    }
+
+    fn compare(
+        &self,
+        run: &Run,
+        what: String,
+        ways: Vec<Way<'_>>,
+    ) -> Result<Comparison, BenchError> {
+        run.step(&what);
+        let ways = measure(ways, self.options.rounds, self.options.seconds_per_round)?;
+        Ok(Comparison { what, ways })
+    }
+
+    /// The store without a sidecar. `None` if the store needs other environment variables than this process has.
+    fn library(&self, run: &Run, store: &Store) -> Result<Option<Library>, BenchError> {
+        let own = || StoreArgs::embedded(run, &super::new_name());
+        let args = if store.is_shared { store.args.clone() } else { own() };
+        args.env.is_empty().then(|| Library::open(&self.direct.runtime, &args)).transpose()
     }
 
     fn reads(&self) -> Result<Vec<Way<'static>>, BenchError> {
         let direct = self.direct.clone();
         let direct = self.paced(move |key| direct.read(&key));
-        let mut ways = vec![Way::new("its own client", None, vec![direct])];
-        let sidecars =
-            [("sidecar", self.uncached.as_ref()), ("sidecar, cached", Some(&self.sidecar))];
+        let mut ways = vec![Way::new(OWN_CLIENT, None, vec![direct])];
+        let sidecars = [(SIDECAR, self.uncached.as_ref()), (CACHED, Some(&self.sidecar))];
         for (name, sidecar) in sidecars {
             let Some(sidecar) = sidecar else { continue };
             let mut client = SidecarClient::connect(&sidecar.ipc_dir)?;
@@ -114,7 +152,7 @@ impl<'a> Subject<'a> {
         Box::new(move || {
             let began = pace.wait();
             read(key(fastrand::usize(..keys)))?;
-            Ok(vec![("read", began.elapsed())])
+            Ok(vec![(READ, began.elapsed())])
         })
     }
 
@@ -129,7 +167,7 @@ impl<'a> Subject<'a> {
                     (0..READS_PER_FUNCTION).try_for_each(|_| direct.read(&popular_key(keys)))?;
                     direct.write(&[popular_key(keys)], &value)?;
                 }
-                Ok(watch.stop("transaction"))
+                Ok(watch.stop(TRANSACTION))
             })
         };
         let through_sidecar = |_| {
@@ -145,7 +183,7 @@ impl<'a> Subject<'a> {
                     client.put(Some(&txn), &[popular_key(keys)], &value)?;
                 }
                 client.commit(&txn)?;
-                Ok(watch.stop("transaction"))
+                Ok(watch.stop(TRANSACTION))
             });
             Ok(work)
         };
@@ -153,39 +191,46 @@ impl<'a> Subject<'a> {
         let through_sidecar =
             clients.clone().map(through_sidecar).collect::<Result<_, BenchError>>()?;
         Ok(vec![
-            Way::new("its own client", None, clients.map(direct).collect()),
-            Way::new("sidecar", None, through_sidecar),
+            Way::new(OWN_CLIENT, None, clients.map(direct).collect()),
+            Way::new(SIDECAR, None, through_sidecar),
         ])
     }
 
-    fn commits(&self, writes: usize, bytes: usize) -> Result<Vec<Way<'static>>, BenchError> {
-        let value: Bytes = vec![7; bytes].into();
-        let keys = self.options.keys;
-        let some_keys = move || {
-            let first = fastrand::usize(..keys);
-            (first..first + writes).map(|number| key(number % keys)).collect::<Vec<_>>()
+    /// Compares the commits of one client, and then those of many clients.
+    fn commits(
+        &self,
+        run: &Run,
+        shape: &Shape,
+        library: Option<&Library>,
+    ) -> Result<[Comparison; 2], BenchError> {
+        let direct = |clients| {
+            Way::new(OWN_CLIENT, None, (0..clients).map(|_| self.direct_writes(shape)).collect())
         };
-        let (direct, written) = (self.direct.clone(), value.clone());
-        let direct: Work<'static> = Box::new(move || {
-            let values = some_keys().into_iter().map(|key| (key, written.clone()));
+        let without_sidecar = |clients| {
+            let commits =
+                |library| (0..clients).map(|_| Library::commits(library, shape)).collect();
+            library.map(|library| Way::new(STORE, None, commits(library)))
+        };
+        let client = SidecarClient::connect(&self.sidecar.ipc_dir)?.commits(shape.clone());
+        let single = [direct(1), Way::new(SIDECAR, None, vec![client])];
+        let single = single.into_iter().chain(without_sidecar(1)).collect();
+        let many = std::iter::once(direct(COMMITTERS)).chain(without_sidecar(COMMITTERS)).collect();
+        let what = format!("commits of {} x {} B", shape.writes, shape.value.len());
+        let concurrent = format!("{what}, {COMMITTERS} clients");
+        Ok([self.compare(run, what, single)?, self.compare(run, concurrent, many)?])
+    }
+
+    /// Writes as many bytes as a commit does.
+    fn direct_writes(&self, shape: &Shape) -> Work<'static> {
+        let (direct, shape) = (self.direct.clone(), shape.clone());
+        Box::new(move || {
+            let values = shape.any_keys().into_iter().map(|key| (key, shape.value.clone()));
             let record = ("bench-record".to_owned(), vec![7; RECORD_BYTES].into());
             let values = values.chain([record]).collect();
             let watch = Stopwatch::start();
             direct.runtime.block_on(direct.direct.write(values))?;
-            Ok(watch.stop("commit"))
-        });
-        let mut client = SidecarClient::connect(&self.sidecar.ipc_dir)?;
-        let through_sidecar: Work<'static> = Box::new(move || {
-            let txn = client.start()?;
-            client.put(Some(&txn), &some_keys(), &value)?;
-            let watch = Stopwatch::start();
-            client.commit(&txn)?;
-            Ok(watch.stop("commit"))
-        });
-        Ok(vec![
-            Way::new("its own client", None, vec![direct]),
-            Way::new("sidecar", None, vec![through_sidecar]),
-        ])
+            Ok(watch.stop(COMMIT))
+        })
     }
 }
 

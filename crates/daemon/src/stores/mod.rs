@@ -229,7 +229,7 @@ impl Store {
 /// Opens the configured store. Servers that do not answer are tried for 30 s. Blocking work runs in `background`.
 ///
 /// The futures are boxed, because one future with the clients of all stores is too deep for the compiler.
-pub(crate) async fn open(
+pub async fn open(
     config: &Config,
     background: &Handle,
 ) -> Result<Arc<dyn Storage>, StoreError> {

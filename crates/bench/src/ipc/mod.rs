@@ -1,13 +1,15 @@
 //! `aft bench ipc`: what requests and transactions cost next to an echo, and what an idle sidecar uses.
 
+mod python;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use crate::client::SidecarClient;
-use crate::figures::{Figures, compare};
+use crate::client::{REQUESTS, SidecarClient};
+use crate::figures::{Compared, Figures, compare};
 use crate::measure::{Way, measure};
 use crate::process;
 use crate::report::{Results, report};
@@ -53,6 +55,14 @@ pub struct IpcOptions {
     /// The sidecar's store
     #[arg(long, default_value = "embedded")]
     storage: Store,
+    /// Also measure clients in Python, on the ZeroMQ sockets. Needs python3 and pyzmq
+    #[arg(long, overrides_with = "no_python")]
+    #[serde(skip)]
+    python: bool,
+    /// Measure only clients in Rust. This is the default
+    #[arg(long)]
+    #[serde(skip)]
+    no_python: bool,
     /// Seconds for which the idle sidecar is watched
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     idle_seconds: f64,
@@ -63,6 +73,8 @@ pub struct IpcOptions {
 
 #[derive(Serialize)]
 struct IpcResults {
+    /// Why no cell has clients in Python.
+    python_missing: Option<&'static str>,
     cells: Vec<Cell>,
     idle: Idle,
 }
@@ -70,8 +82,51 @@ struct IpcResults {
 /// The figures for one number of clients: the echo's, then the sidecar's.
 #[derive(Serialize)]
 struct Cell {
+    /// The language of the clients.
+    client: &'static str,
     clients: usize,
     ways: Vec<Figures>,
+    /// This field and the next two compare the echo with the sidecar on the ZeroMQ sockets.
+    operations: Vec<Operation>,
+    transactions_per_s: Compared,
+    server_cpu_us_per_request: Compared,
+    failed: u64,
+}
+
+#[derive(Serialize)]
+struct Operation {
+    operation: &'static str,
+    p50_us: Compared,
+    p99_us: Compared,
+}
+
+impl Cell {
+    fn new(client: &'static str, clients: usize, ways: Vec<Figures>) -> Self {
+        let compared = |figure: &dyn Fn(&Figures) -> f64| {
+            let of = |way: usize| ways.get(way).map_or(0.0, figure);
+            Compared::new(of(0), of(1))
+        };
+        let operation = |&operation: &&'static str| Operation {
+            operation,
+            p50_us: compared(&|way| way.time(operation).p50_us),
+            p99_us: compared(&|way| way.time(operation).p99_us),
+        };
+        let cpu = |way: &Figures| way.server_cpu_us.unwrap_or_default() / REQUESTS;
+        Self {
+            client,
+            clients,
+            operations: ways
+                .iter()
+                .take(1)
+                .flat_map(|way| way.times.keys())
+                .map(operation)
+                .collect(),
+            transactions_per_s: compared(&|way| way.per_s),
+            server_cpu_us_per_request: compared(&cpu),
+            failed: ways.iter().map(|way| way.refused).sum(),
+            ways,
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -81,6 +136,7 @@ struct Idle {
 }
 
 pub(crate) fn run(options: &IpcOptions) -> Result<String, BenchError> {
+    options.python.then(python::check).transpose()?;
     let run = Run::begin(&options.run)?;
     let value: Bytes = vec![7; options.value_bytes].into();
     // A sidecar for each kind of socket, because the CPU time is counted by process.
@@ -111,12 +167,33 @@ pub(crate) fn run(options: &IpcOptions) -> Result<String, BenchError> {
             way("sidecar, call", &call.process, &|_| SidecarClient::connect(&call.ipc_dir))?,
         ];
         let ways = measure(ways, options.rounds, options.seconds_per_round)?;
-        Ok(Cell { clients: *clients, ways })
+        Ok(Cell::new("rust", *clients, ways))
     };
-    let cells = options.clients.iter().map(cell).collect::<Result<_, BenchError>>()?;
+    let mut cells: Vec<_> = options.clients.iter().map(cell).collect::<Result<_, BenchError>>()?;
+    if options.python {
+        cells.extend(python_cells(&run, options, &echo, &zmq)?);
+    }
+    let python_missing = (!options.python).then_some("--python was not given");
     run.step("the idle sidecar");
     let idle = Idle::measure(&call, options.idle_seconds)?;
-    report(options.run.json, options, &IpcResults { cells, idle })
+    report(options.run.json, options, &IpcResults { python_missing, cells, idle })
+}
+
+fn python_cells(
+    run: &Run,
+    options: &IpcOptions,
+    echo: &Process,
+    sidecar: &Sidecar,
+) -> Result<Vec<Cell>, BenchError> {
+    let servers = [
+        python::Server { name: "echo", process: echo, ipc_dir: &run.path("echo") },
+        python::Server { name: "sidecar", process: &sidecar.process, ipc_dir: &sidecar.ipc_dir },
+    ];
+    let cell = |&clients: &usize| {
+        run.step(format!("{clients} clients in Python"));
+        Ok(Cell::new("python", clients, python::measure(run, options, &servers, clients)?))
+    };
+    options.clients.iter().map(cell).collect()
 }
 
 fn start_echo(run: &Run, value_bytes: usize) -> Result<Process, BenchError> {
@@ -144,8 +221,8 @@ impl Idle {
 impl Results for IpcResults {
     fn render(&self) -> String {
         let cells = self.cells.iter();
-        let tables =
-            cells.map(|cell| compare(&format!("{} clients", cell.clients), &cell.ways) + "\n");
+        let title = |cell: &Cell| format!("{} clients, {}", cell.clients, cell.client);
+        let tables = cells.map(|cell| compare(&title(cell), &cell.ways) + "\n");
         let Idle { cpu_percent, resident_bytes } = self.idle;
         let mib = resident_bytes as f64 / f64::from(1 << 20);
         let idle = format!("the idle sidecar uses {cpu_percent:.3} % of a CPU and {mib:.1} MiB\n");
