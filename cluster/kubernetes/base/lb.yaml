@@ -28,7 +28,7 @@ spec:
             matchLabels: {aft/role: lb}
       containers:
         - name: lb
-          image: aft-sidecar:0.1.0
+          image: aft-sidecar:0.3.0
           args: [lb]
           env:
             - name: AFT_IP

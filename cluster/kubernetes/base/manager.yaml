@@ -25,7 +25,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: manager
-          image: aft-sidecar:0.1.0
+          image: aft-sidecar:0.3.0
           args: [manager]
           env:
             - name: AFT_IP
