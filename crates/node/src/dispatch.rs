@@ -80,10 +80,11 @@ impl Parts {
             }
             Event::CommitsInLog(commits) => {
                 garbage.grace_periods.look_for_strangers(turn.now.elapsed, replication, &commits);
-                commits.iter().for_each(|commit| replication.learn_confirmed(turn, commit));
+                commits.iter().for_each(|commit| replication.learn_logged(turn, commit));
             }
             Event::StoreClock(reading) => replication.store_clock(turn.now, reading),
             Event::LogDamaged => replication.distrust_log(),
+            Event::StoreFailedOver => replication.store_failed_over(turn.now.elapsed),
             Event::LogScanStarted => {
                 replication.log_scan_started(turn.now.elapsed);
                 garbage.grace_periods.log_scan_started(turn.now.elapsed);

@@ -248,6 +248,12 @@ pub trait Storage: Send + Sync + 'static {
         scope: LogScope,
     ) -> Result<LogPage, StorageError>;
 
+    /// How often [`commits_since`](Self::commits_since) has found that the server was restarted or replaced. Such a server
+    /// may lack acknowledged commits. When the number changes, the node reads the whole log again.
+    fn failovers(&self) -> u64 {
+        0
+    }
+
     /// Tells the store that a transaction id is in use. The store may look up in advance what it needs for the id's
     /// commit.
     fn prefetch(&self, _id: &TransactionId) {}

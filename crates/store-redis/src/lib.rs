@@ -27,7 +27,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -150,6 +150,8 @@ pub struct RedisStore {
     /// The latest version of each key in the original AFT's data. The store reads the records when it first needs them.
     original: OnceCell<Newest>,
     log_read_failure: LogReadFailure,
+    /// See [`Storage::failovers`].
+    failovers: AtomicU64,
     /// Whether this process has listed keys. It then keeps the list up to date.
     has_listed: AtomicBool,
 }
@@ -177,6 +179,7 @@ impl RedisStore {
             walk: Default::default(),
             original: OnceCell::new(),
             log_read_failure: LogReadFailure::default(),
+            failovers: AtomicU64::new(0),
             has_listed: AtomicBool::new(false),
         })
     }
@@ -200,14 +203,21 @@ impl RedisStore {
     }
 
     /// Decodes an outcome that another process or an earlier call stored, and waits until enough replicas have it. An
-    /// error does not put the outcome in doubt: the master has it.
+    /// error is never a refusal, because the outcome may stay.
     async fn replicated(&self, id: &TransactionId, stored: Bytes) -> Result<Outcome> {
         let found = outcomes::decode(id, &stored)?;
-        // The key starts with the partition's hash tag, so the request goes to the server that holds the outcome.
-        let touched = format!("{}-told", self.names.partition_of_id(id).sequence);
-        let waited = self.server.wait_for_replicas(&touched).await;
-        waited.map_err(|fault| Fault { kind: FaultKind::Unanswered, ..fault })?;
-        Ok(found)
+        if self.options.wait == 0 {
+            return Ok(found);
+        }
+        let partition = self.names.partition_of_id(id);
+        // The key starts with the partition's hash tag, so it is on the server that holds the outcome.
+        let touched = format!("{}-told", partition.sequence);
+        // The server that waits reads the outcome again: after a failover, it is not the server that gave `stored`.
+        let call = self.server.call(Script::Touch, &[&touched, &partition.outcomes]);
+        let replicated = self.server.write::<Option<Bytes>>(call.arg(id.as_str())).await;
+        let lost = || Fault::new(FaultKind::Unanswered, "the master no longer has the outcome");
+        let found = replicated.and_then(|stored| outcomes::decode(id, &stored.ok_or_else(lost)?));
+        found.map_err(|fault| Fault { kind: FaultKind::Unanswered, ..fault })
     }
 
     /// Reads the server's clock. Returns nanoseconds since the Unix epoch.
@@ -293,6 +303,10 @@ impl Storage for RedisStore {
         let page = self.page(position, scope).await.map_err(StorageError::from);
         self.log_read_failure.note(self.options.runtime.since_boot(), &page);
         page
+    }
+
+    fn failovers(&self) -> u64 {
+        self.failovers.load(Ordering::Relaxed)
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {

@@ -10,6 +10,8 @@
 //! changes when a server is promoted or restarted. If the history has changed, the log is read from the beginning. The
 //! history must be read before the log. Otherwise a failover between the two reads would stay unnoticed.
 
+use std::sync::atomic::Ordering;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
@@ -69,6 +71,7 @@ impl RedisStore {
                     event = "log.read_from_start",
                     "Redis was restarted or failed over; reading its commit log from the beginning"
                 );
+                self.failovers.fetch_add(1, Ordering::Relaxed);
                 Ok(start)
             }
         }

@@ -44,6 +44,7 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
     let MonitoredStore { storage: store, health } = store;
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
+    let (mut scope, mut failovers) = (LogScope::Others, 0);
     loop {
         if std::mem::take(&mut begins) {
             worker.begin_reading().await;
@@ -51,8 +52,14 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
         if let Some(reading) = store.clock().await {
             worker.send(Command::StoreClock(reading));
         }
-        let page = store.commits_since(&position, LogScope::Others).await;
+        let page = store.commits_since(&position, scope).await;
         health.note_log(&page);
+        if store.failovers() != failovers {
+            (position, scope, failovers) =
+                (LogPosition::default(), LogScope::All, store.failovers());
+            worker.send(Command::StoreFailedOver);
+            continue;
+        }
         let mut is_end = true;
         if let Some(page) = error_log.note(page) {
             is_end = page.end;
@@ -64,6 +71,7 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
                 worker.send(Command::LogDamaged);
             }
             if is_end {
+                scope = LogScope::Others;
                 worker.send(Command::LogScanFinished);
             }
         }

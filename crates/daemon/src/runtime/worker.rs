@@ -25,7 +25,7 @@ use super::work::{self, WorkBudget};
 use crate::frontend::ipc::{Frontend, Incoming, RequestKind, SocketFiles};
 use crate::peer::{BadMessage, BadMessageLog, PeerSockets};
 use aft_core::{Commit, Key};
-use aft_node::{Address, Effect, Event, Node, Now, Status};
+use aft_node::{Address, Branch, Effect, Event, Node, Now, Status};
 use aft_storage::ClockReading;
 use aft_transport::{Sockets, TransportError, UNIX_SOCKET_INDEX, Wake};
 
@@ -56,6 +56,8 @@ pub(super) enum Command {
     StoreClock(ClockReading),
     /// The store's log has an entry that cannot be read.
     LogDamaged,
+    /// The store's server was restarted or replaced.
+    StoreFailedOver,
     /// A scan of the store's log for commits of other nodes begins. The scan waits until the worker drops the sender.
     LogScanStarted(oneshot::Sender<()>),
     /// The scan has found these commits of other nodes.
@@ -336,13 +338,13 @@ impl Worker {
 
     fn serve(&mut self, now: Now, incoming: Incoming) {
         match incoming {
-            Incoming::Event { at, bytes, event, trace } => {
+            Incoming::Event { at, bytes, event, branch, trace } => {
                 self.observer.requested(now, at, &event, trace);
                 if let Some(history) = &mut self.history {
                     history.requested(&event);
                 }
                 self.work.add(work::of_bytes(bytes));
-                self.handle_asked_at(now, at, event);
+                self.handle_asked_at(now, at, branch, event);
             }
             Incoming::Late(kind) => {
                 self.work.add(work::MESSAGE);
@@ -447,6 +449,9 @@ impl Worker {
                 Command::LogDamaged => {
                     self.handle_event(self.clock.now(), Event::LogDamaged);
                 }
+                Command::StoreFailedOver => {
+                    self.handle_event(self.clock.now(), Event::StoreFailedOver);
+                }
                 Command::LogScanStarted(_waits) => {
                     self.handle_event(self.clock.now(), Event::LogScanStarted);
                 }
@@ -530,17 +535,23 @@ impl Worker {
     }
 
     fn handle_event(&mut self, now: Now, event: Event) {
-        self.handle_asked_at(now, now.elapsed, event);
+        self.handle_asked_at(now, now.elapsed, None, event);
     }
 
-    fn handle_asked_at(&mut self, now: Now, asked_at: Duration, event: Event) {
+    fn handle_asked_at(
+        &mut self,
+        now: Now,
+        asked_at: Duration,
+        branch: Option<Branch>,
+        event: Event,
+    ) {
         if self.has_panicked {
             return;
         }
         let mut effects = std::mem::take(&mut self.effects);
         let handled = panics::catch("node", || {
             self.work.add(work::of_event(&event));
-            self.node.handle_asked_at(now, asked_at, event, &mut effects);
+            self.node.handle_in_branch(now, asked_at, branch, event, &mut effects);
             for effect in effects.drain(..) {
                 self.work.add(work::of_effect(&effect));
                 self.act(now, effect);

@@ -172,6 +172,7 @@ impl Replication {
         if let Some(commit) = head {
             self.latest_versions.emptied.remove(key);
             self.confirm_commit(commit);
+            self.failovers.note_answer(commit);
             self.follow_clock(turn.now, commit.version.timestamp);
         } else if self.index.known(key).versions.is_empty() && !self.latest_versions.is_emptied(key)
         {

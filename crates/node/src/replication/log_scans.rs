@@ -26,6 +26,16 @@ impl Replication {
         if let Some(began) = self.log_scans.running.take() {
             self.log_scans.completed = Some(began);
             self.doubt_before(turn, began);
+            self.doubt_suspects(turn, began);
+        }
+    }
+
+    /// How long the store may have changed without this node's knowledge. Nothing else changes a store that is not shared.
+    pub(super) fn log_unread_for(&self, now: Duration) -> Duration {
+        match self.log_scans.completed {
+            _ if !self.config.shares_store => Duration::ZERO,
+            Some(began) => now.saturating_sub(began),
+            None => Duration::MAX,
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod absent;
 mod clocks;
+mod failovers;
 mod forgotten_keys;
 mod gossip;
 mod latest_versions;
@@ -27,6 +28,7 @@ use aft_core::{Commit, HybridClock, Key, Timestamp, VersionIndex};
 pub(crate) use absent::Absent;
 use clocks::Clocks;
 pub(crate) use clocks::nanos;
+use failovers::Failovers;
 use forgotten_keys::ForgottenKeys;
 pub(crate) use forgotten_keys::{CommitStanding, Forgotten, Unproven};
 use gossip::Gossip;
@@ -47,6 +49,7 @@ pub(crate) struct Replication {
     /// See [`keys_forgotten_before`](Self::keys_forgotten_before).
     forgotten_before: Timestamp,
     forgotten_keys: ForgottenKeys,
+    failovers: Failovers,
     clocks: Clocks,
     /// All commits that this node knows: found in the store, or announced by other nodes. Reads see no other commits.
     index: VersionIndex,
@@ -72,6 +75,7 @@ impl Replication {
             expiry_time: Timestamp::default(),
             forgotten_before: Timestamp::default(),
             forgotten_keys: ForgottenKeys::new(hasher),
+            failovers: Failovers::new(hasher),
             clocks: Clocks::default(),
             index: if config.lists_keys {
                 VersionIndex::new(hasher)
@@ -105,6 +109,9 @@ impl Replication {
 
     /// Puts the latest version of a key back into the version index, if the index has evicted the key.
     pub(crate) fn remember(&mut self, key: &Key, commit: &Arc<Commit>) {
+        if self.index.is_partial(key) {
+            self.failovers.note_answer(commit);
+        }
         self.index.remember(key, commit);
     }
 
@@ -134,6 +141,15 @@ impl Replication {
         self.seen_commits.has(&base)
             || self.is_superseded(token)
             || token.place.as_ref().is_some_and(made_here)
+    }
+
+    /// Whether this node knows all commits of a cumulative token, or newer versions.
+    pub(crate) fn knows_all_up_to(&self, token: &SessionToken) -> bool {
+        let has_arrived = |(origin, number): &(Origin, u64)| {
+            *origin == self.config.origin()
+                || self.gossip.has_arrived(origin, *number, |time| self.has_read_log_since(time))
+        };
+        token.place.as_ref().is_some_and(has_arrived) || self.is_superseded(token)
     }
 
     /// Notes that a sweep of this node may have deleted outcomes older than `before`.

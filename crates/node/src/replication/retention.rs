@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use super::Replication;
+use super::{Replication, nanos};
 use crate::Now;
-use aft_core::{Commit, Key};
+use aft_core::{Commit, Key, Timestamp};
 
 impl Replication {
     /// Returns the keys that have superseded versions, each with its newest version.
@@ -21,7 +21,9 @@ impl Replication {
         by: &Arc<Commit>,
         versions_max: usize,
     ) -> Vec<Arc<Commit>> {
-        if self.unconfirmed_commits.get(&by.version).is_some() {
+        if self.unconfirmed_commits.get(&by.version).is_some()
+            || self.failovers.suspects(&by.version)
+        {
             self.index.keep_superseded(key.clone(), by.clone());
             return Vec::new();
         }
@@ -38,10 +40,14 @@ impl Replication {
     /// Drops keys that were deleted or have expired so long ago that no transaction can need their versions. Such a key reads
     /// as if it had never been written. Examines at most `max` keys. Returns the number of dropped keys.
     pub(crate) fn drop_ended(&mut self, now: Now, max: usize) -> u64 {
-        let before = self.keys_forgotten_before(now);
+        // Only a log scan tells of a failover, in which the store may have lost the deletion.
+        let unread_ns = nanos(self.log_unread_for(now.elapsed));
+        let before = Timestamp(self.keys_forgotten_before(now).0.saturating_sub(unread_ns));
+        let failovers = &self.failovers;
         let (unconfirmed, latest_versions) = (&self.unconfirmed_commits, &self.latest_versions);
         let may_go = |commit: &Commit| {
             unconfirmed.get(&commit.version).is_none()
+                && !failovers.suspects(&commit.version)
                 && !commit.keys.iter().any(|written| latest_versions.is_looked_up(&written.key))
         };
         self.index.drop_ended(before, max, may_go) as u64

@@ -130,6 +130,7 @@ impl Replication {
     /// Learns a commit that the store has.
     pub(crate) fn learn_confirmed(&mut self, turn: &mut Turn<'_>, commit: &Arc<Commit>) {
         self.confirm_commit(commit);
+        self.failovers.note_answer(commit);
         self.load(turn.now, commit);
         if commit.replica != self.config.address {
             self.seen_commits.note(&commit.version.writer.transaction_id());
@@ -206,6 +207,7 @@ impl Replication {
         let is_stored =
             matches!(outcome, Some(Outcome::Committed(c)) if c.version == doubted.version);
         self.latest_versions.commit_looked_up(&doubted.version, is_stored);
+        let is_suspect = self.failovers.resolve(&doubted.version);
         match outcome {
             Some(Outcome::Committed(stored)) if stored.version == doubted.version => {
                 self.confirm_commit(stored);
@@ -213,6 +215,7 @@ impl Replication {
             _ if self.unconfirmed_commits.get(&doubted.version).is_some() => self.retract(doubted),
             // An earlier result has already removed the commit.
             _ if self.index.find(doubted).is_none() => {}
+            _ if is_suspect => self.retract_suspect(doubted),
             // The store had confirmed the commit and has lost it since.
             _ => {
                 for written in &doubted.keys {
