@@ -5,7 +5,11 @@ from __future__ import annotations
 import gzip
 import json
 import tarfile
+from collections.abc import Mapping
 from pathlib import Path
+
+import aft
+import pytest
 
 import cloud
 from ministack import Ministack
@@ -15,12 +19,14 @@ FIXTURES = Path(__file__).parents[1] / "fixtures"
 LARGE = bytes(range(250)) * 400
 #: The last value of each key.
 VALUES = {"a": b"2", "b/c": b"1", "empty": b"", "large": LARGE, "named": b"v", "never": None}
-#: Further values in the fixture of PostgreSQL, which stores long keys in another way.
+#: Further values in the stores of releases and of PostgreSQL. Some stores keep long keys in another way.
 LONG_KEYS = {"long/" + "k" * size: b"%d" % size for size in (200, 1_100, 20_000)}
 #: Transaction ids that the client chose, with their outcomes.
 OUTCOMES = {"fixture-committed": COMMITTED, "fixture-read-only": COMMITTED, "fixture-aborted": ABORTED}
+#: The outcomes in the fixtures are older than the default retry window.
+KEEP_OUTCOMES = ("--retry-window", "1000000000")
 #: With these options, a sidecar deletes neither the superseded version of `a` nor an outcome.
-KEEP_ALL = ("--collect-garbage", "false", "--retry-window", "1000000000")
+KEEP_ALL = ("--collect-garbage", "false", *KEEP_OUTCOMES)
 
 
 def write(raw: Raw) -> None:
@@ -39,33 +45,55 @@ def write(raw: Raw) -> None:
     assert raw.commit("fixture-aborted").status == ABORTED
 
 
-def check(raw: Raw) -> None:
+def check(raw: Raw, outcomes: Mapping[str, int] = OUTCOMES) -> None:
     """Check that the sidecar reads the contents, and that it goes on with the store."""
     assert raw.get(list(VALUES)) == VALUES
-    for name, outcome in OUTCOMES.items():
+    for name, outcome in outcomes.items():
         assert raw.commit(f"{name}.look").status == outcome, name
     raw.write({"a": b"3", "new": LARGE})
     assert raw.get(["a", "b/c", "new"]) == {"a": b"3", "b/c": b"1", "new": LARGE}
 
 
-def pack(directory: Path, name: str) -> None:
-    """Keep a directory as a fixture."""
-    with tarfile.open(FIXTURES / name, "w:xz") as archive:
-        archive.add(directory, ".")
+def check_additions(client: aft.Client) -> None:
+    """Check the contents that `release_programs/fill_0_2_0.py` writes."""
+    living = {"k/again": b"6", "k/kept": b"1", "k/lives": b"4", "k/ordered": b"lamp"}
+    ended = {"k/deleted": None, "k/expired": None}
+    assert client.get_many([*living, *ended]) == living | ended
+    assert dict(client.items("k/")) == living
+    replay = client.run(lambda _: pytest.fail("ran again"), id="fixture-result", fingerprint="lamp")
+    assert (replay.replayed, replay.value) == (True, {"number": 17, "items": ["lamp"]})
+    # The messages stay in the store, because this group acknowledges none.
+    assert next(client.consume("orders", "first only")).payload == b"first"
+    assert [message.payload for message in client.consume("orders", aft.new_id())] == [
+        b"first",
+        b"second",
+    ]
 
 
-def unpack(name: str, directory: Path) -> None:
+def pack(directory: Path, target: Path) -> None:
+    """Keep a directory as a fixture, without the names of its owners."""
+
+    def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        member.uid = member.gid = member.mtime = 0
+        member.uname = member.gname = ""
+        return member
+
+    with tarfile.open(target, "w:xz") as archive:
+        archive.add(directory, ".", filter=anonymous)
+
+
+def unpack(name: str | Path, directory: Path) -> None:
     with tarfile.open(FIXTURES / name) as archive:
         archive.extractall(directory)
 
 
-def save(store: Ministack, name: str) -> None:
+def save(store: Ministack, target: Path) -> None:
     """Keep all items of a table, or all objects of a bucket, as a fixture."""
     lines = [json.dumps(content) for content in cloud.read_all(store)]
-    (FIXTURES / name).write_bytes(gzip.compress("\n".join(lines).encode(), mtime=0))
+    target.write_bytes(gzip.compress("\n".join(lines).encode(), mtime=0))
 
 
-def load(name: str, store: Ministack) -> None:
+def load(name: str | Path, store: Ministack) -> None:
     """Create the table or the bucket with the contents of a fixture."""
     cloud.create(store)
     for line in gzip.decompress((FIXTURES / name).read_bytes()).decode().splitlines():

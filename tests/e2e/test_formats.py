@@ -27,16 +27,13 @@ from redis_server import Redis
 from test_peer_wire import GOSSIP, Peer
 from wire import Raw
 
-#: The outcomes in the fixtures are older than the default retry window.
-KEEP_OUTCOMES = ("--retry-window", "1000000000")
-
 
 class Check:
     """Starts sidecars on one store."""
 
     def __init__(self, launch: Callable[..., Daemon], options: Sequence[str]) -> None:
         self.launch = launch
-        self.options = [*options, *KEEP_OUTCOMES]
+        self.options = [*options, *stored.KEEP_OUTCOMES]
 
     def reads_and_writes(self) -> None:
         """A sidecar reads the contents of a fixture, and writes. The next sidecar reads both."""
