@@ -17,6 +17,7 @@ mod manager;
 mod memory;
 mod parsers;
 mod simulation;
+mod simulation_forgetting;
 mod storage_anna;
 #[cfg(any(feature = "dynamodb", feature = "s3"))]
 mod storage_cloud;

@@ -54,6 +54,7 @@ impl World<'_> {
                 break;
             }
         }
+        let at_rest = self.elapsed;
         self.quiescent();
         self.newest_is_there("the last request");
         (0..self.sites.len()).for_each(|site| self.count_gone(site));
@@ -66,6 +67,8 @@ impl World<'_> {
         if looks {
             self.look_for_garbage();
         }
+        self.look_after_forgetting(at_rest);
+        self.look_after_restart();
         if self.rng.u32(0..4) == 0 {
             self.try_again();
         }
@@ -96,11 +99,22 @@ impl World<'_> {
     }
 
     /// Checks that every commit is visible on every node, even if clocks are wrong.
-    fn look_everywhere(&mut self) {
+    pub(super) fn look_everywhere(&mut self) {
+        self.look_at_all(self.remaining_sites());
+    }
+
+    /// Checks the same on a node that knows only what the store still has.
+    fn look_after_restart(&mut self) {
+        if let Some(site) = self.restart_one() {
+            self.look_at_all(vec![site]);
+        }
+    }
+
+    fn look_at_all(&mut self, sites: Vec<usize>) {
         let told = self.history.told_committed();
         let lists_all = self.service.as_ref().is_none_or(|service| service.lists_all_commits());
         let follows_all = lists_all && self.follows_log();
-        for site in self.remaining_sites() {
+        for site in sites {
             if self.history.failed_over > 0 {
                 // This read lets the node find out that a version is lost.
                 self.look_at(site, Floor { promise: "", versions: BTreeMap::new() });
@@ -220,10 +234,7 @@ impl World<'_> {
         if self.newest.iter().any(is_young) {
             return;
         }
-        let remembers_keys = match &self.service {
-            Some(service) => service.has_plain_keys(),
-            None => self.faults.has_plain_keys,
-        };
+        let remembers_keys = self.remembers_keys();
         // A node that does not trust its clock forgets deleted keys hours later.
         let has_wrong_clock = self.sites.iter().any(|site| site.clock.was_ever_wrong());
         // On a shared store, a node without another clock does not know whether its own clock is right.

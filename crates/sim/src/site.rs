@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::backend::{Process, Request};
 use super::clock::{CLOCK_BOUND, WallClock};
+use super::history::LogicalTime;
 use super::network::address;
 use super::world::{SimEvent, World};
 use super::{Flaw, Options, clients, counts};
@@ -61,6 +62,8 @@ pub(super) struct Site {
     open: BTreeMap<RequestId, (Duration, Duration)>,
     /// Position up to which the node has followed the store's log.
     position: LogPosition,
+    /// Time of the last failover of the store in memory that the node knows of.
+    failed_over: LogicalTime,
     /// The events that wait for a frozen node. `None` while the node runs.
     frozen: Option<Vec<SimEvent>>,
     /// Whether the node has died for ever.
@@ -81,6 +84,7 @@ impl Site {
             clock: WallClock::default(),
             open: BTreeMap::new(),
             position: LogPosition::default(),
+            failed_over: 0,
             frozen: None,
             is_removed: false,
             drains: false,
@@ -246,6 +250,7 @@ impl World<'_> {
             }
         }
         self.sites[number].position = position;
+        self.sites[number].failed_over = self.history.failed_over;
         (commits, is_damaged)
     }
 
@@ -258,12 +263,14 @@ impl World<'_> {
             return;
         }
         self.tell_store_clock(number, incarnation);
+        let failed_over = self.notice_failover(number).then_some(Event::StoreFailedOver);
         let page = self.readable_log(&self.sites[number].position.clone());
-        let begins = Event::LogScanStarted;
-        self.schedule(
-            Duration::ZERO,
-            SimEvent::Arrive { site: number, incarnation: Some(incarnation), event: begins },
-        );
+        for event in [Some(Event::LogScanStarted), failed_over].into_iter().flatten() {
+            self.schedule(
+                Duration::ZERO,
+                SimEvent::Arrive { site: number, incarnation: Some(incarnation), event },
+            );
+        }
         let Ok((LogPage { commits, next, .. }, is_damaged)) = page else { return };
         self.sites[number].position = next;
         let delay = Duration::from_micros(self.rng.u64(50..5_000));
@@ -282,6 +289,16 @@ impl World<'_> {
                 SimEvent::Arrive { site: number, incarnation: Some(incarnation), event },
             );
         }
+    }
+
+    /// Whether the store in memory has failed over since a node has read its log. The node then reads the whole log again.
+    fn notice_failover(&mut self, number: usize) -> bool {
+        let site = &mut self.sites[number];
+        let is_news = site.failed_over != self.history.failed_over;
+        if is_news {
+            (site.position, site.failed_over) = (LogPosition::default(), self.history.failed_over);
+        }
+        is_news
     }
 
     pub(super) fn handle(&mut self, number: usize, event: Event) {
@@ -316,6 +333,7 @@ impl World<'_> {
         self.watch_commit(&event);
         let kind = counts::of_event(&event);
         self.sites[number].drains |= matches!(event, Event::Drain);
+        let branch = request_id.and_then(|request_id| self.clients.branch_of(request_id));
         let Some(node) = &mut self.sites[number].node else {
             if request_id.is_some() && self.sites[number].process.is_some() {
                 // Nothing listens yet, so the connection is refused.
@@ -324,7 +342,7 @@ impl World<'_> {
             return;
         };
         let mut effects = Vec::new();
-        node.handle(now, event, &mut effects);
+        node.handle_in_branch(now, now.elapsed, branch, event, &mut effects);
         self.count_steps(number, kind, effects.len());
         // A node may crash between any two effects, before the first one and after the last.
         let dies = self.rng.f64() < self.faults.crash * weight;
@@ -561,6 +579,7 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         Event::CommitsInLog(_)
         | Event::StoreClock { .. }
         | Event::LogDamaged
+        | Event::StoreFailedOver
         | Event::LogScanStarted
         | Event::LogScanFinished
         | Event::Members(_)

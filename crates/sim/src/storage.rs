@@ -31,6 +31,13 @@ pub(super) type CommitWaiters = BTreeMap<AttemptId, Vec<RequestId>>;
 
 impl World<'_> {
     pub(super) fn store_is_asked(&mut self, site: usize, op: OpId, request: StoreRequest) {
+        if self.options.flaw == Some(Flaw::StaleLatestVersion)
+            && let StoreRequest::LatestVersions(keys) = &request
+            && let Some(named) = self.stale_latest_versions(keys)
+        {
+            let result = StoreResult::LatestVersions(Ok(named));
+            return self.done(site, self.incarnation(site), op, result, Duration::from_millis(1));
+        }
         if self.service.is_some() {
             if let StoreRequest::Commit(batch) = &request {
                 self.sent_ids.insert(batch.commit.version.writer.transaction_id());
@@ -297,7 +304,7 @@ impl World<'_> {
     }
 
     /// The values of committed versions.
-    fn stored_versions(&self, wanted: &[(Key, Version)]) -> Vec<Option<Bytes>> {
+    pub(super) fn stored_versions(&self, wanted: &[(Key, Version)]) -> Vec<Option<Bytes>> {
         let Some(service) = &self.service else { return self.store.versions_now(wanted) };
         let value = |(key, version): &(Key, Version)| {
             let mut landed = self.history.landed.iter().rev();

@@ -18,6 +18,7 @@ use super::clients::{self, Actor, Clients};
 use super::failover::FailoverSnapshot;
 use super::fault_profile::FaultProfile;
 use super::flawed::Migrations;
+use super::forgetting::Lull;
 use super::history::{History, LogicalTime, Value};
 use super::judge::Violation;
 use super::manager::Manager;
@@ -101,6 +102,7 @@ pub(super) struct World<'a> {
     /// The greatest timestamp of a guarded commit. The store refuses older writes of the keys that the commit has checked.
     pub(super) guarded_up_to: Timestamp,
     pub(super) clients: Clients,
+    pub(super) lull: Lull,
     pub(super) report: Report,
     pub(super) incarnations: u64,
     pub(super) commit_waiters: CommitWaiters,
@@ -166,6 +168,7 @@ impl<'a> World<'a> {
             elapsed: Duration::ZERO,
             sites: Site::all(&options),
             clients: Clients::new(&options),
+            lull: Lull::draw(seed, &options),
             history: History::default(),
             faults,
             consistency,
@@ -282,7 +285,10 @@ impl<'a> World<'a> {
                 self.note(0, digest(&answer), &answer);
                 clients::answered(self, request_id, answer);
             }
-            SimEvent::Step(actor) => clients::step(self, actor),
+            SimEvent::Step(actor) => match self.rest_of_lull(actor) {
+                Some(rest) => self.schedule(rest, SimEvent::Step(actor)),
+                None => clients::step(self, actor),
+            },
             SimEvent::Execute { site, incarnation, number, call, report } => {
                 self.execute_call(site, incarnation, number, call, report);
             }
@@ -359,6 +365,7 @@ impl<'a> World<'a> {
     ) -> RequestId {
         self.tickets += 1;
         self.requests += 1;
+        self.begin_lull(self.requests);
         let request_id = RequestId(self.tickets);
         let delay = Duration::from_micros(self.rng.u64(20..300));
         self.schedule(delay, SimEvent::Arrive { site, incarnation: None, event: make(request_id) });
@@ -434,7 +441,9 @@ pub(super) fn digest(answer: &ClientReply) -> u64 {
         ClientReply::Listed { keys, .. } => {
             keys.iter().for_each(|(key, read)| (key, &read.value).hash(&mut hasher));
         }
-        ClientReply::Written(results) => results.iter().for_each(|r| r.is_ok().hash(&mut hasher)),
+        ClientReply::Written(results) | ClientReply::Autocommitted { results, .. } => {
+            results.iter().for_each(|r| r.is_ok().hash(&mut hasher));
+        }
         ClientReply::Undecided { why, .. } | ClientReply::Refused(why) => {
             why.label().hash(&mut hasher)
         }

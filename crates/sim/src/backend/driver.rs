@@ -155,6 +155,7 @@ impl Driver {
     /// Looks for commits of other processes in the log.
     async fn follow(self, store: Arc<dyn Storage>, mut position: LogPosition) {
         let mut begins = true;
+        let (mut scope, mut failovers) = (LogScope::Others, 0);
         loop {
             if std::mem::take(&mut begins) {
                 self.tell(Event::LogScanStarted);
@@ -164,9 +165,16 @@ impl Driver {
             if let Some(reading) = store.clock().await {
                 self.tell(Event::StoreClock(reading));
             }
+            let page = store.commits_since(&position, scope).await;
+            if store.failovers() != failovers {
+                (position, scope, failovers) =
+                    (LogPosition::default(), LogScope::All, store.failovers());
+                self.tell(Event::StoreFailedOver);
+                continue;
+            }
             let mut is_end = true;
             // After an error, the next read continues at the same position.
-            if let Ok(page) = store.commits_since(&position, LogScope::Others).await {
+            if let Ok(page) = page {
                 (position, is_end) = (page.next, page.end);
                 if !page.commits.is_empty() {
                     self.tell(Event::CommitsInLog(page.commits));
@@ -175,6 +183,7 @@ impl Driver {
                     self.tell(Event::LogDamaged);
                 }
                 if is_end {
+                    scope = LogScope::Others;
                     self.tell(Event::LogScanFinished);
                 }
             }

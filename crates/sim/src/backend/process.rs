@@ -187,15 +187,21 @@ impl World<'_> {
     /// Restarts a node at the end of a run. Returns the commits that the new process finds in the log, or `None` if it finds
     /// that a part of the log is unreadable.
     pub(crate) fn log_of_next_start(&mut self) -> Option<Vec<Arc<Commit>>> {
+        let site = self.restart_one()?;
+        self.sites[site].process.as_ref()?.log_at_start.clone()
+    }
+
+    /// Restarts a node at the end of a run, and waits until it serves. Returns the node's site.
+    pub(crate) fn restart_one(&mut self) -> Option<usize> {
         let site = self.remaining_sites().first().copied()?;
         (self.sites[site].node, self.sites[site].process) = (None, None);
         self.restart(site);
         self.advance_until(|world| world.sites[site].node.is_some());
         if self.sites[site].node.is_none() {
             self.broken("comes back", format!("node {} did not start again", site + 1));
+            return None;
         }
-        let process = self.sites[site].process.as_ref()?;
-        process.log_at_start.clone()
+        Some(site)
     }
 
     /// Lets time pass until a condition is fulfilled.
