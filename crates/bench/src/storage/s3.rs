@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use aft_store_cloud::s3::check_credential_source;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -19,7 +20,9 @@ const REGION: &str = "us-east-1";
 /// The sidecar creates the bucket.
 pub(super) fn open(url: Option<&str>) -> Result<Store, BenchError> {
     let url = url.ok_or("it has no address; use --s3-url").map_err(cannot("connect to S3"))?;
-    let client = AmazonS3Builder::from_env()
+    let builder = AmazonS3Builder::from_env();
+    check_credential_source(&builder).map_err(cannot("open an S3 client"))?;
+    let client = builder
         .with_bucket_name(BUCKET)
         .with_region(REGION)
         .with_endpoint(url)

@@ -11,6 +11,7 @@ use object_store::{ClientOptions, RetryConfig};
 use tokio::time::timeout;
 
 use super::FORMAT;
+use super::credentials::check_credential_source;
 use super::interceptor::Connector;
 use super::response::{self, AttemptError, ErrorClass, RequestKind};
 use super::service::{Bucket, classified, mark};
@@ -147,6 +148,7 @@ impl ConnectOptions {
                 .with_access_key_id(&credentials.key_id)
                 .with_secret_access_key(&credentials.secret);
         }
+        check_credential_source(&builder)?;
         builder.build().map_err(|error| {
             let why = error_chain(&error);
             OpenError::Unusable(format!("the options of the S3 client do not fit together: {why}"))

@@ -25,6 +25,7 @@
 //! response that is not in S3's own words never counts as "missing", "exists" or "done".
 
 mod connect;
+mod credentials;
 mod interceptor;
 mod original;
 mod response;
@@ -34,6 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use self::connect::{ConnectOptions, Credentials};
+pub use self::credentials::check_credential_source;
 use self::original::Original;
 use crate::OpenError;
 use aft_storage::GuardSupport;
