@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
 import functools
 import random
 import time
@@ -161,18 +162,16 @@ def find_commit(settings: Settings, id: str, until: float) -> Flow[AlreadyCommit
 
 def look_for_commit(settings: Settings, id: str) -> Flow[AlreadyCommitted | None]:  # noqa: A002
     """Find the commit of an id or of its successor, if that is quick. Never raises ``AftError``."""
-    try:
-        tried = id
+    tried = id
+    with contextlib.suppress(AftError):
         for _ in range(SUCCESSORS_MAX):
             tag = yield from _look_up(tried, QUIET_ABORT_S)
-            if tag.status is not Status.ABORTED:
+            if tag.status is Status.RUNNING:
                 break
+            if tag.status is Status.COMMITTED:
+                # Only a start tells which successor has committed. Earlier, it would fence a duplicate.
+                return (yield from find_commit(settings, id, settings.clock()))
             tried = successor(tried)
-        # Only a start tells which successor has committed. Without a commit, it would fence a duplicate.
-        if tag.status is Status.COMMITTED:
-            return (yield from find_commit(settings, id, settings.clock()))
-    except AftError:
-        pass
     return None
 
 

@@ -136,7 +136,8 @@ class Client(Autocommit[V]):
         outcome is ABORTED, the transaction runs under the id's successor, which ``txn.id`` names.
 
         ``after`` takes session tokens. The transaction reads the commits that these tokens name, or
-        newer versions, also if the commits were made on another node.
+        newer versions, also if the commits were made on another node. The earlier commits of this client
+        need no token.
 
         ``isolation`` says what the commit guarantees beyond read atomicity:
 
