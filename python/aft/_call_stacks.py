@@ -13,7 +13,10 @@ import gc
 import inspect
 import opcode
 import sys
+import threading
+import time
 from collections.abc import Iterator
+from contextvars import ContextVar
 from types import FrameType
 from typing import Any
 
@@ -22,12 +25,17 @@ _ENTER_METHODS = ("__enter__", "__aenter__")
 _FIXTURE_RUNNERS = ("_pytest.", "pytest_asyncio.", "anyio.pytest_plugin")
 _FRAME_AND_AWAITED = (("cr_frame", "cr_await"), ("ag_frame", "ag_await"), ("gi_frame", "gi_yieldfrom"))
 
+_mark: ContextVar[object] = ContextVar("aft_mark")
+"""Tells the context of a thread from all other contexts."""
+
 
 class EntryStack:
     """The frames that entered a block, from the innermost up to the first generator."""
 
     def __init__(self, frames: list[FrameType]) -> None:
         self._frames = frames
+        self._thread = threading.get_ident()
+        self._loop = _running_loop()
 
     def generator(self) -> FrameType | None:
         """Give the generator that holds the block; ``None`` if a function holds the block."""
@@ -38,7 +46,28 @@ class EntryStack:
     def includes_caller(self) -> bool:
         """Whether the present call runs inside the block."""
         generator = self.generator()
-        return generator is None or generator in _stack(sys._getframe()) or generator in _waiting()
+        if generator is None or generator in _stack(sys._getframe()):
+            return True
+        return self._loop is not None and generator in _waiting(self._task_of_caller())
+
+    def _task_of_caller(self) -> Any:
+        """Find the current task, or the task that has started this thread with ``asyncio.to_thread``."""
+        asyncio: Any = sys.modules["asyncio"]
+        if _running_loop() is not None:
+            return asyncio.current_task()
+        mark = object()
+        _mark.set(mark)
+
+        def is_starter(frame: FrameType | None) -> bool:
+            if frame is None or frame.f_code is not asyncio.to_thread.__code__:
+                return False
+            return frame.f_locals.get("ctx", {}).get(_mark) is mark
+
+        # The thread can begin before its task is suspended, and a running task shows no frames.
+        while any(map(is_starter, _stack(sys._current_frames().get(self._thread)))):
+            time.sleep(0)
+        tasks = asyncio.all_tasks(self._loop)
+        return next((task for task in tasks if any(map(is_starter, _awaiting(task.get_coro())))), None)
 
 
 def entry_stack(frame: FrameType | None) -> EntryStack | None:
@@ -78,12 +107,19 @@ def _stack(frame: FrameType | None) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _waiting() -> Iterator[FrameType]:
-    """List the frames of all tasks that wait for the current task, as through ``asyncio.gather``."""
+def _running_loop() -> object:
+    # Programs without coroutines do not pay for the import of asyncio.
     asyncio: Any = sys.modules.get("asyncio")
-    futures = []
-    with contextlib.suppress(AttributeError, RuntimeError):
-        futures.append(asyncio.current_task())
+    try:
+        return asyncio.get_running_loop()
+    except (AttributeError, RuntimeError):
+        return None
+
+
+def _waiting(task: Any) -> Iterator[FrameType]:
+    """List the frames of a task, and of all tasks that wait for it, as through ``asyncio.gather``."""
+    asyncio: Any = sys.modules["asyncio"]
+    futures = [task]
     # The list grows while the loop runs.
     for future in futures:
         if isinstance(future, asyncio.Task):

@@ -142,19 +142,23 @@ WAYS = [
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_only_calls_inside_an_async_generator_join(fake, way):
+@pytest.mark.parametrize("is_in_thread", [False, True])
+def test_only_calls_inside_an_async_generator_join(fake, way, is_in_thread):
     client = fake.async_client()
+
+    def call(key):
+        return asyncio.to_thread(ship, fake.client(), key) if is_in_thread else ship(client, key)
 
     async def generator():
         async with client.transaction():
             while True:
-                yield await way(ship(client, "inside"))
+                yield await way(call("inside"))
 
     async def main():
         async with contextlib.aclosing(generator()) as results:
             for _ in range(2):
                 assert (await anext(results)).joined
-                assert not (await way(ship(client, "outside"))).joined
+                assert not (await way(call("outside"))).joined
 
     asyncio.run(main())
     assert list(fake.values) == ["outside"]

@@ -73,21 +73,26 @@ def main(user, fork):
     work(NAMES[0])
     # Unlike with `CDLL`, the call keeps the interpreter's lock.
     fork = os.fork if fork == "python" else ctypes.PyDLL(None).fork
-    children = []
+    children, (gate, opener) = [], os.pipe()
     for name in NAMES[1:]:
         wait_for_other_threads()
         children.append(fork())
         if not children[-1]:
             signal.alarm(100)
             try:
+                os.read(gate, 1)
                 work(name)
                 close()
                 os._exit(0)
             except BaseException:
                 traceback.print_exc()
                 os._exit(1)
-    work(NAMES[0])
-    assert [os.waitpid(child, 0)[1] for child in children] == [0, 0]
+    os.write(opener, bytes(len(children)))
+    for child in children:
+        # The parent asks all the time, so that the requests of the processes overlap.
+        while not (ended := os.waitpid(child, os.WNOHANG))[0]:
+            assert get(NAMES[0]) == NAMES[0].encode()
+        assert ended[1] == 0
     work(NAMES[0])
     close()
 
