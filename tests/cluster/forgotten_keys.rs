@@ -153,3 +153,15 @@ fn branches_with_a_commit_and_its_forgotten_key_are_joined_at_the_second_try_at_
         assert!(is_joined, "index of {index_keys_max} keys");
     }
 }
+
+/// The restarted node finds both keys in the log, and does not know that one of them has left the store.
+#[test]
+fn a_forgotten_key_does_not_abort_a_transaction_on_a_node_that_has_started_since() {
+    for index_keys_max in INDEX_SIZES {
+        let mut cluster = with_forgotten_b(index_keys_max);
+        cluster.restart(0);
+        let txn = cluster.begin(0);
+        assert_eq!(cluster.get(0, &txn, &["b"]), Ok(vec![None]));
+        assert_eq!(cluster.get(0, &txn, &["a"]), Ok(vec![some("1")]));
+    }
+}

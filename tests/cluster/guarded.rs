@@ -11,23 +11,23 @@ use aft_storage::GuardSupport;
 
 use super::harness::{Cluster, decided, key, some};
 
-const BOTH: [Isolation; 2] = [Isolation::UpdateAtomic, Isolation::Serializable];
+pub const BOTH: [Isolation; 2] = [Isolation::UpdateAtomic, Isolation::Serializable];
 
 /// Nodes on a store that checks keys and ranges.
-fn guarded(nodes: usize) -> Cluster {
+pub fn guarded(nodes: usize) -> Cluster {
     let guards = GuardSupport::KeysAndRanges;
     Cluster::with(nodes, NodeConfig { guards, lists_keys: true, ..NodeConfig::default() })
 }
 
 /// A transaction that has read these keys.
-fn reader(cluster: &mut Cluster, number: usize, names: &[&str]) -> AttemptId {
+pub fn reader(cluster: &mut Cluster, number: usize, names: &[&str]) -> AttemptId {
     let txn = cluster.begin(number);
     cluster.get(number, &txn, names).expect("values");
     txn
 }
 
 /// The key that made the store refuse the commit.
-fn conflict(answer: &ClientReply) -> Option<String> {
+pub fn conflict(answer: &ClientReply) -> Option<String> {
     match answer {
         ClientReply::Decided { committed: false, why: Some(Refusal::Conflict(key)), .. } => {
             Some(key.as_str().to_owned())

@@ -7,8 +7,8 @@ use std::time::Duration;
 use aft_core::{AttemptId, Commit, Key, KeyRange, Outcome, ReadAtomic, TransactionId};
 use aft_node::store_requests;
 use aft_node::{
-    Address, ClientReply, Effect, Event, Isolation, NewValue, Node, NodeConfig, Now, OpId, Origin,
-    PeerMessage, Refusal, RequestId, SessionToken, Status, StoreRequest,
+    Address, Branch, ClientReply, Effect, Event, Isolation, NewValue, Node, NodeConfig, Now, OpId,
+    Origin, PeerMessage, Refusal, RequestId, SessionToken, Status, StoreRequest,
 };
 use aft_storage::memory::MemoryStore;
 use aft_storage::{LogPosition, Storage, Usage};
@@ -36,10 +36,14 @@ pub struct Cluster {
     pub doubles: bool,
     /// Whether requests to the store wait for [`Cluster::release`].
     pub holds_store: bool,
+    /// The branch that sends the next requests.
+    pub branch: Option<Branch>,
     held: Vec<Held>,
     life_of: Vec<u64>,
     /// For each node, the position up to which it has followed the store's log.
     read_to: Vec<LogPosition>,
+    /// For each node, whether the store has failed over since the node has read the log.
+    failed_over: Vec<bool>,
     /// The largest number of effects that one event caused.
     most_effects: usize,
     /// The nodes' configuration, without their names.
@@ -84,9 +88,11 @@ impl Cluster {
             passes: Box::new(|_, _| true),
             doubles: false,
             holds_store: false,
+            branch: None,
             held: Vec::new(),
             life_of: vec![0; nodes],
             read_to: vec![LogPosition::default(); nodes],
+            failed_over: vec![false; nodes],
             most_effects: 0,
             config,
             members: members.to_vec(),
@@ -151,7 +157,7 @@ impl Cluster {
         let now = self.now();
         let Some(node) = &mut self.nodes[number] else { return };
         let mut effects = Vec::new();
-        node.handle_asked_at(now, asked_at, event, &mut effects);
+        node.handle_in_branch(now, asked_at, self.branch, event, &mut effects);
         self.most_effects = self.most_effects.max(effects.len());
         for effect in effects {
             match effect {
@@ -255,6 +261,10 @@ impl Cluster {
     /// A node begins to read the store's log. Returns the new commits.
     pub fn begin_reading(&mut self, number: usize) -> Vec<Arc<Commit>> {
         self.handle(number, Event::LogScanStarted);
+        if std::mem::take(&mut self.failed_over[number]) {
+            self.read_to[number] = LogPosition::default();
+            self.handle(number, Event::StoreFailedOver);
+        }
         let page = self.store.commits_since_now(&self.read_to[number]).expect("a log");
         self.read_to[number] = page.next;
         page.commits
@@ -301,8 +311,14 @@ impl Cluster {
         self.store.lose(&token.attempt.transaction_id());
     }
 
-    /// Runs `act`, and then returns the store to its earlier state.
+    /// Runs `act`, and then returns the store to its earlier state. Each node learns of that with its next log scan.
     pub fn fail_over_after(&mut self, act: impl FnOnce(&mut Self)) {
+        self.lose_after(act);
+        self.failed_over.fill(true);
+    }
+
+    /// The same, but no node learns of it.
+    pub fn lose_after(&mut self, act: impl FnOnce(&mut Self)) {
         let before = self.store.backup();
         act(self);
         self.store.restore(before);

@@ -75,6 +75,9 @@ fn view_of(visited: impl Iterator<Item = Hop>) -> TransactionView {
     TransactionView {
         reads: Vec::new(),
         missing: Vec::new(),
+        appeared: Vec::new(),
+        own_reads: Vec::new(),
+        lost_update: None,
         listed: Vec::new(),
         writes: Vec::new(),
         visited: visited.collect(),
@@ -120,7 +123,7 @@ fn go_on(
         txn: txn.clone(),
         upstream,
     });
-    let answer = MigrationReply { from, number: number.get(), attempt, view: Ok(view) };
+    let answer = MigrationReply { from, number: number.get(), attempt, view: Ok(Box::new(view)) };
     cluster.hear(0, PeerMessage::MigrationReply(answer));
     match cluster.answer(request_id) {
         ClientReply::Continued => Ok(()),
@@ -227,7 +230,7 @@ fn values_from_other_nodes_count_for_the_limits() {
     for (sizes, why) in cases {
         let mut cluster = Cluster::with(1, config.clone());
         let txn = cluster.begin(0);
-        let holder = Holder { depth: 1, origin: absent(0) };
+        let holder = Holder { depth: 1, origin: absent(0), put: 1 };
         let writes = ["k", "l"].map(|name| (key(name), holder.clone())).into();
         let view = TransactionView { writes, ..view_of([visit(0, 1)].into_iter()) };
         assert_eq!(go_on(&mut cluster, &txn, 0, view), Ok(()));

@@ -31,6 +31,7 @@
 //! | H23 | an abort or a limit comes after another node has decided the outcome | `ids::an_abort_after_the_record_was_sent_gets_the_outcome`, `ids::an_abort_after_the_values_were_sent_agrees_with_the_commit` |
 //! | H24 | two transfers read one balance, and one of them is lost | `guarded::of_two_transactions_that_read_and_write_one_key_the_second_is_refused`. Read-atomic transactions may lose updates |
 //! | H25 | a commit lands so late that its missing key passes for deleted | `forgotten_keys::a_late_commit_is_not_read_beside_its_missing_key`, `forgotten_keys::a_late_commit_is_whole_on_a_node_that_has_not_heard_of_it` |
+//! | H26 | the store loses a deletion, and a node forgets the key that is back | `failovers::a_lost_deletion_is_not_forgotten_together_with_its_key` |
 
 mod harness;
 mod held;
@@ -38,7 +39,9 @@ mod held;
 mod attempts;
 mod branches;
 mod deadlines;
+mod deleted_keys;
 mod evicted;
+mod failovers;
 mod failures;
 mod forgotten;
 mod forgotten_keys;
@@ -48,6 +51,8 @@ mod ids;
 mod lifetimes;
 mod limits;
 mod listing;
+mod parallel_updates;
+mod rereads;
 mod rules;
 mod sessions;
 mod stale;

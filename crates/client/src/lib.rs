@@ -103,6 +103,12 @@ impl Client {
         Self { way: self.way.separate(), ..self.clone() }
     }
 
+    /// Creates a client on the same connection for one function of a transaction whose functions may run in parallel.
+    /// `branch` is a random number other than 0. By this number, the node notices an update that one function loses to another.
+    pub fn in_branch(&self, branch: u64) -> Self {
+        Self { way: self.way.in_branch(branch), ..self.clone() }
+    }
+
     /// Creates a client on the same connection that reaches only the transactions of an owner. With `None`, the client
     /// reaches all transactions.
     pub fn with_owner(&self, owner: Option<Owner>) -> Self {

@@ -34,9 +34,12 @@ const KEYS_WITHIN: Duration = Duration::from_secs(5);
 const OTHERS_WITHIN: Duration = Duration::from_secs(11);
 
 /// The socket `call` of one sidecar. The first request connects, and so does the first one after a connection has ended.
+#[derive(Clone)]
 pub(crate) struct Socket {
     path: PathBuf,
-    connection: Mutex<Option<Arc<Connection>>>,
+    connection: Arc<Mutex<Option<Arc<Connection>>>>,
+    /// The branch that gets, puts and scans name. 0 for none.
+    branch: u64,
 }
 
 /// The reply to a commit or an abort.
@@ -59,7 +62,11 @@ impl From<Verdict> for Outcome {
 #[async_trait]
 impl Way for Socket {
     fn separate(&self) -> Arc<dyn Way> {
-        Arc::new(Self { path: self.path.clone(), connection: Mutex::default() })
+        Arc::new(Self { connection: Arc::default(), ..self.clone() })
+    }
+
+    fn in_branch(&self, branch: u64) -> Arc<dyn Way> {
+        Arc::new(Self { branch, ..self.clone() })
     }
 
     async fn start(&self, id: Option<&str>, after: &[SessionToken]) -> Result<Started, Error> {
@@ -126,6 +133,7 @@ impl Way for Socket {
             start_after: scan.start_after.clone().unwrap_or_default(),
             limit: scan.keys_max,
             values: scan.with_values,
+            branch: self.branch,
             traceparent: traceparent(),
         };
         let reply = self.call(Kind::Scan, &request.encode_to_vec(), OTHERS_WITHIN).await?;
@@ -211,7 +219,7 @@ impl Way for Socket {
 impl Socket {
     /// The socket of the sidecar that serves in this directory.
     pub(crate) fn new(directory: &Path) -> Self {
-        Self { path: directory.join(SOCKET_NAME), connection: Mutex::default() }
+        Self { path: directory.join(SOCKET_NAME), connection: Arc::default(), branch: 0 }
     }
 
     async fn call(&self, kind: Kind, request: &[u8], within: Duration) -> Result<Bytes, Error> {
@@ -300,6 +308,7 @@ impl Socket {
         let request = KeyRequest {
             r#type: request_type.into(),
             tuples,
+            branch: self.branch,
             traceparent: traceparent(),
             ..KeyRequest::default()
         };

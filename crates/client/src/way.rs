@@ -12,6 +12,8 @@ use crate::{Change, Error, Isolation, Limits, Outcome, Page, Scan, SessionToken,
 pub(crate) trait Way: Send + Sync {
     fn separate(&self) -> Arc<dyn Way>;
 
+    fn in_branch(&self, branch: u64) -> Arc<dyn Way>;
+
     async fn start(&self, id: Option<&str>, after: &[SessionToken]) -> Result<Started, Error>;
 
     async fn get(&self, attempt: Option<&str>, keys: &[&str]) -> Result<Vec<Option<Value>>, Error>;

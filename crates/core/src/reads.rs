@@ -44,6 +44,8 @@ pub struct ReadSet {
     lower_bound: Map<Key, Arc<Commit>>,
     /// Keys that were reported as missing, each with the number of its last report.
     missing: Map<Key, u64>,
+    /// Keys that were shown without a value, and later with one. No single state of the store explains both reads.
+    appeared: BTreeSet<Key>,
     /// Number of reports that a key is missing.
     reports: u64,
     /// Commits with at least one key that was read. Their lower bounds are already in `lower_bound`, so further reads
@@ -76,6 +78,7 @@ impl ReadSet {
             pins: Map::with_hasher(hasher.clone()),
             lower_bound: Map::with_hasher(hasher.clone()),
             missing: Map::with_hasher(hasher.clone()),
+            appeared: BTreeSet::new(),
             reports: 0,
             bound_by: Set::with_hasher(hasher.clone()),
             walked: 0,
@@ -152,6 +155,10 @@ impl ReadSet {
     }
 
     fn pin(&mut self, key: Key, pinned: Pinned) {
+        if self.is_absent(&key) && self.shows(&pinned, &key) {
+            self.appeared.insert(key.clone());
+        }
+        self.forget_missing(&key);
         let bytes = key.as_str().len();
         if self.pins.insert(key, pinned).is_none() {
             self.text_bytes += bytes;
@@ -187,7 +194,6 @@ impl ReadSet {
 
     /// Notes that `key` was read at `commit`, and raises the lower bounds of the commit's other keys.
     pub fn pin_committed(&mut self, key: Key, commit: Arc<Commit>) {
-        self.forget_missing(&key);
         if self.newest.as_ref().is_none_or(|newest| newest.version < commit.version) {
             self.newest = Some(commit.clone());
         }
@@ -225,7 +231,6 @@ impl ReadSet {
 
     /// Notes that `key` was read as a foreign value.
     pub fn pin_foreign(&mut self, key: Key, pin: ForeignPin) {
-        self.forget_missing(&key);
         self.pin(key, Pinned::Foreign(pin));
     }
 
@@ -237,17 +242,35 @@ impl ReadSet {
 
     /// Notes that a range was listed. The keys with a value in this range were read before.
     pub fn note_listed(&mut self, range: KeyRange) {
-        // The pages of one listing become one range.
+        // The pages of one listing become one range, and so do repeated listings.
         match self.listed.last_mut() {
-            Some(last)
-                if last.prefix == range.prefix
-                    && last.up_to.is_some()
-                    && last.up_to == range.after =>
-            {
-                last.up_to = range.up_to;
+            Some(last) if continues(last, &range) => {
+                last.up_to = last.up_to.take().zip(range.up_to).map(|(one, other)| one.max(other));
             }
             _ => self.listed.push(range),
         }
+    }
+
+    /// Notes that `key` was shown without a value. This matters only if a read has returned a value since.
+    pub fn note_was_absent(&mut self, key: &Key) {
+        if self.has_value(key) {
+            self.appeared.insert(key.clone());
+        }
+    }
+
+    /// The keys that were shown without a value, and later with one, in key order.
+    pub fn appeared(&self) -> impl Iterator<Item = &Key> {
+        self.appeared.iter()
+    }
+
+    /// Whether `key` was read, and has a value.
+    pub fn has_value(&self, key: &Key) -> bool {
+        self.pins.get(key).is_some_and(|pinned| self.shows(pinned, key))
+    }
+
+    /// Whether a read of `key` or a listing has shown the key's value, or that it has none.
+    pub fn has_read(&self, key: &Key) -> bool {
+        self.pins.contains_key(key) || self.is_absent(key)
     }
 
     /// The ranges that were listed.
@@ -320,6 +343,10 @@ impl ReadSet {
         for report in self.missing.values_mut() {
             *report += before.reports;
         }
+        // The view may have passed through a node that does not keep track of keys that appeared.
+        let was_absent = |key: &&Key| before.appeared.contains(*key) || before.is_absent(key);
+        let appeared = self.pins.keys().filter(was_absent).filter(|key| self.has_value(key));
+        self.appeared.extend(appeared.cloned().collect::<Vec<_>>());
         *before = self;
     }
 
@@ -369,9 +396,9 @@ impl ReadSet {
                 return Err(other);
             }
         }
-        let has_value = |key: &&Key| {
-            let bound = self.lower_bound.get(*key);
-            self.pins.contains_key(*key) || bound.is_some_and(|bound| self.contradicts(bound, key))
+        let has_value = |key: &&Key| match self.pins.get(*key) {
+            Some(pinned) => self.shows(pinned, key),
+            None => self.lower_bound.get(*key).is_some_and(|bound| self.contradicts(bound, key)),
         };
         if let Some(key) = missing.iter().find(has_value) {
             return Err(key.clone());
@@ -393,7 +420,12 @@ impl ReadSet {
                 Pinned::Foreign(pin) => self.pin_foreign(key, pin),
             }
         }
-        missing.into_iter().for_each(|key| self.note_missing(key));
+        for key in missing {
+            // One node may still know a deletion that the other one has forgotten.
+            if !self.pins.contains_key(&key) {
+                self.note_missing(key);
+            }
+        }
         listed.into_iter().for_each(|range| self.note_listed(range));
         Ok(())
     }
@@ -442,6 +474,13 @@ impl ReadSet {
                     || self.pins.get(other).is_some_and(|pin| is_older(pin, &commit.version)))
         })
     }
+}
+
+/// Whether `next` begins inside of `range`, or right behind it.
+fn continues(range: &KeyRange, next: &KeyRange) -> bool {
+    range.prefix == next.prefix
+        && range.after <= next.after
+        && (range.up_to.is_none() || next.after <= range.up_to)
 }
 
 fn is_older(pinned: &Pinned, than: &Version) -> bool {

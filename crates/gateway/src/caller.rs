@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use aft_client::grpc::BRANCH;
 use aft_client::{Client, Error, ErrorCode, Outcome};
 use axum::extract::FromRequestParts;
-use http::Extensions;
 use http::request::Parts;
+use http::{Extensions, HeaderMap};
 
 use crate::Rights;
 use crate::http::Problem;
@@ -25,6 +26,21 @@ pub struct Caller {
 pub(crate) struct Identified(pub(crate) Result<Caller, Error>);
 
 impl Caller {
+    /// The sender of a request with these headers. `client` is that of the request's connection.
+    pub(crate) fn new(
+        client: &Client,
+        rights: Arc<Rights>,
+        headers: &HeaderMap,
+    ) -> Result<Self, Error> {
+        let client = client.with_owner(rights.owner.clone());
+        let Some(branch) = headers.get(BRANCH) else { return Ok(Self { client, rights }) };
+        let number = branch.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
+            let why = format!("the header {BRANCH} must be a decimal number below 2^64");
+            Error::new(ErrorCode::Invalid, why)
+        })?;
+        Ok(Self { client: client.in_branch(number), rights })
+    }
+
     /// The sender of the request with these extensions.
     ///
     /// # Errors

@@ -131,8 +131,7 @@ impl Port {
     ) -> impl Future<Output = Result<hyper::Response<Sent>, Infallible>> + use<> {
         let rights = self.shared.rights(request.headers());
         let deadline = grpc::deadline(request.headers());
-        let caller =
-            rights.map(|rights| Caller { client: client.with_owner(rights.owner.clone()), rights });
+        let caller = rights.and_then(|rights| Caller::new(client, rights, request.headers()));
         let refusal = caller.as_ref().err().and_then(|why| grpc::refusal(request.uri(), why));
         let open = usage.begin();
         let traceparent = request.headers().get("traceparent").and_then(|text| text.to_str().ok());

@@ -62,7 +62,7 @@ use timers::Timer;
 use transactions::Transactions;
 use turn::Turn;
 
-pub use attempts::{JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, TXN_KEYS_MAX};
+pub use attempts::{Branch, JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, TXN_KEYS_MAX};
 pub use config::NodeConfig;
 pub use details::{KnownVersion, RunningTransaction};
 pub use effect::{AttemptEnd, ClientReply, Effect, ReadValue, StoreRequest, ValueSource};
@@ -128,12 +128,25 @@ impl Node {
         event: Event,
         effects: &mut Vec<Effect>,
     ) {
+        self.handle_in_branch(now, asked_at, None, event, effects);
+    }
+
+    /// Handles one event, like [`handle_asked_at`](Self::handle_asked_at). `branch` has sent the get, scan or put.
+    pub fn handle_in_branch(
+        &mut self,
+        now: Now,
+        asked_at: Duration,
+        branch: Option<Branch>,
+        event: Event,
+        effects: &mut Vec<Effect>,
+    ) {
         if self.config.has_peers && now.elapsed > self.elapsed + ASLEEP_MIN {
             self.parts.transactions.replication.wake(now.elapsed);
         }
         let turn = &mut Turn {
             now,
             asked_at: asked_at.min(now.elapsed),
+            branch,
             effects,
             timers: &mut self.timers,
             last_op: &mut self.last_op,

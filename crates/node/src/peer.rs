@@ -125,6 +125,12 @@ pub struct TransactionView {
     pub reads: Vec<(Key, Pinned)>,
     /// Keys that the transaction found to have no value.
     pub missing: Vec<Key>,
+    /// Keys of `reads` that the transaction had found without a value before.
+    pub appeared: Vec<Key>,
+    /// Keys of `writes` whose value the transaction has read from its own writes.
+    pub own_reads: Vec<Key>,
+    /// A key of which one branch has lost the update of another one.
+    pub lost_update: Option<Key>,
     /// Ranges that the transaction has listed.
     pub listed: Vec<KeyRange>,
     /// Keys that the transaction has written, each with the node that holds the value.
@@ -159,6 +165,8 @@ pub struct Holder {
     pub depth: u32,
     /// The node that holds the value.
     pub origin: Origin,
+    /// The value of [`Hop::puts`] on that node after the write; 0 if the sender does not tell it.
+    pub put: u64,
 }
 
 /// What a transaction did on one node.
@@ -195,7 +203,7 @@ pub struct MigrationReply {
     /// The requested transaction.
     pub attempt: AttemptId,
     /// The transaction's state, or the reason why it cannot continue.
-    pub view: Result<TransactionView, String>,
+    pub view: Result<Box<TransactionView>, String>,
 }
 
 /// Requests a value that a running transaction wrote on the receiver's node.

@@ -76,6 +76,11 @@ pub enum Refusal {
         "another transaction has committed a newer version of {key}, on which this transaction relied; it was not committed, start it again", key = .0.abbreviated()
     )]
     Conflict(Key),
+    /// Parallel branches of a guarded transaction have read and written this key, and only one of the writes can count.
+    #[error(
+        "parallel functions of this transaction have read and written {key}, so an update would be lost; it was not committed, let these functions run one after the other", key = .0.abbreviated()
+    )]
+    LostUpdate(Key),
     /// This node has restarted since the transaction was there, or may have forgotten that the transaction ended there.
     #[error(
         "node {0} has restarted since this transaction began, or has forgotten which transactions ended there; writes of this transaction may be lost, start it again"
@@ -337,7 +342,7 @@ impl Refusal {
             | Self::ClockSkew(_)
             | Self::AheadOfTime(_)
             | Self::SettledAborted => Advice::Retry,
-            Self::Conflict(_) => Advice::RetryAfterConflict,
+            Self::Conflict(_) | Self::LostUpdate(_) => Advice::RetryAfterConflict,
             Self::Sibling
             | Self::NotGuarded(_)
             | Self::RangeNotGuarded
@@ -380,6 +385,7 @@ impl Refusal {
             | Self::ForeignChanged(key)
             | Self::ForeignNotGuarded(key)
             | Self::Conflict(key)
+            | Self::LostUpdate(key)
             | Self::Fractured(key)
             | Self::LostWrite(key, _) => key.as_str().len(),
             _ => 0,
@@ -399,7 +405,7 @@ impl Refusal {
             Self::Collected(_) => "collected",
             Self::ForeignChanged(_) => "foreign_changed",
             Self::NotStored(_) => "not_stored",
-            Self::Conflict(_) => "conflict",
+            Self::Conflict(_) | Self::LostUpdate(_) => "conflict",
             Self::NotGuarded(_) | Self::RangeNotGuarded => "not_guarded",
             Self::ForeignNotGuarded(_) => "foreign_not_guarded",
             Self::TooManyGuards { .. } => "too_many_guards",

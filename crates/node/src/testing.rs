@@ -26,6 +26,7 @@ impl Turns {
         Turn {
             now: Now { wall_ns: ms * 1_000_000, elapsed },
             asked_at: elapsed,
+            branch: None,
             effects: &mut self.effects,
             timers: &mut self.timers,
             last_op: &mut self.last_op,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::event::{Now, OpId, PendingRequest, RequestId};
 use super::peer::{Address, PeerMessage};
 use super::timers::Timer;
-use super::{AttemptEnd, ClientReply, Effect};
+use super::{AttemptEnd, Branch, ClientReply, Effect};
 use aft_core::AttemptId;
 use aft_core::timers::Timers;
 
@@ -16,6 +16,8 @@ pub(super) struct Turn<'a> {
     /// When the request of this call arrived at the node, as [`Now::elapsed`]. For an event without a request, the
     /// present time.
     pub(super) asked_at: Duration,
+    /// The branch that has sent the request of this call. `None` if the client names no branch.
+    pub(super) branch: Option<Branch>,
     pub(super) effects: &'a mut Vec<Effect>,
     pub(super) timers: &'a mut Timers<Timer>,
     /// Id of the latest request to the store.

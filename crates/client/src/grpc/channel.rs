@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use http::HeaderValue;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
 use hyper::client::conn::http2::SendRequest;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -15,7 +16,7 @@ use tonic_types::StatusExt;
 
 use super::connect::{Connection, Credentials, Tls, open, origin, service};
 use super::v1::aft_client::AftClient;
-use super::{ERROR_DOMAIN, ERROR_ID, ERROR_SESSION_TOKEN, SESSION_TOKEN, v1};
+use super::{BRANCH, ERROR_DOMAIN, ERROR_ID, ERROR_SESSION_TOKEN, SESSION_TOKEN, v1};
 use crate::way::{Fields, Way};
 use crate::{
     Change, Error, ErrorCode, Isolation, Limits, Outcome, Page, Scan, SessionToken, Started, Value,
@@ -34,7 +35,8 @@ const MAYBE_COMMITTED: ErrorCode = ErrorCode::OutcomeUnknown;
 pub(crate) struct Channel {
     address: Arc<str>,
     tls: Option<Tls>,
-    authorization: Option<HeaderValue>,
+    /// The headers of each request.
+    headers: HeaderMap,
     sender: Arc<Mutex<Option<SendRequest<Body>>>>,
 }
 
@@ -42,6 +44,12 @@ pub(crate) struct Channel {
 impl Way for Channel {
     fn separate(&self) -> Arc<dyn Way> {
         Arc::new(Self { sender: Arc::default(), ..self.clone() })
+    }
+
+    fn in_branch(&self, branch: u64) -> Arc<dyn Way> {
+        let mut channel = self.clone();
+        channel.headers.insert(BRANCH, branch.into());
+        Arc::new(channel)
     }
 
     async fn start(&self, id: Option<&str>, after: &[SessionToken]) -> Result<Started, Error> {
@@ -183,7 +191,8 @@ impl Channel {
             header.map_err(|_| invalid("the token has characters that no header allows".into()))
         });
         let (tls, authorization) = (tls.transpose()?, authorization.transpose()?);
-        Ok(Self { address: address.into(), tls, authorization, sender: Arc::default() })
+        let headers = authorization.into_iter().map(|value| (AUTHORIZATION, value)).collect();
+        Ok(Self { address: address.into(), tls, headers, sender: Arc::default() })
     }
 
     async fn stub(&self) -> Result<AftClient<Connection>, Error> {
@@ -192,7 +201,7 @@ impl Channel {
             Some(sender) => sender,
             None => self.connect().await?,
         };
-        let stub = AftClient::with_origin(service(sender, self.authorization.clone()), origin());
+        let stub = AftClient::with_origin(service(sender, self.headers.clone()), origin());
         // The limits of the sidecar bound its replies.
         Ok(stub.max_decoding_message_size(usize::MAX))
     }

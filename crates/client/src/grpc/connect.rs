@@ -3,8 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use http::header::AUTHORIZATION;
-use http::{HeaderValue, Request, Response, Uri};
+use http::{HeaderMap, Request, Response, Uri};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -30,7 +29,7 @@ pub struct Credentials {
 
 /// Connects to a port without TLS. The clients in [`v1`](super::v1) also need the result of [`origin`].
 pub async fn connect(address: impl ToSocketAddrs) -> io::Result<Connection> {
-    Ok(service(open(address, None).await?, None))
+    Ok(service(open(address, None).await?, HeaderMap::new()))
 }
 
 /// The address in the requests of a client. The server ignores it.
@@ -74,10 +73,10 @@ where
     Ok(sender)
 }
 
-/// Sends requests on a connection, each with the header `Authorization`, if there is one.
-pub(super) fn service(sender: SendRequest<Body>, authorization: Option<HeaderValue>) -> Connection {
+/// Sends requests on a connection, each with these headers.
+pub(super) fn service(sender: SendRequest<Body>, headers: HeaderMap) -> Connection {
     let send = move |mut request: Request<Body>| {
-        request.headers_mut().extend(authorization.clone().map(|value| (AUTHORIZATION, value)));
+        request.headers_mut().extend(headers.clone());
         sender.clone().send_request(request)
     };
     BoxCloneSyncService::new(tower::service_fn(send))

@@ -147,7 +147,7 @@ impl Observer {
             AttemptEnd::Elsewhere => {}
             AttemptEnd::Aborted(why) => {
                 *sample.aborts.entry(why.label().to_owned()).or_default() += 1;
-                if let Refusal::Conflict(key) = why {
+                if let Refusal::Conflict(key) | Refusal::LostUpdate(key) = why {
                     conflicts.add(&mut self.random, key, KeyUse::Conflict);
                 }
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Attempt, Attempts, BranchClock, FastBallotRight, Phase, READ_BYTES_MAX};
+use super::{Attempt, Attempts, BranchClock, FastBallotRight, Phase, READ_BYTES_MAX, Updates};
 use crate::event::Isolation;
 use crate::peer::RequiredCommit;
 use crate::{Refusal, Timer, Turn};
@@ -35,6 +35,7 @@ impl Attempts {
             held_bytes: 0,
             fast_ballot_right,
             branch_clock: BranchClock::default(),
+            updates: Updates::default(),
             epoch: 0,
             unconfirmed: None,
             as_of,

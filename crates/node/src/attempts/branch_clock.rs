@@ -154,32 +154,55 @@ impl BranchClock {
         lost.map(|hop| hop.origin.node.clone())
     }
 
-    /// Adds the nodes and the writes of a view. `own` contains the keys that were written on this node.
+    /// The write of a key that counts: on another node, or on this node `me`. `None` if the attempt has not written the key.
+    pub(crate) fn write_of(&self, me: &Origin, key: &Key) -> Option<Holder> {
+        self.held.get(key).cloned().or_else(|| {
+            let (put, depth) = (*self.written.get(key)?, self.depths.get(key).copied());
+            Some(Holder { depth: depth.unwrap_or(0), origin: me.clone(), put })
+        })
+    }
+
+    /// The keys for which `view` and this branch clock each have a write that the other one does not know.
+    pub(crate) fn written_in_parallel<'view>(
+        &self,
+        me: &Origin,
+        view: &'view TransactionView,
+    ) -> impl Iterator<Item = &'view Key> {
+        let puts: BTreeMap<_, _> = view.visited.iter().map(|hop| (&hop.origin, hop.puts)).collect();
+        let is_parallel = move |(key, theirs): &&(Key, Holder)| {
+            let known_here = self.visited.get(&theirs.origin).map_or(0, |visited| visited.puts);
+            let is_new_there = |own: Holder| own.put > puts.get(&own.origin).copied().unwrap_or(0);
+            theirs.origin != *me
+                && theirs.put > known_here
+                && self.write_of(me, key).is_some_and(is_new_there)
+        };
+        view.writes.iter().filter(is_parallel).map(|(key, _)| key)
+    }
+
+    /// Adds the nodes and the writes of a view. Returns the keys that have another value from now on.
     ///
     /// If a key was written on two nodes, the value with the greater depth counts. At equal depth, the value on the
     /// node with the greater name counts.
-    pub(crate) fn add<'a>(
+    pub(crate) fn add<'view>(
         &mut self,
         me: &Origin,
-        view: &TransactionView,
-        own: impl Iterator<Item = &'a Key>,
-    ) {
+        view: &'view TransactionView,
+    ) -> Vec<&'view Key> {
         for hop in view.visited.iter().filter(|hop| hop.origin.node != me.node) {
             let visited = self.visited.entry(hop.origin.clone());
             let visited = visited.or_insert(Visited { steps: 0, puts: 0 });
             visited.steps = visited.steps.max(hop.steps);
             visited.puts = visited.puts.max(hop.puts);
         }
-        let depth_of = |key: &Key| self.depths.get(key).copied().unwrap_or(0);
-        let own: BTreeMap<&Key, Holder> =
-            own.map(|key| (key, Holder { depth: depth_of(key), origin: me.clone() })).collect();
+        let mut changed = Vec::new();
         for (key, holder) in &view.writes {
-            let known = self.held.get(key).or_else(|| own.get(key));
-            if known.is_none_or(|known| known < holder) {
+            if self.write_of(me, key).is_none_or(|known| known < *holder) {
                 self.held.insert(key.clone(), holder.clone());
+                changed.push(key);
             }
         }
         self.held.retain(|_, holder| holder.origin != *me);
         self.depth = self.depth.max(view.depth.saturating_add(1));
+        changed
     }
 }

@@ -12,6 +12,7 @@ mod recent_outcomes;
 mod required_commits;
 mod running;
 mod tombstones;
+mod updates;
 mod waiters;
 
 use std::sync::Arc;
@@ -34,6 +35,9 @@ pub(crate) use running::{
     Attempt, FastBallotRight, Phase, READ_BYTES_MAX, READS_MAX, RunningAttempts, Waiter, Wants,
 };
 use tombstones::AttemptTombstones;
+pub use updates::Branch;
+pub(crate) use updates::BranchRead;
+use updates::Updates;
 pub(crate) use waiters::{committed, leave_undecided};
 
 /// The running attempts, and the ended attempts that this node remembers. See the [module documentation](self).

@@ -50,6 +50,7 @@ impl Attempts {
                 self.running.write(txn, |buffer| buffer.put(key.clone(), write));
                 if let Some(attempt) = self.running.get_mut(txn) {
                     attempt.branch_clock.wrote(&key);
+                    attempt.updates.note_write(&key, turn.branch);
                 }
             }
             results.push(result);

@@ -11,6 +11,7 @@ use super::epochs::Epochs;
 use super::prepare::Prepare;
 use super::put::TXN_KEYS_MAX;
 use super::required_commits::{REQUIRED_COMMIT_BYTES, REQUIRED_COMMITS_MAX};
+use super::updates::Updates;
 use crate::effect::ClientReply;
 use crate::event::{Isolation, RequestId};
 use crate::peer::{Origin, RequiredCommit};
@@ -51,6 +52,7 @@ pub(crate) struct Attempt {
     pub(crate) fast_ballot_right: FastBallotRight,
     /// The attempt's other nodes and branches, as far as this node knows them.
     pub(crate) branch_clock: BranchClock,
+    pub(crate) updates: Updates,
     /// The epoch in which the attempt began on this node. See [`Epochs`].
     pub(crate) epoch: u64,
     /// Last error of the store while the outcome was being decided. `None` if there was no error.
@@ -265,7 +267,8 @@ impl RunningAttempts {
     /// Updates the memory count for an attempt's read set and required commits.
     pub(crate) fn note_reads(&mut self, id: &AttemptId) {
         if let Some(attempt) = self.running.get_mut(id) {
-            let bytes = attempt.reads.bytes() + attempt.required.len() * REQUIRED_COMMIT_BYTES;
+            let required = attempt.required.len() * REQUIRED_COMMIT_BYTES;
+            let bytes = attempt.reads.bytes() + attempt.updates.bytes() + required;
             let before = std::mem::replace(&mut attempt.read_bytes, bytes);
             self.read_bytes = self.read_bytes - before + attempt.read_bytes;
         }

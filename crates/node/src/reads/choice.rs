@@ -108,11 +108,12 @@ impl Chooser<'_> {
                 chosen = Err(ChooseError::Fetch(wanted));
             }
         }
+        if let (Err(_), Some(before)) = (&chosen, before) {
+            *reads = before;
+        }
+        revisited.iter().for_each(|(key, _)| reads.note_was_absent(key));
         if chosen.is_err() {
             // The client has not been answered yet, so the keys are still missing as far as the client knows.
-            if let Some(before) = before {
-                *reads = before;
-            }
             reads.restore_missing(reports, revisited);
         }
         chosen
@@ -212,6 +213,7 @@ impl Chooser<'_> {
             if findings.forgotten.explain(self, get, key, &choice, reads) {
                 choice = self.choose_one(get, key, known, reads);
             }
+            findings.forgotten.check_choice(self, get, key, &choice);
             if findings.forgotten.is_waiting() {
                 return Ok(None);
             }

@@ -79,6 +79,30 @@ impl ForgottenSearch {
         has_found
     }
 
+    /// Asks the store before a transaction is bound to a version whose key may have left the store. A node that has started
+    /// since the deletion knows only this version, and a transaction that is bound to it would have to be aborted.
+    ///
+    /// This costs no further request if the version exists, because step 1 fetches its value.
+    pub(super) fn check_choice(
+        &mut self,
+        Chooser { now, replication, .. }: &Chooser<'_>,
+        get: &Get,
+        key: &Key,
+        choice: &Choice,
+    ) {
+        let (Some(_), Choice::Committed(commit)) = (&get.txn, choice) else { return };
+        let is_newest = |newest: &Arc<Commit>| newest.version == commit.version;
+        if replication.may_have_forgotten_keys(*now, commit)
+            && commit.has_value(key, get.as_of)
+            && get.scan.as_ref().is_none_or(|scan| scan.needs_value(*now, replication, key, commit))
+            && replication.index().known(key).versions.last().is_some_and(is_newest)
+            && get.in_memory(replication, key, &commit.version).is_none()
+            && !get.forgotten.contains_key(&(key.clone(), commit.version.clone()))
+        {
+            self.unproven.insert((key.clone(), commit.version.clone()), commit.clone());
+        }
+    }
+
     /// Notes in the read set that a key of a commit is forgotten, if there is a proof. Returns whether this is new.
     fn examine(
         &mut self,
@@ -177,8 +201,10 @@ impl Reads {
         for ((key, commit), value) in std::mem::take(&mut inquiry.unproven).into_iter().zip(found) {
             match (value, &mut inquiry.get) {
                 (None, _) => inquiry.unproven.push((key, commit)),
-                (Some(_), Some(get)) => {
-                    _ = get.forgotten.insert((key, commit.version.clone()), false)
+                (Some(value), Some(get)) => {
+                    let version = commit.version.clone();
+                    get.forgotten.insert((key.clone(), version.clone()), false);
+                    get.keep_fetched(&mut txns.replication, key, version, value);
                 }
                 (Some(_), None) => {}
             }

@@ -17,7 +17,7 @@ use super::Reads;
 use super::choice::{ChooseError, Chooser, Chosen};
 use super::scan::Scan;
 use super::store_results::ReadContinuation;
-use crate::attempts::READ_BYTES_MAX;
+use crate::attempts::{BranchRead, READ_BYTES_MAX};
 use crate::effect::{ClientReply, ReadValue, ValueSource};
 use crate::event::{PendingRequest, RequestId};
 use crate::replication::Replication;
@@ -56,6 +56,8 @@ pub(crate) struct Get {
     pub(super) tries: u32,
     /// The listing for which the keys are read. `None` if the client named the keys.
     pub(super) scan: Option<Box<Scan>>,
+    /// The branch of the transaction that reads. `None` if the client names no branch.
+    branch: Option<BranchRead>,
 }
 
 impl Get {
@@ -81,7 +83,20 @@ impl Get {
             forgotten: Map::with_hasher(hasher.clone()),
             tries: 0,
             scan: None,
+            branch: None,
         }
+    }
+
+    /// Keeps a value that was fetched before the choice. The cache alone may drop it.
+    pub(super) fn keep_fetched(
+        &mut self,
+        replication: &mut Replication,
+        key: Key,
+        version: Version,
+        value: Bytes,
+    ) {
+        replication.values.insert(key.clone(), version.clone(), value.clone());
+        self.fetched.insert(key, (version, value));
     }
 
     /// The value of a version, if it is in the cache or was fetched for this get.
@@ -160,6 +175,7 @@ impl Reads {
         txn: Option<AttemptId>,
         keys: Vec<Key>,
     ) -> Result<Get, Refusal> {
+        let mut branch = None;
         if let Some(txn) = &txn {
             txns.attempts.use_attempt(turn, txn)?;
             let own = txns.attempts.get(txn).map_or(0, |attempt| attempt.read_bytes);
@@ -169,6 +185,7 @@ impl Reads {
             }
             if let Some(attempt) = txns.attempts.get_mut(txn) {
                 attempt.branch_clock.steps += 1;
+                branch = turn.branch.map(|branch| attempt.updates.begin_read(branch));
             }
         }
         let attempt = txn.as_ref().and_then(|txn| txns.attempts.get(txn));
@@ -178,13 +195,16 @@ impl Reads {
             None => txns.replication.expiry_time(turn.now, Timestamp::default()),
         };
         let get = Get::new(turn.pending(request_id), txn, as_of, keys, &self.hasher);
-        Ok(Get { reports, ..get })
+        Ok(Get { reports, branch, ..get })
     }
 
     /// Chooses a version for each key, or starts to look up what the choice needs.
     pub(super) fn choose(&mut self, turn: &mut Turn<'_>, txns: &mut Transactions, mut get: Get) {
         for (key, head) in &get.latest_versions {
             head.iter().for_each(|commit| txns.replication.remember(key, commit));
+        }
+        if get.scan.as_ref().is_some_and(|scan| scan.is_listing()) {
+            return self.fill_page(turn, txns, get);
         }
         let txn = get.txn.clone();
         let mut reads = ReadSet::new(&self.hasher);
@@ -224,7 +244,7 @@ impl Reads {
                     get.keys.sort_unstable();
                     return self.choose(turn, txns, get);
                 }
-                Self::note_listed(txns, &get);
+                Self::note_shown(txns, &get);
                 self.fetch(turn, txns, get, chosen)
             }
             Err(ChooseError::LookUpLatestVersions(keys)) => {
@@ -258,7 +278,18 @@ impl Reads {
         }
     }
 
-    fn look_up_latest_versions(
+    /// Notes what the client learns beside the versions that the choice has put into the read set.
+    fn note_shown(txns: &mut Transactions, get: &Get) {
+        let Some(txn) = &get.txn else { return };
+        let Some(attempt) = txns.attempts.get_mut(txn) else { return };
+        match &get.scan {
+            Some(scan) => attempt.note_listed(scan.range(), get.branch),
+            None => attempt.note_read(&get.keys, get.branch),
+        }
+        txns.attempts.running.note_reads(txn);
+    }
+
+    pub(super) fn look_up_latest_versions(
         &mut self,
         turn: &mut Turn<'_>,
         txns: &mut Transactions,
@@ -387,12 +418,7 @@ impl Reads {
         for ((key, commit), value) in wanted.into_iter().zip(found) {
             match value {
                 Some(value) => {
-                    txns.replication.values.insert(
-                        key.clone(),
-                        commit.version.clone(),
-                        value.clone(),
-                    );
-                    get.fetched.insert(key, (commit.version.clone(), value));
+                    get.keep_fetched(&mut txns.replication, key, commit.version.clone(), value);
                 }
                 None => gone.push((key, commit)),
             }

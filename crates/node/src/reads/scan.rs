@@ -2,12 +2,10 @@
 //! transaction, it shows all writes of that transaction in the range.
 //!
 //! 1. The store lists the first keys of the range. If the store cannot list keys, the version index does it, as long as it holds
-//!    all of them.
+//!    all of them. The list has deleted keys, too. As long as it has no other keys, the node asks for more.
 //! 2. The node reads these keys like those of one get, together with the transaction's own writes in the range.
 //! 3. A chosen commit may have written further keys in the range, which the store's list did not have yet. Then the node reads
 //!    these keys, too.
-
-use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -22,23 +20,51 @@ use crate::{Now, Refusal, StoreRequest, Turn};
 use aft_core::{AttemptId, Commit, Key, KeyRange, ReadSet};
 use aft_storage::KeyPage;
 
+/// A page ends after this number of keys without a value. The node reads a page in one step, and other requests wait.
+const DELETED_MAX: usize = 16_384;
+/// Most keys that one further request to the store lists.
+const LISTED_AT_ONCE: usize = 4_096;
+/// Each further request makes the list this many times as long.
+const GROWTH: usize = 8;
+
 /// One page of a listing.
 #[derive(Debug, Clone)]
 pub(crate) struct Scan {
     /// The keys of interest. When the store has listed the first ones, the range ends with the last of them.
     range: KeyRange,
-    /// Most keys that the store lists.
+    /// Most keys with a value in the page.
     keys_max: usize,
     with_values: bool,
+    /// The state of step 1. `None` when the keys of the page are fixed.
+    listing: Option<Listing>,
     /// The keys that the store itself has listed, in order. Only kept in a scan without values.
     stored: Vec<Key>,
     /// The key after which the next page begins. `None`: this is the last page.
     next: Option<Key>,
 }
 
+/// How far the store has listed the range of a scan.
+#[derive(Debug, Clone, Copy, Default)]
+struct Listing {
+    /// Number of keys at the head of the list that are known to have no value.
+    deleted: usize,
+    /// Whether the range has no further keys.
+    is_at_end: bool,
+}
+
 impl Scan {
     pub(crate) fn new(range: KeyRange, keys_max: usize, with_values: bool) -> Self {
-        Self { range, keys_max, with_values, stored: Vec::new(), next: None }
+        let (keys_max, listing) = (keys_max.max(1), Some(Listing::default()));
+        Self { range, keys_max, with_values, listing, stored: Vec::new(), next: None }
+    }
+
+    pub(super) fn range(&self) -> &KeyRange {
+        &self.range
+    }
+
+    /// Whether the keys of the page are not fixed yet.
+    pub(super) fn is_listing(&self) -> bool {
+        self.listing.is_some()
     }
 
     /// Whether the scan must fetch the value that `commit` wrote for `key`.
@@ -61,7 +87,14 @@ impl Scan {
         if !self.with_values {
             values.iter_mut().flat_map(|read| &mut read.value).for_each(Bytes::clear);
         }
-        ClientReply::Listed { keys: keys.into_iter().zip(values).collect(), next: self.next }
+        let (mut keys, mut next): (Vec<_>, _) = (keys.into_iter().zip(values).collect(), self.next);
+        // The transaction's own writes and earlier reads can add keys to those that the store has listed.
+        let living = keys.iter().enumerate().filter(|(_, (_, read))| read.value.is_some());
+        if let Some(surplus) = living.map(|(place, _)| place).nth(self.keys_max) {
+            keys.truncate(surplus);
+            next = keys.last().map(|(key, _)| key.clone());
+        }
+        ClientReply::Listed { keys, next }
     }
 }
 
@@ -75,31 +108,33 @@ impl Reads {
         txn: Option<AttemptId>,
         scan: Scan,
     ) {
-        let index = txns.replication.index();
-        let known = index.first_keys(&scan.range, scan.keys_max.max(1));
-        if !self.config.lists_keys && known.is_none() {
-            return turn.reply(request_id, ClientReply::Refused(Refusal::NotListed));
+        match self.admit(turn, txns, request_id, txn, Vec::new()) {
+            Ok(mut get) => {
+                let wanted = scan.keys_max;
+                get.scan = Some(Box::new(scan));
+                self.list(turn, txns, get, wanted);
+            }
+            Err(why) => turn.reply(request_id, ClientReply::Refused(why)),
         }
-        let get = match self.admit(turn, txns, request_id, txn, Vec::new()) {
-            Ok(get) => get,
-            Err(why) => return turn.reply(request_id, ClientReply::Refused(why)),
-        };
-        let get = Get { scan: Some(Box::new(scan)), ..get };
-        match known {
+    }
+
+    /// Lists further keys of a scan, at most `wanted`.
+    fn list(&mut self, turn: &mut Turn<'_>, txns: &mut Transactions, get: Get, wanted: usize) {
+        let Some(Scan { range, .. }) = get.scan.as_deref() else { return };
+        let after = get.keys.last().or(range.after.as_ref()).cloned();
+        let rest = KeyRange { after, ..range.clone() };
+        match txns.replication.index().first_keys(&rest, wanted) {
             Some((keys, end)) => self.keys_listed(turn, txns, get, KeyPage { keys, end }),
-            None => self.list(turn, get),
+            None if self.config.lists_keys => {
+                let within = Some(self.config.time_left(turn.now, get.asked_at));
+                let request = StoreRequest::Keys(rest, wanted);
+                self.store_ops.send(turn, request, ReadContinuation::Keys { get }, within);
+            }
+            None => turn.reply(get.request_id, ClientReply::Refused(Refusal::NotListed)),
         }
     }
 
-    /// Asks the store for the keys of a scan.
-    fn list(&mut self, turn: &mut Turn<'_>, get: Get) {
-        let Some(scan) = &get.scan else { return };
-        let request = StoreRequest::Keys(scan.range.clone(), scan.keys_max);
-        let within = Some(self.config.time_left(turn.now, get.asked_at));
-        self.store_ops.send(turn, request, ReadContinuation::Keys { get }, within);
-    }
-
-    /// Reads the keys that the store has listed.
+    /// Continues a scan with the keys that the store has listed.
     pub(super) fn keys_listed(
         &mut self,
         turn: &mut Turn<'_>,
@@ -107,22 +142,69 @@ impl Reads {
         mut get: Get,
         page: KeyPage,
     ) {
+        if let Some(listing) = get.scan.as_mut().and_then(|scan| scan.listing.as_mut()) {
+            listing.is_at_end = page.end;
+        }
+        get.keys.extend(page.keys);
+        self.choose(turn, txns, get);
+    }
+
+    /// Decides where the page of a scan ends, or asks the store for what the decision needs.
+    pub(super) fn fill_page(&mut self, turn: &mut Turn<'_>, txns: &mut Transactions, mut get: Get) {
+        let Some(&Scan { listing: Some(listing), keys_max, .. }) = get.scan.as_deref() else {
+            return;
+        };
+        let new = get.keys.get(listing.deleted..).unwrap_or_default();
+        let is_unknown = |key: &&Key| {
+            txns.replication.lacks_latest_version(turn.now.elapsed, key)
+                && !get.latest_versions.contains_key(*key)
+        };
+        let unknown: Vec<_> = new.iter().filter(is_unknown).cloned().collect();
+        if !unknown.is_empty() {
+            return self.look_up_latest_versions(turn, txns, get, unknown);
+        }
+        let places = (listing.deleted..).zip(new);
+        let living = places.filter(|(_, key)| is_living(txns, &get, key)).map(|(place, _)| place);
+        let living: Vec<_> = living.take(keys_max).collect();
+        let listed = get.keys.len();
+        // The other steps of the scan need time, too.
+        let has_time = turn.now.elapsed < get.asked_at + self.config.request_timeout / 4;
+        if living.is_empty() && !listing.is_at_end && listed < DELETED_MAX && has_time {
+            if let Some(scan) = &mut get.scan {
+                scan.listing = Some(Listing { deleted: listed, ..listing });
+            }
+            return self.list(turn, txns, get, (listed * (GROWTH - 1)).clamp(1, LISTED_AT_ONCE));
+        }
+        get.keys.truncate(living.get(keys_max - 1).map_or(listed, |last| last + 1));
+        let is_last = listing.is_at_end && get.keys.len() == listed;
+        self.read_page(turn, txns, get, is_last);
+    }
+
+    /// Reads the listed keys of a page.
+    fn read_page(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txns: &mut Transactions,
+        mut get: Get,
+        is_last: bool,
+    ) {
         let Some(scan) = &mut get.scan else { return };
-        if !page.end {
-            scan.next = page.keys.last().cloned();
+        scan.listing = None;
+        if !is_last {
+            scan.next = get.keys.last().cloned();
             scan.range.up_to.clone_from(&scan.next);
         }
         if self.config.lists_keys && !scan.with_values {
-            scan.stored.clone_from(&page.keys);
+            scan.stored.clone_from(&get.keys);
         }
-        let mut keys: BTreeSet<_> = page.keys.into_iter().collect();
         if let Some(attempt) = get.txn.as_ref().and_then(|txn| txns.attempts.get(txn)) {
             let range = &scan.range;
             let written = attempt.writes.keys().chain(attempt.branch_clock.held.keys());
-            keys.extend(written.filter(|key| range.contains(key)).cloned());
-            keys.extend(attempt.reads.bound_in(range));
+            get.keys.extend(written.filter(|key| range.contains(key)).cloned());
+            get.keys.extend(attempt.reads.bound_in(range));
         }
-        get.keys = keys.into_iter().collect();
+        get.keys.sort();
+        get.keys.dedup();
         self.choose(turn, txns, get);
     }
 
@@ -136,13 +218,21 @@ impl Reads {
         bound.dedup();
         bound
     }
+}
 
-    /// Notes in the read set that the transaction knows all keys of the range.
-    pub(super) fn note_listed(txns: &mut Transactions, get: &Get) {
-        if let (Some(scan), Some(txn)) = (&get.scan, &get.txn)
-            && let Some(attempt) = txns.attempts.get_mut(txn)
-        {
-            attempt.reads.note_listed(scan.range.clone());
+/// Whether a scan will probably find a value for `key`. Only the choice of a version tells for sure.
+fn is_living(txns: &Transactions, get: &Get, key: &Key) -> bool {
+    if let Some(attempt) = get.txn.as_ref().and_then(|txn| txns.attempts.get(txn)) {
+        if attempt.branch_clock.holder(key).is_some() {
+            return true;
+        }
+        if let Some(write) = attempt.writes.get(key) {
+            return get.as_of < write.expires;
+        }
+        if attempt.reads.pinned(key).is_some() {
+            return attempt.reads.has_value(key);
         }
     }
+    let newest = txns.replication.index().known(key).versions.last();
+    newest.is_some_and(|commit| commit.has_value(key, get.as_of))
 }

@@ -133,7 +133,7 @@ impl Transactions {
         draft: Option<Draft>,
     ) {
         let Some(draft) = draft else { return };
-        let guards = match self.guards(txn, &draft.writes) {
+        let guards = match self.guards(turn.now, txn, &draft.writes) {
             Ok(guards) => guards,
             Err(why) => return self.commit_not_made(turn, txn, why),
         };
@@ -289,7 +289,7 @@ impl Transactions {
     /// Ends an attempt whose commit record is not in the store and will never be.
     pub(super) fn commit_not_made(&mut self, turn: &mut Turn<'_>, txn: &AttemptId, why: Refusal) {
         // No other node can commit the attempt after a conflict, so the id stays open for the next attempt.
-        let is_conflict = matches!(why, Refusal::Conflict(_));
+        let is_conflict = matches!(why, Refusal::Conflict(_) | Refusal::LostUpdate(_));
         if !is_conflict
             && self.attempts.get(txn).is_some_and(|attempt| !attempt.branch_clock.stayed_here())
         {

@@ -1,7 +1,7 @@
 //! Guarded commits: what the store must check for a transaction that asks for more than read atomicity.
 //!
 //! The store decides about guards, not the node. The node only saves requests that cannot succeed, and draws a greater timestamp
-//! if a guarded commit has claimed a key.
+//! if a guarded commit has claimed a key. It refuses a commit by itself if the attempt contradicts its own reads or writes.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use super::store_continuation::StoreContinuation;
 use crate::attempts::Attempt;
 use crate::event::{Isolation, OpId};
 use crate::store_ops::StoreOp;
-use crate::{Refusal, StoreRequest, Turn};
-use aft_core::{AttemptId, Commit, Key, Pinned, Write};
-use aft_storage::{GuardSupport, Guards, StorageError};
+use crate::{Now, Refusal, StoreRequest, Turn};
+use aft_core::{AttemptId, Commit, Key, Pinned, Timestamp, Write};
+use aft_storage::{CommitBatch, GuardSupport, Guards, StorageError};
 
 /// Most keys that a store checks for one commit. The check and the commit are one step, and other commits wait for it.
 const GUARDS_MAX: usize = 10_000;
@@ -22,8 +22,58 @@ impl Attempt {
     /// Whether the store must check what the attempt has read, even if the attempt has written nothing. One read alone is
     /// right at the moment when it was made.
     pub(super) fn relies_on_reads(&self) -> bool {
+        let reads = &self.reads;
         self.isolation == Isolation::Serializable
-            && (self.reads.key_count() > 1 || !self.reads.listed().is_empty())
+            && (reads.key_count() + reads.appeared().count() > 1 || !reads.listed().is_empty())
+    }
+
+    /// The guards for all that the attempt was shown.
+    fn guards(&self, writes: &[(Key, Write)]) -> Result<Guards, Refusal> {
+        let (reads, is_serializable) = (&self.reads, self.isolation == Isolation::Serializable);
+        let is_written = |key: &Key| writes.binary_search_by(|(other, _)| other.cmp(key)).is_ok();
+        if let Some(key) = self.updates.lost() {
+            return Err(Refusal::LostUpdate(key.clone()));
+        }
+        let ranges = if is_serializable { reads.listed() } else { &[] };
+        // The guard of a range covers its keys without a value. So deleted keys do not count against the limit.
+        let is_covered =
+            |key: &Key| !reads.has_value(key) && ranges.iter().any(|range| range.contains(key));
+        let is_checked = |key: &Key| is_written(key) || (is_serializable && !is_covered(key));
+        let mut keys = Vec::new();
+        for (key, pinned) in reads.pins().into_iter().filter(|(key, _)| is_checked(key)) {
+            match pinned {
+                Pinned::Committed(commit) => keys.push((key.clone(), Some(commit.version.clone()))),
+                Pinned::Foreign(_) => return Err(Refusal::ForeignNotGuarded(key.clone())),
+            }
+        }
+        if let Some(key) = reads.appeared().find(|key| is_checked(key)) {
+            return Err(Refusal::Conflict(key.clone()));
+        }
+        let missing = reads.missing().into_iter().filter(|key| is_checked(key));
+        // A listing has shown that a key in its range has no value, even if the client never asked for the key.
+        let unlisted = writes.iter().map(|(key, _)| key).filter(|key| reads.is_unlisted(key));
+        keys.extend(missing.chain(unlisted).map(|key| (key.clone(), None)));
+        keys.sort_unstable();
+        Ok(Guards { keys, ranges: ranges.to_vec() })
+    }
+
+    /// Takes a missing key as read at this commit, if the key has had no value since before `forgotten_before`. Returns whether
+    /// it does so.
+    ///
+    /// Nodes forget a deletion before the store does. Such a deletion is no rival: it is the reason why the key was missing.
+    fn explain_missing(
+        &mut self,
+        key: &Key,
+        commit: &Arc<Commit>,
+        forgotten_before: Timestamp,
+    ) -> bool {
+        let explains = commit.version.timestamp < forgotten_before
+            && !commit.has_value(key, forgotten_before.min(self.as_of))
+            && self.reads.is_absent(key);
+        if explains {
+            self.reads.pin_committed(key.clone(), commit.clone());
+        }
+        explains
     }
 }
 
@@ -47,36 +97,26 @@ impl Transactions {
 
     /// The guards of a commit that writes these keys. `None` for a read-atomic transaction.
     pub(super) fn guards(
-        &self,
+        &mut self,
+        now: Now,
         txn: &AttemptId,
         writes: &[(Key, Write)],
     ) -> Result<Option<Guards>, Refusal> {
-        let Some(attempt) = self.attempts.get(txn) else { return Ok(None) };
+        let Some(attempt) = self.attempts.get_mut(txn) else { return Ok(None) };
         if attempt.isolation == Isolation::ReadAtomic {
             return Ok(None);
         }
-        let is_checked = |key: &Key| {
-            attempt.isolation == Isolation::Serializable
-                || writes.binary_search_by(|(written, _)| written.cmp(key)).is_ok()
-        };
-        let mut guards = Guards::default();
-        for (key, pinned) in attempt.reads.pins().into_iter().filter(|(key, _)| is_checked(key)) {
-            match pinned {
-                Pinned::Committed(commit) => {
-                    guards.keys.push((key.clone(), Some(commit.version.clone())));
-                }
-                Pinned::Foreign(_) => return Err(Refusal::ForeignNotGuarded(key.clone())),
+        let mut guards = attempt.guards(writes)?;
+        for (key, expected) in guards.keys.iter_mut().filter(|(_, expected)| expected.is_none()) {
+            if let Some(newest) = self.replication.newest_confirmed(key)
+                && attempt.explain_missing(
+                    key,
+                    &newest,
+                    self.replication.keys_forgotten_before(now),
+                )
+            {
+                *expected = Some(newest.version.clone());
             }
-        }
-        let missing = attempt.reads.missing().into_iter().filter(|key| is_checked(key));
-        guards.keys.extend(missing.map(|key| (key.clone(), None)));
-        // A listing has shown that a key in its range has no value, even if the client never asked for the key.
-        let written = writes.iter().map(|(key, _)| key);
-        let unlisted = written.filter(|key| attempt.reads.is_unlisted(key));
-        guards.keys.extend(unlisted.map(|key| (key.clone(), None)));
-        guards.keys.sort_unstable();
-        if attempt.isolation == Isolation::Serializable {
-            guards.ranges = attempt.reads.listed().to_vec();
         }
         if !guards.ranges.is_empty() && self.config.guards != GuardSupport::KeysAndRanges {
             return Err(Refusal::RangeNotGuarded);
@@ -116,24 +156,57 @@ impl Transactions {
         };
         self.end_in_flight_writes(&batch.commit);
         match error {
-            StorageError::Stale(floor) => {
-                let keys = batch.commit.keys.iter().zip(batch.values);
-                let writes = keys.map(|(written, value)| {
-                    (written.key.clone(), Write { value, expires: written.expires })
-                });
-                let latest_versions = Some(floor);
-                let writes = writes.collect();
-                let draft = Draft { fast_ballot: false, writes, latest_versions };
-                self.send_draft(turn, &attempt, Some(draft));
-            }
+            StorageError::Stale(floor) => self.send_again(turn, &attempt, batch, Some(floor)),
             StorageError::Conflict(commits) => {
                 // The next attempt must read these commits, even if gossip has not told of them yet.
                 commits.iter().for_each(|commit| self.replication.learn_confirmed(turn, commit));
+                if self.explain_conflict(turn.now, &attempt, &batch, &commits) {
+                    return self.send_again(turn, &attempt, batch, None);
+                }
                 let why = Refusal::Conflict(self.key_in_conflict(&attempt, &commits));
                 self.commit_not_made(turn, &attempt, why);
             }
             error => self.commit_refused(turn, &attempt, error),
         }
+    }
+
+    /// Sends the writes of a refused commit again, with new guards and a new timestamp above `floor`.
+    fn send_again(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txn: &AttemptId,
+        batch: CommitBatch,
+        floor: Option<Timestamp>,
+    ) {
+        let keys = batch.commit.keys.iter().zip(batch.values);
+        let writes = keys.map(|(written, value)| {
+            (written.key.clone(), Write { value, expires: written.expires })
+        });
+        let draft = Draft { fast_ballot: false, writes: writes.collect(), latest_versions: floor };
+        self.send_draft(turn, txn, Some(draft));
+    }
+
+    /// Whether one of the commits in the way is only the [forgotten deletion](Attempt::explain_missing) of a guarded key. The
+    /// commit is then worth another try.
+    fn explain_conflict(
+        &mut self,
+        now: Now,
+        txn: &AttemptId,
+        batch: &CommitBatch,
+        commits: &[Arc<Commit>],
+    ) -> bool {
+        let (Some(attempt), Some(guards)) = (self.attempts.get_mut(txn), &batch.guards) else {
+            return false;
+        };
+        let forgotten_before = self.replication.keys_forgotten_before(now);
+        let mut is_explained = false;
+        for commit in commits {
+            for key in commit.keys.iter().map(|written| &written.key) {
+                is_explained |= guards.expected(key) == Some(&None)
+                    && attempt.explain_missing(key, commit, forgotten_before);
+            }
+        }
+        is_explained
     }
 
     /// One of the keys that the attempt has read and that these commits wrote.

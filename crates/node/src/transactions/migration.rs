@@ -16,9 +16,7 @@ use super::peer_calls::{AfterMigration, PeerContinuation};
 use crate::attempts::{BranchOrder, FastBallotRight, MigratedTo, NODES_MAX, Phase};
 use crate::effect::ClientReply;
 use crate::event::RequestId;
-use crate::peer::{
-    Address, Holder, Hop, MigrationReply, MigrationRequest, PeerMessage, TransactionView,
-};
+use crate::peer::{Address, Hop, MigrationReply, MigrationRequest, PeerMessage, TransactionView};
 use crate::replication::{Forgotten, Replication};
 use crate::{Now, Refusal, Turn};
 use aft_core::{AttemptId, Key, ReadSet, Timestamp};
@@ -107,7 +105,7 @@ impl Transactions {
 
     /// Sends this node's view of an attempt to the node where the attempt continues.
     pub(crate) fn on_migration_request(&mut self, turn: &mut Turn<'_>, asked: MigrationRequest) {
-        let view = self.view_for(turn, &asked);
+        let view = self.view_for(turn, &asked).map(Box::new);
         let MigrationRequest { number, attempt, reply_to, .. } = asked;
         let from = self.config.origin();
         let message = PeerMessage::MigrationReply(MigrationReply { from, number, attempt, view });
@@ -147,11 +145,7 @@ impl Transactions {
         }
         let branch_clock = &attempt.branch_clock;
         let own = attempt.writes.keys().filter(|key| !branch_clock.held.contains_key(*key));
-        let held_here = |key: &Key| Holder {
-            depth: branch_clock.depths.get(key).copied().unwrap_or(0),
-            origin: me.clone(),
-        };
-        let own = own.map(|key| (key.clone(), held_here(key)));
+        let own = own.filter_map(|key| Some((key.clone(), branch_clock.write_of(&me, key)?)));
         let held = branch_clock.held.iter().map(|(key, holder)| (key.clone(), holder.clone()));
         let visit_here =
             Hop { origin: me.clone(), steps: branch_clock.steps, puts: branch_clock.puts };
@@ -168,6 +162,9 @@ impl Transactions {
         Ok(TransactionView {
             reads: pins.map(|(key, pinned)| (key.clone(), pinned.clone())).collect(),
             missing: attempt.reads.missing().into_iter().cloned().collect(),
+            appeared: attempt.reads.appeared().cloned().collect(),
+            own_reads: attempt.updates.own_reads().cloned().collect(),
+            lost_update: attempt.updates.lost().cloned(),
             listed: attempt.reads.listed().to_vec(),
             writes: held.chain(own).collect(),
             visited: std::iter::once(visit_here).chain(elsewhere).collect(),
@@ -196,7 +193,7 @@ impl Transactions {
                     return self.ask_for(turn, &attempt, from.node, then, tries + 1);
                 }
                 let is_merge = matches!(then, AfterMigration::Merged(_));
-                self.take_over(turn, &attempt, &from.node, view, is_merge)
+                self.take_over(turn, &attempt, &from.node, *view, is_merge)
             }
             Err(why) => Err(Refusal::Elsewhere(from.node, why)),
         };
@@ -278,7 +275,7 @@ impl Transactions {
             }
         }
         attempt.enforce_required();
-        attempt.branch_clock.add(&me, &view, attempt.writes.keys());
+        attempt.merge_writes(&me, &view);
         if attempt.branch_clock.steps > 0 {
             // Nodes to which the attempt migrated from here earlier do not know these changes.
             attempt.branch_clock.steps += 1;
@@ -333,7 +330,9 @@ impl Transactions {
 fn join(reads: &mut ReadSet, view: &TransactionView) -> Result<(), Refusal> {
     reads
         .join(view.reads.clone(), view.missing.clone(), view.listed.clone())
-        .map_err(Refusal::Fractured)
+        .map_err(Refusal::Fractured)?;
+    view.appeared.iter().for_each(|key| reads.note_was_absent(key));
+    Ok(())
 }
 
 /// Notes in the read set which missing keys of two branches are forgotten. A join cannot wait for the store. So if the store

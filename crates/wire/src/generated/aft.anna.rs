@@ -44,6 +44,10 @@ pub struct KeyRequest {
     /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
     #[prost(string, tag = "16")]
     pub traceparent: ::prost::alloc::string::String,
+    /// The function that sends the request, as a random number of its choice. Tells parallel branches of a transaction
+    /// apart. 0 if the client names no branch.
+    #[prost(fixed64, tag = "17")]
+    pub branch: u64,
 }
 /// The reply to a KeyRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -85,6 +85,9 @@ pub struct HeldWrite {
     /// The number of nodes that the transaction had passed through when it wrote the key.
     #[prost(uint32, tag = "3")]
     pub depth: u32,
+    /// The number of the transaction's put request on that node, counted from 1.
+    #[prost(uint64, tag = "4")]
+    pub put: u64,
 }
 /// One of these:
 ///
@@ -165,6 +168,15 @@ pub struct TransactionRecord {
     /// For migrations only: values that expire at this time or earlier read as missing. In nanoseconds since the Unix epoch.
     #[prost(uint64, tag = "31")]
     pub as_of_ns: u64,
+    /// For migrations only: the keys in `reads` that the transaction had found without a value before.
+    #[prost(string, repeated, tag = "33")]
+    pub appeared: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For migrations only: the keys whose value the transaction has read from its own writes.
+    #[prost(string, repeated, tag = "34")]
+    pub own_reads: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For migrations only: a key of which one branch has lost the update of another one. Empty if there is none.
+    #[prost(string, tag = "35")]
+    pub lost_update: ::prost::alloc::string::String,
 }
 /// A range of keys that a transaction listed: the keys that begin with `prefix`, after `startAfter`, up to and including `upTo`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -365,6 +377,10 @@ pub struct ScanRequest {
     /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
     #[prost(string, tag = "6")]
     pub traceparent: ::prost::alloc::string::String,
+    /// The function that sends the request, as a random number of its choice. Tells parallel branches of a transaction
+    /// apart. 0 if the client names no branch.
+    #[prost(fixed64, tag = "7")]
+    pub branch: u64,
 }
 /// The reply to a ScanRequest: one page of keys.
 #[derive(Clone, PartialEq, ::prost::Message)]

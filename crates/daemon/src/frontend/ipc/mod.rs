@@ -9,13 +9,14 @@ mod clients;
 mod directory;
 mod request;
 mod token;
+mod tuples;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use aft_core::{AttemptId, Map};
-use aft_node::{ClientReply, Event, Now, Refusal, RequestId};
+use aft_node::{Branch, ClientReply, Event, Now, Refusal, RequestId};
 use aft_storage::GuardSupport;
 use aft_transport::{
     BodyTooLarge, ReplyTo, RequestHandle, Sockets, TransportError, UnixEvent, UnixRequest,
@@ -134,6 +135,8 @@ pub enum Incoming {
         bytes: usize,
         /// The event to hand to the node.
         event: Event,
+        /// The branch of the transaction that has sent the request, if the client names one.
+        branch: Option<Branch>,
         /// The client's trace, if the request names one and the sidecar records traces.
         trace: Option<TraceParent>,
     },
@@ -314,7 +317,7 @@ impl Frontend {
         bytes: usize,
     ) -> Incoming {
         match decoded {
-            Decoded::Request(pending, make_event) => {
+            Decoded::Request(pending, make_event, branch) => {
                 if let Err(why) = self.clients.check_quota(&pending.reply_to, kind) {
                     self.refuse(sockets, &pending, kind, why, at);
                     return Incoming::Refused(kind);
@@ -323,7 +326,7 @@ impl Frontend {
                 self.tickets += 1;
                 let request_id = RequestId(self.tickets);
                 self.waiting.insert(request_id, (pending, kind, at));
-                Incoming::Event { at, bytes, event: make_event(request_id), trace: None }
+                Incoming::Event { at, bytes, event: make_event(request_id), branch, trace: None }
             }
             Decoded::Bad { why, reply_to } => {
                 if let Some(pending) = reply_to {

@@ -1,21 +1,18 @@
 //! Decodes requests of clients. Each message becomes an event for the node, or an error. The error has a reply address
 //! if one can be read from the message.
 
-use std::fmt::Display;
-use std::time::Duration;
-
 use bytes::Bytes;
 use prost::Message;
 
 use super::address::{self, AddressError};
+use super::tuples::{is_lww, merges, reads, untouched, writes};
 use super::{RequestKind, RequestLimits, SocketDirectory, token};
 use crate::peer;
 use aft_core::key::KEY_BYTES_MAX;
-use aft_core::{AttemptId, IdError, Key, KeyError, KeyRange, Timestamp, TransactionId};
-use aft_node::{Address, Event, Isolation, Lifetime, NewValue, RequestId, SessionToken};
+use aft_core::{AttemptId, IdError, Key, KeyError, KeyRange, TransactionId};
+use aft_node::{Address, Branch, Event, Isolation, RequestId, SessionToken};
 use aft_transport::{BadFrame, ReplyTo, RequestHandle};
-use aft_wire::anna::{AnnaError, KeyRequest, KeyTuple, LatticeType, LwwValue};
-use aft_wire::lattice;
+use aft_wire::anna::{AnnaError, KeyRequest, KeyTuple, LatticeType};
 use aft_wire::{CommitRequest, MetadataRequest, ScanRequest, scan};
 
 /// The key of the tuple that carries the transaction id.
@@ -23,10 +20,6 @@ const TRANSACTION_ID: &str = "TRANSACTION_ID";
 
 /// The most nodes that a commit request may name.
 const NODES_MAX: usize = 1_024;
-/// The most fields of one `LWWValue`. A valid value has two.
-const VALUE_FIELDS_MAX: usize = 16;
-/// The longest time to live of a value: 100 years, in milliseconds.
-const TTL_MS_MAX: u64 = 100 * 365 * 86_400_000;
 /// The most session tokens in a start request.
 const TOKENS_MAX: usize = 1_024;
 
@@ -210,16 +203,21 @@ pub(super) struct ReplyTuple {
 }
 
 impl ReplyTuple {
-    fn of(key: String) -> Self {
+    pub(super) fn of(key: String) -> Self {
         Self { key, lattice: LatticeType::Lww, refused: None }
     }
 }
 
 type MakeEvent = Box<dyn FnOnce(RequestId) -> Event>;
 
+/// The branch that a request names. 0 stands for none.
+fn branch(number: u64) -> Option<Branch> {
+    (number != 0).then_some(Branch(number))
+}
+
 /// The result of decoding a request.
 pub(super) enum Decoded {
-    Request(PendingReply, MakeEvent),
+    Request(PendingReply, MakeEvent, Option<Branch>),
     Bad { why: BadRequest, reply_to: Option<PendingReply> },
 }
 
@@ -251,7 +249,7 @@ pub(super) fn decode(
         RequestKind::Scan => scan_keys(message, route, limits),
     };
     match decoded {
-        Ok((pending, make_event)) => Decoded::Request(pending, make_event),
+        Ok((pending, make_event, branch)) => Decoded::Request(pending, make_event, branch),
         Err(Refused(why, reply_to)) => {
             let reply_to = reply_to.or_else(|| route.fallback_reply(kind));
             Decoded::Bad { why, reply_to }
@@ -270,7 +268,7 @@ pub(super) fn too_large(
     Decoded::Bad { why, reply_to: ReplyRoute::SameConnection(from).fallback_reply(kind) }
 }
 
-type Request = Result<(PendingReply, MakeEvent), Refused>;
+type Request = Result<(PendingReply, MakeEvent, Option<Branch>), Refused>;
 
 /// Decodes a start request: `<reply address>`, then `~<id>` if there is an id, then `~<token>` for each commit that the
 /// transaction must see. An id that contains `~` or `=` is escaped.
@@ -287,7 +285,7 @@ fn start(message: &Bytes, route: ReplyRoute<'_>) -> Request {
     let pending = PendingReply { reply_to, context: ReplyContext::Start };
     match start_parts(id) {
         Ok((id, after)) => {
-            Ok((pending, Box::new(move |request_id| Event::Start { request_id, id, after })))
+            Ok((pending, Box::new(move |request_id| Event::Start { request_id, id, after }), None))
         }
         Err(why) => Err(Refused(why, Some(pending))),
     }
@@ -322,7 +320,9 @@ fn abort(message: &Bytes, route: ReplyRoute<'_>) -> Request {
     let reply_to = route.reply_to(address).map_err(Refused::silent)?;
     let pending = PendingReply { reply_to, context: ReplyContext::Abort { id: id.to_owned() } };
     match AttemptId::named(id) {
-        Ok(txn) => Ok((pending, Box::new(move |request_id| Event::Abort { request_id, txn }))),
+        Ok(txn) => {
+            Ok((pending, Box::new(move |request_id| Event::Abort { request_id, txn }), None))
+        }
         Err(why) => Err(Refused(why.into(), Some(pending))),
     }
 }
@@ -345,6 +345,7 @@ fn commit(message: Bytes, route: ReplyRoute<'_>) -> Request {
         Ok((txn, addresses, isolation)) => Ok((
             pending,
             Box::new(move |request_id| Event::Commit { request_id, txn, addresses, isolation }),
+            None,
         )),
         Err(why) => Err(Refused(why, Some(pending))),
     }
@@ -366,7 +367,7 @@ fn scan_keys(message: Bytes, route: ReplyRoute<'_>, limits: &RequestLimits) -> R
         Refused::silent(BadRequest::Undecodable("ScanRequest", error.to_string()))
     })?;
     let reply_to = route.reply_to("").map_err(Refused::silent)?;
-    let with_values = request.values;
+    let (with_values, branch) = (request.values, branch(request.branch));
     let pending = PendingReply { reply_to, context: ReplyContext::Scan { with_values } };
     match scan_parts(request, limits) {
         Ok((txn, range, keys_max)) => Ok((
@@ -378,6 +379,7 @@ fn scan_keys(message: Bytes, route: ReplyRoute<'_>, limits: &RequestLimits) -> R
                 keys_max,
                 with_values,
             }),
+            branch,
         )),
         Err(why) => Err(Refused(why, Some(pending))),
     }
@@ -419,7 +421,11 @@ fn continue_from(message: Bytes, route: ReplyRoute<'_>) -> Request {
     match parts.and_then(|txn| Ok((txn, peer::normalize(&request.address)?))) {
         Ok((txn, upstream)) => {
             let upstream = upstream.into();
-            Ok((pending, Box::new(move |request_id| Event::Continue { request_id, txn, upstream })))
+            Ok((
+                pending,
+                Box::new(move |request_id| Event::Continue { request_id, txn, upstream }),
+                None,
+            ))
         }
         Err(why) => Err(Refused(why, Some(pending))),
     }
@@ -476,6 +482,7 @@ fn keys(
         return Ok((
             pending(reply_tuples),
             Box::new(move |request_id| Event::Merge { request_id, values }),
+            None,
         ));
     }
     if is_put {
@@ -489,6 +496,7 @@ fn keys(
         return Ok((
             pending(reply_tuples),
             Box::new(move |request_id| Event::Put { request_id, txn, writes }),
+            branch(request.branch),
         ));
     }
     let (reply_tuples, keys) = reads(tuples);
@@ -499,7 +507,11 @@ fn keys(
         let why = BadRequest::AllRefused(why.unwrap_or_default());
         return Err(Refused(why, Some(pending(reply_tuples))));
     }
-    Ok((pending(reply_tuples), Box::new(move |request_id| Event::Get { request_id, txn, keys })))
+    Ok((
+        pending(reply_tuples),
+        Box::new(move |request_id| Event::Get { request_id, txn, keys }),
+        branch(request.branch),
+    ))
 }
 
 fn transaction_id(tuples: &[KeyTuple]) -> Result<Option<AttemptId>, BadRequest> {
@@ -509,128 +521,6 @@ fn transaction_id(tuples: &[KeyTuple]) -> Result<Option<AttemptId>, BadRequest> 
         _ => return Err(BadRequest::TwoIds),
     };
     Ok(Some(AttemptId::named(id.ok_or(IdError::NotUtf8)?)?))
-}
-
-fn untouched(tuples: Vec<KeyTuple>) -> Vec<ReplyTuple> {
-    tuples.into_iter().map(|tuple| ReplyTuple::of(tuple.key)).collect()
-}
-
-fn reads(tuples: Vec<KeyTuple>) -> (Vec<ReplyTuple>, Vec<Key>) {
-    let mut keys = Vec::with_capacity(tuples.len());
-    let reply_tuples = tuples.into_iter().map(|tuple| {
-        let refused = match Key::parse(&tuple.key) {
-            Ok(key) => {
-                keys.push(key);
-                None
-            }
-            Err(why) => Some((AnnaError::Invalid, why.to_string())),
-        };
-        ReplyTuple { refused, ..ReplyTuple::of(tuple.key) }
-    });
-    (reply_tuples.collect(), keys)
-}
-
-fn writes(tuples: Vec<KeyTuple>, message_bytes: usize) -> (Vec<ReplyTuple>, Vec<(Key, NewValue)>) {
-    let mut writes = Vec::with_capacity(tuples.len());
-    let reply_tuples = tuples.into_iter().map(|tuple| {
-        let refused = match write(&tuple, message_bytes) {
-            Ok(write) => {
-                writes.push(write);
-                None
-            }
-            Err(refused) => Some(refused),
-        };
-        ReplyTuple { refused, ..ReplyTuple::of(tuple.key) }
-    });
-    (reply_tuples.collect(), writes)
-}
-
-fn is_lww(tuple: &KeyTuple) -> bool {
-    tuple.lattice_type == LatticeType::Lww as i32
-}
-
-/// A key, a lattice type, and a serialized value of that type.
-type Merge = (Key, LatticeType, Bytes);
-
-/// Decodes values that the store merges.
-fn merges(tuples: Vec<KeyTuple>) -> (Vec<ReplyTuple>, Vec<Merge>) {
-    let mut values = Vec::with_capacity(tuples.len());
-    let reply_tuples = tuples.into_iter().map(|tuple| {
-        let refused = match merge(&tuple) {
-            Ok(value) => {
-                values.push(value);
-                None
-            }
-            Err(refused) => Some(refused),
-        };
-        ReplyTuple { lattice: tuple.lattice_type(), key: tuple.key, refused }
-    });
-    (reply_tuples.collect(), values)
-}
-
-fn merge(tuple: &KeyTuple) -> Result<Merge, (AnnaError, String)> {
-    let key = Key::parse(&tuple.key).map_err(|why| (AnnaError::Invalid, why.to_string()))?;
-    let unusable = |why: String| (AnnaError::Lattice, why);
-    let kind = LatticeType::try_from(tuple.lattice_type);
-    let kind =
-        kind.map_err(|_| unusable(format!("there is no lattice type {}", tuple.lattice_type)))?;
-    match kind {
-        LatticeType::None => Err(unusable("the tuple names no lattice type".to_owned())),
-        LatticeType::Lww => Err(unusable(
-            "last-writer-wins values take effect together, values of other lattice types do not: \
-             write last-writer-wins values in a separate request"
-                .to_owned(),
-        )),
-        kind => {
-            let checked = lattice::check(kind, &tuple.payload);
-            checked.map_err(|why| unusable(why.to_string()))?;
-            Ok((key, kind, tuple.payload.clone()))
-        }
-    }
-}
-
-fn write(tuple: &KeyTuple, message_bytes: usize) -> Result<(Key, NewValue), (AnnaError, String)> {
-    let key = Key::parse(&tuple.key).map_err(|why| (AnnaError::Invalid, why.to_string()))?;
-    let lifetime = lifetime(tuple).map_err(|why| (AnnaError::Invalid, why))?;
-    if lifetime == Lifetime::Ended {
-        return Ok((key, NewValue::DELETION));
-    }
-    if !is_lww(tuple) {
-        let why = format!(
-            "lattice type {} cannot be written in a transaction, only last-writer-wins values can; \
-             write it without a transaction id, if the store merges values of this type",
-            tuple.lattice_type
-        );
-        return Err((AnnaError::Lattice, why));
-    }
-    let unusable =
-        |why: &dyn Display| (AnnaError::Lattice, format!("the payload is not an LWWValue: {why}"));
-    if !scan::has_at_most(tuple.payload.clone(), VALUE_FIELDS_MAX) {
-        return Err(unusable(&"too many fields"));
-    }
-    let value = LwwValue::decode(tuple.payload.clone()).map_err(|why| unusable(&why))?.value;
-    // A small value is copied, because it would keep the whole large message in memory.
-    let value =
-        if value.len() * 2 < message_bytes { Bytes::copy_from_slice(&value) } else { value };
-    Ok((key, NewValue { value, lifetime }))
-}
-
-/// How long the key of a tuple keeps its value.
-fn lifetime(tuple: &KeyTuple) -> Result<Lifetime, String> {
-    let latest_ms = Timestamp::LAST.0 / 1_000_000;
-    match (tuple.ttl_ms, tuple.expires_ms, tuple.deletes) {
-        (0, 0, false) => Ok(Lifetime::Unlimited),
-        (0, 0, true) => Ok(Lifetime::Ended),
-        (ttl, 0, false) if ttl <= TTL_MS_MAX => Ok(Lifetime::For(Duration::from_millis(ttl))),
-        (0, at, false) if at <= latest_ms => Ok(Lifetime::Until(Timestamp(at * 1_000_000))),
-        (ttl, 0, false) => {
-            Err(format!("ttl_ms is {ttl}, at most {TTL_MS_MAX} are allowed, which is 100 years"))
-        }
-        (0, at, false) => Err(format!("expires_ms is {at}, which is beyond the year 2262")),
-        _ => {
-            Err("a tuple sets more than one of ttl_ms, expires_ms and deletes; set one".to_owned())
-        }
-    }
 }
 
 fn utf8<'a>(message: &'a Bytes, what: &'static str) -> Result<&'a str, Refused> {
@@ -689,7 +579,7 @@ pub fn parse(bytes: &[u8]) {
         guards: aft_storage::GuardSupport::KeysAndRanges,
     };
     let route = ReplyRoute::SameConnection(RequestHandle::default());
-    if let Decoded::Request(_, make_event) =
+    if let Decoded::Request(_, make_event, _) =
         decode(*kind, Bytes::copy_from_slice(body), route, &limits)
     {
         make_event(RequestId(1));

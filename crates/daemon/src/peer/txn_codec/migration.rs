@@ -90,6 +90,9 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
     }
     record.commits = commits.into_iter().map(|commit| record_of(commit)).collect();
     record.missing = view.missing.iter().map(Key::to_string).collect();
+    record.appeared = view.appeared.iter().map(Key::to_string).collect();
+    record.own_reads = view.own_reads.iter().map(Key::to_string).collect();
+    record.lost_update = view.lost_update.as_ref().map(Key::to_string).unwrap_or_default();
     record.scanned = view.listed.iter().map(write_range).collect();
     record.visited = view.visited.iter().map(wire_visit).collect();
     let visits: HashMap<&Origin, u32> =
@@ -100,6 +103,7 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
             key: key.to_string(),
             visit: visits.get(&holder.origin).copied().unwrap_or(u32::MAX),
             depth: holder.depth,
+            put: holder.put,
         });
     }
     record.depth = view.depth;
@@ -115,7 +119,7 @@ pub(in crate::peer) fn decode_migration_reply(message: Bytes) -> Result<PeerMess
     let from = origin(&record.replica_id, &record.incarnation)?;
     let (attempt, number) = (attempt(&record.id)?, record.number);
     let why = reason(&record.error);
-    let view = if why.is_empty() { Ok(read_view(&record)?) } else { Err(why) };
+    let view = if why.is_empty() { Ok(Box::new(read_view(&record)?)) } else { Err(why) };
     Ok(PeerMessage::MigrationReply(MigrationReply { from, number, attempt, view }))
 }
 
@@ -123,6 +127,8 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     at_most("nodes", record.visited.len(), NODES_MAX)?;
     at_most("writes", record.held.len(), WRITES_MAX)?;
     at_most("reads", record.reads.len().saturating_add(record.missing.len()), READS_MAX)?;
+    at_most("keys that appeared", record.appeared.len(), record.reads.len())?;
+    at_most("reads of own writes", record.own_reads.len(), record.held.len())?;
     at_most("required commits", record.shown.len(), REQUIRED_COMMITS_MAX)?;
     at_most("commits", record.commits.len(), READS_MAX)?;
     at_most("listed ranges", record.scanned.len(), READS_MAX)?;
@@ -149,17 +155,20 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     for held in &record.held {
         let place = usize::try_from(held.visit).unwrap_or(usize::MAX);
         let holder = visited.get(place).ok_or_else(|| invalid("a write on a missing node"))?;
-        let holder = Holder { depth: held.depth, origin: holder.origin.clone() };
+        let holder = Holder { depth: held.depth, origin: holder.origin.clone(), put: held.put };
         writes.push((key(&held.key)?, holder));
     }
-    let missing = record.missing.iter().map(|text| key(text)).collect::<Result<_, _>>()?;
+    let keys = |texts: &[String]| texts.iter().map(|text| key(text)).collect::<Result<_, _>>();
     let listed = record.scanned.iter().map(read_range).collect::<Result<_, _>>()?;
     let age = Duration::from_micros(record.age_us);
     let (depth, fast_ballot_right) = (record.depth, record.first_say);
     let shown = record.shown.iter().map(read_shown).collect::<Result<_, _>>()?;
     Ok(TransactionView {
         reads,
-        missing,
+        missing: keys(&record.missing)?,
+        appeared: keys(&record.appeared)?,
+        own_reads: keys(&record.own_reads)?,
+        lost_update: optional_key(&record.lost_update)?,
         listed,
         writes,
         visited,
@@ -178,9 +187,12 @@ fn write_range(range: &KeyRange) -> ScannedRange {
 }
 
 fn read_range(range: &ScannedRange) -> Result<KeyRange, BadMessage> {
-    let end = |text: &str| (!text.is_empty()).then(|| key(text)).transpose();
-    let (after, up_to) = (end(&range.start_after)?, end(&range.up_to)?);
+    let (after, up_to) = (optional_key(&range.start_after)?, optional_key(&range.up_to)?);
     Ok(KeyRange { prefix: range.prefix.clone(), after, up_to })
+}
+
+fn optional_key(text: &str) -> Result<Option<Key>, BadMessage> {
+    (!text.is_empty()).then(|| key(text)).transpose()
 }
 
 pub(super) fn write_shown(shown: &RequiredCommit) -> aft_wire::ShownCommit {

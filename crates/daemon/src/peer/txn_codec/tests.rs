@@ -36,11 +36,14 @@ fn view() -> TransactionView {
             (key("c/~").unwrap(), Pinned::Foreign(foreign)),
         ],
         missing: vec![key("m").unwrap()],
+        appeared: vec![key("a").unwrap()],
+        own_reads: vec![key("w").unwrap()],
+        lost_update: key("w").ok(),
         listed: vec![
             KeyRange { prefix: "p/".to_owned(), ..KeyRange::default() },
             KeyRange { prefix: String::new(), after: key("a").ok(), up_to: key("b").ok() },
         ],
-        writes: vec![(key("w").unwrap(), Holder { depth: 3, origin: second.clone() })],
+        writes: vec![(key("w").unwrap(), Holder { depth: 3, origin: second.clone(), put: 2 })],
         visited: vec![
             Hop { origin: first, steps: 4, puts: 0 },
             Hop { origin: second, steps: 9, puts: 2 },
@@ -75,7 +78,7 @@ fn handovers_come_back() {
         let bytes = encode_migration_request(&asked, &asked.reply_to).into();
         assert_eq!(decode_migration_request(&bytes), Ok(PeerMessage::MigrationRequest(asked)));
     }
-    for view in [Ok(view()), Err("no".to_owned())] {
+    for view in [Ok(Box::new(view())), Err("no".to_owned())] {
         let (from, attempt) = (life_of("10.0.0.8"), attempt.clone());
         let answer = MigrationReply { from, number: 7, attempt, view };
         let bytes = encode_migration_reply(&answer);
