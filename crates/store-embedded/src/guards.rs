@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use super::engine::Engine;
 use super::writer::Proposal;
-use aft_core::{Commit, Key, KeyRange, Outcome, Timestamp};
+use aft_core::{Commit, Key, KeyRange, Outcome, Timestamp, Version};
 use aft_storage::{Floors, Guards, StorageError};
 
 /// Keys that are read at once from a checked range.
 const PAGE_KEYS: usize = 1024;
+
+/// The commits that one check has read. One commit may have deleted thousands of keys in a range, and is decoded only once.
+type Records = BTreeMap<Version, Arc<Commit>>;
 
 /// The state of the store after the commits that a batch has so far, as guards need it.
 pub(super) struct GuardCheck<'store, 'batch> {
@@ -49,17 +52,17 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
         self.floors.check(&batch.commit)?;
         self.new_floors.check(&batch.commit)?;
         let Some(guards) = &batch.guards else { return Ok(()) };
-        let mut newer = BTreeMap::new();
+        let (mut newer, records) = (BTreeMap::new(), &mut Records::new());
         for (key, expected) in &guards.keys {
             // The commit itself is only read if there is a conflict.
             let stored = self.engine.latest_version(key)?;
             let new = self.heads.get(key).map(|head| &head.version);
             if stored.as_ref().max(new) > expected.as_ref() {
-                newer.extend(self.head(key)?.map(|head| (head.version.clone(), head)));
+                newer.extend(self.head(key, records)?.map(|head| (head.version.clone(), head)));
             }
         }
         for range in &guards.ranges {
-            let unseen = self.unseen(range, guards, batch.commit.version.timestamp)?;
+            let unseen = self.unseen(range, guards, batch.commit.version.timestamp, records)?;
             newer.extend(unseen.into_iter().map(|head| (head.version.clone(), head)));
         }
         if newer.is_empty() {
@@ -92,12 +95,27 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
     }
 
     /// The latest version of a key, as a commit.
-    fn head(&self, key: &Key) -> Result<Option<Arc<Commit>>, StorageError> {
-        let stored = self.engine.head(key)?;
+    fn head(&self, key: &Key, records: &mut Records) -> Result<Option<Arc<Commit>>, StorageError> {
+        let stored = self.stored_head(key, records)?;
         let new = self.heads.get(key);
         let is_newer =
             |new: &&Arc<Commit>| stored.as_ref().is_none_or(|stored| stored.version < new.version);
         Ok(new.filter(is_newer).cloned().or(stored))
+    }
+
+    fn stored_head(
+        &self,
+        key: &Key,
+        records: &mut Records,
+    ) -> Result<Option<Arc<Commit>>, StorageError> {
+        let Some(version) = self.engine.latest_version(key)? else { return Ok(None) };
+        if let Some(known) = records.get(&version) {
+            return Ok(Some(known.clone()));
+        }
+        let head = self.engine.head(key)?;
+        let shared = head.iter().filter(|head| head.keys.len() > 1);
+        records.extend(shared.map(|head| (head.version.clone(), head.clone())));
+        Ok(head)
     }
 
     /// Commits that wrote values in a range which the transaction has not seen there.
@@ -106,12 +124,13 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
         range: &KeyRange,
         guards: &Guards,
         at: Timestamp,
+        records: &mut Records,
     ) -> Result<Vec<Arc<Commit>>, StorageError> {
         let is_unseen = |key: &&Key| guards.expected(key).is_none();
         let mut unseen = Vec::new();
         let mut look_at = |keys: &mut dyn Iterator<Item = &Key>| {
             for key in keys.filter(is_unseen) {
-                unseen.extend(self.head(key)?.filter(|head| head.is_news(key, at)));
+                unseen.extend(self.head(key, records)?.filter(|head| head.is_news(key, at)));
             }
             Ok::<_, StorageError>(!unseen.is_empty())
         };

@@ -2,20 +2,25 @@
 //!
 //! The names of versions begin with the length of their key (see `names.rs`). So the keys of each length are in order, and a
 //! listing merges the lengths. This needs no index of its own, which each commit would have to write. A page costs one search in the
-//! engine for each length that occurs and for each listed key.
+//! engine for each length that occurs, and whenever the length of the listed keys changes.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use super::engine::Engine;
+use super::machine::Entries;
 use super::names;
 use aft_core::{Key, KeyRange};
 use aft_storage::{KeyPage, StorageError};
+
+/// A listing steps over this number of versions of one key. Then a new search is cheaper.
+const STEPS_MAX: usize = 8;
 
 /// The first `max` keys of a range.
 pub(super) fn page(engine: &Engine, range: &KeyRange, max: usize) -> Result<KeyPage, StorageError> {
     // The first remaining key of each length.
     let mut next = BinaryHeap::new();
+    let mut cursor = Cursor { engine, at: None };
     let mut length = range.prefix.len().max(1);
     while let Some(found) = first(engine, &names::of_length(length, range.start()))? {
         if found.as_str().len() > length {
@@ -23,7 +28,7 @@ pub(super) fn page(engine: &Engine, range: &KeyRange, max: usize) -> Result<KeyP
             length = found.as_str().len();
             continue;
         }
-        next.extend(in_range(engine, range, found)?.map(Reverse));
+        next.extend(in_range(&mut cursor, range, found)?.map(Reverse));
         length += 1;
     }
     let mut keys = Vec::new();
@@ -31,32 +36,66 @@ pub(super) fn page(engine: &Engine, range: &KeyRange, max: usize) -> Result<KeyP
         if keys.len() == max {
             return Ok(KeyPage { keys, end: false });
         }
-        next.extend(following(engine, range, &key)?.map(Reverse));
+        next.extend(following(&mut cursor, range, &key)?.map(Reverse));
         keys.push(key);
     }
     Ok(KeyPage { keys, end: true })
 }
 
 /// This key, or the next one of the same length that is in the range.
-fn in_range(engine: &Engine, range: &KeyRange, found: Key) -> Result<Option<Key>, StorageError> {
+fn in_range(
+    cursor: &mut Cursor<'_>,
+    range: &KeyRange,
+    found: Key,
+) -> Result<Option<Key>, StorageError> {
     if range.contains(&found) {
         return Ok(Some(found));
     }
     // A key can be the beginning of the text from which the search began. Such a key comes before the range.
-    if found.as_str() <= range.start() { following(engine, range, &found) } else { Ok(None) }
+    if found.as_str() <= range.start() { following(cursor, range, &found) } else { Ok(None) }
 }
 
 /// The next key of the same length, if it is in the range.
-fn following(engine: &Engine, range: &KeyRange, key: &Key) -> Result<Option<Key>, StorageError> {
-    let found = first(engine, &names::behind(key))?;
+fn following(
+    cursor: &mut Cursor<'_>,
+    range: &KeyRange,
+    key: &Key,
+) -> Result<Option<Key>, StorageError> {
+    let found = cursor.key_behind(key)?;
     let is_next = |found: &Key| found.as_str().len() == key.as_str().len() && range.contains(found);
     Ok(found.filter(is_next))
 }
 
 /// The key of the first version from the name `from` on.
 fn first(engine: &Engine, from: &[u8]) -> Result<Option<Key>, StorageError> {
-    match engine.version_names(from).next() {
-        Some(name) => names::parse_version(&name?).map(|(key, _)| Some(key)),
-        None => Ok(None),
+    next_key(&mut engine.version_names(from))
+}
+
+fn next_key(names: &mut Entries<'_, Vec<u8>>) -> Result<Option<Key>, StorageError> {
+    names.next().map(|name| names::parse_version(&name?).map(|(key, _)| key)).transpose()
+}
+
+/// Continues the last search in the engine where possible.
+struct Cursor<'a> {
+    engine: &'a Engine,
+    /// The key that was found last, and the names behind its first version.
+    at: Option<(Key, Entries<'a, Vec<u8>>)>,
+}
+
+impl Cursor<'_> {
+    /// The key of the first version behind all versions of `key`.
+    fn key_behind(&mut self, key: &Key) -> Result<Option<Key>, StorageError> {
+        let search = || self.engine.version_names(&names::behind(key));
+        let continued = self.at.take().filter(|(at, _)| at == key);
+        let mut names = continued.map_or_else(search, |(_, names)| names);
+        let (mut found, mut steps) = (next_key(&mut names)?, 1);
+        while found.as_ref() == Some(key) {
+            if steps == STEPS_MAX {
+                names = search();
+            }
+            (found, steps) = (next_key(&mut names)?, steps + 1);
+        }
+        self.at = found.clone().map(|found| (found, names));
+        Ok(found)
     }
 }

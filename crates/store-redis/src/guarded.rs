@@ -8,23 +8,24 @@
 //! scripts of all commits respect the floors. The store has no floors until the first guarded commit. Until then, the other
 //! commits only look whether there are any.
 //!
-//! A listed range is unchanged if the list of all keys has only checked keys in it. A range has no floor of its own: the script
+//! A listed range is unchanged if all its keys are checked keys, or have no value. A range has no floor of its own: the script
 //! raises the floor of all keys. So the commits that are under way at that moment need a new timestamp.
 //!
 //! In a cluster, the log and the latest versions lie on several servers, where no script reaches both. See `claims`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::{Command, Fault, FaultKind, RedisStore, Result, listing, names};
-use aft_core::{Commit, Key};
+use aft_core::{Commit, Key, KeyRange, Timestamp};
 use aft_storage::{GuardSupport, Guards, StorageError};
 
 /// Largest number of log entries that the script of a guarded commit looks at. With more, the server asks to try again.
 const ENTRIES_MAX: u64 = 200;
 /// Largest number of floors. With more, the greatest one counts for all keys.
 const FLOORS_MAX: u64 = 65_536;
-/// About the largest number of new keys in a range that a conflict names.
-const NEW_KEYS_MAX: usize = 100;
+/// Number of keys that are examined at once in the search for the new keys of a range.
+const PAGE_KEYS: usize = 1_000;
 
 /// Adds the arguments that only guarded commits have.
 pub(super) fn arguments(call: Command, guards: &Guards) -> Command {
@@ -59,24 +60,47 @@ impl RedisStore {
         // The node sends another commit, whose versions have other names.
         self.delete_versions_of(commit).await;
         match guards.filter(|_| fault.kind == FaultKind::Conflict) {
-            Some(guards) => self.conflict(guards).await.unwrap_or_else(StorageError::from),
+            Some(guards) => self
+                .conflict(guards, commit.version.timestamp)
+                .await
+                .unwrap_or_else(StorageError::from),
             None => fault.into(),
         }
     }
 
     /// The newer versions of the checked keys, and the versions of new keys in the checked ranges, as an error.
-    async fn conflict(&self, guards: &Guards) -> Result<StorageError> {
-        let mut keys: Vec<Key> = guards.keys.iter().map(|(key, _)| key.clone()).collect();
+    async fn conflict(&self, guards: &Guards, at: Timestamp) -> Result<StorageError> {
+        let keys: Vec<Key> = guards.keys.iter().map(|(key, _)| key.clone()).collect();
+        let latest = self.latest_commits(&keys).await?.into_iter().zip(&guards.keys);
+        let mut newer: Vec<_> = latest
+            .filter_map(|(latest, (_, read))| latest.filter(|l| Some(&l.version) > read.as_ref()))
+            .collect();
         for range in &guards.ranges {
-            let listed = self.page_of_keys(range, guards.keys.len() + NEW_KEYS_MAX).await?.keys;
-            keys.extend(listed.into_iter().filter(|key| guards.expected(key).is_none()));
+            newer.extend(self.new_in_range(range, guards, at).await?);
         }
-        let latest = self.latest_commits(&keys).await?;
-        let newer = latest.into_iter().zip(&keys).filter_map(|(latest, key)| {
-            let read = guards.expected(key).and_then(Option::as_ref);
-            latest.filter(|latest| Some(&latest.version) > read)
-        });
-        let newer: BTreeMap<_, _> = newer.map(|commit| (commit.version.clone(), commit)).collect();
+        let newer: BTreeMap<_, _> =
+            newer.into_iter().map(|commit| (commit.version.clone(), commit)).collect();
         Ok(StorageError::Conflict(newer.into_values().collect()))
+    }
+
+    /// The commits of the first keys in a range that a transaction with the place `at` has missed.
+    async fn new_in_range(
+        &self,
+        range: &KeyRange,
+        guards: &Guards,
+        at: Timestamp,
+    ) -> Result<Vec<Arc<Commit>>> {
+        let mut rest = range.clone();
+        loop {
+            let mut page = self.page_of_keys(&rest, PAGE_KEYS).await?;
+            rest.after = page.keys.last().cloned();
+            page.keys.retain(|key| guards.expected(key).is_none());
+            let latest = self.latest_commits(&page.keys).await?.into_iter().zip(&page.keys);
+            let new = latest.filter_map(|(latest, key)| latest.filter(|l| l.is_news(key, at)));
+            let new: Vec<_> = new.collect();
+            if page.end || !new.is_empty() {
+                return Ok(new);
+            }
+        }
     }
 }

@@ -19,6 +19,7 @@ pub(super) async fn run(on: &StoreUnderTest) {
     of_commits_that_rely_on_the_same_version_one_wins(on).await;
     if on.store.profile().guards == GuardSupport::KeysAndRanges {
         a_new_key_in_a_checked_range_is_noticed(on).await;
+        keys_without_a_value_need_no_guards_in_a_checked_range(on).await;
     }
 }
 
@@ -148,4 +149,41 @@ async fn a_new_key_in_a_checked_range_is_noticed(on: &StoreUnderTest) {
     on.commit(&newer).await;
     let second = relies(guarded(on, on.batch("range-5", at + 30, &["other"]), &seen));
     assert_eq!(on.store.commit(second).await, conflict(&[&newer]));
+}
+
+/// The same batch, in which the keys lose their values at these times. 0 deletes a key.
+fn ending(mut batch: CommitBatch, ends: &[u64]) -> CommitBatch {
+    let mut keys = batch.commit.keys.clone();
+    for ((written, value), end) in keys.iter_mut().zip(&mut batch.values).zip(ends) {
+        written.expires = Timestamp(*end);
+        value.truncate(if *end == 0 { 0 } else { value.len() });
+    }
+    let commit = Commit::new(batch.commit.version.clone(), keys, batch.commit.replica.clone());
+    CommitBatch { commit: Arc::new(commit), ..batch }
+}
+
+async fn keys_without_a_value_need_no_guards_in_a_checked_range(on: &StoreUnderTest) {
+    let at = start_time(on) + 10_000;
+    let mixed = on.batch("ended-1", at, &["ended/a", "ended/b", "ended/c", "ended/d", "ended/e"]);
+    let mixed = ending(mixed, &[0, at + 5, 0, at + 100]);
+    on.commit(&mixed).await;
+    let relies = |name: &str, at: u64, seen: &[&str]| {
+        let seen: Vec<_> = seen.iter().map(|key| (*key, Some(&mixed))).collect();
+        let mut batch = guarded(on, on.batch(name, at, &["other"]), &seen);
+        let range = KeyRange { prefix: on.key("ended/").to_string(), ..KeyRange::default() };
+        batch.guards.iter_mut().for_each(|guards| guards.ranges.push(range.clone()));
+        batch
+    };
+    for (name, seen) in [("ended-2", "ended/d"), ("ended-3", "ended/e")] {
+        let refused = on.store.commit(relies(name, at + 10, &[seen])).await;
+        assert_eq!(refused, conflict(&[&mixed]), "the other one of the two keys has a value");
+    }
+    let whole = relies("ended-4", at + 10, &["ended/d", "ended/e"]);
+    assert_eq!(on.commit(&whole).await, committed(&whole));
+    let later = ending(on.batch("ended-5", at + 300, &["ended/c"]), &[0]);
+    on.commit(&later).await;
+    let refused = on.store.commit(relies("ended-6", at + 200, &["ended/e"])).await;
+    assert_eq!(refused, conflict(&[&later]), "the key may have had a value before its deletion");
+    let last = relies("ended-7", at + 400, &["ended/e"]);
+    assert_eq!(on.commit(&last).await, committed(&last));
 }

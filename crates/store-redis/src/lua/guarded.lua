@@ -32,10 +32,8 @@ for i = first_key, #ARGV, 2 do
     checked[#checked + 1], is_checked[ARGV[i]] = ARGV[i], true
 end
 for i = 8, first_key - 1, 2 do
-    for _, key in ipairs(redis.call('ZRANGEBYLEX', KEYS[7], ARGV[i], ARGV[i + 1], 'LIMIT', 0, #checked + 1)) do
-        if not is_checked[key] then
-            return redis.error_reply('CONFLICT a range has a new key')
-        end
+    if has_new_key(KEYS[1], KEYS[6], KEYS[7], ARGV[i], ARGV[i + 1], is_checked, ARGV[3]) then
+        return redis.error_reply('CONFLICT a range has a new key')
     end
 end
 raise_floors(KEYS[5], ARGV[3], checked, tonumber(ARGV[6]), first_key > 8)
