@@ -17,6 +17,9 @@ class AttemptId(str):
     traceparent: str = ""
     """The span below which the sidecar's spans belong, as W3C's header. Empty without OpenTelemetry."""
 
+    branch: int = 0
+    """Tells the requests of this function from those of parallel functions. 0 in the first function."""
+
     _pid: int
 
     def __new__(cls, text: str, transaction_id: str | None) -> AttemptId:
@@ -48,3 +51,13 @@ def traceparent_of(attempt: str | None) -> str:
     if attempt is None:
         return _traceparent.current()
     return attempt.traceparent if isinstance(attempt, AttemptId) else ""
+
+
+def branch_of(attempt: str | None) -> int:
+    """Give the number by which the requests of an attempt name their branch, or 0."""
+    return attempt.branch if isinstance(attempt, AttemptId) else 0
+
+
+def new_branch() -> int:
+    """Choose the number of a branch. The system's random bytes differ in forked processes, too."""
+    return int.from_bytes(os.urandom(8), "big") | 1 << 63

@@ -11,7 +11,7 @@ from typing import Any
 from aft import _dag_runs, _flows, _nesting, _telemetry, _traceparent
 from aft._abilities import SidecarInfo
 from aft._attempt import Attempt, strongest
-from aft._attempt_id import AttemptId
+from aft._attempt_id import AttemptId, new_branch
 from aft._effects import Flow, ask, call_function
 from aft._flows import RunResult, Settings
 from aft._isolation import Level
@@ -109,6 +109,7 @@ def join(settings: Settings, tokens: Tokens, isolation: Level) -> Flow[Attempt]:
     yield from _flows.catch_up(settings, commits_of(given))
     attempt = AttemptId(given[0].attempt, given[0].id or id_of_attempt(given[0].attempt))
     attempt.traceparent = _traceparent.after(given[0].traceparent)
+    attempt.branch = new_branch()
     first, *others = dict.fromkeys(token.node for token in given)
     tag = yield from _flows.continue_attempt(settings, attempt, first, isolation)
     for node in others:

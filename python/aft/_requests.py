@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from aft import _framing
 from aft._abilities import Limits as Limits
-from aft._attempt_id import AttemptId, traceparent_of, transaction_id_of
+from aft._attempt_id import AttemptId, branch_of, traceparent_of, transaction_id_of
 from aft._isolation import Level
 from aft._lifetime import UNLIMITED, Lifetime
 from aft._wire import aft_pb2 as wire
@@ -133,6 +133,11 @@ class Request(ABC, Generic[R]):
     def traceparent(self) -> str:
         """The span below which the sidecar's spans belong. Empty without OpenTelemetry."""
         return traceparent_of(getattr(self, "attempt", None))
+
+    @property
+    def branch(self) -> int:
+        """The branch of the transaction that sends the request, or 0."""
+        return branch_of(getattr(self, "attempt", None))
 
     @property
     def can_take_effect(self) -> bool:
@@ -311,6 +316,8 @@ class _KeyRequest(Request[Items]):
         request = anna.KeyRequest(type=kind, response_address=reply_to, request_id=self.number)
         if traceparent := traceparent_of(self.attempt):
             request.traceparent = traceparent
+        if branch := branch_of(self.attempt):
+            request.branch = branch
         if self.attempt is not None:
             request.tuples.add(key=TRANSACTION_ID, payload=self.attempt.encode())
         return request
@@ -451,6 +458,7 @@ class Scan(Request[Page]):
             startAfter=self.start_after,
             limit=self.limit,
             values=self.values,
+            branch=self.branch,
             traceparent=self.traceparent,
         )
         return request.SerializeToString()

@@ -9,7 +9,7 @@ import time
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
 from aft._ipc import is_from_signal_handler
-from aft._network.service import TRACE_HEADERS, Unanswered
+from aft._network.service import REQUEST_HEADERS, Unanswered
 from aft._network.target import Remote
 from aft.errors import InvalidRequest
 
@@ -68,7 +68,7 @@ class Connections:
         stream.settimeout(_left_s(until))
         # The sidecar may refuse a request before it has read the body. Its response then says why.
         with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-            headers = self._headers | dict(TRACE_HEADERS.get())
+            headers = self._headers | dict(REQUEST_HEADERS.get())
             connection.request("GET" if body is None else "POST", path, body, headers)
         stream.settimeout(_left_s(until))
         with connection.getresponse() as response:

@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError, Message
 
 from aft._isolation import Level
 from aft._lifetime import Lifetime
-from aft._network.service import TRACE_HEADERS, Refused, Started, Unanswered, commit_of
+from aft._network.service import REQUEST_HEADERS, Refused, Started, Unanswered, commit_of
 from aft._network.target import Remote
 from aft._requests import Item, Limits, Page, Scan
 from aft._wire import grpc_errors_pb2, v1_pb2
@@ -130,7 +130,7 @@ class GrpcService:
         call = self._open().unary_unary(f"/aft.v1.Aft/{name}")
         within_s = until - time.monotonic()
         try:
-            metadata = self._metadata + TRACE_HEADERS.get()
+            metadata = self._metadata + REQUEST_HEADERS.get()
             received = call(request.SerializeToString(), timeout=within_s, metadata=metadata)
             return reply.FromString(received)
         except grpc.RpcError as error:

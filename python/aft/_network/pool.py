@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from aft._effects import NeedsTransaction
 from aft._network.answers import answer
-from aft._network.service import TRACE_HEADERS, Refused, Service, Unanswered
+from aft._network.service import REQUEST_HEADERS, Refused, Service, Unanswered
 from aft._network.target import Remote
 from aft._per_process import PerProcess
 from aft._requests import Kind, Limits, Request
@@ -57,8 +57,9 @@ class NetworkPool:
     def ask(self, request: Request[R], within_s: float) -> R:
         """Send a request and wait for the answer."""
         until, this, is_sent = time.monotonic() + within_s, object(), False
-        traceparent, connected = request.traceparent, self._connected.get()
-        outer = TRACE_HEADERS.set((("traceparent", traceparent),) if traceparent else ())
+        connected = self._connected.get()
+        headers = {"traceparent": request.traceparent, "aft-branch": request.branch}
+        outer = REQUEST_HEADERS.set(tuple((name, str(text)) for name, text in headers.items() if text))
         try:
             connected.running.add(this)
             if self._is_closed:
@@ -80,7 +81,7 @@ class NetworkPool:
             error.is_restart = self._has_answered and time.monotonic() < until - _TIMER_SLACK_S
             raise error from None
         finally:
-            TRACE_HEADERS.reset(outer)
+            REQUEST_HEADERS.reset(outer)
             connected.running.discard(this)
             if self._is_closed:
                 self.close()

@@ -11,8 +11,8 @@ from aft._isolation import Level
 from aft._lifetime import Lifetime
 from aft._requests import Item, Limits, Page, Scan
 
-TRACE_HEADERS: ContextVar[tuple[tuple[str, str], ...]] = ContextVar("aft_trace_headers", default=())
-"""The headers that name the trace of the request in progress."""
+REQUEST_HEADERS: ContextVar[tuple[tuple[str, str], ...]] = ContextVar("aft_headers", default=())
+"""The headers that name the trace and the branch of the request in progress."""
 
 
 class Refused(Exception):

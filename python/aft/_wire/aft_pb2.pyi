@@ -161,14 +161,16 @@ class GraveBucket(_message.Message):
     def __init__(self, graves: _Optional[_Iterable[_Union[Grave, _Mapping]]] = ..., closed: bool = ...) -> None: ...
 
 class HeldWrite(_message.Message):
-    __slots__ = ["depth", "key", "visit"]
+    __slots__ = ["depth", "key", "put", "visit"]
     DEPTH_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
     VISIT_FIELD_NUMBER: _ClassVar[int]
     depth: int
     key: str
+    put: int
     visit: int
-    def __init__(self, key: _Optional[str] = ..., visit: _Optional[int] = ..., depth: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., visit: _Optional[int] = ..., depth: _Optional[int] = ..., put: _Optional[int] = ...) -> None: ...
 
 class KeyClaims(_message.Message):
     __slots__ = ["claims", "floor", "latest"]
@@ -326,20 +328,22 @@ class ReadVersion(_message.Message):
     def __init__(self, key: _Optional[str] = ..., commit: _Optional[int] = ..., foreignTimestamp: _Optional[int] = ..., foreignHash: _Optional[int] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ["limit", "prefix", "startAfter", "tid", "traceparent", "values"]
+    __slots__ = ["branch", "limit", "prefix", "startAfter", "tid", "traceparent", "values"]
+    BRANCH_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     STARTAFTER_FIELD_NUMBER: _ClassVar[int]
     TID_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
+    branch: int
     limit: int
     prefix: str
     startAfter: str
     tid: str
     traceparent: str
     values: bool
-    def __init__(self, tid: _Optional[str] = ..., prefix: _Optional[str] = ..., startAfter: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., traceparent: _Optional[str] = ...) -> None: ...
+    def __init__(self, tid: _Optional[str] = ..., prefix: _Optional[str] = ..., startAfter: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., traceparent: _Optional[str] = ..., branch: _Optional[int] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
     __slots__ = ["detail", "error", "keys", "next"]
@@ -442,7 +446,7 @@ class TransactionList(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
-    __slots__ = ["ageUs", "asOfNs", "commits", "depth", "error", "expiries", "firstSay", "fresh", "held", "id", "incarnation", "missing", "number", "readSet", "reads", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
+    __slots__ = ["ageUs", "appeared", "asOfNs", "commits", "depth", "error", "expiries", "firstSay", "fresh", "held", "id", "incarnation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
     class ReadSetEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -451,6 +455,7 @@ class TransactionRecord(_message.Message):
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     AGEUS_FIELD_NUMBER: _ClassVar[int]
+    APPEARED_FIELD_NUMBER: _ClassVar[int]
     ASOFNS_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
     DEPTH_FIELD_NUMBER: _ClassVar[int]
@@ -461,8 +466,10 @@ class TransactionRecord(_message.Message):
     HELD_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    LOSTUPDATE_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
+    OWNREADS_FIELD_NUMBER: _ClassVar[int]
     READSET_FIELD_NUMBER: _ClassVar[int]
     READS_FIELD_NUMBER: _ClassVar[int]
     REPLICAID_FIELD_NUMBER: _ClassVar[int]
@@ -474,6 +481,7 @@ class TransactionRecord(_message.Message):
     VISITED_FIELD_NUMBER: _ClassVar[int]
     WRITESET_FIELD_NUMBER: _ClassVar[int]
     ageUs: int
+    appeared: _containers.RepeatedScalarFieldContainer[str]
     asOfNs: int
     commits: _containers.RepeatedCompositeFieldContainer[TransactionRecord]
     depth: int
@@ -484,8 +492,10 @@ class TransactionRecord(_message.Message):
     held: _containers.RepeatedCompositeFieldContainer[HeldWrite]
     id: str
     incarnation: str
+    lostUpdate: str
     missing: _containers.RepeatedScalarFieldContainer[str]
     number: int
+    ownReads: _containers.RepeatedScalarFieldContainer[str]
     readSet: _containers.ScalarMap[str, str]
     reads: _containers.RepeatedCompositeFieldContainer[ReadVersion]
     replicaId: str
@@ -496,7 +506,7 @@ class TransactionRecord(_message.Message):
     timestamp: int
     visited: _containers.RepeatedCompositeFieldContainer[Visit]
     writeSet: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ...) -> None: ...
 
 class TransactionTag(_message.Message):
     __slots__ = ["address", "detail", "error", "id", "status", "token"]

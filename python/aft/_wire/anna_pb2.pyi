@@ -54,18 +54,20 @@ class KeyAddressResponse(_message.Message):
     def __init__(self, addresses: _Optional[_Iterable[_Union[KeyAddressResponse.KeyAddress, _Mapping]]] = ..., error: _Optional[_Union[AnnaError, str]] = ..., response_id: _Optional[str] = ...) -> None: ...
 
 class KeyRequest(_message.Message):
-    __slots__ = ["request_id", "response_address", "traceparent", "tuples", "type"]
+    __slots__ = ["branch", "request_id", "response_address", "traceparent", "tuples", "type"]
+    BRANCH_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     RESPONSE_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     TUPLES_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
+    branch: int
     request_id: str
     response_address: str
     traceparent: str
     tuples: _containers.RepeatedCompositeFieldContainer[KeyTuple]
     type: RequestType
-    def __init__(self, type: _Optional[_Union[RequestType, str]] = ..., tuples: _Optional[_Iterable[_Union[KeyTuple, _Mapping]]] = ..., response_address: _Optional[str] = ..., request_id: _Optional[str] = ..., traceparent: _Optional[str] = ...) -> None: ...
+    def __init__(self, type: _Optional[_Union[RequestType, str]] = ..., tuples: _Optional[_Iterable[_Union[KeyTuple, _Mapping]]] = ..., response_address: _Optional[str] = ..., request_id: _Optional[str] = ..., traceparent: _Optional[str] = ..., branch: _Optional[int] = ...) -> None: ...
 
 class KeyResponse(_message.Message):
     __slots__ = ["detail", "error", "limits", "response_id", "token", "tuples", "type"]

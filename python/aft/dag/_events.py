@@ -96,10 +96,13 @@ class Handler:
                 "arguments": str(arguments),
                 "tokens": list(texts),
                 "number": int(number),
+                **more,
             } if version == FORMAT and all(isinstance(text, str) for text in texts):
-                pass
+                branch = more.get("branch", 0)
             case _:
                 raise InvalidRequest(f"this is no event of aft.dag in format {FORMAT}")
+        if not isinstance(branch, int) or not 0 <= branch <= max(number, 0) < 1 << 63:
+            raise InvalidRequest("the branch of the event is not the number of a call")
         if name not in self._functions:
             raise InvalidRequest(
                 f"this worker does not serve the function {quoted(name)}: give the worker its module, "
@@ -108,7 +111,7 @@ class Handler:
         tokens = tokens_of_one_transaction(map(Token.parse, texts))
         match _unpacked(arguments):
             case [list(args), dict(kwargs)]:
-                return Task(self._functions[name], tuple(args), kwargs, tokens, number)
+                return Task(self._functions[name], tuple(args), kwargs, tokens, number, branch=branch)
         raise InvalidRequest("the arguments of the event are not a list and an object")
 
 
@@ -128,6 +131,7 @@ class ThreadedPlatform:
             "arguments": _packed([list(task.args), task.kwargs], f"the arguments of {task.name}"),
             "tokens": [str(token) for token in task.tokens],
             "number": task.number,
+            "branch": task.branch,
         }
         return self._threads.get().submit(self._reply_to, task, event)
 

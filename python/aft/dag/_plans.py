@@ -109,6 +109,8 @@ class _Call:
     children: list[_Call] = field(default_factory=list)
     #: Bit n is set if the call with the number n comes before this call.
     ancestors: int = 0
+    #: The number of the first call in this call's chain. 0 if no later call may continue the chain.
+    chain: int = 0
     value: Any = None
     #: The token of the branch; ``None`` until the function has ended.
     token: Token | None = None
@@ -150,6 +152,7 @@ class Schedule:
         arguments = _replaced((args, kwargs), lambda branch: branch)
         parents = _latest([*self._joined, *self._calls_in(arguments)])
         added = _Call(len(self._calls), function, arguments, parents, ancestors=_history(parents))
+        added.chain = _chain_after(parents) or added.number
         self._calls.append(added)
         for parent in parents:
             parent.children.append(added)
@@ -188,8 +191,8 @@ class Schedule:
         if any(parent.token is None for parent in reversed(waiting.parents)):
             return
         args, kwargs = _with_values(waiting.arguments)
-        tokens = _tokens_of(waiting.parents)
-        task = Task(waiting.function, args, kwargs, tokens, waiting.number, self._timeout_s)
+        tokens, number = _tokens_of(waiting.parents), waiting.number
+        task = Task(waiting.function, args, kwargs, tokens, number, self._timeout_s, waiting.chain)
         future = self._platform.start(task)
         self._running[waiting] = future, time.monotonic() + self._timeout_s
         future.add_done_callback(lambda _: self._ended.put(waiting))
@@ -235,6 +238,11 @@ class Schedule:
         raise UnjoinedBranch(why, self._id)
 
 
+def _chain_after(parents: list[_Call]) -> int:
+    """Give the chain that a new call continues, or 0. A chain neither forks nor joins."""
+    return parents[0].chain if len(parents) == 1 and not parents[0].children else 0
+
+
 def _history(calls: Iterable[_Call]) -> int:
     """Give the bits of the calls and of their ancestors."""
     return functools.reduce(operator.or_, (one.ancestors | 1 << one.number for one in calls), 0)
@@ -254,6 +262,7 @@ def _one_for_each_token(ended: list[_Call]) -> list[_Call]:
         first = kept.setdefault(one.token, one)
         if first is not one:
             first.ancestors |= _history([one])
+            first.chain = 0
     return list(kept.values())
 
 

@@ -64,6 +64,12 @@ class Task:
     timeout_s: float = 0.0
     """How long the plan waits for the reply, in seconds. Valid in the process of the plan."""
 
+    branch: int = 0
+    """The number of the first call in the chain of this call; 0 if the plan does not tell it.
+
+    A call may write what an earlier call of its chain has read, so the node takes both for one branch.
+    """
+
     @property
     def name(self) -> str:
         """The name of the function, with its module."""
@@ -114,6 +120,8 @@ class Task:
         failure: Exception | None = None
         try:
             with client.step(self.tokens) as txn:
+                attempt = txn._attempt.attempt_id
+                attempt.branch = self.branch or attempt.branch
                 # The plan aborts, and not this block. Otherwise a parallel function could report the
                 # abort first, and the plan would retry in place of raising the real error.
                 try:

@@ -12,6 +12,7 @@ from aft._wire import anna_pb2 as anna
 from aft.errors import InvalidRequest
 from aft.ids import checked_nonce, id_from_request, name_of_attempt, name_of_id, new_id
 from aft.testing import _refusals
+from aft.testing._branches import BranchReads
 from aft.testing._cluster import ClockEntry, Cluster, Conflict, View, Write
 from aft.testing._versions import NoFittingVersion, Range, Stored
 
@@ -34,6 +35,8 @@ class Node:
         self.versions = self.cluster.versions
         self.running = self.cluster.attempts.setdefault(address, {})
         self.outcomes = self.cluster.outcomes
+        #: By attempt id, then by branch.
+        self._branch_reads: dict[str, dict[int, BranchReads]] = {}
         self._serve: dict[Kind, Callable[[bytes], tuple[str, bytes]]] = {
             Kind.START: self._start,
             Kind.GET: self._get,
@@ -166,6 +169,7 @@ class Node:
             self.end(attempt or "")
             return _refused(request, anna.GET, tuples, anna.RETRY, "no version of a key fits")
         view.read_back.update(tuple_.key for tuple_ in tuples if tuple_.key in view.writes)
+        self._reads_of(attempt, request.branch).note_read(view, (tuple_.key for tuple_ in tuples))
         values |= self._written(view)
         response = anna.KeyResponse(type=anna.GET, response_id=request.request_id)
         for tuple_ in tuples:
@@ -195,9 +199,9 @@ class Node:
             error = anna.NO_ERROR if tuple_.lattice_type == anna.LWW else anna.LATTICE
             response.tuples.add(key=tuple_.key, lattice_type=anna.LWW, error=error)
             if error == anna.NO_ERROR:
-                view.writes[tuple_.key] = Write(
-                    view.hops, self.address, entry.puts, self._stored(tuple_)
-                )
+                write = Write(view.hops, self.address, entry.puts, self._stored(tuple_))
+                self._reads_of(attempt, request.branch).note_write(view, tuple_.key, write)
+                view.writes[tuple_.key] = write
         if attempt is None:
             self.versions.commit({key: write.stored for key, write in view.writes.items()})
         return request.response_address, response.SerializeToString()
@@ -231,6 +235,8 @@ class Node:
             return "", wire.ScanResponse(error=anna.RETRY, detail=why).SerializeToString()
         self._clock_entry(view).steps += 1
         view.reads.ranges.add(Range(request.prefix, request.startAfter, up_to, frozenset(view.writes)))
+        listed = Range(request.prefix, request.startAfter, up_to)
+        self._reads_of(request.tid, request.branch).note_listed(view, listed)
         response = wire.ScanResponse(next=up_to)
         for key, value in page.items():
             response.keys.add(key=key, value=value if request.values else b"")
@@ -251,6 +257,14 @@ class Node:
             if value is not None:
                 page[key] = value
         return page, ""
+
+    def _reads_of(self, attempt: str | None, branch: int) -> BranchReads:
+        """Give what a branch has read. Nothing is kept for a request that names no branch."""
+        if not attempt or not branch:
+            return BranchReads()
+        for ended in self._branch_reads.keys() - self.running.keys():
+            del self._branch_reads[ended]
+        return self._branch_reads.setdefault(attempt, {}).setdefault(branch, BranchReads())
 
     def _new_view(self) -> View:
         return View(self.cluster.now_ms())

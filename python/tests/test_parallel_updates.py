@@ -1,0 +1,96 @@
+"""Parallel functions on one node update the same key: each update counts, or the transaction fails."""
+
+import threading
+
+import pytest
+
+import aft
+from aft import dag
+
+READS = {
+    "get": lambda txn: int(txn.get("stock")),
+    "scan": lambda txn: int(dict(txn.items("stock"))["stock"]),
+}
+
+
+@pytest.fixture
+def client(world):
+    world.client.put("stock", b"10")
+    return world.client
+
+
+def in_thread(function):
+    """Keep a step out of the blocks that are open in this thread."""
+    results = []
+    thread = threading.Thread(target=lambda: results.append(function()))
+    thread.start()
+    thread.join()
+    return results[0]
+
+
+def take_one(client, token):
+    with client.step(token) as txn:
+        txn.put("stock", b"%d" % (READS["get"](txn) - 1))
+    return txn.token
+
+
+@pytest.mark.parametrize("read", READS)
+def test_interleaved_steps_fail_unless_they_are_read_atomic(client, read):
+    def interleave(isolation):
+        with client.step(isolation=isolation) as first:
+            pass
+        with client.step(first.token) as slow:
+            stock = READS[read](slow)
+            quick = in_thread(lambda: take_one(client, first.token))
+            slow.put("stock", b"%d" % (stock - 1))
+        with client.join([slow.token, quick]):
+            pass
+
+    for isolation in ("update-atomic", "serializable"):
+        with pytest.raises(aft.Conflict, match=r"parallel.*stock"):
+            interleave(isolation)
+    assert client.get("stock") == b"10"
+    interleave("read-atomic")
+    assert client.get("stock") == b"9"
+
+
+def test_steps_that_do_not_overlap_both_count(client):
+    with client.step(isolation="serializable") as first:
+        READS["get"](first)
+    with client.join([take_one(client, first.token), take_one(client, first.token)]):
+        pass
+    assert client.get("stock") == b"8"
+
+
+@dag.function
+def read(txn):
+    return READS["get"](txn)
+
+
+@dag.function
+def write(txn, stock, *_after):
+    txn.put("stock", b"%d" % (stock - 1))
+
+
+@dag.function
+def take(txn, *_after):
+    write(txn, read(txn))
+
+
+def test_parallel_chains_that_read_in_one_call_and_write_in_the_next_fail(client):
+    def plan():
+        stocks = [dag.call(read), dag.call(read)]
+        return [dag.call(write, stock) for stock in stocks]
+
+    with pytest.raises(aft.Conflict, match=r"parallel.*stock"):
+        dag.run(plan, client=client, on=dag.Local(client), isolation="update-atomic", retries=0)
+    assert client.get("stock") == b"10"
+
+
+def test_a_call_behind_a_join_may_update_what_the_other_branch_has_updated(client):
+    def plan():
+        dag.gather(dag.call(read), dag.call(take))
+        return dag.call(take)
+
+    dag.run(plan, client=client, on=dag.Local(client), isolation="serializable", retries=0)
+    assert client.get("stock") == b"8"
