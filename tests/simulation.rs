@@ -462,6 +462,18 @@ fn a_cycle_of_unguarded_commits_is_caught() {
 }
 
 #[test]
+fn a_second_read_that_replaces_a_missing_key_is_caught_within_50_seeds() {
+    let options = Options { flaw: Some(Flaw::ForgetsMissing), ..Options::default() };
+    assert_caught_within(50, "guarded commits", &options);
+    assert_caught_within(50, "serializable", &options);
+}
+
+#[test]
+fn an_update_that_a_parallel_branch_overwrites_is_caught() {
+    assert_flaw_is_caught(Flaw::UnguardedBranches, "branches lose no update");
+}
+
+#[test]
 fn a_key_that_is_missing_in_a_listing_is_caught() {
     let options = Options { flaw: Some(Flaw::Cursory), ..Options::default() };
     assert_caught("what a node told of is read there", &options);
@@ -615,8 +627,12 @@ fn assert_haste_is_caught(flaw: Flaw) {
 }
 
 fn assert_caught(promise: &str, options: &Options) {
+    assert_caught_within(CANARY_SEEDS, promise, options);
+}
+
+fn assert_caught_within(seeds: u64, promise: &str, options: &Options) {
     let caught = |seed| {
         aft_sim::run(seed, options).violations.iter().any(|broken| broken.promise == promise)
     };
-    assert!((0..CANARY_SEEDS).any(caught), "not caught in {CANARY_SEEDS} seeds: {promise}");
+    assert!((0..seeds).any(caught), "not caught in {seeds} seeds: {promise}");
 }

@@ -1,12 +1,13 @@
-//! Flaws in the grace period: garbage is deleted without waiting for the transactions that need it.
+//! Flaws that change what nodes are told: the messages about grace periods, lost gossip, and the requests of clients.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Flaw;
+use super::history::OperationKind;
 use super::world::{SimEvent, World};
-use aft_core::AttemptId;
-use aft_node::{ClientReply, Effect, GossipBatch, GraceReply, Origin, PeerMessage};
+use aft_core::{AttemptId, Key};
+use aft_node::{ClientReply, Effect, GossipBatch, GraceReply, Isolation, Origin, PeerMessage};
 
 /// Interval between two messages in the name of a dead node.
 const HAUNTS_EACH: Duration = Duration::from_secs(1);
@@ -75,6 +76,33 @@ impl World<'_> {
             }
             PeerMessage::GraceReply(_) if self.options.flaw == Some(Flaw::Hoarding) => None,
             _ => Some(message),
+        }
+    }
+
+    /// Whether the flaw answers this read outside of its transaction. The client is shown that the key is missing, and the node
+    /// keeps only the client's second read of the key.
+    pub(super) fn forgets_missing(&self, attempt_index: usize, key: &Key) -> bool {
+        self.options.flaw == Some(Flaw::ForgetsMissing)
+            && self.history.attempts[attempt_index].operations.is_empty()
+            && !self.newest.contains_key(key)
+    }
+
+    /// The level that the node is told for a commit at which the client asks for `level`.
+    pub(super) fn spoil_level(&self, attempt_index: usize, level: Isolation) -> Isolation {
+        let mut operations = self.history.attempts[attempt_index].operations.iter();
+        let spoils = self.options.flaw == Some(Flaw::UnguardedBranches)
+            && operations.any(|operation| matches!(operation.what, OperationKind::Continue { .. }));
+        if spoils { Isolation::ReadAtomic } else { level }
+    }
+
+    /// The network has lost a message. With the flaw `Deaf`, a batch of gossip arrives without its commits.
+    pub(super) fn spoil_loss(&mut self, to: usize, message: PeerMessage) {
+        if self.options.flaw == Some(Flaw::Deaf)
+            && let PeerMessage::Commits(mut batch) = message
+        {
+            self.report.counts.note("network: lost gossip counts as heard");
+            batch.commits.clear();
+            self.deliver(to, PeerMessage::Commits(batch));
         }
     }
 

@@ -1,6 +1,7 @@
 //! The history of a run, as the judge needs it: what clients did and saw, and what the store holds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,6 +70,8 @@ pub struct ReportedCommit {
 pub struct Operation {
     /// The node that the request was sent to.
     pub site: usize,
+    /// The run of a DAG's function that made the request. `None` for other clients.
+    pub function: Option<usize>,
     /// Time of the request.
     pub asked: LogicalTime,
     /// Time of the answer. `None` if the operation was not carried out, or no answer came.
@@ -86,6 +89,8 @@ pub enum OperationKind {
     Read {
         /// Each key with its value. The value is `None` if the key was missing, or if no answer came.
         seen: Vec<(Key, Option<Value>)>,
+        /// What the answer showed of each key, except of the keys that the attempt itself had written.
+        observations: Vec<Observation>,
         /// Time of the answer.
         at: Duration,
         /// Whether the request listed keys. Then the attempt also read what is stored under its own writes.
@@ -108,6 +113,24 @@ pub enum OperationKind {
         /// What the commit must guarantee.
         isolation: Isolation,
     },
+}
+
+/// What a get or a scan showed of one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observation {
+    /// The key.
+    pub key: Key,
+    /// The value in the answer. `None` if the key was missing, deleted or expired, or if a scan passed over the key.
+    pub value: Option<Value>,
+}
+
+impl fmt::Display for Observation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.value {
+            Some(value) => write!(f, "{} as {value}", self.key),
+            None => write!(f, "{} as missing", self.key),
+        }
+    }
 }
 
 /// A verdict that a client received, with the time.

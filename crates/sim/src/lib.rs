@@ -20,10 +20,12 @@
 //! - Messages between nodes are lost, late, overtaken or repeated. Nodes are cut off from each other.
 //! - A message announces a commit that does not exist.
 //! - Clients leave and return too late. They retry after the outcome was forgotten.
+//! - Transactions read keys and ranges twice while rivals write them. Parallel branches update one key.
 //! - Several clients use one transaction id at the same time, on one node or on several.
 //! - Functions of a transaction die, run twice, or write on a node that the transaction has left.
 //! - Other programs write past the sidecar.
 //! - Many requests come at once.
+//! - All clients pause until deleted keys have left nodes and store.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod backend;
@@ -36,6 +38,7 @@ mod disturb;
 mod failover;
 mod fault_profile;
 mod flawed;
+mod forgetting;
 pub mod history;
 pub mod judge;
 mod manager;
@@ -183,12 +186,28 @@ pub enum Flaw {
     Unsynced,
     /// On PostgreSQL, readers of the log do not remember which transactions were running.
     Sequential,
+    /// On PostgreSQL, readers of the log pass transaction numbers that the server gives again after a crash.
+    TrustsUnwrittenNumbers,
+    /// On PostgreSQL, the server does not report a canceled wait for its synchronous standby.
+    HidesCanceledWait,
+    /// On PostgreSQL, outcomes and latest versions are read without a wait for the synchronous standby.
+    ReadsWithoutStandby,
+    /// On PostgreSQL, the log is read without a wait for the synchronous standby.
+    FollowsWithoutStandby,
     /// The store does not check the guards of commits.
     Unguarded,
     /// The store forgets the last key of each listing.
     Cursory,
     /// The store forgets deletions before it has deleted the older values.
     Nostalgic,
+    /// The store names an older commit as the latest version of a deleted key that has left the store.
+    StaleLatestVersion,
+    /// A transaction forgets that a key was missing when it reads the key again.
+    ForgetsMissing,
+    /// A transaction that ran on several nodes commits without its isolation level.
+    UnguardedBranches,
+    /// Gossip that is lost arrives without its commits, and so counts as heard.
+    Deaf,
 }
 
 /// The kinds of stores in a simulation.
@@ -289,6 +308,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
     let consistency = || canary::consistency(options.flaw);
     let (history, mut report) = world::World::new(seed, options, &consistency).run();
     report.violations.extend(judge::judge(&history));
+    judge::count_rereads(&history, &mut report.counts);
     report.commits = history.landed.len();
     report.attempts = history.attempts.len();
     report.reads = history.reads();

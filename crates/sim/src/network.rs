@@ -33,7 +33,7 @@ impl World<'_> {
             if is_cut || self.rng.f64() < self.faults.lose_message {
                 let kind = if is_cut { "network: cut off" } else { "network: message lost" };
                 self.report.counts.note(kind);
-                return;
+                return self.spoil_loss(to, message);
             }
             if self.rng.f64() < self.faults.repeat_message {
                 self.report.counts.note("network: message repeated");

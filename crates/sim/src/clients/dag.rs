@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::rereads::{Step, Target};
 use super::session::Session;
 use super::{Actor, Outstanding, PendingRequest, RequestResult, note_asked};
 use crate::history::OperationKind;
@@ -28,6 +29,8 @@ pub(super) struct Dag {
     /// Index of the attempt in the history.
     attempt_index: Option<usize>,
     functions: Vec<Function>,
+    /// The key that all functions read and write, if they follow a script.
+    target: Option<Target>,
     /// A function that has to run again, or that the client gives up.
     failed: Option<usize>,
     state: DagState,
@@ -74,6 +77,7 @@ enum Todo {
     Continue(usize),
     Get,
     Put,
+    Script(Step),
 }
 
 impl Dag {
@@ -136,8 +140,10 @@ impl Dag {
             let site = world.any_site();
             functions.push(Function { site, parents, is_done: false, run: None });
         }
+        let target = world.draw_target(attempt_index);
         let dag = &mut world.clients.dags[me];
         dag.attempt_index = Some(attempt_index);
+        dag.target = target;
         dag.functions = functions;
         dag.failed = None;
         dag.state = DagState::Running;
@@ -233,7 +239,13 @@ impl FunctionRun {
         world.rng.shuffle(&mut upstream);
         let mut todo: VecDeque<_> =
             upstream.into_iter().filter(|from| *from != site).map(Todo::Continue).collect();
-        for _ in 0..world.rng.usize(1..=3) {
+        let mut random_steps = world.rng.usize(1..=3);
+        if let Some(target) = world.clients.dags[dag].target {
+            todo.extend(world.script_of_function(target).map(Todo::Script));
+            // Further keys would make most of these transactions fail for other reasons.
+            random_steps /= 3;
+        }
+        for _ in 0..random_steps {
             todo.push_back(if world.rng.u32(0..100) < 55 { Todo::Get } else { Todo::Put });
         }
         let me = Self::spawn(world, dag, Some(function), attempt_index, site, todo);
@@ -291,6 +303,7 @@ impl FunctionRun {
                 world.ask_get(actor, site, attempt_index, Some(id), keys);
             }
             Some(Todo::Put) => world.ask_put(actor, site, attempt_index, Some(id)),
+            Some(Todo::Script(step)) => world.follow_script(actor, site, attempt_index, id, step),
             None => Self::end(world, me),
         }
     }

@@ -10,6 +10,7 @@
 mod dag;
 mod one_shot;
 mod requests;
+mod rereads;
 mod session;
 mod single;
 
@@ -25,12 +26,12 @@ use self::session::Session;
 use self::single::Client;
 use super::Options;
 use super::history::{
-    Attempt, DurableCommit, Floor, History, OWN_DELETION, Operation, OperationKind, Refused,
-    ReportedCommit, ReportedVerdict, Value, Verdict, is_deletion,
+    Attempt, DurableCommit, Floor, History, OWN_DELETION, Observation, Operation, OperationKind,
+    Refused, ReportedCommit, ReportedVerdict, Value, Verdict, is_deletion,
 };
 use super::world::{SimEvent, World, decode};
 use aft_core::{AttemptId, Key, KeyRange, TransactionId};
-use aft_node::{ClientReply, ReadValue, Refusal, RequestId, SessionToken, ValueSource};
+use aft_node::{Branch, ClientReply, ReadValue, Refusal, RequestId, SessionToken, ValueSource};
 
 /// Time after which a client stops waiting for an answer.
 const PATIENCE: Duration = Duration::from_secs(12);
@@ -61,6 +62,8 @@ pub(super) struct Clients {
     waiting: BTreeMap<RequestId, (Actor, PendingRequest)>,
     stopped: bool,
     named: usize,
+    /// Number of the newest room of the [scripts](rereads).
+    rooms: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -138,6 +141,7 @@ impl Clients {
             waiting: BTreeMap::new(),
             stopped: false,
             named: 0,
+            rooms: 0,
         }
     }
 
@@ -148,6 +152,14 @@ impl Clients {
 
     pub(super) fn are_stopped(&self) -> bool {
         self.stopped
+    }
+
+    /// The branch that a request names. Each run of a DAG's function is a branch.
+    pub(super) fn branch_of(&self, request_id: RequestId) -> Option<Branch> {
+        match self.waiting.get(&request_id)? {
+            (Actor::FunctionRun(run), _) => Some(Branch(*run as u64)),
+            _ => None,
+        }
     }
 
     /// A transaction id that other clients may use, too. Some of these ids look like an attempt id of the
@@ -334,7 +346,10 @@ fn write_down(
             note_refused(world, attempt_index, operation, key);
             RequestResult::Over
         }
-        (PendingRequest::Put { attempt_index, operation }, ClientReply::Written(results)) => {
+        (
+            PendingRequest::Put { attempt_index, operation },
+            ClientReply::Written(results) | ClientReply::Autocommitted { results, .. },
+        ) => {
             if !results.iter().all(Result::is_ok) {
                 return RequestResult::Unclear;
             }
@@ -398,7 +413,8 @@ fn note_asked(
     what: OperationKind,
 ) -> usize {
     let asked = world.moment();
-    let operation = Operation { site, asked, done: None, is_abandoned: false, what };
+    let operation =
+        Operation { site, function: None, asked, done: None, is_abandoned: false, what };
     note(world, actor, attempt_index, operation)
 }
 
@@ -415,6 +431,7 @@ fn note(
     if let Actor::FunctionRun(me) = actor {
         let run = &mut world.clients.runs[me];
         run.operations.push(number);
+        operation.function = Some(me);
         operation.is_abandoned = run.is_abandoned;
     }
     attempt.operations.push(operation);
@@ -447,10 +464,16 @@ fn note_reads(world: &mut World<'_>, attempt_index: usize, operation: usize, val
     }
     let attempt = world.history.attempts.get_mut(attempt_index);
     let operation = attempt.and_then(|attempt| attempt.operations.get_mut(operation));
-    if let Some(OperationKind::Read { seen, at, .. }) =
+    if let Some(OperationKind::Read { seen, observations, at, .. }) =
         operation.map(|operation| &mut operation.what)
     {
         *at = now;
+        let shown =
+            seen.iter().zip(values).filter(|(_, read)| read.source != ValueSource::OwnWrite);
+        observations.extend(shown.map(|((key, _), read)| Observation {
+            key: key.clone(),
+            value: read.value.as_deref().and_then(decode),
+        }));
         for ((_, value), read) in seen.iter_mut().zip(numbers) {
             *value = read;
         }
@@ -480,12 +503,11 @@ fn note_listed(
     range: KeyRange,
     listed: Vec<(Key, ReadValue)>,
 ) {
-    let all = (0..world.options.keys).map(super::world::key).filter(|key| range.contains(key));
     let read = |key: &Key| {
         let found = listed.iter().find(|(of, _)| of == key).map(|(_, read)| read.clone());
         found.unwrap_or(ReadValue { value: None, source: ValueSource::Nothing })
     };
-    let keys: Vec<_> = all.collect();
+    let keys = world.keys_in(&range);
     let values: Vec<_> = keys.iter().map(read).collect();
     let attempt = world.history.attempts.get_mut(attempt_index);
     let operation_asked = attempt.and_then(|attempt| attempt.operations.get_mut(operation));

@@ -2,11 +2,25 @@
 
 use std::time::Duration;
 
+use super::rereads::ORDINARY;
 use super::{Actor, Expectations, Outstanding, PATIENCE, PendingRequest, note_asked, record};
 use crate::history::{Floor, OperationKind, Value, deletion, is_deletion};
 use crate::world::{SimEvent, World, encode};
 use aft_core::{AttemptId, Key, KeyRange, TransactionId};
 use aft_node::{Event, Isolation, Lifetime, NewValue, RequestId};
+
+/// The level at which an attempt commits, if the store has isolation levels.
+pub(super) fn level_of(attempt_index: usize) -> Isolation {
+    match attempt_index % 4 {
+        0 | 1 => Isolation::ReadAtomic,
+        2 => Isolation::UpdateAtomic,
+        _ => Isolation::Serializable,
+    }
+}
+
+fn unanswered_read(seen: Vec<(Key, Option<Value>)>, is_listing: bool) -> OperationKind {
+    OperationKind::Read { seen, observations: Vec::new(), at: Duration::ZERO, is_listing }
+}
 
 impl World<'_> {
     pub(super) fn wait(
@@ -56,8 +70,7 @@ impl World<'_> {
         keys: Vec<Key>,
     ) {
         let seen = keys.iter().map(|key| (key.clone(), None)).collect();
-        let what = OperationKind::Read { seen, at: Duration::ZERO, is_listing: false };
-        let operation = note_asked(self, actor, attempt_index, site, what);
+        let operation = note_asked(self, actor, attempt_index, site, unanswered_read(seen, false));
         let request_id = self.request(site, |request_id| Event::Get { request_id, txn, keys });
         self.wait(actor, site, request_id, PendingRequest::Get { attempt_index, operation });
     }
@@ -70,7 +83,18 @@ impl World<'_> {
         txn: Option<AttemptId>,
     ) {
         let count = self.rng.usize(1..=3);
-        let writes: Vec<(Key, Value)> = (0..count).map(|_| self.any_write()).collect();
+        let writes = (0..count).map(|_| self.any_write()).collect();
+        self.ask_writes(actor, site, attempt_index, txn, writes);
+    }
+
+    pub(super) fn ask_writes(
+        &mut self,
+        actor: Actor,
+        site: usize,
+        attempt_index: usize,
+        txn: Option<AttemptId>,
+        writes: Vec<(Key, Value)>,
+    ) {
         let sent = writes.iter().map(|(key, value)| (key.clone(), self.sent(*value))).collect();
         let operation =
             note_asked(self, actor, attempt_index, site, OperationKind::Write { writes });
@@ -90,6 +114,7 @@ impl World<'_> {
         let addresses = named.iter().map(|named| self.address(*named)).collect();
         let isolation = self.isolation_of(attempt_index);
         note_asked(self, actor, attempt_index, site, OperationKind::Commit { named, isolation });
+        let isolation = self.spoil_level(attempt_index, isolation);
         let request_id = self.request(site, |request_id| Event::Commit {
             request_id,
             txn,
@@ -104,11 +129,7 @@ impl World<'_> {
         if self.sites.iter().all(|site| !site.guards) {
             return Isolation::ReadAtomic;
         }
-        let isolation = match attempt_index % 4 {
-            0 | 1 => Isolation::ReadAtomic,
-            2 => Isolation::UpdateAtomic,
-            _ => Isolation::Serializable,
-        };
+        let isolation = level_of(attempt_index);
         self.report.counts.note(match isolation {
             Isolation::ReadAtomic => "client: commits read-atomic",
             Isolation::UpdateAtomic => "client: commits update-atomic",
@@ -125,11 +146,23 @@ impl World<'_> {
         attempt_index: usize,
         txn: Option<AttemptId>,
     ) {
-        let what = OperationKind::Read { seen: Vec::new(), at: Duration::ZERO, is_listing: true };
-        let operation = note_asked(self, actor, attempt_index, site, what);
         let after = self.rng.bool().then(|| self.any_key());
-        let range = KeyRange { prefix: "k".to_owned(), after, up_to: None };
+        let range = KeyRange { prefix: ORDINARY.to_owned(), after, up_to: None };
         let keys_max = self.rng.usize(1..8);
+        self.ask_range(actor, site, attempt_index, txn, range, keys_max);
+    }
+
+    pub(super) fn ask_range(
+        &mut self,
+        actor: Actor,
+        site: usize,
+        attempt_index: usize,
+        txn: Option<AttemptId>,
+        range: KeyRange,
+        keys_max: usize,
+    ) {
+        let what = unanswered_read(Vec::new(), true);
+        let operation = note_asked(self, actor, attempt_index, site, what);
         let asked = range.clone();
         let request_id = self.request(site, |request_id| Event::Scan {
             request_id,
@@ -158,9 +191,14 @@ impl World<'_> {
         self.wait(actor, site, request_id, PendingRequest::Outcome { attempt_index, site });
     }
 
+    fn any_write(&mut self) -> (Key, Value) {
+        let key = self.any_key();
+        self.write_of(key)
+    }
+
     /// A write of a key. Every fifth write deletes its key.
-    pub(super) fn any_write(&mut self) -> (Key, Value) {
-        let (key, value) = (self.any_key(), self.new_value());
+    pub(super) fn write_of(&mut self, key: Key) -> (Key, Value) {
+        let value = self.new_value();
         let deletes = self.rng.u32(0..5) == 0;
         (key, if deletes { deletion(value) } else { value })
     }

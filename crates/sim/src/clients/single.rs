@@ -1,7 +1,9 @@
 //! Clients that stay on one node with each transaction, and may change the node between two transactions.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::rereads::Step;
 use super::session::Session;
 use super::{Actor, Outstanding, RequestResult, record};
 use crate::world::{SimEvent, World};
@@ -16,6 +18,8 @@ pub(super) struct Client {
     /// Index in the history of the attempt that the client works on.
     attempt: Option<usize>,
     state: ClientState,
+    /// The remaining steps, if the attempt begins with a script.
+    script: Option<VecDeque<Step>>,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +40,7 @@ impl Client {
             site,
             attempt: None,
             state: ClientState::Working,
+            script: None,
         }
     }
 
@@ -78,6 +83,9 @@ impl Client {
         let actor = Actor::Client(me);
         let dice = world.rng.u32(0..100);
         match state {
+            ClientState::Working if world.clients.clients[me].script.is_some() => {
+                Self::follow_script(world, me, attempt_index, id);
+            }
             ClientState::Working => match dice {
                 0..8 => {
                     world.ask_scan(actor, site, attempt_index, Some(id));
@@ -102,6 +110,21 @@ impl Client {
             ClientState::InDoubt if dice < 92 => Self::retry(world, me, &id),
             ClientState::Over if dice < 30 => Self::retry(world, me, &id),
             ClientState::InDoubt | ClientState::Over => Self::leave(world, me),
+        }
+    }
+
+    /// Takes the next step of the script. After the last step, the client mostly commits.
+    fn follow_script(world: &mut World<'_>, me: usize, attempt_index: usize, id: AttemptId) {
+        let client = &mut world.clients.clients[me];
+        let site = client.site;
+        if let Some(step) = client.script.as_mut().and_then(VecDeque::pop_front) {
+            return world.follow_script(Actor::Client(me), site, attempt_index, id, step);
+        }
+        client.script = None;
+        if world.rng.u32(0..100) < 75 {
+            Self::ask_commit(world, me, attempt_index, id);
+        } else {
+            Self::go_on(world, me, attempt_index);
         }
     }
 
@@ -138,6 +161,8 @@ impl Client {
             RequestResult::Started(attempt_index) => {
                 client.attempt = Some(attempt_index);
                 client.state = ClientState::Working;
+                let target = world.draw_target(attempt_index);
+                world.clients.clients[me].script = target.map(|target| world.script(target));
             }
             RequestResult::NotStarted => client.attempt = None,
             RequestResult::Over => client.state = ClientState::Over,

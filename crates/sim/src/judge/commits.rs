@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::depth::outranking;
-use super::reads::{Known, is_missing, is_surely_before, may_have_ended, sure_writes, value_of};
+use super::reads::{is_surely_before, sure_writes, value_of};
 use super::view::{Certainty, View};
 use super::{Judge, Seen, name};
 use crate::history::{Attempt, DurableCommit, LogicalTime, Operation, OperationKind, Value};
-use aft_core::{Key, Version};
+use aft_core::Key;
 use aft_node::Isolation;
 
 /// One possible way in which a commit came about.
@@ -25,58 +25,51 @@ type Broken = (&'static str, String);
 
 impl<'a> Judge<'a> {
     pub(super) fn commit(&mut self, attempt: &'a Attempt) {
-        let Some(landed) = self.commit_of(attempt) else {
-            return self.read_only(attempt);
-        };
+        let Some(landed) = self.commit_of(attempt) else { return };
         if attempt.id.is_none() {
             return self.lone_write(attempt, landed);
         }
         // The last candidate knows the most branches. So its fault is the most telling one.
-        let mut last = None;
+        let mut last = ("all or nothing", format!("{} committed without a request", name(attempt)));
         for candidate in candidates(attempt) {
-            let broken = self.fits(attempt, landed, &candidate);
-            let fits = broken.is_none();
-            last = Some((candidate, broken));
-            if fits {
-                break;
+            let broken = self.committed_writes(attempt, landed, &candidate);
+            match broken.or_else(|| self.committed_reads(attempt, landed, &candidate)) {
+                Some(broken) => last = broken,
+                None => return,
             }
         }
-        match last {
-            Some((candidate, broken)) => self.conclude(attempt, &candidate, broken),
-            None => self
-                .broken("all or nothing", format!("{} committed without a request", name(attempt))),
-        }
+        self.broken(last.0, last.1);
     }
 
-    /// Notes the reads of a committed attempt for the search for cycles, and the promise that the commit breaks.
-    fn conclude(&mut self, attempt: &'a Attempt, candidate: &Candidate, broken: Option<Broken>) {
-        if let Some(id) = &attempt.id {
-            let known = self.known(attempt, &candidate.sure, &candidate.possible);
-            self.note_dependencies(id, isolation_of(attempt), &known);
-        }
-        if let Some((promise, what)) = broken {
-            self.broken(promise, what);
-        }
-    }
-
-    /// Checks the isolation of a committed attempt without writes. Its place is the newest version that it read.
-    fn read_only(&mut self, attempt: &'a Attempt) {
-        if !attempt.id.as_ref().is_some_and(|id| self.history.empty.contains(id)) {
-            return;
-        }
-        let mut last = None;
-        for candidate in candidates(attempt) {
-            let known = self.known(attempt, &candidate.sure, &candidate.possible);
-            let read = known.values().flatten().filter_map(|(_, seen)| seen.version());
-            let Some(place) = read.max().cloned() else { return };
-            match self.isolation(attempt, |_| false, |version| *version <= place, &known) {
-                None => return self.conclude(attempt, &candidate, None),
-                broken => last = Some((candidate, broken)),
-            }
-        }
-        if let Some((candidate, broken)) = last {
-            self.conclude(attempt, &candidate, broken);
-        }
+    /// The operations that are a part of the attempt's commit, in whichever way the commit came about. `landed` is `None` for
+    /// a commit without writes.
+    pub(super) fn committed_operations(
+        &self,
+        attempt: &'a Attempt,
+        landed: Option<&'a DurableCommit>,
+        level: Isolation,
+    ) -> Vec<&'a Operation> {
+        let is_write =
+            |operation: &Operation| matches!(operation.what, OperationKind::Write { .. });
+        let explains_writes = |candidate: &Candidate| match landed {
+            Some(landed) => self.committed_writes(attempt, landed, candidate).is_none(),
+            None => !attempt.operations.iter().any(|o| is_write(o) && candidate.sure.knows(o)),
+        };
+        let candidates: Vec<_> = candidates(attempt).filter(explains_writes).collect();
+        // A guarded commit also answers for what a function read on a node after the transaction had left that node.
+        let is_late_read = |candidate: &Candidate, operation: &Operation| {
+            level > Isolation::ReadAtomic
+                && !is_write(operation)
+                && !operation.is_abandoned
+                && operation.done.is_some_and(|done| done < candidate.asked)
+                && candidate.sure.has_visited(operation.site)
+        };
+        let is_part = |operation: &&Operation| {
+            let has_it =
+                |one: &Candidate| one.sure.knows(operation) || is_late_read(one, operation);
+            !candidates.is_empty() && candidates.iter().all(has_it)
+        };
+        attempt.operations.iter().filter(is_part).collect()
     }
 
     fn lone_write(&mut self, attempt: &Attempt, landed: &DurableCommit) {
@@ -94,8 +87,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// The promise that the commit breaks if it came about in this way.
-    fn fits(
+    /// The promise that the commit's writes break if the commit came about in this way.
+    fn committed_writes(
         &self,
         attempt: &'a Attempt,
         landed: &'a DurableCommit,
@@ -137,7 +130,6 @@ impl<'a> Judge<'a> {
             }
         }
         self.late_writes(attempt, candidate, &sites)
-            .or_else(|| self.committed_reads(attempt, landed, candidate))
     }
 
     /// A write must not be lost because the transaction had left the write's node before.
@@ -167,13 +159,6 @@ impl<'a> Judge<'a> {
         candidate: &Candidate,
     ) -> Option<Broken> {
         let known = self.known(attempt, &candidate.sure, &candidate.possible);
-        let (is_written, is_before) = (
-            |key: &Key| landed.commit.written(key).is_some(),
-            |version: &Version| *version < landed.commit.version,
-        );
-        if let Some(broken) = self.isolation(attempt, is_written, is_before, &known) {
-            return Some(broken);
-        }
         if let Some(what) = self.fracture(&known, true) {
             return Some(("no fractured reads", format!("{} read {what}", name(attempt))));
         }
@@ -184,54 +169,6 @@ impl<'a> Judge<'a> {
         if newest.is_some_and(|newest| newest.timestamp >= landed.commit.version.timestamp) {
             let what = format!("{} is not newer than what it read", name(attempt));
             return Some(("committed means newer", what));
-        }
-        None
-    }
-
-    /// Checks a guarded commit: no version of a checked key lies between the version that the attempt read and its own place.
-    /// This holds for commits of every level, whenever they took effect.
-    fn isolation(
-        &self,
-        attempt: &Attempt,
-        is_written: impl Fn(&Key) -> bool,
-        is_before_place: impl Fn(&Version) -> bool,
-        known: &Known<'a>,
-    ) -> Option<Broken> {
-        let isolation = isolation_of(attempt);
-        let is_checked = |key: &Key| match isolation {
-            Isolation::ReadAtomic => false,
-            Isolation::UpdateAtomic => is_written(key),
-            Isolation::Serializable => true,
-        };
-        for (key, seen) in known.iter().filter(|(key, _)| is_checked(key)) {
-            let Some((_, seen)) = seen.first() else { continue };
-            let of_key = self.history.landed.iter().filter(|l| l.commit.written(key).is_some());
-            let lies_between = |other: &&DurableCommit| {
-                let version = &other.commit.version;
-                Some(version) > seen.version() && is_before_place(version)
-            };
-            let newest = of_key.filter(lies_between).max_by_key(|landed| &landed.commit.version);
-            // A deletion leaves a missing key as it was.
-            let was_missing = match seen {
-                Seen::Committed(read) => may_have_ended(read, key),
-                seen => is_missing(seen),
-            };
-            // The store may have forgotten a deletion before the clock was set back and the read version was written.
-            let was_forgotten = |other: &DurableCommit| match seen {
-                Seen::Committed(read) => other.at < read.at,
-                _ => false,
-            };
-            let newest = newest.filter(|other| {
-                !(may_have_ended(other, key) && (was_missing || was_forgotten(other)))
-            });
-            if let Some(other) = newest {
-                let (name, at) = (name(attempt), other.at);
-                let other = Seen::Committed(other);
-                let what = format!(
-                    "{name} ({isolation:?}) read {key} as {seen}, but not {other}, durable at {at:?}"
-                );
-                return Some(("guarded commits", what));
-            }
         }
         None
     }
@@ -252,15 +189,6 @@ impl<'a> Judge<'a> {
             })
             .map(|(landed, _)| *landed)
     }
-}
-
-/// The strongest level that a commit request of the attempt has asked for.
-fn isolation_of(attempt: &Attempt) -> Isolation {
-    let asked = attempt.operations.iter().filter_map(|operation| match operation.what {
-        OperationKind::Commit { isolation, .. } => Some(isolation),
-        _ => None,
-    });
-    asked.max().unwrap_or_default()
 }
 
 fn stored(landed: &DurableCommit) -> BTreeMap<&Key, Value> {

@@ -119,6 +119,7 @@ mod tests {
         let key = Key::parse("k").unwrap();
         let operations = (1..).zip(steps).map(|(number, (site, step))| Operation {
             site: *site,
+            function: None,
             asked: 2 * number,
             done: Some(2 * number + 1),
             is_abandoned: false,

@@ -2,8 +2,8 @@
 //! node finds its answers.
 
 mod commits;
-mod cycles;
 mod depth;
+mod isolation;
 mod lost;
 mod needed;
 mod reads;
@@ -19,6 +19,7 @@ use std::time::Duration;
 use super::history::{Attempt, DurableCommit, History, Value};
 use aft_core::{AttemptId, Key, TransactionId, Version};
 
+pub(crate) use isolation::count_rereads;
 pub use refused::refused_in_vain;
 
 /// A broken promise.
@@ -50,7 +51,7 @@ pub fn judge(history: &History) -> Vec<Violation> {
         judge.verdicts(attempt);
         judge.reads(attempt);
     }
-    judge.cycles();
+    judge.isolation();
     if history.is_fair {
         judge.deletions();
     }
@@ -66,7 +67,6 @@ struct Judge<'a> {
     /// have been made again with another timestamp.
     lost_by_value: BTreeMap<Value, (&'a DurableCommit, &'a Key)>,
     excused: BTreeSet<TransactionId>,
-    graph: cycles::Graph<'a>,
     violations: Vec<Violation>,
 }
 
@@ -127,7 +127,6 @@ impl<'a> Judge<'a> {
             by_value,
             lost_by_value,
             excused,
-            graph: cycles::Graph::new(),
             violations: Vec::new(),
         }
     }

@@ -84,6 +84,11 @@ impl View {
         sites.find(|(_, until)| **until < LogicalTime::MAX).map(|(site, _)| *site)
     }
 
+    /// Whether the transaction came through this node on its way to the view.
+    pub(super) fn has_visited(&self, site: usize) -> bool {
+        self.until.contains_key(&site)
+    }
+
     /// Whether the view includes an operation.
     pub(super) fn knows(&self, operation: &Operation) -> bool {
         let until = self.until.get(&operation.site).copied().unwrap_or_default();
