@@ -47,7 +47,7 @@ class Result(Generic[T]):
 
     has_value: bool = field(default=True, compare=False)
     """``False`` for a replay whose first run could not store its value, or with ``serializer=None``.
-    Then ``value`` is ``None``, whatever the function returned."""
+    Then ``value`` is ``None``, even if the function returned a value."""
 
 
 @dataclass(frozen=True)

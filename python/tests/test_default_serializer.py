@@ -1,4 +1,4 @@
-"""Without a named serializer, a function with an id commits whatever it returns."""
+"""Without a named serializer, a function with an id commits with any return value."""
 
 import dataclasses
 import datetime

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan, SessionToken};
 use aft_daemon::config::units::seconds;
+use aft_gateway::reserved;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde_json::{Value, json};
@@ -21,8 +22,6 @@ use super::text::escaped;
 const EXIT_MISSING: u8 = 3;
 /// Number of keys that one request of a scan asks for.
 const PAGE_KEYS: u32 = 1000;
-/// Clients keep their own data under keys that begin with this text.
-const RESERVED: &str = "_aft.";
 /// How long a command waits for a sidecar that drains or restarts.
 const RESTART_WITHIN: Duration = Duration::from_secs(30);
 /// Pause between two looks for the next sidecar.
@@ -102,8 +101,8 @@ pub struct DeleteArgs {
 /// List keys in one transaction.
 ///
 /// The command prints one line for each key, in the order of the keys' bytes. Backslashes, control characters and bytes
-/// that are not UTF-8 are escaped. Keys that begin with "_aft." belong to the clients, and are listed only if the prefix
-/// begins with "_aft.", too.
+/// that are not UTF-8 are escaped. The clients' own keys, such as those below "_aft.results/", are listed only if the
+/// prefix begins with "_aft.".
 #[derive(Args)]
 pub struct ScanArgs {
     /// List only keys that begin with this text [default: all keys]
@@ -183,13 +182,13 @@ pub fn scan(args: &ScanArgs) -> ExitCode {
             keys_max: PAGE_KEYS,
             with_values: args.values,
         };
-        let shows_reserved = scan.prefix.starts_with(RESERVED);
+        let shows_reserved = scan.prefix.starts_with(reserved::STEM);
         let mut left = args.limit.unwrap_or(u64::MAX);
         while left > 0 {
             scan.keys_max = u32::try_from(left).map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS));
             let page = transaction.scan(&scan).await?;
             for (key, value) in &page.keys {
-                if shows_reserved || !key.starts_with(RESERVED) {
+                if shows_reserved || reserved::prefix_of(key).is_none() {
                     output::print_line(scanned(key, value, args));
                     left = left.saturating_sub(1);
                 }

@@ -85,10 +85,12 @@ def test_a_value_expires(command: Command) -> None:
 
 def test_a_scan_lists_all_pages(command: Command) -> None:
     keys = [f"n/{number:04}" for number in range(2100)]
-    command("put", *(word for key in [*keys, "_aft.own", "other"] for word in (key, "v")))
-    assert command("scan").stdout.decode().split() == [*keys, "other"]
-    assert command("scan", "--limit", "1").stdout == b"n/0000\n"
-    assert command("scan", "_aft.").stdout == b"_aft.own\n"
+    command(
+        "put", *(word for key in [*keys, "_aft.own", "_aft.results/1", "other"] for word in (key, "v"))
+    )
+    assert command("scan").stdout.decode().split() == ["_aft.own", *keys, "other"]
+    assert command("scan", "--limit", "2").stdout == b"_aft.own\nn/0000\n"
+    assert command("scan", "_aft.").stdout == b"_aft.own\n_aft.results/1\n"
     part = command("scan", "n/", "--after", "n/0009", "--limit", "1500", "--values", "--json")
     assert objects(part) == [{"key": key, "value": "v"} for key in keys[10:1510]]
 

@@ -7,9 +7,11 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
+from urllib.parse import quote
 
 import aft
 import pytest
+from aft._reserved_keys import PREFIXES
 from openapi_spec_validator import validate
 
 from daemon import Daemon, until
@@ -27,6 +29,19 @@ def daemon(start: Callable[..., Daemon]) -> Daemon:
 @pytest.fixture
 def call(daemon: Daemon) -> Http:
     return Http(daemon)
+
+
+def test_only_the_prefixes_of_the_clients_are_reserved(call):
+    keys = ["_aft.mine", "_aft.types", "_aft.zebra/1", "apple"]
+    for key in keys:
+        assert call("PUT", path_of(key), b"1", {"Content-Type": "image/png"}).status == 204
+    for prefix in PREFIXES:
+        assert call("GET", path_of(f"{prefix}a")).status == 400
+    listed, page = [], call("GET", "/v1/keys?limit=1").json
+    while page.get("next"):
+        listed += page["keys"]
+        page = call("GET", f"/v1/keys?limit=1&start_after={quote(page['next'])}").json
+    assert [found["key"] for found in listed + page["keys"]] == keys
 
 
 def test_every_key_has_its_own_value(daemon: Daemon, call: Http) -> None:

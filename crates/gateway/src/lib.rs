@@ -26,6 +26,7 @@ mod framing;
 mod gateway;
 pub mod grpc;
 pub mod http;
+pub mod reserved;
 mod rights;
 mod server;
 mod tls;

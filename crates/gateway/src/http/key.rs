@@ -5,12 +5,7 @@ use axum::extract::{FromRequestParts, RawPathParams};
 use http::request::Parts;
 
 use super::Problem;
-use crate::Caller;
-
-/// Clients keep their own data under keys that begin with this text, and hide these keys from their users.
-const RESERVED: &str = "_aft.";
-/// Sorts after all reserved keys.
-const LAST_RESERVED: &str = "_aft.\u{10ffff}";
+use crate::{Caller, reserved};
 
 /// A key from the path. The path has the key percent-encoded, and slashes may stay as they are.
 pub(super) struct Key(pub(super) String);
@@ -36,20 +31,21 @@ pub(super) async fn path_part<S: Send + Sync>(
 
 /// Refuses the keys that belong to clients, and prefixes of these keys only.
 pub(super) fn check_reserved(key: &str) -> Result<(), Error> {
-    if !is_reserved(key) {
-        return Ok(());
-    }
-    let why = format!("keys that begin with {RESERVED:?} are reserved: use another key");
+    let Some(prefix) = reserved::prefix_of(key) else { return Ok(()) };
+    let why = format!("keys that begin with {prefix:?} are reserved: use another key");
     Err(Error::new(ErrorCode::Invalid, why))
 }
 
 pub(super) fn is_reserved(key: &str) -> bool {
-    key.starts_with(RESERVED)
+    reserved::prefix_of(key).is_some()
 }
 
-/// Where a listing goes on after a page that ends with the key `next`. Skips the reserved keys.
+/// Where a listing goes on after a page that ends with the key `next`. Skips the rest of a reserved prefix.
 pub(super) fn next_start(next: String) -> String {
-    if is_reserved(&next) { LAST_RESERVED.to_owned() } else { next }
+    match reserved::prefix_of(&next) {
+        Some(prefix) => next.max(format!("{prefix}{}", char::MAX)),
+        None => next,
+    }
 }
 
 impl Caller {
