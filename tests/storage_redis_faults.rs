@@ -16,7 +16,7 @@ use crate::storage_redis::{
 };
 use aft_core::{KeyRange, Outcome, TransactionId};
 use aft_storage::{
-    CommitBatch, Garbage, KeyPage, LogPosition, LogScope, Storage, StorageError, Superseded,
+    CommitBatch, Garbage, KeyPage, LogPosition, LogScope, Storage, StorageError, Superseded, codec,
 };
 use aft_store_redis::{RedisOptions, RedisStore};
 use tokio::net::TcpListener;
@@ -225,6 +225,24 @@ async fn a_wait_for_replicas_says_nothing_of_what_was_written() {
         batches.push(batch);
     }
     assert_committed(&pair.direct, &batches).await;
+}
+
+/// The old master answers the read. The new master lacks the outcome, and its replicas confirm the wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outcome_that_a_failover_loses_before_the_wait_is_not_reported() {
+    let pair = Pair::start(|options| RedisOptions { wait: 1, ..options }).await;
+    let enough = Rule { kind: "WAIT", fate: Fate::Instead(":1\r\n"), times: 1000 };
+    let id = TransactionId::parse("lost").unwrap();
+    let record = String::from_utf8(codec::encode_outcome(&id, &Outcome::Aborted)).unwrap();
+    let stored = format!("writer-1{record}");
+    let of_old_master = Fate::Instead(format!("${}\r\n{stored}\r\n", stored.len()).leak());
+    pair.proxy.set(&[Rule { kind: "HGET", fate: of_old_master, times: 1000 }, enough]);
+    let answer = pair.store.outcome(&id).await;
+    assert!(matches!(answer, Err(StorageError::Unconfirmed(_))), "{answer:?}");
+
+    let rival = batch("lost", 1, 1);
+    let committed = commit(&pair.direct, &rival).await;
+    assert_eq!(answered(async || pair.store.outcome(&id).await).await, Some(committed));
 }
 
 #[tokio::test(flavor = "multi_thread")]

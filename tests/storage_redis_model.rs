@@ -110,7 +110,7 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::Page => (&[outcomes, log], &[&(a % 3).to_string(), "3", "30", "writer-1"]),
         Script::Expire => (&[outcomes, late], &[&time, &f, &v, &g, &w]),
         Script::Forget => (&[outcomes, log], &[&f, &v, "w"]),
-        Script::Touch => (&[&key(a)], &[]),
+        Script::Touch => (&[&key(a), outcomes], &[&f]),
     };
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     (owned(keys), owned(args))

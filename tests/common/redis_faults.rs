@@ -93,7 +93,7 @@ pub fn kind_of(words: &[Vec<u8>]) -> String {
         (6, 4) => "list",
         (2, 3) if text(4).ends_with(":log") => "forget",
         _ if text(3).ends_with(":heads") => "raise",
-        (1, 0) => "touch",
+        _ if text(3).ends_with("-told") => "touch",
         (1, _) => "settle",
         _ => "script",
     };

@@ -28,7 +28,7 @@ pub enum Script {
     Expire,
     /// Deletes the log entry and the write set of a collected commit.
     Forget,
-    /// Writes an empty value, so that `WAIT` covers all earlier writes.
+    /// Reads an outcome and writes an empty value, so that `WAIT` covers the outcome.
     Touch,
 }
 
@@ -67,6 +67,7 @@ impl Script {
                 include_str!("lua/raise.lua"),
                 include_str!("lua/names.lua"),
                 include_str!("lua/index.lua"),
+                include_str!("lua/range.lua"),
                 include_str!("lua/guarded.lua")
             ),
             Self::Claim => include_str!("lua/claim.lua"),

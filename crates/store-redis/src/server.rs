@@ -189,15 +189,6 @@ impl Server {
         all.chain(&self.replica_reads).for_each(Link::reconnect);
     }
 
-    /// Waits until enough replicas have everything that any client wrote to this server before. Writes an empty value
-    /// under `name` and waits for that write.
-    pub async fn wait_for_replicas(&self, name: &str) -> Result<()> {
-        if self.options.wait > 0 {
-            self.write::<u64>(self.call(Script::Touch, &[name])).await?;
-        }
-        Ok(())
-    }
-
     /// Reads fields of hashes, in the order of `wanted`. Each item is the key of a hash and the name of a field. One
     /// command reads all fields of the same hash, up to a limit.
     pub async fn fields(&self, wanted: &[(&str, &str)]) -> Result<Vec<Option<Bytes>>> {
