@@ -22,6 +22,9 @@ use aft_store_postgres::{PostgresOptions, PostgresStore};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 
+mod simulation;
+mod standby;
+
 fn random() -> u64 {
     random_seed().expect("random bytes") >> 1
 }
@@ -412,8 +415,7 @@ async fn a_commit_without_its_standby_is_not_acknowledged() {
     for answer in [committing.await.unwrap(), store.commit(batch.clone()).await] {
         assert!(matches!(answer, Err(StorageError::Unconfirmed(_))), "{answer:?}");
     }
-    let outcome = answered(async || store.outcome(&id_of(&batch)).await).await;
-    assert_eq!(outcome, Some(committed(&batch)), "the server has committed");
+    assert_eq!(commits_at(&server), batches.len() as u64 + 1, "the server has committed");
     server.sql("ALTER SYSTEM RESET synchronous_standby_names");
     server.sql("SELECT pg_reload_conf()");
     assert_eq!(commit_at_last(&store, &batch).await, committed(&batch));
@@ -450,11 +452,35 @@ async fn a_failover_that_loses_commits_is_followed() {
     let after = small("after", 4);
     assert_eq!(commit_at_last(&store, &after).await, committed(&after));
     assert_eq!(follower.news().await, ["old", "after"], "the log is read from the beginning");
+    assert_eq!(reader.failovers(), 1);
     // A node still believes that the lost version supersedes the old one.
     let keys = vec![old.commit.keys[0].key.clone()];
     let superseded = Superseded { commit: old.commit.clone(), keys, deletes_record: true };
     store.collect(&Garbage { superseded: vec![superseded], newest: Vec::new() }).await.unwrap();
     assert_committed(&store, &[old, after]).await;
+}
+
+/// The server recovers without a restart, and gives the numbers again that were not on its disk.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_misses_no_commit_after_the_crash_of_a_backend() {
+    let server = PostgresServer::start(&["wal_writer_delay=10s"]);
+    let (writer, reader) = (open_at(&server.url()).await, open_at(&server.url()).await);
+    let mut follower = Follower::new(reader.clone());
+    let number = |query| server.sql(query).parse::<u64>().unwrap();
+    // The server may write its log just before the crash, and then gives no number again.
+    for round in 1.. {
+        let mut other = server.session();
+        other.run(&"SELECT pg_current_xact_id();".repeat(20));
+        assert_eq!(follower.news().await, [""; 0]);
+        let passed = number("SELECT pg_snapshot_xmax(pg_current_snapshot())");
+        server.crash_a_backend();
+        let name = format!("after-crash-{round}");
+        commit_at_last(&writer, &small(&name, round)).await;
+        assert_eq!(follower.news().await, [name]);
+        if number("SELECT max(entry) FROM aft.outcomes") < passed {
+            break;
+        }
+    }
 }
 
 /// The tables were copied to a server whose transactions have smaller numbers.

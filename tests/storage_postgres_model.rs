@@ -158,9 +158,16 @@ impl Calls {
 /// Replaces what differs between two servers: the numbers of log entries, and sizes on the disk.
 fn comparable(answer: Result<Reply, Failure>) -> Result<Reply, Failure> {
     answer.map(|reply| match reply {
-        Reply::Log { mut rows, is_cut, .. } => {
+        Reply::Log { mut rows, is_cut, last_entry, primary, .. } => {
+            // How many commits of the page come before the last entry of the log.
+            let place = |last| rows.iter().filter(|row| row.entry < last).count() as i64;
+            let last_entry = last_entry.map(place);
             rows.iter_mut().for_each(|row| row.entry = 0);
-            Reply::Log { now: LogMark::default(), rows, is_cut }
+            Reply::Log { now: LogMark::default(), last_entry, primary, rows, is_cut }
+        }
+        Reply::Records { mut records, primary } => {
+            records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
+            Reply::Records { records, primary }
         }
         Reply::Usage(usage) => Reply::Usage(Usage { bytes: 0, ..usage }),
         reply => reply,
@@ -183,7 +190,7 @@ impl Reader {
     }
 
     fn note(&mut self, answer: &Result<Reply, Failure>) {
-        if let Ok(Reply::Log { now, rows, is_cut }) = answer {
+        if let Ok(Reply::Log { now, rows, is_cut, .. }) = answer {
             self.0 = match rows.last().filter(|_| *is_cut) {
                 Some(last) => now.clone().up_to(last.entry),
                 None => now.clone(),

@@ -174,6 +174,19 @@ impl PostgresServer {
         }
     }
 
+    /// Kills one process of the server, and waits until the server has recovered. The server keeps its start time.
+    pub fn crash_a_backend(&self) {
+        let query = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+        let victim = self.sql(query);
+        let pid = victim.parse().ok().and_then(Pid::from_raw).expect("a process id");
+        kill_process(pid, Signal::KILL).expect("kill");
+        let began = Instant::now();
+        while !matches!(self.try_sql(query), (pid, true) if !pid.is_empty() && pid != victim) {
+            assert!(began.elapsed() < PATIENCE, "postgres does not recover: {}", self.log());
+            std::thread::sleep(LOOK_EACH);
+        }
+    }
+
     /// Copies a schema with its data to another server, as an operator does.
     pub fn copy_to(&self, other: &Self, schema: &str) {
         let mut dump = Command::new("pg_dump");

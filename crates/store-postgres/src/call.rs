@@ -37,12 +37,15 @@ pub enum Call {
     Decide(Arc<Decision>),
     /// Makes the server check guards from now on. The answer is [`Reply::Done`].
     EnableGuards,
-    /// Reads the outcome of a transaction id. The answer is [`Reply::Outcome`].
+    /// Changes no data, and waits until the synchronous standbys have everything that the server has shown so far. The
+    /// answer is [`Reply::Confirmed`].
+    Confirm,
+    /// Reads the outcome of a transaction id. The answer is [`Reply::Records`] with one element.
     Outcome(TransactionId),
     /// Reads the values of versions. The answer is [`Reply::Found`], in the same order.
     Versions(Arc<[StoredVersion]>),
     /// Reads the records of the commits that wrote the latest versions of keys, which are named as stored. The answer
-    /// is [`Reply::Found`], in the same order.
+    /// is [`Reply::Records`], in the same order.
     LatestVersions(Arc<[Bytes]>),
     /// Lists the first keys of a range in order. The answer is [`Reply::Found`] with whole keys.
     Keys {
@@ -155,6 +158,19 @@ pub struct StoredGuards {
     pub ranges: Vec<TextRange>,
 }
 
+/// Identifies one run of a primary: the time of its start in microseconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Primary(pub i64);
+
+/// An outcome that was read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredRecord {
+    /// The outcome as a `TransactionRecord`.
+    pub record: Bytes,
+    /// Number of the entry in the commit log. `None` if the outcome is not in the log.
+    pub entry: Option<i64>,
+}
+
 /// The answer to a [`Call`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
@@ -168,12 +184,25 @@ pub enum Reply {
     NoGuards,
     /// The call took effect.
     Done,
-    /// Values or records. `None` in the place of one that does not exist.
+    /// The synchronous standbys of this server have confirmed the call.
+    Confirmed(Primary),
+    /// Values or keys. `None` in the place of a value that does not exist.
     Found(Vec<Option<Bytes>>),
+    /// Outcomes that were read.
+    Records {
+        /// The outcomes. `None` in the place of an outcome that does not exist.
+        records: Vec<Option<StoredRecord>>,
+        /// The server, if it has synchronous standbys. The standbys may lack the outcomes.
+        primary: Option<Primary>,
+    },
     /// A part of the commit log.
     Log {
         /// What is visible to this call.
         now: LogMark,
+        /// The greatest visible entry of the whole log, of any writer. `None` if the log is empty.
+        last_entry: Option<i64>,
+        /// The server, if it has synchronous standbys. The standbys may lack the commits.
+        primary: Option<Primary>,
         /// Commits in the order of their entries.
         rows: Vec<LogRow>,
         /// Whether the answer lacks commits that are visible to this call.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use aft_storage::{Guards, StorageError, codec};
 
 use crate::PostgresStore;
-use crate::call::{Call, StoredGuards};
+use crate::call::StoredGuards;
 use crate::names::{self, StoredVersion, TextRange};
 
 impl StoredGuards {
@@ -24,7 +24,7 @@ impl StoredGuards {
 impl PostgresStore {
     /// The error for a commit that newer versions of these keys are in the way of.
     pub(crate) async fn conflict(&self, keys: Vec<Bytes>) -> Result<StorageError, StorageError> {
-        let records = self.find(Call::LatestVersions(keys.into())).await?;
+        let records = self.latest_records(keys.into()).await?;
         // A damaged record has no commit to report. The conflict remains.
         let commits =
             records.into_iter().flatten().filter_map(|stored| codec::decode_commit(stored).ok());

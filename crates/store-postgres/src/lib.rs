@@ -9,6 +9,8 @@
 //!   hold a version without a commit.
 //! - **The latest version** of a key is the last one in the primary key of the versions. No table repeats it.
 //! - **The log** is explained in [`log`].
+//! - **Synchronous standbys** have each outcome before the store reports it. A decision waits for them in the server, and
+//!   `standbys` explains how a read does.
 //! - **Garbage.** The function `collect` deletes a version only if a newer one is stored. A commit whose last version is
 //!   deleted leaves the log in the same step. The function `forget_keys` deletes whole commits whose values have ended.
 //! - **Guards.** The first guarded commit of a store sets a mark. From then on, each commit locks its keys in the function
@@ -22,6 +24,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -45,12 +48,14 @@ pub mod log;
 pub mod model;
 pub mod names;
 mod repeat;
+mod standbys;
 mod sweep;
 
 use call::{Call, Decision, NewCommit, NewValue, Reply, Server, Status, StoredGuards};
 use log::LogMark;
 use names::{StoredVersion, TextRange};
 use repeat::{RepeatingServer, mismatch};
+use standbys::Standbys;
 
 /// Largest commit, in bytes of its keys and values. The server needs several times this memory for a commit.
 const COMMIT_BYTES_MAX: usize = 256 << 20;
@@ -74,10 +79,13 @@ pub struct PostgresOptions {
 #[derive(Debug)]
 pub struct PostgresStore {
     server: RepeatingServer,
+    standbys: Arc<Standbys>,
     writer: i64,
     /// The last known state of the server.
     status: Mutex<Status>,
     walk: tokio::sync::Mutex<sweep::Walk>,
+    /// See [`Storage::failovers`].
+    failovers: AtomicU64,
 }
 
 impl PostgresStore {
@@ -87,11 +95,14 @@ impl PostgresStore {
         runtime: Arc<dyn Runtime>,
         options: &PostgresOptions,
     ) -> Self {
+        let server = RepeatingServer { server, runtime, timeout: options.timeout };
         Self {
-            server: RepeatingServer { server, runtime, timeout: options.timeout },
+            standbys: Arc::new(Standbys::new(server.clone())),
+            server,
             writer: options.instance.cast_signed(),
             status: Mutex::default(),
             walk: tokio::sync::Mutex::default(),
+            failovers: AtomicU64::new(0),
         }
     }
 
@@ -119,6 +130,21 @@ impl PostgresStore {
         }
     }
 
+    /// The records of the commits that wrote the latest versions of keys, which are named as stored.
+    async fn latest_records(&self, keys: Arc<[Bytes]>) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let Reply::Records { records, primary } =
+            self.server.ask(Call::LatestVersions(keys)).await?
+        else {
+            return Err(mismatch());
+        };
+        if let Some(primary) = primary {
+            let entries: Vec<_> =
+                records.iter().flatten().filter_map(|found| found.entry).collect();
+            self.standbys.confirm_commits(primary, entries.into_iter()).await?;
+        }
+        Ok(records.into_iter().map(|found| Some(found?.record)).collect())
+    }
+
     /// Deletes those of these versions that a newer version supersedes. Returns the numbers of deleted versions, and of
     /// commits that left the log.
     async fn delete(&self, versions: Vec<StoredVersion>) -> Result<(u64, u64), StorageError> {
@@ -136,30 +162,33 @@ impl PostgresStore {
 
     async fn read_log(&self, after: LogMark, scope: LogScope) -> Result<LogPage, StorageError> {
         let except = (scope == LogScope::Others).then_some(self.writer);
-        let ask = async |after: LogMark| {
-            let call = Call::Log { after, except, commits_max: PAGE_COMMITS_MAX };
-            match self.server.ask(call).await? {
-                Reply::Log { now, rows, is_cut } => Ok((now, rows, is_cut)),
-                _ => Err(mismatch()),
-            }
-        };
+        let ask =
+            |after| self.server.ask(Call::Log { after, except, commits_max: PAGE_COMMITS_MAX });
         let history = after.history;
-        let (mut now, mut rows, mut is_cut) = ask(after).await?;
-        if history != now.history && history != LogMark::default().history {
+        let mut answer = ask(after).await?;
+        let is_replaced = history != LogMark::default().history
+            && matches!(&answer, Reply::Log { now, .. } if now.history != history);
+        if is_replaced {
             tracing::info!(
                 event = "log.read_from_start",
                 "PostgreSQL was restarted or replaced; reading its commit log from the beginning"
             );
-            (now, rows, is_cut) = ask(LogMark::default()).await?;
+            answer = ask(LogMark::default()).await?;
         }
-        let last = rows.last().map(|row| row.entry);
-        if last.is_some_and(|last| last >= now.end) {
+        let Reply::Log { now, last_entry, primary, rows, is_cut } = answer else {
+            return Err(mismatch());
+        };
+        if last_entry.is_some_and(|last| last >= now.end) {
             let why = "the commit log was copied from another server while sidecars ran; restart this sidecar";
             return Err(StorageError::Refused(why.to_owned()));
         }
-        let next = match last {
-            Some(last) if is_cut => now.up_to(last),
-            _ => now,
+        // After a crash, the server may give the numbers behind the last commit again.
+        let durable = now.up_to(last_entry.unwrap_or(-1));
+        self.standbys.confirm_page(primary, &durable, &rows).await?;
+        self.failovers.fetch_add(is_replaced.into(), Ordering::Relaxed);
+        let next = match rows.last() {
+            Some(last) if is_cut => durable.up_to(last.entry),
+            _ => durable,
         };
         let (mut commits, mut damaged) = (Vec::with_capacity(rows.len()), 0);
         for row in rows {
@@ -258,12 +287,16 @@ impl Storage for PostgresStore {
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
-        match self.server.ask(Call::Outcome(id.clone())).await? {
-            Reply::Outcome(stored) => {
-                stored.map(|stored| codec::decode_outcome(id, stored)).transpose()
-            }
-            _ => Err(mismatch()),
+        let Reply::Records { mut records, primary } =
+            self.server.ask(Call::Outcome(id.clone())).await?
+        else {
+            return Err(mismatch());
+        };
+        let Some(found) = records.pop().flatten() else { return Ok(None) };
+        if let Some(primary) = primary {
+            self.standbys.confirm_outcome(primary, found.entry).await?;
         }
+        codec::decode_outcome(id, found.record).map(Some)
     }
 
     async fn settle_aborted(&self, id: &TransactionId) -> Result<Outcome, StorageError> {
@@ -301,6 +334,10 @@ impl Storage for PostgresStore {
         self.read_log(LogMark::decode(position)?, scope).await
     }
 
+    fn failovers(&self) -> u64 {
+        self.failovers.load(Ordering::Relaxed)
+    }
+
     async fn maintain(&self) -> Result<(), StorageError> {
         let status = self.ask_status().await?;
         let is_volatile = status.is_volatile;
@@ -320,7 +357,7 @@ impl Storage for PostgresStore {
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         let mut found = Vec::with_capacity(keys.len());
         for some in keys.chunks(VERSIONS_AT_ONCE) {
-            let records = self.find(Call::LatestVersions(some.iter().map(names::key).collect()));
+            let records = self.latest_records(some.iter().map(names::key).collect());
             for stored in records.await? {
                 found.push(stored.map(codec::decode_commit).transpose()?);
             }

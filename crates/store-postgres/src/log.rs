@@ -4,7 +4,7 @@
 //! numbers at the first write of a transaction. So a commit may become visible after another one with a greater number,
 //! and a reader that remembers only the greatest number would miss it.
 //!
-//! A reader therefore remembers a whole database snapshot ([`LogMark`]): the first number that nothing had yet, and the
+//! A reader therefore remembers a database snapshot ([`LogMark`]): the number behind the last visible commit, and the
 //! numbers below it whose transactions were still running. The next page has what the earlier snapshot did not show:
 //!
 //! - the commits with greater numbers, and
@@ -12,6 +12,11 @@
 //!
 //! This is exact: a page lacks no visible commit, and a running transaction of another program delays nothing. The
 //! numbers of that transaction are only remembered until it ends.
+//!
+//! The snapshot of the server reaches further, but a mark must not. When one backend crashes, the server recovers without
+//! a restart, and gives all numbers again that are above the greatest one on its disk. Asynchronous commits, rollbacks and
+//! running transactions may have had these numbers. A commit of the store is on the disk before it is visible, so the
+//! numbers up to its own are never given again.
 //!
 //! A promoted standby may lack the last commits, and gives their numbers again. The store notices by the time when the
 //! server started, and reads the log from the beginning.
@@ -25,7 +30,7 @@ use aft_storage::{LogPosition, StorageError};
 pub struct LogMark {
     /// Identifies the history of the server. The numbers of another history say nothing.
     pub history: u64,
-    /// The first number that no commit had.
+    /// No commit had this number or a greater one.
     pub end: i64,
     /// The numbers below `end` whose transactions had not ended.
     pub open: Vec<i64>,
@@ -46,6 +51,16 @@ impl LogMark {
         self.end = last.saturating_add(1);
         self.open.retain(|entry| *entry <= last);
         self
+    }
+
+    /// Whether the reader has received the commit with this entry.
+    pub(crate) fn has(&self, entry: i64) -> bool {
+        entry < self.end && !self.open.contains(&entry)
+    }
+
+    /// The greatest entry that the reader has passed. `None` at the beginning of the log.
+    pub(crate) fn last_entry(&self) -> Option<i64> {
+        (self.end > 0).then(|| self.end - 1)
     }
 
     pub(crate) fn decode(position: &LogPosition) -> Result<Self, StorageError> {

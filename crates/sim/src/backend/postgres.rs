@@ -6,40 +6,33 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use fastrand::Rng;
 use parking_lot::Mutex;
 
 use aft_core::{Commit, Outcome, TransactionId};
 use aft_storage::codec;
 use aft_store_postgres::call::{Call, Failure, Reply, Server};
-use aft_store_postgres::model::Tables;
 use aft_store_postgres::names::StoredVersion;
 use aft_store_postgres::{PostgresOptions, PostgresStore};
 
 use super::wire::{Request, Wire, WireFault};
-use super::{Incarnation, Opening, SimulatedStore};
+use super::{Incarnation, News, Opening, SimulatedStore};
 use crate::fault_profile::StoreFault;
 use crate::{Flaw, Options};
+use servers::Servers;
 
-/// Database transactions that always run beside the commits, so that the log is not in the order of its numbers.
-const RUNNING: usize = 3;
+mod servers;
+
 /// Time limit for a statement, as it is configured.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Postgres {
-    tables: Arc<Mutex<Tables>>,
-    /// Chooses the numbers of log entries.
-    rng: Arc<Mutex<Rng>>,
+    servers: Arc<Mutex<Servers>>,
     flaw: Option<Flaw>,
 }
 
 impl Postgres {
-    pub(super) fn new(options: &Options) -> Self {
-        Self {
-            tables: Arc::new(Mutex::new(Tables::new(RUNNING))),
-            rng: Arc::new(Mutex::new(Rng::with_seed(0))),
-            flaw: options.flaw,
-        }
+    pub(super) fn new(options: &Options, seed: u64) -> Self {
+        Self { servers: Arc::new(Mutex::new(Servers::new(options.flaw, seed))), flaw: options.flaw }
     }
 }
 
@@ -49,8 +42,7 @@ impl SimulatedStore for Postgres {
     }
 
     fn open(&self, Incarnation { name, wire, runtime, .. }: Incarnation) -> Opening {
-        let (tables, rng) = (self.tables.clone(), self.rng.clone());
-        let connection = Connection { wire, tables, rng, flaw: self.flaw };
+        let connection = Connection { wire, servers: self.servers.clone(), flaw: self.flaw };
         let instance = name.parse().unwrap_or_default();
         let options = PostgresOptions { timeout: TIMEOUT, instance };
         let store = PostgresStore::new(Arc::new(connection), runtime, &options);
@@ -58,7 +50,7 @@ impl SimulatedStore for Postgres {
     }
 
     fn outcome(&self, id: &TransactionId) -> Option<Outcome> {
-        let stored = self.tables.lock().outcome(id)?;
+        let stored = self.servers.lock().durable().outcome(id)?;
         codec::decode_outcome(id, stored).ok()
     }
 
@@ -67,18 +59,25 @@ impl SimulatedStore for Postgres {
     }
 
     fn values(&self, commit: &Commit) -> Vec<Option<Bytes>> {
-        let tables = self.tables.lock();
+        let servers = self.servers.lock();
         let versions =
             commit.keys.iter().map(|written| StoredVersion::of(&written.key, &commit.version));
-        versions.map(|version| tables.value(&version)).collect()
+        versions.map(|version| servers.durable().value(&version)).collect()
+    }
+
+    fn take_news(&self) -> News {
+        self.servers.lock().take_news()
+    }
+
+    fn end_faults(&self) {
+        self.servers.lock().end_faults();
     }
 }
 
 /// The connection of one incarnation of the backend.
 struct Connection {
     wire: Wire,
-    tables: Arc<Mutex<Tables>>,
-    rng: Arc<Mutex<Rng>>,
+    servers: Arc<Mutex<Servers>>,
     flaw: Option<Flaw>,
 }
 
@@ -97,11 +96,9 @@ impl Server for Connection {
             after.open.clear();
         }
         let request = described(&call);
-        let (tables, rng, wire) = (self.tables.clone(), self.rng.clone(), self.wire.clone());
-        let execute = move || {
-            let now_ns = wire.service_time_ns().cast_signed();
-            tables.lock().run(&call, now_ns, rng.lock().usize(..))
-        };
+        let (servers, wire) = (self.servers.clone(), self.wire.clone());
+        let generation = servers.lock().generation();
+        let execute = move || servers.lock().run(&call, generation, wire.service_time_ns());
         match self.wire.call(request, execute).await {
             Ok(answer) => answer,
             Err(WireFault::Refused | WireFault::Throttled) => {
@@ -129,6 +126,7 @@ fn described(call: &Call) -> Request {
         Call::Superseded { .. } => read("superseded"),
         Call::Usage => read("usage"),
         Call::Status => read("status"),
+        Call::Confirm => write("confirm"),
         Call::EnableGuards => write("enable guards"),
         Call::Collect(_) => write("collect"),
         Call::ForgetKeys { .. } => write("forget keys"),

@@ -63,12 +63,13 @@ impl Connected {
         caller: oneshot::Sender<Result<Reply, Failure>>,
     ) {
         let ready = async {
+            let admission = self.sessions.admit(&call).await;
             let place = self.sessions.place(&call).await;
-            (place, self.sessions.take().await)
+            (admission, place, self.sessions.take().await)
         };
-        let (place, session) = match timeout(send_within, ready).await {
-            Ok((place, Ok(session))) => (place, session),
-            Ok((_, Err(failure))) => return drop(caller.send(Err(failure))),
+        let (_admission, place, session) = match timeout(send_within, ready).await {
+            Ok((admission, place, Ok(session))) => (admission, place, session),
+            Ok((.., Err(failure))) => return drop(caller.send(Err(failure))),
             Err(_) => {
                 let why = format!("no connection to PostgreSQL within {send_within:?}");
                 return drop(caller.send(Err(Failure::NotDone(why))));

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tokio_postgres::{AsyncMessage, Client, Config};
 
@@ -26,6 +26,9 @@ use crate::call::{Call, Failure};
 
 /// A session that was idle for this time is closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Most sessions in which a [`Call::Confirm`] waits. While the standbys are away, even an idle sidecar repeats this call, and
+/// the server must keep connections for reads. One would be too few, because a frozen primary may hold it.
+const CONFIRMATIONS_MAX: usize = 3;
 /// The function of the server that waits for standbys. It reports if the wait was canceled.
 const REPLICATION_WAIT: &str = "SyncRepWaitForLSN";
 
@@ -60,6 +63,7 @@ pub(crate) struct Sessions {
     background: Arc<Semaphore>,
     /// Places for statements that have no answer for long.
     overdue: Arc<Semaphore>,
+    confirmations: Semaphore,
 }
 
 impl Sessions {
@@ -83,13 +87,14 @@ impl Sessions {
             reads: places(reads),
             background: places(1),
             overdue: places(sessions_max.max(3)),
+            confirmations: Semaphore::new(CONFIRMATIONS_MAX),
         }
     }
 
     /// Waits for a place for this kind of call.
     pub async fn place(&self, call: &Call) -> Option<OwnedSemaphorePermit> {
         let share = match call {
-            Call::Decide(_) => &self.commits,
+            Call::Decide(_) | Call::Confirm => &self.commits,
             Call::Collect(_)
             | Call::Superseded { .. }
             | Call::ForgetKeys { .. }
@@ -99,6 +104,14 @@ impl Sessions {
         };
         // The semaphore is never closed.
         share.clone().acquire_owned().await.ok()
+    }
+
+    /// Waits until a [`Call::Confirm`] may be sent. The permit must be kept until the statement ends. Other calls need none.
+    pub async fn admit(&self, call: &Call) -> Option<SemaphorePermit<'_>> {
+        match call {
+            Call::Confirm => self.confirmations.acquire().await.ok(),
+            _ => None,
+        }
     }
 
     /// A place for a statement that has no answer for long, if one is free.

@@ -5,47 +5,100 @@
 
 use bytes::{Buf, Bytes};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Row};
+use tokio_postgres::{Client, Row, SimpleQueryMessage};
 
 use aft_core::AttemptId;
 use aft_storage::Usage;
 
 use super::fault::Fault;
-use crate::call::{Call, Decision, Failure, NewValue, Reply, Status, StoredGuards};
+use crate::call::{
+    Call, Decision, Failure, NewValue, Primary, Reply, Status, StoredGuards, StoredRecord,
+};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 
 /// The schema in all texts of this file and of `schema.sql`.
 const SCHEMA: &str = "aft.";
 
-const DECIDE: &str =
-    "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)";
+/// An expression for the [`Primary`].
+macro_rules! primary {
+    () => {
+        "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
+    };
+}
+/// The same if the server has synchronous standbys, or else NULL.
+macro_rules! primary_with_standbys {
+    () => {
+        concat!(
+            "CASE WHEN current_setting('synchronous_standby_names') <> '' THEN ",
+            primary!(),
+            " END"
+        )
+    };
+}
+/// A condition that is always true. It makes the transaction wait for the disks of the server and of its synchronous standbys,
+/// whatever is set for the database, the role or the session. It also lets the warning about a canceled wait through, which
+/// is the only sign of one. Both settings end with the transaction.
+macro_rules! waits_for_standbys {
+    () => {
+        "set_config('client_min_messages', 'warning', true) <> ''
+        AND set_config(
+            'synchronous_commit',
+            CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END,
+            true
+        ) <> ''"
+    };
+}
+
+const DECIDE: &str = concat!(
+    "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WHERE ",
+    waits_for_standbys!()
+);
+/// The server waits for its standbys only if a transaction has written to the write-ahead log. The lock does that, and
+/// blocks no update of the row. It changes no data, so it is also taken on a server that is set to take no writes.
+const CONFIRM: &str = concat!(
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SELECT ",
+    primary!(),
+    " FROM aft.store WHERE ",
+    waits_for_standbys!(),
+    " FOR KEY SHARE"
+);
 const ENABLE_GUARDS: &str = "SELECT aft.enable_guards()";
-const OUTCOME: &str = "SELECT record || coalesce(write_set, '') FROM aft.outcomes WHERE id = $1";
+const OUTCOME: &str = concat!(
+    "SELECT record || coalesce(write_set, ''), entry, ",
+    primary_with_standbys!(),
+    " FROM aft.outcomes WHERE id = $1"
+);
 const VERSIONS: &str = "
     SELECT found.value
     FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, timestamp, attempt, place)
     LEFT JOIN aft.versions AS found ON found.key = wanted.key AND found.timestamp = wanted.timestamp
         AND found.attempt = wanted.attempt COLLATE \"C\"
     ORDER BY place";
-const LATEST_VERSIONS: &str = "
-    SELECT record || write_set
+const LATEST_VERSIONS: &str = concat!(
+    "SELECT record || write_set, entry, ",
+    primary_with_standbys!(),
+    "
     FROM unnest($1) WITH ORDINALITY AS wanted (key, place)
     LEFT JOIN LATERAL (
         SELECT attempt FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
     ) AS latest ON true
     LEFT JOIN aft.outcomes ON id = split_part(latest.attempt, '.', 1) COLLATE \"C\"
-    ORDER BY place";
+    ORDER BY place"
+);
 const KEYS: &str = "SELECT whole_key FROM aft.list_keys($1, $2, $3)";
-/// The first four columns say what this statement sees. They are on each row, and on a row of their own if there are no
+/// The first six columns say what this statement sees. They are on each row, and on a row of their own if there are no
 /// commits. A page ends after 1 MiB of write sets. The last column says whether commits follow that are not on the page.
-const LOG: &str = "
-    WITH now AS MATERIALIZED (
-        SELECT
-            (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint + log_base AS history,
+const LOG: &str = concat!(
+    "WITH now AS MATERIALIZED (SELECT ",
+    primary!(),
+    " + log_base AS history,
             log_base + pg_snapshot_xmax(snapshot)::text::bigint AS log_end,
             ARRAY(SELECT log_base + xip::text::bigint FROM pg_snapshot_xip(snapshot) AS xip) AS open,
-            pg_is_in_recovery() AS is_standby
+            pg_is_in_recovery() AS is_standby,
+            (SELECT max(entry) FROM aft.outcomes) AS last_entry, ",
+    primary_with_standbys!(),
+    " AS primary_with_standbys
         FROM (SELECT (SELECT log_base FROM aft.store), pg_current_snapshot() AS snapshot) AS store
     )
     SELECT now.*, page.*
@@ -64,7 +117,8 @@ const LOG: &str = "
         ) AS next
         WHERE bytes - length(write_set) < 1048576
     ) AS page ON true
-    ORDER BY page.entry";
+    ORDER BY page.entry"
+);
 /// The last examined version is always in the answer. The next part begins with this version, because only then its
 /// successor is known.
 const SUPERSEDED: &str = "
@@ -105,6 +159,7 @@ type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 #[derive(Debug)]
 pub(crate) struct Statements {
     decide: String,
+    confirm: String,
     enable_guards: String,
     outcome: String,
     versions: String,
@@ -128,6 +183,7 @@ impl Statements {
         let text = |text| in_schema(text, schema);
         Self {
             decide: text(DECIDE),
+            confirm: text(CONFIRM),
             enable_guards: text(ENABLE_GUARDS),
             outcome: text(OUTCOME),
             versions: text(VERSIONS),
@@ -150,17 +206,20 @@ impl Statements {
                 client.query_typed(&self.enable_guards, &[]).await?;
                 Ok(Reply::Done)
             }
+            Call::Confirm => confirmed(&client.simple_query(&self.confirm).await?),
             Call::Outcome(id) => {
                 let id = id.as_str();
                 let rows = client.query_typed(&self.outcome, &[(&id, Type::TEXT)]).await?;
-                let found = rows.first().map(|row| bytes(row, 0)).transpose()?;
-                Ok(Reply::Outcome(found.flatten()))
+                if rows.is_empty() {
+                    return Ok(Reply::Records { records: vec![None], primary: None });
+                }
+                records(&rows)
             }
             Call::Versions(wanted) => found(&version_query(client, &self.versions, wanted).await?),
             Call::LatestVersions(keys) => {
                 let keys = slices(keys);
                 let parameters: [Parameter<'_>; 1] = [(&keys, Type::BYTEA_ARRAY)];
-                found(&client.query_typed(&self.latest_versions, &parameters).await?)
+                records(&client.query_typed(&self.latest_versions, &parameters).await?)
             }
             Call::Keys { range, keys_max } => {
                 let parameters: [Parameter<'_>; 3] = [
@@ -349,6 +408,25 @@ fn found(rows: &[Row]) -> Result<Reply, Fault> {
     rows.iter().map(|row| bytes(row, 0)).collect::<Result<_, _>>().map(Reply::Found)
 }
 
+fn confirmed(messages: &[SimpleQueryMessage]) -> Result<Reply, Fault> {
+    let started = messages.iter().find_map(|message| match message {
+        SimpleQueryMessage::Row(row) => row.try_get(0).ok()??.parse().ok(),
+        _ => None,
+    });
+    let started = started.ok_or_else(|| Fault::unexpected("the table \"store\" has no row"))?;
+    Ok(Reply::Confirmed(Primary(started)))
+}
+
+fn records(rows: &[Row]) -> Result<Reply, Fault> {
+    let (mut records, mut primary) = (Vec::with_capacity(rows.len()), None);
+    for row in rows {
+        let entry = row.try_get(1)?;
+        records.push(bytes(row, 0)?.map(|record| StoredRecord { record, entry }));
+        primary = row.try_get::<_, Option<i64>>(2)?.map(Primary);
+    }
+    Ok(Reply::Records { records, primary })
+}
+
 fn log(rows: &[Row]) -> Result<Reply, Fault> {
     let first = rows.first().ok_or_else(|| Fault::unexpected("the table \"store\" has no row"))?;
     if first.try_get(3)? {
@@ -363,12 +441,13 @@ fn log(rows: &[Row]) -> Result<Reply, Fault> {
     };
     let (mut commits, mut is_cut) = (Vec::with_capacity(rows.len()), false);
     for row in rows {
-        if let (Some(entry), Some(record)) = (row.try_get(4)?, bytes(row, 5)?) {
+        if let (Some(entry), Some(record)) = (row.try_get(6)?, bytes(row, 7)?) {
             commits.push(LogRow { entry, record });
-            is_cut = row.try_get(6)?;
+            is_cut = row.try_get(8)?;
         }
     }
-    Ok(Reply::Log { now, rows: commits, is_cut })
+    let (last_entry, primary) = (first.try_get(4)?, first.try_get::<_, Option<i64>>(5)?);
+    Ok(Reply::Log { now, last_entry, primary: primary.map(Primary), rows: commits, is_cut })
 }
 
 fn superseded(rows: &[Row], versions_max: i64) -> Result<Reply, Fault> {

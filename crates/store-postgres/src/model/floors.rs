@@ -17,7 +17,7 @@ const REPORTED_MAX: usize = 100;
 
 /// The tables `floors` and `range_floors`. Unlike the server, the model has one floor for each key: only the greatest one
 /// counts.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Floors {
     pub is_enabled: bool,
     keys: BTreeMap<Bytes, i64>,

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
 
-use crate::call::{Call, Decision, Failure, NewCommit, NewValue, Reply, Status};
+use crate::call::{
+    Call, Decision, Failure, NewCommit, NewValue, Primary, Reply, Status, StoredRecord,
+};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 use floors::Floors;
@@ -20,7 +22,7 @@ mod floors;
 const DAY_NS: i64 = 86_400_000_000_000;
 
 /// The tables.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Tables {
     outcomes: BTreeMap<TransactionId, OutcomeRow>,
     /// Key → timestamp and attempt → value.
@@ -31,7 +33,11 @@ pub struct Tables {
     /// Numbers below `next_entry` of database transactions that still run. Later commits take these numbers, so commits
     /// become visible in another order than that of their numbers.
     running: Vec<i64>,
+    /// The greatest number of a transaction that is on the disk.
+    last_written: i64,
     late_before: i64,
+    primary: Primary,
+    has_standby: bool,
 }
 
 /// What a row of the table `versions` has beside its name.
@@ -78,8 +84,36 @@ impl Tables {
             floors: Floors::default(),
             next_entry: running.last().map_or(1, |last| last + 1),
             running,
+            last_written: 0,
             late_before: 0,
+            primary: Primary(1),
+            has_standby: false,
         }
+    }
+
+    /// From now on, the server says that it has a synchronous standby. The caller decides when the standby has what.
+    pub fn require_standby(&mut self) {
+        self.has_standby = true;
+    }
+
+    /// Transactions of other programs take numbers, and end without a write to the disk.
+    pub fn use_numbers(&mut self, count: i64) {
+        self.next_entry += count;
+    }
+
+    /// A backend has crashed. The server keeps its start time, and gives the numbers again that are not on the disk.
+    pub fn recover_from_crash(&mut self) {
+        self.next_entry = self.last_written + 1;
+        for number in &mut self.running {
+            *number = self.next_entry;
+            self.next_entry += 1;
+        }
+    }
+
+    /// These tables were those of a standby, which is the primary from now on.
+    pub fn promote(&mut self) {
+        self.primary.0 += 1;
+        self.recover_from_crash();
     }
 
     /// Runs a statement at the time `now_ns` of the server's clock. `choice` is any number; it chooses the number that a
@@ -91,16 +125,17 @@ impl Tables {
                 self.floors.is_enabled = true;
                 Reply::Done
             }
-            Call::Outcome(id) => Reply::Outcome(self.outcome(id)),
+            Call::Confirm => Reply::Confirmed(self.primary),
+            Call::Outcome(id) => self.records([Some(id.clone())].into_iter()),
             Call::Versions(wanted) => {
                 Reply::Found(wanted.iter().map(|version| self.value(version)).collect())
             }
             Call::LatestVersions(keys) => {
-                let latest = keys.iter().map(|key| {
+                let writers = keys.iter().map(|key| {
                     let ((_, attempt), _) = self.versions.get(key)?.last_key_value()?;
-                    self.outcome(&attempt.transaction_id())
+                    Some(attempt.transaction_id())
                 });
-                Reply::Found(latest.collect())
+                self.records(writers)
             }
             Call::Keys { range, keys_max } => {
                 let keys = self.keys_in(range).into_iter().take(*keys_max as usize);
@@ -132,6 +167,16 @@ impl Tables {
     /// The stored value of a version.
     pub fn value(&self, version: &StoredVersion) -> Option<Bytes> {
         Some(self.versions.get(&version.key)?.get(&place_of(version))?.value.clone())
+    }
+
+    fn records(&self, ids: impl Iterator<Item = Option<TransactionId>>) -> Reply {
+        let records = ids.map(|id| {
+            let row = self.outcomes.get(&id?)?;
+            let entry = row.live.as_ref().map(|live| live.entry);
+            Some(StoredRecord { record: row.whole_record(), entry })
+        });
+        let primary = self.has_standby.then_some(self.primary);
+        Reply::Records { records: records.collect(), primary }
     }
 
     fn decide(
@@ -179,18 +224,21 @@ impl Tables {
     fn entry(&mut self, choice: usize) -> i64 {
         let next = self.next_entry;
         self.next_entry += 1;
-        match self.running.len() {
+        let ended = match self.running.len() {
             0 => next,
             count => std::mem::replace(&mut self.running[choice % count], next),
-        }
+        };
+        self.last_written = self.last_written.max(ended);
+        ended
     }
 
     fn log(&self, after: &LogMark, except: Option<i64>, commits_max: i64) -> Reply {
         let mut open = self.running.clone();
         open.sort_unstable();
-        let now = LogMark { history: 1, end: self.next_entry, open };
+        let now = LogMark { history: self.primary.0.cast_unsigned(), end: self.next_entry, open };
         let mut rows: Vec<_> =
             self.outcomes.values().filter_map(|row| Some((row.live.as_ref()?, row))).collect();
+        let last_entry = rows.iter().map(|(live, _)| live.entry).max();
         rows.retain(|(live, _)| Some(live.writer) != except);
         rows.sort_by_key(|(live, _)| live.entry);
         let late = rows.iter().filter(|(live, _)| after.open.contains(&live.entry));
@@ -199,7 +247,8 @@ impl Tables {
         let is_cut = next.len() as i64 == commits_max;
         let rows = late.chain(next);
         let rows = rows.map(|(live, row)| LogRow { entry: live.entry, record: row.whole_record() });
-        Reply::Log { now, rows: rows.collect(), is_cut }
+        let primary = self.has_standby.then_some(self.primary);
+        Reply::Log { now, last_entry, primary, rows: rows.collect(), is_cut }
     }
 
     fn superseded(&self, from: Option<&StoredVersion>, before: i64, versions_max: usize) -> Reply {

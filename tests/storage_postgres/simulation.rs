@@ -1,0 +1,56 @@
+//! The simulated PostgreSQL crashes and fails over, and the judge finds a backend that does not cope with it.
+
+use aft_sim::{Counts, Flaw, Options, StoreKind};
+
+/// Number of seeds within which the judge must find a canary's fault.
+const CANARY_SEEDS: u64 = 150;
+
+fn options(flaw: Option<Flaw>) -> Options {
+    Options { store: StoreKind::Postgres, nodes: 3, dag: true, flaw, ..Options::default() }
+}
+
+fn assert_caught(flaw: Flaw, promise: &str) {
+    let caught = |seed| {
+        let report = aft_sim::run(seed, &options(Some(flaw)));
+        report.violations.iter().any(|broken| broken.promise == promise)
+    };
+    assert!((0..CANARY_SEEDS).any(caught), "not caught in {CANARY_SEEDS} seeds: {promise}");
+}
+
+#[test]
+fn every_fault_of_the_servers_happens_and_breaks_no_promise() {
+    let mut counts = Counts::default();
+    for seed in 0..20 {
+        let report = aft_sim::run(seed, &options(None));
+        assert_eq!(report.violations, [], "seed {seed}");
+        counts.add(&report.counts);
+    }
+    for kind in [
+        "postgres: a backend crashes",
+        "postgres: a wait for the standby is canceled",
+        "postgres: the standby catches up",
+        "postgres: the standby is promoted",
+    ] {
+        assert!(counts.of(kind) > 0, "never happened: {kind}");
+    }
+}
+
+#[test]
+fn readers_that_pass_unwritten_transaction_numbers_are_caught() {
+    assert_caught(Flaw::TrustsUnwrittenNumbers, "commits are seen everywhere");
+}
+
+#[test]
+fn a_canceled_wait_that_counts_as_a_confirmation_is_caught() {
+    assert_caught(Flaw::HidesCanceledWait, "nothing lost");
+}
+
+#[test]
+fn outcomes_that_are_read_without_the_standby_are_caught() {
+    assert_caught(Flaw::ReadsWithoutStandby, "nothing lost");
+}
+
+#[test]
+fn a_log_that_is_read_without_the_standby_is_caught() {
+    assert_caught(Flaw::FollowsWithoutStandby, "no dirty reads");
+}
