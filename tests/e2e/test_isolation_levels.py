@@ -1,8 +1,9 @@
-"""Isolation levels: several sidecars on one store, and one of them is killed again and again."""
+"""Isolation levels on real sidecars: fixed schedules, and contention while one sidecar is killed."""
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -13,6 +14,7 @@ from pathlib import Path
 import aft
 import pytest
 
+import hermitage
 from daemon import Daemon, until
 from ministack import CREDENTIALS, DynamoDb
 from ports import free_offset
@@ -31,7 +33,7 @@ FAILED = (aft.OutcomeUnknown, aft.SidecarUnavailable, aft.RetryableError)
 class Sidecars:
     """Sidecars on one store. The last one is killed while the others work."""
 
-    def __init__(self, store: Sequence[str], start: Callable[..., Daemon], nodes: int = NODES) -> None:
+    def __init__(self, store: Sequence[str], start: Callable[..., Daemon], nodes: int) -> None:
         ports = [free_offset() for _ in range(nodes)]
 
         def launch(number: int) -> Daemon:
@@ -69,36 +71,46 @@ class Sidecars:
 
 
 @pytest.fixture
+def nodes() -> int:
+    """The number of sidecars on a shared store."""
+    return NODES
+
+
+@pytest.fixture
 def on_embedded(start: Callable[..., Daemon]) -> Iterator[Sidecars]:
     with contextlib.closing(Sidecars([], start, nodes=1)) as made:
         yield made
 
 
-def on_server(redis: Redis, start: Callable[..., Daemon], *options: str) -> Iterator[Sidecars]:
+def on_server(
+    redis: Redis, start: Callable[..., Daemon], nodes: int, *options: str
+) -> Iterator[Sidecars]:
     try:
         store = ["--storage", "redis", "--redis-url", redis.url, *options]
-        with contextlib.closing(Sidecars(store, start)) as made:
+        with contextlib.closing(Sidecars(store, start, nodes)) as made:
             yield made
     finally:
         redis.kill()
 
 
 @pytest.fixture
-def on_redis(start: Callable[..., Daemon], place: Path) -> Iterator[Sidecars]:
-    yield from on_server(Redis(place).start(), start)
+def on_redis(start: Callable[..., Daemon], place: Path, nodes: int) -> Iterator[Sidecars]:
+    yield from on_server(Redis(place).start(), start, nodes)
 
 
 @pytest.fixture
-def on_redis_cluster(start: Callable[..., Daemon], place: Path) -> Iterator[Sidecars]:
-    yield from on_server(Redis(place).start_cluster(), start, "--redis-isolation")
+def on_redis_cluster(start: Callable[..., Daemon], place: Path, nodes: int) -> Iterator[Sidecars]:
+    yield from on_server(Redis(place).start_cluster(), start, nodes, "--redis-isolation")
 
 
 @pytest.fixture
-def on_postgres(start: Callable[..., Daemon]) -> Iterator[Sidecars]:
+def on_postgres(start: Callable[..., Daemon], nodes: int) -> Iterator[Sidecars]:
     postgres = Postgres()
     try:
         postgres.start()
-        made = Sidecars(["--storage", "postgres", "--postgres-url", postgres.url, "--create"], start)
+        made = Sidecars(
+            ["--storage", "postgres", "--postgres-url", postgres.url, "--create"], start, nodes
+        )
         yield made
         made.close()
     finally:
@@ -107,17 +119,38 @@ def on_postgres(start: Callable[..., Daemon]) -> Iterator[Sidecars]:
 
 @pytest.fixture
 def on_dynamodb(
-    start: Callable[..., Daemon], place: Path, monkeypatch: pytest.MonkeyPatch
+    start: Callable[..., Daemon], place: Path, monkeypatch: pytest.MonkeyPatch, nodes: int
 ) -> Iterator[Sidecars]:
     for name, value in CREDENTIALS.items():
         monkeypatch.setenv(name, value)
     server = DynamoDb(place / "server")
     try:
-        made = Sidecars([*server.options, "--dynamodb-isolation"], start)
+        made = Sidecars([*server.options, "--dynamodb-isolation"], start, nodes)
         yield made
         made.close()
     finally:
         server.kill()
+
+
+@pytest.mark.parametrize(
+    ("store", "nodes"),
+    [
+        ("on_embedded", 1),
+        *itertools.product(["on_redis", "on_redis_cluster", "on_postgres", "on_dynamodb"], [1, 2]),
+    ],
+)
+def test_each_level_allows_exactly_its_anomalies(store, nodes, request):
+    clients = request.getfixturevalue(store).clients[:nodes]
+    guards_ranges = store not in ("on_redis_cluster", "on_dynamodb")
+    schedules = hermitage.SCHEDULES
+
+    def levels_that_allow(schedule):
+        tables = (hermitage.Table(clients, level, guards_ranges) for level in hermitage.LEVELS)
+        return tuple(table.level for table in tables if schedule(table))
+
+    found = {name: levels_that_allow(schedule) for name, (schedule, _) in schedules.items()}
+    wrong = [f"{name} at {found[name]}" for name, (_, at) in schedules.items() if found[name] != at]
+    assert not wrong, "\n".join(wrong)
 
 
 @pytest.mark.parametrize("counters", [1, 10])
