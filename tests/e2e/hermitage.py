@@ -116,7 +116,8 @@ class Session:
         except aft.Conflict:
             return False
         except aft.InvalidRequest as error:
-            assert self.is_unsupported() and "listed ranges" in str(error)
+            if not (self.is_unsupported() and "listed ranges" in str(error)):
+                raise
             return False
         return True
 
