@@ -2,8 +2,9 @@
 
 use aft_sim::{Counts, Flaw, Options, StoreKind};
 
-/// Number of seeds within which the judge must find a canary's fault.
-const CANARY_SEEDS: u64 = 150;
+/// Number of seeds within which the judge must find a canary's fault. Gossip hides most commits that a reader of the log
+/// misses, so only a few seeds in a hundred show such a fault.
+const CANARY_SEEDS: u64 = 500;
 
 fn options(flaw: Option<Flaw>) -> Options {
     Options { store: StoreKind::Postgres, nodes: 3, dag: true, flaw, ..Options::default() }

@@ -36,9 +36,9 @@ macro_rules! primary_with_standbys {
         )
     };
 }
-/// A condition that is always true. It makes the transaction wait for the disks of the server and of its synchronous standbys,
-/// whatever is set for the database, the role or the session. It also lets the warning about a canceled wait through, which
-/// is the only sign of one. Both settings end with the transaction.
+/// A condition that is always true. It makes the transaction wait for the disks of the server and of its synchronous standbys.
+/// It also lets the warning about a canceled wait through, which is the only sign of one. Both settings override those of the
+/// database, the role and the session, and end with the transaction.
 macro_rules! waits_for_standbys {
     () => {
         "set_config('client_min_messages', 'warning', true) <> ''
