@@ -30,7 +30,7 @@ fn the_upstream_dies_before_the_continue() {
     assert!(cluster.go_on(1, &txn, 0).is_err());
     cluster.restart(0);
     assert!(cluster.go_on(1, &txn, 0).is_err());
-    assert_eq!(cluster.commit(1, &txn), None, "B knows nothing of the transaction");
+    assert_eq!(cluster.commit(1, &txn), Some(false), "the attempt is lost");
 }
 
 /// The writes of the dead node cannot be read. The transaction must not read older values instead.
@@ -109,7 +109,7 @@ fn the_coordinator_dies_before_the_record() {
     cluster.holds_store = false;
     assert_ne!(cluster.commit(0, &txn), Some(true));
     cluster.restart(1);
-    assert_eq!(cluster.commit(1, &txn), None, "B knows nothing of the transaction");
+    assert_eq!(cluster.commit(1, &txn), Some(false), "the attempt is lost");
     assert_eq!(seen(&mut cluster), (None, None));
 }
 
@@ -137,7 +137,7 @@ fn a_node_that_lost_its_part_does_not_commit_the_rest() {
     cluster.kill(1);
     cluster.restart(1);
     let answer = cluster.commit_naming(1, &txn, &[0]);
-    assert_eq!(decided(&answer), None, "B knows nothing of the transaction");
+    assert_eq!(decided(&answer), Some(false), "the attempt is lost");
     assert_eq!(seen(&mut cluster), (None, None));
 }
 

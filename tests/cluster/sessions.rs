@@ -265,6 +265,20 @@ fn a_cumulative_token_needs_no_log_scan_after_gossip() {
     assert_eq!(cluster.get(1, &txn, &["early"]), Ok(vec![some("1")]));
 }
 
+/// No time passes, so neither the next gossip interval nor a log scan helps.
+#[test]
+fn a_node_fetches_the_commits_of_a_cumulative_token_from_their_origin() {
+    let mut cluster = Cluster::new(2);
+    cluster.write(0, &[("known", "0")]);
+    cluster.settle();
+    cluster.write(0, &[("early", "1")]);
+    let token = cumulative(cluster.write(0, &[("late", "2")]));
+    let before = cluster.elapsed();
+    let txn = cluster.begin_after(1, vec![token]).expect("a start");
+    assert_eq!(cluster.elapsed(), before);
+    assert_eq!(cluster.get(1, &txn, &["early"]), Ok(vec![some("1")]));
+}
+
 /// Gossip first reaches the node with the second commit.
 #[test]
 fn a_cumulative_token_shows_commits_from_before_the_first_gossip() {

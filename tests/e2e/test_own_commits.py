@@ -42,7 +42,7 @@ WRITES = {
     "put": lambda client, value: client.put("k", value),
     "put_many": lambda client, value: client.put_many({"k": value, "other": value}),
     "run": lambda client, value: client.run(lambda txn: txn.put("k", value)),
-    "map": lambda client, value: client.map("").put("k", value),
+    "map": lambda client, value: client.map("").update({"k": value}),
 }
 
 

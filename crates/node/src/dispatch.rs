@@ -131,7 +131,10 @@ impl Parts {
         let Self { transactions, reads, garbage, balancing } = self;
         let replication = &mut transactions.replication;
         match message {
-            PeerMessage::Commits(batch) => replication.on_gossip(turn, batch),
+            PeerMessage::Commits(batch) => {
+                replication.on_gossip(turn, batch);
+                transactions.serve_cumulative_tokens(turn);
+            }
             PeerMessage::ResendRequest(resend) => {
                 replication.gossip.on_resend_request(turn, &resend);
             }

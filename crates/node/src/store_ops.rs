@@ -139,6 +139,14 @@ impl<C> StoreOps<C> {
         self.open.contains_key(&id)
     }
 
+    /// The open requests whose continuations fulfil a condition, in the order in which they were sent.
+    pub(super) fn matching(&self, condition: impl Fn(&C) -> bool) -> Vec<OpId> {
+        let found = self.open.iter().filter(|(_, op)| condition(&op.continuation));
+        let mut ids: Vec<_> = found.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
+    }
+
     /// What follows each open request, in any order.
     pub(super) fn continuations(&self) -> impl Iterator<Item = &C> {
         self.open.values().map(|op| &op.continuation)

@@ -138,8 +138,8 @@ impl Attempts {
     pub(crate) fn end_read_only(&mut self, turn: &mut Turn<'_>, txn: &AttemptId) {
         let others = self.running.get(txn).map(|a| a.branch_clock.others()).unwrap_or_default();
         let waiters = self.forget_attempt(turn, txn);
-        // This node generated the id, so the outcome is not stored. Another node that is asked for it answers that
-        // nothing is known.
+        // This node generated the id, so the outcome is not stored. Another node that is asked for it takes the
+        // attempt for a lost one.
         self.outcomes.note_read_only(txn);
         turn.ended(txn, AttemptEnd::ReadOnly);
         self.send_finished(turn, txn, others, Some(None));

@@ -18,6 +18,7 @@ use foldhash::fast::FixedState;
 use super::Replication;
 use crate::peer::{
     Address, GossipBatch, Origin, PeerMessage, RecoveredCommits, RequiredCommit, ResendRequest,
+    SessionToken,
 };
 use crate::timers::Timer;
 use crate::{NodeConfig, Turn};
@@ -534,6 +535,19 @@ impl Gossip {
             let resend = ResendRequest { asker, incarnation: origin.incarnation, first, last };
             let message = PeerMessage::ResendRequest(resend);
             turn.send(origin.node, message);
+        }
+    }
+
+    /// Asks the origin of a cumulative token for the commits that have not arrived, so that a client does not wait for the
+    /// next interval. A client may have changed the token, so only a known origin is asked.
+    pub(crate) fn ask_up_to(&self, turn: &mut Turn<'_>, token: &SessionToken) {
+        let Some((origin, last)) = token.place.clone().filter(|_| token.is_cumulative()) else {
+            return;
+        };
+        if let Some(heard) = self.heard.get(&origin).filter(|heard| heard.prefix < last) {
+            let (asker, first) = (self.config.address.clone(), heard.prefix + 1);
+            let resend = ResendRequest { asker, incarnation: origin.incarnation, first, last };
+            turn.send(origin.node, PeerMessage::ResendRequest(resend));
         }
     }
 

@@ -60,6 +60,7 @@ impl Transactions {
         let Some(first) = waiting.after.first() else {
             return self.start(turn, waiting.asked, waiting.id, waiting.required);
         };
+        self.replication.gossip.ask_up_to(turn, first);
         let request = StoreRequest::Outcome(first.attempt.transaction_id());
         if let Some(id) = &waiting.id {
             self.attempts.running.begin_opening(id);

@@ -22,7 +22,7 @@ impl Transactions {
             Some(error) => self.store_failed(turn, id, error),
             None if self.is_left_to_log(id, &result) => {
                 if self.has_log_for_token(turn, id) {
-                    self.token_served_by_log(turn, id);
+                    self.token_served(turn, id);
                 } else {
                     self.replication.want_log_scan();
                     self.ask_once_more(turn, id);
@@ -262,6 +262,7 @@ impl Transactions {
         let Some(op) = self.store_ops.get_mut(id) else { return false };
         let told = *op.remains_told.get_or_insert(turn.now.elapsed);
         let Some((token, asked)) = op.continuation.token() else { return false };
+        // A log scan for another request may have served the same token.
         if token.is_cumulative() && self.replication.knows_all_up_to(token) {
             return true;
         }
@@ -272,7 +273,17 @@ impl Transactions {
         !self.config.shares_store || self.replication.has_read_log_since(since)
     }
 
-    fn token_served_by_log(&mut self, turn: &mut Turn<'_>, id: OpId) {
+    /// Lets the requests go on whose cumulative tokens gossip has made readable.
+    pub(crate) fn serve_cumulative_tokens(&mut self, turn: &mut Turn<'_>) {
+        let readable = self.store_ops.matching(|continuation| {
+            continuation.token().is_some_and(|(token, _)| {
+                token.is_cumulative() && self.replication.knows_all_up_to(token)
+            })
+        });
+        readable.into_iter().for_each(|id| self.token_served(turn, id));
+    }
+
+    fn token_served(&mut self, turn: &mut Turn<'_>, id: OpId) {
         match self.store_ops.close(turn, id).map(|op| op.continuation) {
             Some(StoreContinuation::Session { waiting }) => self.session_superseded(turn, waiting),
             Some(StoreContinuation::RequiredCommit { attempt, then, token }) => {
