@@ -38,13 +38,13 @@ def test_a_serializable_transaction_takes_the_head_of_a_queue(start, store):
             txn.delete(key)
             return key
 
-        assert client.run(take, isolation="serializable").value == "job/x"
-        with (
-            pytest.raises(aft.Conflict, match="job/05000"),
-            client.transaction(isolation="serializable") as txn,
-        ):
+        def take_beside_a_rival(txn):
             assert take(txn) == "job/y"
             client.put("job/05000", b"urgent")
+
+        assert client.run(take, isolation="serializable").value == "job/x"
+        with pytest.raises(aft.Conflict, match="job/05000"):
+            client.run(take_beside_a_rival, isolation="serializable", retries=0)
         assert client.run(take, isolation="serializable").value == "job/05000"
 
 
