@@ -1,0 +1,7 @@
+"""Updates the list. `scripts/update-surface` runs this."""
+
+from daemon import BINARY
+from releases import ROOT
+from surface import update
+
+update(ROOT, BINARY)
