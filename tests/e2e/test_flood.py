@@ -77,12 +77,12 @@ def answers(daemon: Daemon) -> bool:
 
 
 def test_too_few_descriptors_are_refused(launch: Callable[..., Daemon]) -> None:
-    daemon = launch("--storage", "memory", on=limited(47))
+    daemon = launch("--storage", "memory", on=limited(79))
     assert daemon.process.wait(20) == 64
-    daemon.wait_for_log("48 are needed")
+    daemon.wait_for_log("80 are needed")
 
 
-@pytest.mark.parametrize("limit", [64, 512, LIMIT - 1])
+@pytest.mark.parametrize("limit", [96, 512, LIMIT - 1])
 def test_a_sidecar_with_few_descriptors_warns_and_serves(
     launch: Callable[..., Daemon], limit: int
 ) -> None:

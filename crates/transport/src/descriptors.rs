@@ -17,8 +17,8 @@ const NETWORK_MAX: usize = 1024;
 /// once. With fewer descriptors, connections arrive faster than a socket can be closed, and none are left for the
 /// store.
 const FLOOD_LIMIT_MIN: usize = 1024;
-/// The smallest limit of open files with which a sidecar can open its own sockets. libzmq ends a process that cannot.
-const LIMIT_MIN: usize = 48;
+/// The smallest limit of open files with which a sidecar can open its own sockets and its store.
+const LIMIT_MIN: usize = 80;
 
 /// The limit of open files is too low for this process.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +100,7 @@ mod tests {
     fn too_few_are_refused_and_both_numbers_named() {
         assert!(check(LIMIT_MIN).is_ok());
         let refused = check(LIMIT_MIN - 1).unwrap_err().to_string();
-        assert!(refused.contains("47") && refused.contains("48"), "{refused}");
+        assert!(refused.contains("79") && refused.contains("80"), "{refused}");
     }
 
     #[test]
