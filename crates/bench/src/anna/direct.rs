@@ -23,7 +23,7 @@ use crate::{BenchError, cannot};
 const NODES: &str = "aft~nodes";
 /// Longer than the pauses that Anna makes after some millions of requests.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
-/// So many GETs take longer than one look-up of an address.
+/// Number of GETs that take longer than one look-up of an address.
 const GETS_PER_LOOKUP: usize = 3;
 
 /// The operations that are timed.
