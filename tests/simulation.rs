@@ -139,9 +139,12 @@ fn no_promise_is_broken_on_a_simulated_redis_cluster() {
 fn every_kind_of_fault_event_effect_and_answer_happens() {
     let alone = counts_of(&Options::default());
     assert_floors(&alone, LONE_NODE);
+    assert_floors(&alone, REREADS);
     let cluster = counts_of(&Options { nodes: 4, dag: true, ..Options::default() });
     assert_floors(&cluster, LONE_NODE_AND_CLUSTER);
     assert_floors(&cluster, CLUSTER);
+    assert_floors(&cluster, REREADS);
+    assert_floors(&cluster, BRANCHES);
     assert_floors(&counts_of(&on(StoreKind::Embedded)), EMBEDDED);
 }
 
@@ -271,6 +274,23 @@ const LONE_NODE: &[(&str, u64)] = &[
     ("no_fit", 5),
     ("not_stored", 5),
     ("unknown", 100),
+];
+
+/// What transactions do that ask for `update-atomic` or `serializable`.
+const REREADS: &[(&str, u64)] = &[
+    ("client: lists a few keys behind deleted ones", 30),
+    ("reread: a missing key has appeared", 18),
+    ("reread: get, then get", 280),
+    ("reread: get, then scan", 100),
+    ("reread: scan, then get", 120),
+    ("reread: scan, then scan", 70),
+];
+
+const BRANCHES: &[(&str, u64)] = &[
+    ("branches: update one key on one node", 3),
+    ("branches: update one key on two nodes", 11),
+    ("reread: after a migration", 170),
+    ("reread: in another branch", 50),
 ];
 
 const LONE_NODE_AND_CLUSTER: &[(&str, u64)] = &[
@@ -557,6 +577,11 @@ fn garbage_that_transactions_elsewhere_may_need_is_caught() {
 #[test]
 fn counting_on_a_node_that_died_for_ever_is_caught() {
     assert_flaw_is_caught(Flaw::Haunted, "garbage is collected");
+}
+
+#[test]
+fn lost_gossip_that_counts_as_heard_is_caught() {
+    assert_flaw_is_caught(Flaw::Deaf, "commits are seen everywhere");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Flaws that change what nodes are told: the messages about grace periods, lost gossip, and the requests of clients.
+//! Flaws in what reaches a node: the messages about grace periods, lost gossip, and the requests of clients.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,7 +7,9 @@ use super::Flaw;
 use super::history::OperationKind;
 use super::world::{SimEvent, World};
 use aft_core::{AttemptId, Key};
-use aft_node::{ClientReply, Effect, GossipBatch, GraceReply, Isolation, Origin, PeerMessage};
+use aft_node::{
+    ClientReply, Effect, Event, GossipBatch, GraceReply, Isolation, Origin, PeerMessage,
+};
 
 /// Interval between two messages in the name of a dead node.
 const HAUNTS_EACH: Duration = Duration::from_secs(1);
@@ -87,7 +89,7 @@ impl World<'_> {
             && !self.newest.contains_key(key)
     }
 
-    /// The level that the node is told for a commit at which the client asks for `level`.
+    /// The level that reaches the node when the client asks for a commit at `level`.
     pub(super) fn spoil_level(&self, attempt_index: usize, level: Isolation) -> Isolation {
         let mut operations = self.history.attempts[attempt_index].operations.iter();
         let spoils = self.options.flaw == Some(Flaw::UnguardedBranches)
@@ -100,10 +102,21 @@ impl World<'_> {
         if self.options.flaw == Some(Flaw::Deaf)
             && let PeerMessage::Commits(mut batch) = message
         {
-            self.report.counts.note("network: lost gossip counts as heard");
-            batch.commits.clear();
+            let lost = batch.commits.drain(..).map(|lost| (to, lost.version.clone()));
+            self.network.unheard.extend(lost);
             self.deliver(to, PeerMessage::Commits(batch));
         }
+    }
+
+    /// Takes the commits that a node has not heard, but takes for heard, out of what the node reads in the log.
+    pub(super) fn spoil_log(&self, site: usize, mut event: Event) -> Event {
+        if self.options.flaw == Some(Flaw::Deaf)
+            && let Event::CommitsInLog(commits) = &mut event
+        {
+            commits
+                .retain(|commit| !self.network.unheard.contains(&(site, commit.version.clone())));
+        }
+        event
     }
 
     /// Sends all nodes a heartbeat in the name of a dead node.

@@ -206,7 +206,7 @@ pub enum Flaw {
     ForgetsMissing,
     /// A transaction that ran on several nodes commits without its isolation level.
     UnguardedBranches,
-    /// Gossip that is lost arrives without its commits, and so counts as heard.
+    /// Gossip that is lost counts as heard, so a node passes over its commits in the log.
     Deaf,
 }
 

@@ -17,6 +17,8 @@ pub(super) struct Network {
     cut: BTreeSet<(usize, usize)>,
     /// The migrations that were seen. A flaw breaks all migrations of an attempt to a node except the first.
     merged: BTreeSet<(usize, aft_core::AttemptId)>,
+    /// With the flaw `Deaf`, the commits that each node takes for heard, although their gossip was lost.
+    pub(super) unheard: BTreeSet<(usize, aft_core::Version)>,
 }
 
 impl World<'_> {

@@ -302,6 +302,7 @@ impl World<'_> {
     }
 
     pub(super) fn handle(&mut self, number: usize, event: Event) {
+        let event = self.spoil_log(number, event);
         let request_id = ticket_of(&event);
         self.report.counts.note(counts::of_event(&event));
         let within = answered_within(&event);

@@ -125,6 +125,7 @@ impl Dag {
     fn plan(world: &mut World<'_>, me: usize, attempt_index: usize) {
         let count = world.rng.usize(1..=FUNCTIONS_MAX);
         let site = world.history.attempts[attempt_index].site;
+        let target = world.draw_target(attempt_index);
         let mut functions = vec![Function { site, parents: Vec::new(), is_done: false, run: None }];
         for number in 1..count {
             let mut parents = vec![world.rng.usize(0..number)];
@@ -137,10 +138,14 @@ impl Dag {
             }
             parents.sort_unstable();
             parents.dedup();
-            let site = world.any_site();
+            let mut site = world.any_site();
+            // A twin runs beside the previous function, on the same node, and contends for the script's key.
+            if target.is_some() && number > 1 && world.rng.u32(0..100) < 35 {
+                (site, parents) =
+                    (functions[number - 1].site, functions[number - 1].parents.clone());
+            }
             functions.push(Function { site, parents, is_done: false, run: None });
         }
-        let target = world.draw_target(attempt_index);
         let dag = &mut world.clients.dags[me];
         dag.attempt_index = Some(attempt_index);
         dag.target = target;

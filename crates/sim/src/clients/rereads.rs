@@ -94,7 +94,7 @@ impl World<'_> {
         target: Target,
     ) -> impl Iterator<Item = Step> + use<> {
         let look = self.look(target);
-        let (looks, puts) = (self.chance(85), self.chance(45));
+        let (looks, puts) = (self.chance(85), self.chance(55));
         let steps =
             [looks.then_some(look), self.rival(target, 15), puts.then_some(Step::Put(target))];
         steps.into_iter().flatten()
