@@ -1,15 +1,17 @@
 //! Checks the guards of commits while the writer plans a batch. One thread plans all batches, one after the other.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::engine::Engine;
+use super::listing;
 use super::writer::Proposal;
 use aft_core::{Commit, Key, KeyRange, Outcome, Timestamp, Version};
 use aft_storage::{Floors, Guards, StorageError};
 
-/// Keys that are read at once from a checked range.
-const PAGE_KEYS: usize = 1024;
+/// The check of a range ends after this number of new keys. The retry of the transaction finds the others by itself.
+const UNSEEN_MAX: usize = 1024;
 
 /// The commits that one check has read. One commit may have deleted thousands of keys in a range, and is decoded only once.
 type Records = BTreeMap<Version, Arc<Commit>>;
@@ -58,7 +60,10 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
             let stored = self.engine.latest_version(key)?;
             let new = self.heads.get(key).map(|head| &head.version);
             if stored.as_ref().max(new) > expected.as_ref() {
-                newer.extend(self.head(key, records)?.map(|head| (head.version.clone(), head)));
+                newer.extend(
+                    self.head(key, stored.as_ref(), records)?
+                        .map(|head| (head.version.clone(), head)),
+                );
             }
         }
         for range in &guards.ranges {
@@ -94,22 +99,15 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
         self.checked.push((guards, at));
     }
 
-    /// The latest version of a key, as a commit.
-    fn head(&self, key: &Key, records: &mut Records) -> Result<Option<Arc<Commit>>, StorageError> {
-        let stored = self.stored_head(key, records)?;
-        let new = self.heads.get(key);
-        let is_newer =
-            |new: &&Arc<Commit>| stored.as_ref().is_none_or(|stored| stored.version < new.version);
-        Ok(new.filter(is_newer).cloned().or(stored))
-    }
-
-    fn stored_head(
+    /// The latest version of a key, as a commit. `stored` is the latest version before this batch.
+    fn head(
         &self,
         key: &Key,
+        stored: Option<&Version>,
         records: &mut Records,
     ) -> Result<Option<Arc<Commit>>, StorageError> {
-        let Some(version) = self.engine.latest_version(key)? else { return Ok(None) };
-        if let Some(known) = records.get(&version) {
+        let new = self.heads.get(key).filter(|new| Some(&new.version) > stored);
+        if let Some(known) = new.or_else(|| records.get(stored?)) {
             return Ok(Some(known.clone()));
         }
         let head = self.engine.head(key)?;
@@ -126,24 +124,19 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
         at: Timestamp,
         records: &mut Records,
     ) -> Result<Vec<Arc<Commit>>, StorageError> {
-        let is_unseen = |key: &&Key| guards.expected(key).is_none();
         let mut unseen = Vec::new();
-        let mut look_at = |keys: &mut dyn Iterator<Item = &Key>| {
-            for key in keys.filter(is_unseen) {
-                unseen.extend(self.head(key, records)?.filter(|head| head.is_news(key, at)));
+        let mut look_at = |key: &Key, stored: Option<&Version>| {
+            if guards.expected(key).is_none() {
+                let head = self.head(key, stored, records)?;
+                unseen.extend(head.filter(|head| head.is_news(key, at)));
             }
-            Ok::<_, StorageError>(!unseen.is_empty())
+            let is_enough = unseen.len() >= UNSEEN_MAX;
+            Ok(if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         };
-        let mut is_refused = look_at(&mut self.heads.keys().filter(|key| range.contains(key)))?;
-        let mut rest = range.clone();
-        while !is_refused {
-            let page = self.engine.keys(&rest, PAGE_KEYS)?;
-            is_refused = look_at(&mut page.keys.iter())?;
-            rest.after = page.keys.last().cloned();
-            if page.end {
-                break;
-            }
+        for key in self.heads.keys().filter(|key| range.contains(key)) {
+            _ = look_at(key, self.engine.latest_version(key)?.as_ref())?;
         }
+        listing::walk(self.engine, range, |key, stored| look_at(key, Some(stored)))?;
         Ok(unseen)
     }
 }

@@ -6,11 +6,12 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::ops::ControlFlow;
 
 use super::engine::Engine;
 use super::machine::Entries;
 use super::names;
-use aft_core::{Key, KeyRange};
+use aft_core::{Key, KeyRange, Version};
 use aft_storage::{KeyPage, StorageError};
 
 /// A listing steps over this number of versions of one key. Then a new search is cheaper.
@@ -40,6 +41,31 @@ pub(super) fn page(engine: &Engine, range: &KeyRange, max: usize) -> Result<KeyP
         keys.push(key);
     }
     Ok(KeyPage { keys, end: true })
+}
+
+/// Visits each key of a range with its latest version, ordered by length first. This needs only one search for each length.
+pub(super) fn walk(
+    engine: &Engine,
+    range: &KeyRange,
+    mut visit: impl FnMut(&Key, &Version) -> Result<ControlFlow<()>, StorageError>,
+) -> Result<(), StorageError> {
+    let mut length = range.prefix.len().max(1);
+    loop {
+        let mut found = engine.version_names(&names::of_length(length, range.start()));
+        let mut next = || found.next().map(|name| names::parse_version(&name?)).transpose();
+        let mut current = next()?;
+        while let Some((key, version)) = current.take_if(|(key, _)| {
+            key.as_str().len() == length && (range.contains(key) || key.as_str() <= range.start())
+        }) {
+            current = next()?;
+            let is_latest = current.as_ref().is_none_or(|(following, _)| *following != key);
+            if is_latest && range.contains(&key) && visit(&key, &version)?.is_break() {
+                return Ok(());
+            }
+        }
+        let Some((beyond, _)) = current else { return Ok(()) };
+        length = beyond.as_str().len().max(length + 1);
+    }
 }
 
 /// This key, or the next one of the same length that is in the range.

@@ -164,26 +164,39 @@ fn ending(mut batch: CommitBatch, ends: &[u64]) -> CommitBatch {
 
 async fn keys_without_a_value_need_no_guards_in_a_checked_range(on: &StoreUnderTest) {
     let at = start_time(on) + 10_000;
-    let mixed = on.batch("ended-1", at, &["ended/a", "ended/b", "ended/c", "ended/d", "ended/e"]);
+    let mixed = on.batch(
+        "range-of-ends-1",
+        at,
+        &[
+            "range-of-ends/a",
+            "range-of-ends/bb",
+            "range-of-ends/c",
+            "range-of-ends/d-long",
+            "range-of-ends/e",
+        ],
+    );
     let mixed = ending(mixed, &[0, at + 5, 0, at + 100]);
     on.commit(&mixed).await;
     let relies = |name: &str, at: u64, seen: &[&str]| {
         let seen: Vec<_> = seen.iter().map(|key| (*key, Some(&mixed))).collect();
         let mut batch = guarded(on, on.batch(name, at, &["other"]), &seen);
-        let range = KeyRange { prefix: on.key("ended/").to_string(), ..KeyRange::default() };
+        let range =
+            KeyRange { prefix: on.key("range-of-ends/").to_string(), ..KeyRange::default() };
         batch.guards.iter_mut().for_each(|guards| guards.ranges.push(range.clone()));
         batch
     };
-    for (name, seen) in [("ended-2", "ended/d"), ("ended-3", "ended/e")] {
+    for (name, seen) in
+        [("range-of-ends-2", "range-of-ends/d-long"), ("range-of-ends-3", "range-of-ends/e")]
+    {
         let refused = on.store.commit(relies(name, at + 10, &[seen])).await;
         assert_eq!(refused, conflict(&[&mixed]), "the other one of the two keys has a value");
     }
-    let whole = relies("ended-4", at + 10, &["ended/d", "ended/e"]);
+    let whole = relies("range-of-ends-4", at + 10, &["range-of-ends/d-long", "range-of-ends/e"]);
     assert_eq!(on.commit(&whole).await, committed(&whole));
-    let later = ending(on.batch("ended-5", at + 300, &["ended/c"]), &[0]);
+    let later = ending(on.batch("range-of-ends-5", at + 300, &["range-of-ends/c"]), &[0]);
     on.commit(&later).await;
-    let refused = on.store.commit(relies("ended-6", at + 200, &["ended/e"])).await;
+    let refused = on.store.commit(relies("range-of-ends-6", at + 200, &["range-of-ends/e"])).await;
     assert_eq!(refused, conflict(&[&later]), "the key may have had a value before its deletion");
-    let last = relies("ended-7", at + 400, &["ended/e"]);
+    let last = relies("range-of-ends-7", at + 400, &["range-of-ends/e"]);
     assert_eq!(on.commit(&last).await, committed(&last));
 }
