@@ -129,7 +129,7 @@ pub struct TransactionView {
     pub appeared: Vec<Key>,
     /// Keys of `writes` whose value the transaction has read from its own writes.
     pub own_reads: Vec<Key>,
-    /// A key of which one branch has lost the update of another one.
+    /// A key for which one branch has overwritten the update of another one.
     pub lost_update: Option<Key>,
     /// Ranges that the transaction has listed.
     pub listed: Vec<KeyRange>,

@@ -54,14 +54,14 @@ pub(crate) struct Updates {
     changes: u64,
     /// For each key, the value of `changes` after its last write.
     changed: BTreeMap<Key, u64>,
-    /// A key of which an update is lost.
+    /// A key with a lost update.
     lost: Option<Key>,
     /// Approximate memory of the reads, in bytes.
     bytes: usize,
 }
 
 impl Updates {
-    /// A key of which one branch has lost the update of another one.
+    /// A key for which one branch has overwritten the update of another one.
     pub(crate) fn lost(&self) -> Option<&Key> {
         self.lost.as_ref()
     }

@@ -174,7 +174,7 @@ pub struct TransactionRecord {
     /// For migrations only: the keys whose value the transaction has read from its own writes.
     #[prost(string, repeated, tag = "34")]
     pub own_reads: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// For migrations only: a key of which one branch has lost the update of another one. Empty if there is none.
+    /// For migrations only: a key for which one branch has overwritten the update of another one. Empty if there is none.
     #[prost(string, tag = "35")]
     pub lost_update: ::prost::alloc::string::String,
 }
