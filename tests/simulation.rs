@@ -7,6 +7,8 @@ use aft_sim::{Counts, Flaw, Options, Report, StoreKind};
 
 /// Number of seeds within which the judge must find a canary's fault.
 const CANARY_SEEDS: u64 = 150;
+/// The same number for a fault that shows in only one or two seeds of a hundred.
+const RARE_CANARY_SEEDS: u64 = 600;
 
 fn seeds() -> u64 {
     let set = std::env::var("AFT_SIM_SEEDS").ok().and_then(|text| text.parse().ok());
@@ -445,7 +447,7 @@ fn newest_versions_that_are_lost_are_caught() {
 #[test]
 fn published_values_that_look_foreign_are_caught() {
     let options = Options { nodes: 3, flaw: Some(Flaw::Unmarked), ..on_anna() };
-    assert_caught("no fractured reads", &options);
+    assert_caught_within(RARE_CANARY_SEEDS, "no fractured reads", &options);
 }
 
 #[test]
@@ -516,8 +518,8 @@ fn an_object_that_is_created_twice_is_caught() {
 #[test]
 fn readers_that_forget_running_database_transactions_are_caught() {
     let flaw = Some(Flaw::Sequential);
-    let options = Options { nodes: 3, dag: true, flaw, ..on(StoreKind::Postgres) };
-    assert_caught("commits are seen everywhere", &options);
+    let options = Options { nodes: 3, keys: 20, flaw, ..on(StoreKind::Postgres) };
+    assert_caught_within(RARE_CANARY_SEEDS, "commits are seen everywhere", &options);
 }
 
 #[test]
@@ -561,7 +563,8 @@ fn tokens_that_are_lost_on_the_way_to_another_node_are_caught() {
 
 #[test]
 fn garbage_that_only_lost_commits_superseded_is_caught() {
-    assert_flaw_is_caught(Flaw::Rash, "what is live stays");
+    let options = Options { nodes: 2, dag: true, flaw: Some(Flaw::Rash), ..Options::default() };
+    assert_caught_within(RARE_CANARY_SEEDS, "what is live stays", &options);
 }
 
 #[test]
