@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use aft_core::AttemptId;
-use aft_node::{NewValue, NodeConfig};
+use aft_node::{Event, NewValue, NodeConfig};
 
-use super::harness::{Cluster, decided, some};
+use super::harness::{Cluster, decided, key, some};
 
 /// Longer than a deleted key stays in the store.
 const LONG: Duration = Duration::from_secs(40 * 60);
@@ -127,6 +127,41 @@ fn a_key_that_one_node_has_forgotten_hinders_no_read_on_a_node_that_has_started_
     assert_eq!(get(&mut cluster, 0, &txn, "b"), None);
     cluster.go_on(1, &txn, 0).expect("a migration");
     assert_eq!(get(&mut cluster, 1, &txn, "a"), some("1"));
+}
+
+/// The node that has started finds `b` in the log. No client reads `b` until even the outcome of the commit is gone.
+#[test]
+fn a_forgotten_key_stays_missing_when_the_last_commit_that_named_it_is_forgotten() {
+    let config = NodeConfig { retry_window: LONG / 2, ..config(1_000) };
+    let mut cluster = forget_b(Cluster::with(2, config));
+    cluster.restart(1);
+    cluster.settle();
+    cluster.write(0, &[("a", "2")]);
+    cluster.pass_following(2 * LONG);
+    assert_eq!(cluster.usage().outcomes, 2, "only those of the live commits are left");
+    let keys = vec![key("b")];
+    let request = cluster.send_request(1, |request_id| Event::Get { request_id, txn: None, keys });
+    assert_eq!(cluster.values(request), Ok(vec![None]));
+}
+
+/// Two commits stay for `a` and `c`. The first one deleted `b`, the second one wrote it, and then `b` was deleted again.
+#[test]
+fn an_older_deletion_of_a_forgotten_key_hides_no_later_commit() {
+    for index_keys_max in INDEX_SIZES {
+        let mut cluster = collecting(index_keys_max);
+        let txn = cluster.begin(0);
+        assert!(
+            cluster.put(0, &txn, "a", "1") && cluster.put_new(0, &txn, "b", NewValue::DELETION)
+        );
+        assert_eq!(cluster.commit(0, &txn), Some(true));
+        cluster.write(0, &[("b", "2"), ("c", "2")]);
+        delete(&mut cluster, "b");
+        cluster.pass_following(LONG);
+        assert_eq!(cluster.usage().keys, 2, "b has left the store");
+        let txn = cluster.begin(1);
+        let read = cluster.get(1, &txn, &["a", "b", "c"]);
+        assert_eq!(read, Ok(vec![some("1"), None, some("2")]), "index of {index_keys_max} keys");
+    }
 }
 
 #[test]

@@ -72,6 +72,7 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
     }
     if on.store.profile().collects_garbage && !on.store.profile().has_plain_keys {
         garbage::a_deleted_key_leaves_the_store(&on).await;
+        garbage::a_recorded_latest_version_leaves_with_its_key(&on).await;
     }
     if on.store.profile().has_plain_keys {
         the_newest_published_value_stays(&on).await;

@@ -9,9 +9,9 @@
 //! keeps no more keys in memory than the node does. The latest version of a key is the newer one of the version in
 //! memory and the stored version.
 //!
-//! A deleted key leaves the store with its deletion. An older commit may still name the key, because the commit is needed
-//! for other keys. Only that commit's outcome shows that its value is gone. So this module remembers which values a read has
-//! found collected. If the logs have no newer version afterwards, the key has no latest version.
+//! A deleted key leaves the store with its deletion. An older version may still be named: by the stored latest version, or by
+//! a commit that is needed for other keys. Only the outcome of that commit shows that its value is gone. So a look-up reads the
+//! outcome, too. If the value is gone, and the logs have no newer version afterwards, the key has no latest version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use crate::client::{Put, together};
 use crate::log::position::Position;
 use crate::log::segment::record_size;
 use crate::names;
+use crate::outcome_record::ValueLocation;
+use crate::outcomes::Found;
 use crate::service::{Object, Tag};
 use aft_core::{Commit, Key, Timestamp, Version};
 use aft_storage::{LogScope, StorageError, codec, remains};
 
-/// How often the write of a latest version is tried again because others write the same object at the same time.
+/// How often the read or the write of a latest version is tried again because others change it at the same time.
 const TRIES: u32 = 20;
-/// The most collected versions that are remembered. A node asks for the latest version right after it has missed a value.
-const COLLECTED_MAX: usize = 1 << 17;
 
 /// Latest versions that were read from the logs and are not stored as objects yet.
 #[derive(Debug, Default)]
@@ -45,8 +45,6 @@ pub(crate) struct LatestVersions {
 #[derive(Debug, Default)]
 struct State {
     commits: BTreeMap<Key, Arc<Commit>>,
-    /// For some keys, the newest version whose value a read has found collected.
-    collected: BTreeMap<Key, Version>,
     /// Position up to which commits of other processes are in `commits`. Commits of this process are always added at
     /// once.
     position: Position,
@@ -68,21 +66,6 @@ impl LatestVersions {
             }
         }
         state.position.marks.retain(|log, _| to.marks.contains_key(log));
-    }
-
-    /// Notes that the outcome of a commit no longer has its value of a key.
-    pub fn note_collected(&self, key: &Key, version: &Version) {
-        let collected = &mut self.state.lock().collected;
-        if collected.len() >= COLLECTED_MAX {
-            collected.clear();
-        }
-        if collected.get(key).is_none_or(|known| known < version) {
-            collected.insert(key.clone(), version.clone());
-        }
-    }
-
-    fn collected(&self, key: &Key) -> Option<Version> {
-        self.state.lock().collected.get(key).cloned()
     }
 
     fn position(&self) -> Position {
@@ -123,12 +106,51 @@ impl Engine {
         &self,
         keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
-        if keys.is_empty() {
-            return Ok(Vec::new());
+        let mut latest: Vec<Option<Arc<Commit>>> = vec![None; keys.len()];
+        // For each key that is still open: its place, and the newest version that was found collected.
+        let mut open: Vec<(usize, Option<Version>)> = (0..keys.len()).map(|n| (n, None)).collect();
+        for _ in 0..TRIES {
+            if open.is_empty() {
+                return Ok(latest);
+            }
+            let asked: Vec<_> = open.iter().map(|(place, _)| keys[*place].clone()).collect();
+            let named = self.newest_named(&asked).await?;
+            let is_news = |((place, collected), commit): ((usize, Option<Version>), Option<_>)| {
+                let commit: Arc<Commit> = commit?;
+                (Some(&commit.version) > collected.as_ref()).then_some((place, commit))
+            };
+            let named: Vec<_> = open.drain(..).zip(named).filter_map(is_news).collect();
+            let ids = named.iter().map(|(_, commit)| commit.version.writer.transaction_id());
+            let ids: BTreeSet<_> = ids.collect();
+            let outcomes = self.find_outcomes(ids.into_iter().collect()).await?;
+            for (place, commit) in named {
+                let outcome = outcomes.get(&commit.version.writer.transaction_id());
+                if self.is_collected(&keys[place], &commit.version, outcome) {
+                    // The version that superseded this one may have come after the logs were read.
+                    open.push((place, Some(commit.version.clone())));
+                } else {
+                    latest[place] = Some(commit);
+                }
+            }
         }
-        // Read before the logs: only then do the logs have the version that superseded a collected one, if it still exists.
-        let collected: Vec<_> =
-            keys.iter().map(|key| self.latest_versions.collected(key)).collect();
+        Err(StorageError::Unconfirmed("other processes keep collecting latest versions".to_owned()))
+    }
+
+    /// Whether the value of a committed version was collected. `outcome` is the outcome of its transaction id.
+    fn is_collected(&self, key: &Key, version: &Version, outcome: Option<&Found>) -> bool {
+        match outcome {
+            Some(Ok((outcome, _))) => {
+                !outcome.commits(version) || matches!(outcome.value(key), ValueLocation::Missing)
+            }
+            // The read of the value reports the damage.
+            Some(Err(_)) => false,
+            // A sweep has forgotten the outcome. If a log has named the commit, the outcome may be lost instead.
+            None => self.latest_versions.version(key).as_ref() != Some(version),
+        }
+    }
+
+    /// For each key, the newest commit that the logs or the stored latest version name. Its value may be collected.
+    async fn newest_named(&self, keys: &[Key]) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         self.catch_up().await?;
         self.restore().await?;
         // Memory must be read first: a version that is stored in the meantime leaves the memory only after it was
@@ -148,10 +170,7 @@ impl Engine {
             let stored = stored.unwrap_or_else(|| replaced.get(key).cloned());
             in_log.into_iter().chain(stored).max_by(|a, b| a.version.cmp(&b.version))
         });
-        let unless_collected = |(latest, collected): (Option<Arc<Commit>>, Option<Version>)| {
-            latest.filter(|latest| Some(&latest.version) != collected.as_ref())
-        };
-        Ok(latest.zip(collected).map(unless_collected).collect())
+        Ok(latest.collect())
     }
 
     /// Finds the latest versions of keys whose stored ones are damaged, and stores them again.

@@ -16,7 +16,7 @@ use aft_storage::{StorageError, codec};
 const TRIES: u32 = 4;
 
 /// An outcome with the state of its object, or the reason why it cannot be decoded.
-type Found = Result<(OutcomeRecord, Tag), StorageError>;
+pub(crate) type Found = Result<(OutcomeRecord, Tag), StorageError>;
 
 impl Engine {
     /// Reads the stored outcome of a transaction id.
@@ -113,13 +113,7 @@ impl Engine {
             return Ok(None);
         }
         match outcome.value(key) {
-            ValueLocation::Missing => {
-                // A commit that is gone as a whole names no key any more.
-                if outcome.commit().is_some_and(|commit| commit.written(key).is_some()) {
-                    self.latest_versions.note_collected(key, version);
-                }
-                Ok(None)
-            }
+            ValueLocation::Missing => Ok(None),
             ValueLocation::Inline(value) => Ok(Some(value)),
             ValueLocation::OutOfLine(names) => self.out_of_line(key, version, names).await,
         }

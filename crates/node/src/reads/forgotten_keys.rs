@@ -46,7 +46,8 @@ impl ForgottenSearch {
     }
 
     /// Notes in the read set the forgotten keys that could change the choice for `key`. Returns whether there are any:
-    /// - A key without versions would be read at its lower bound, unless the key is forgotten.
+    /// - A key without versions would be read at its lower bound, unless the key is forgotten. That holds for a deletion, too:
+    ///   the transaction would be bound to it, and could read no later commit that names the key.
     /// - A version is passed over if another key of its commit is missing, unless that key is forgotten.
     pub(super) fn explain(
         &mut self,
@@ -72,8 +73,9 @@ impl ForgottenSearch {
                 continue;
             }
             for other in commit.keys.iter().map(|written| &written.key) {
-                has_found |=
-                    reads.is_absent(other) && self.examine(chooser, get, other, commit, reads);
+                has_found |= reads.is_absent(other)
+                    && reads.contradicts(commit, other)
+                    && self.examine(chooser, get, other, commit, reads);
             }
         }
         has_found
@@ -112,9 +114,6 @@ impl ForgottenSearch {
         commit: &Arc<Commit>,
         reads: &mut ReadSet,
     ) -> bool {
-        if !reads.contradicts(commit, key) {
-            return false;
-        }
         let version = &commit.version;
         let standing = self.standings.entry(version.clone());
         let standing = *standing.or_insert_with(|| replication.standing_of(*now, commit));

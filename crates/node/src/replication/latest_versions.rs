@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 
-use super::Replication;
 use super::absent::Absent;
+use super::{Replication, nanos};
 use crate::Turn;
 use aft_core::{Commit, Key, Map, Set, Timestamp, Version};
 
@@ -144,16 +144,21 @@ impl Replication {
         &mut self,
         turn: &mut Turn<'_>,
         key: &Key,
-        head: Option<&Arc<Commit>>,
+        mut head: Option<&Arc<Commit>>,
     ) {
         // A server that restarted without its latest writes returns an older version, which is valid from now on, or
         // none.
         if let Some(lost) = self.latest_versions.lost.remove(key) {
+            // An old commit has no outcome either if it was collected. Without a newer version, the key was deleted since.
+            let window_start = turn.now.wall_ns.saturating_sub(nanos(self.config.retry_window));
+            let is_old = |version: &Version| version.timestamp.0 < window_start;
+            let is_collected = self.config.forgets_keys() && lost.iter().all(is_old);
+            head = head.filter(|head| !(is_collected && lost.contains(&head.version)));
             let head = head.map(|head| &head.version);
             let newer = lost.iter().filter(|lost| head.is_none_or(|head| *lost > head));
             newer.for_each(|lost| self.index.retract_lost(key, lost));
             self.doubt_newer(turn, key, head);
-            if head.is_none() && self.index.known(key).versions.is_empty() {
+            if head.is_none() && !is_collected && self.index.known(key).versions.is_empty() {
                 self.latest_versions.emptied.insert(key.clone());
             }
         }

@@ -78,6 +78,17 @@ impl Process {
     }
 }
 
+/// Whether the request with this result may have deleted something. Most sweeps delete nothing.
+fn may_have_deleted(result: &StoreResult) -> bool {
+    match result {
+        StoreResult::Done(Ok(())) => true,
+        StoreResult::Swept(Ok(swept)) => {
+            swept.versions + swept.records + swept.outcomes + swept.orphans > 0
+        }
+        _ => false,
+    }
+}
+
 impl World<'_> {
     /// The process of a new incarnation begins to open its store. The node starts when the log was read.
     pub(crate) fn start_process(&mut self, site: usize) {
@@ -120,7 +131,7 @@ impl World<'_> {
         match message {
             Message::Event(event) => {
                 if let Event::Stored { result, .. } = &event
-                    && matches!(result, StoreResult::Done(Ok(())) | StoreResult::Swept(Ok(_)))
+                    && may_have_deleted(result)
                 {
                     self.newest_is_there("garbage was collected");
                 }

@@ -177,6 +177,36 @@ pub(super) async fn a_deleted_key_leaves_the_store(on: &StoreUnderTest) {
     assert_eq!(on.live_log(start, &all).await, live);
 }
 
+/// A node evicts a key and records its latest version. The key is deleted later, and no node records the deletion.
+pub(super) async fn a_recorded_latest_version_leaves_with_its_key(on: &StoreUnderTest) {
+    let at = long_ago(on) + 3_000_000;
+    let key = on.key("recorded/k");
+    let old = on.batch("recorded-old", at, &["recorded/k"]);
+    on.commit(&old).await;
+    let recorded = [(key.clone(), old.commit.clone())];
+    on.store.set_latest_versions(&recorded).await.expect("set_latest_versions");
+    let mut deletes = on.batch("recorded-deletes", at + 1, &["recorded/k"]);
+    let deleted = WrittenKey { expires: Timestamp(0), ..WrittenKey::new(key.clone(), false) };
+    let (version, replica) = (deletes.commit.version.clone(), deletes.commit.replica.clone());
+    deletes.commit = Arc::new(Commit::new(version, vec![deleted], replica));
+    on.commit(&deletes).await;
+    // The second sweep forgets the outcomes, too.
+    for outcomes_before in [Timestamp(1), Timestamp(at + 50)] {
+        let sweep = Sweep {
+            superseded_before: Timestamp(at + 50),
+            ended_before: Timestamp(at + 50),
+            outcomes_before,
+            late_before: outcomes_before,
+            orphans_before: Timestamp(1),
+            share: Share::ALL,
+            entries_max: 60,
+        };
+        sweep_all(on, sweep).await;
+        let latest = on.store.latest_versions(std::slice::from_ref(&key)).await;
+        assert_eq!(latest, Ok(vec![None]), "a deleted key has no latest version");
+    }
+}
+
 /// Settles an old transaction id as aborted and lets the store forget this outcome. A commit of the id that arrives
 /// afterwards must not take effect.
 pub(super) async fn a_commit_does_not_come_after_its_abort_is_forgotten(on: &StoreUnderTest) {
