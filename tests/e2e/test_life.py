@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
@@ -132,8 +133,13 @@ def test_a_level_that_is_none_is_refused(level: str) -> None:
 
 def open_to_others(place: Path) -> list[str]:
     """The files and directories to which other users have any right."""
-    every = [place, *place.rglob("*")]
-    return [str(path) for path in every if stat.S_IMODE(path.lstat().st_mode) & 0o077]
+    found = []
+    for path in [place, *place.rglob("*")]:
+        # A running store replaces its temporary files.
+        with contextlib.suppress(FileNotFoundError):
+            if stat.S_IMODE(path.lstat().st_mode) & 0o077:
+                found.append(str(path))
+    return found
 
 
 def test_values_are_for_the_sidecars_user_only(launch: Callable[..., Daemon], place: Path) -> None:
