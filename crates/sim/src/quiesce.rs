@@ -238,7 +238,8 @@ impl World<'_> {
         // A node that does not trust its clock forgets deleted keys hours later.
         let has_wrong_clock = self.sites.iter().any(|site| site.clock.was_ever_wrong());
         // On a shared store, a node without another clock does not know whether its own clock is right.
-        let trusts_clock = !has_wrong_clock && (!is_alone || self.faults.store_tells_time);
+        let is_last = self.remaining_sites().len() == 1 && self.follows_log();
+        let trusts_clock = !has_wrong_clock && (!is_last || self.faults.store_tells_time);
         if !remembers_keys && !trusts_clock && self.live_keys().len() < self.newest.len() {
             return;
         }
