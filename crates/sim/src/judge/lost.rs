@@ -28,9 +28,16 @@ impl Judge<'_> {
     }
 
     /// Whether this version, or another version of the same transaction id, was lost. A node that knows the
-    /// lost version still treats the id as readable.
+    /// lost version still treats the id as readable. The lost commit may have had no writes.
     pub(super) fn is_lost(&self, version: &Version) -> bool {
         let id = version.writer.transaction_id();
-        self.history.lost.iter().any(|lost| lost.commit.version.writer.transaction_id() == id)
+        // An id commits with writes after its stored commit without writes only if the store has lost that outcome.
+        let was_empty = self.history.without_effect.get(&id).is_some_and(|empty| empty.is_stored);
+        (was_empty && self.excused.contains(&id))
+            || self
+                .history
+                .lost
+                .iter()
+                .any(|lost| lost.commit.version.writer.transaction_id() == id)
     }
 }
