@@ -229,10 +229,7 @@ impl Store {
 /// Opens the configured store. Servers that do not answer are tried for 30 s. Blocking work runs in `background`.
 ///
 /// The futures are boxed, because one future with the clients of all stores is too deep for the compiler.
-pub async fn open(
-    config: &Config,
-    background: &Handle,
-) -> Result<Arc<dyn Storage>, StoreError> {
+pub async fn open(config: &Config, background: &Handle) -> Result<Arc<dyn Storage>, StoreError> {
     let is_embedded = config.store.kind == StorageKind::Embedded;
     match is_embedded.then(|| unfinished::refusal(&config.store.data_dir)).flatten() {
         Some(why) => Err(StoreError::Unusable(why)),
