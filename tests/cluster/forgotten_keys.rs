@@ -192,11 +192,30 @@ fn branches_with_a_commit_and_its_forgotten_key_are_joined_at_the_second_try_at_
 /// The restarted node finds both keys in the log, and does not know that one of them has left the store.
 #[test]
 fn a_forgotten_key_does_not_abort_a_transaction_on_a_node_that_has_started_since() {
-    for index_keys_max in INDEX_SIZES {
+    for (index_keys_max, looks_keys_up) in [(1, false), (1_000, false), (1_000, true)] {
         let mut cluster = with_forgotten_b(index_keys_max);
         cluster.restart(0);
+        if looks_keys_up {
+            cluster.damage_log(0);
+        }
         let txn = cluster.begin(0);
         assert_eq!(cluster.get(0, &txn, &["b"]), Ok(vec![None]));
         assert_eq!(cluster.get(0, &txn, &["a"]), Ok(vec![some("1")]));
     }
+}
+
+/// The node knows `b` only at a version that is older than the commit of `a` and `b`.
+#[test]
+fn a_version_that_arrives_after_its_key_was_forgotten_blocks_only_one_transaction() {
+    let mut cluster = collecting(1_000);
+    let oldest = cluster.write(0, &[("b", "0")]).expect("a token");
+    let oldest = cluster.stored(&oldest);
+    let mut cluster = forget_b(cluster);
+    cluster.begin_reading(1);
+    cluster.end_reading(1, vec![oldest]);
+    let [_, second] = [(); 2].map(|()| {
+        let txn = cluster.begin(1);
+        cluster.get(1, &txn, &["b", "a"])
+    });
+    assert_eq!(second, Ok(vec![None, some("1")]));
 }

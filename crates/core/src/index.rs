@@ -174,6 +174,17 @@ impl VersionIndex {
         }
     }
 
+    /// Adds a commit to those of its keys that are known with older versions only. The index may have dropped such a key with
+    /// all its versions, and have learned an older version afterwards.
+    pub fn supersede_older(&mut self, commit: &Arc<Commit>) {
+        for written in &commit.keys {
+            let newest = self.keys.get(&written.key).and_then(|known| known.commits.last());
+            if newest.is_some_and(|newest| newest.version < commit.version) {
+                self.install_at(&written.key, commit);
+            }
+        }
+    }
+
     fn install_at(&mut self, key: &Key, commit: &Arc<Commit>) {
         let known = match self.keys.entry(key.clone()) {
             Entry::Occupied(known) => known.into_mut(),

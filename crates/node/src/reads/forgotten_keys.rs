@@ -230,6 +230,10 @@ impl Reads {
             let is_forgotten =
                 txns.replication.successor_found(turn, &key, &commit, latest.as_ref());
             if let Some(get) = &mut get {
+                if let (true, Some(known)) = (is_forgotten, get.latest_versions.get_mut(&key)) {
+                    // The next choice would put this version back into the index.
+                    known.take_if(|known| known.version <= commit.version);
+                }
                 get.forgotten.insert((key, commit.version.clone()), is_forgotten);
             }
         }

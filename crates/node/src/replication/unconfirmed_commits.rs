@@ -211,6 +211,7 @@ impl Replication {
         match outcome {
             Some(Outcome::Committed(stored)) if stored.version == doubted.version => {
                 self.confirm_commit(stored);
+                self.index.supersede_older(stored);
             }
             _ if self.unconfirmed_commits.get(&doubted.version).is_some() => self.retract(doubted),
             // An earlier result has already removed the commit.
