@@ -305,8 +305,7 @@ async fn damaged_items_do_not_stop_a_conversion() {
     for _ in 0..2 {
         let store = open(&door).await;
         let latest = store.latest_versions(&[key("y"), key("wide-3"), key("named")]).await.unwrap();
-        let writer = |n: usize| latest[n].as_ref().map(|latest| latest.version.writer.as_str());
-        assert_eq!((writer(0), writer(1), writer(2)), (Some("partly"), Some("newest"), None));
+        assert_eq!(latest, [None, None, None], "no older version takes the place of a damaged one");
         assert_eq!((read(&store, "y").await, read(&store, "wide-3").await), (None, None));
         assert_eq!(read(&store, "x").await, Some("newest".into()));
         assert_eq!((old_items(&fake), is_current(&fake)), (before.clone(), true));

@@ -7,7 +7,8 @@ use super::depth::outranking;
 use super::view::{Certainty, View};
 use super::{Judge, Seen, name};
 use crate::history::{
-    Attempt, DurableCommit, LogicalTime, OWN_DELETION, Operation, OperationKind, Value, is_deletion,
+    Attempt, DurableCommit, LogicalTime, OWN_DELETION, Operation, OperationKind, ReportedVerdict,
+    Value, Verdict, is_deletion,
 };
 use aft_core::{Key, Timestamp};
 
@@ -150,18 +151,45 @@ impl<'a> Judge<'a> {
     /// The newest commit that wrote the key, if the commit deleted the key or its value expires. A node chooses what it reads
     /// before it answers at the time `at`, so the commit may have been the newest one shortly before.
     pub(super) fn newest_deletion(&self, key: &Key, at: Duration) -> Option<&'a DurableCommit> {
-        let of_key: Vec<_> =
+        let mut of_key: Vec<_> =
             self.history.landed.iter().filter(|l| l.commit.written(key).is_some()).collect();
+        of_key.sort_by_key(|landed| &landed.commit.version);
         let may_be_newest = |deletion: &&&DurableCommit| {
             let chosen = deletion.at.max(at.saturating_sub(ANSWERED_WITHIN));
             let is_newer = |other: &&DurableCommit| {
-                other.at <= chosen && other.commit.version > deletion.commit.version
+                other.at <= chosen
+                    && other.commit.version > deletion.commit.version
+                    && self.was_shown(other, at)
             };
             !of_key.iter().any(is_newer)
         };
-        let deletions =
+        let mut deletions =
             of_key.iter().filter(|landed| landed.at <= at && may_have_ended(landed, key));
-        deletions.filter(may_be_newest).max_by_key(|landed| &landed.commit.version).copied()
+        deletions.rfind(may_be_newest).copied()
+    }
+
+    /// Whether a client has learned of a commit by the time `at`, from its answer or from a read. On S3, the request of a dead
+    /// node can store an outcome that is in no log. No node knows such a commit before a sweep finds it.
+    fn was_shown(&self, landed: &DurableCommit, at: Duration) -> bool {
+        let id = landed.commit.version.writer.transaction_id();
+        let has = |value: Option<Value>| value.is_some() && landed.values.contains(&value);
+        self.history.attempts.iter().any(|attempt| {
+            let is_told =
+                |told: &ReportedVerdict| told.verdict == Verdict::Committed && told.at <= at;
+            let is_its = attempt.id.as_ref().is_some_and(|own| own.transaction_id() == id);
+            let shows = |operation: &Operation| match &operation.what {
+                OperationKind::Read { seen, at: read_at, .. } => {
+                    *read_at <= at && seen.iter().any(|(_, value)| has(*value))
+                }
+                // A put without a transaction has no id that its client knows.
+                OperationKind::Write { writes } if attempt.id.is_none() => {
+                    attempt.verdicts.iter().any(is_told)
+                        && writes.iter().any(|(_, value)| has(Some(*value)))
+                }
+                _ => false,
+            };
+            (is_its && attempt.verdicts.iter().any(is_told)) || attempt.operations.iter().any(shows)
+        })
     }
 
     /// A transaction may read a key as deleted only if it has deleted the key, and has written no newer value.
