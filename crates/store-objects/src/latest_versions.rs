@@ -204,7 +204,7 @@ impl Engine {
     }
 
     /// Reads what was added to the logs since the last call.
-    async fn catch_up(&self) -> Result<(), StorageError> {
+    pub async fn catch_up(&self) -> Result<(), StorageError> {
         let called = self.runtime.since_boot();
         let mut read_at = self.latest_versions.turn.lock().await;
         if *read_at > called {

@@ -150,3 +150,20 @@ async fn a_segment_that_was_damaged_between_two_tries_is_written_again() {
         assert_eq!(open().commit(again).await, committed);
     }
 }
+
+/// The writer of the newer commit has died, and only its outcome has landed. No sweep knows the values of such a commit.
+#[tokio::test]
+async fn a_repair_does_not_show_a_commit_that_is_in_no_log() {
+    for profile in [OBJECTS, TABLE] {
+        let service = Arc::new(MemoryService::new(profile, 1000));
+        let open = |incarnation| {
+            ObjectStore::new(service.clone(), Arc::new(TokioRuntime), incarnation, "node")
+        };
+        open(1).commit(write("unlogged", 2)).await.unwrap();
+        service.apply(&Request::Delete { name: segment(&service).await, tag: None }, 0);
+        let logged = write("logged", 1);
+        open(2).commit(logged.clone()).await.unwrap();
+        inspect::damage_segment(&service, &segment(&service).await, None);
+        assert_eq!(open(3).latest_versions(&[key()]).await, Ok(vec![Some(logged.commit)]));
+    }
+}

@@ -82,11 +82,11 @@ impl Engine {
     /// Appends the commits of damaged segments again, for the first time. Any of these commits may have written the latest
     /// version of a key. So this must be done before the store returns latest versions.
     pub async fn restore(&self) -> Result<(), StorageError> {
-        if self.damaged_segments.names(Option::is_none).is_empty() {
-            return Ok(());
+        while !self.damaged_segments.names(Option::is_none).is_empty() {
+            let _turn = self.damaged_segments.turn.lock().await;
+            self.restore_from(&self.damaged_segments.names(Option::is_none), 0).await?;
         }
-        let _turn = self.damaged_segments.turn.lock().await;
-        self.restore_from(&self.damaged_segments.names(Option::is_none), 0).await
+        Ok(())
     }
 
     /// Starts to look again for commits of damaged segments, if it is time.
@@ -165,6 +165,10 @@ impl Engine {
             after = page.next;
             end = after.is_none();
         }
+        if !damaged.is_empty() {
+            // Another process may have just appended some of the commits again.
+            self.catch_up().await?;
+        }
         self.damaged_segments.restored(damaged, newest_ns, self.runtime.since_boot());
         Ok(())
     }
@@ -179,9 +183,10 @@ impl Engine {
         let (Some(place), Some(commit)) = (found.entry_ref(), found.commit()) else {
             return Ok(());
         };
-        // The commit is noted in any case, because another process may have just appended it again.
-        self.latest_versions.note_commit(commit);
+        // Any other commit may be in no log, because its writer died. Reads must not find such a commit: a sweep could
+        // forget a later deletion of its keys, and leave the older values.
         if damaged.iter().any(|name| segment::covers(name, &place)) {
+            self.latest_versions.note_commit(commit);
             self.append_again(&found, tag).await?;
         }
         Ok(())
