@@ -82,3 +82,21 @@ fn a_listing_without_the_store_is_whole_or_refused() {
     let answer = cluster.ask_page(0, None, range, 10);
     assert!(matches!(answer, ClientReply::Refused(Refusal::NotListed)), "{answer:?}");
 }
+
+/// The transaction's own write takes the place of `a/2` in the page.
+#[test]
+fn a_page_does_not_hide_that_a_missing_key_has_appeared() {
+    for mut cluster in listing(1) {
+        let txn = cluster.begin(0);
+        assert_eq!(cluster.get(0, &txn, &["a/2"]), Ok(vec![None]));
+        cluster.put(0, &txn, "a/1", "own");
+        cluster.write(0, &[("a/2", "new"), ("b", "new")]);
+        cluster.ask_page(
+            0,
+            Some(&txn),
+            KeyRange { prefix: "a/".to_owned(), ..KeyRange::default() },
+            1,
+        );
+        assert_ne!(cluster.get(0, &txn, &["b"]), Ok(vec![Some("new".to_owned())]));
+    }
+}

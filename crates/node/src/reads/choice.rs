@@ -29,6 +29,16 @@ pub(super) enum Chosen {
     Ended(Arc<Commit>),
 }
 
+impl Chosen {
+    pub(super) fn has_value(&self) -> bool {
+        match self {
+            Self::Here(read) => read.value.is_some(),
+            Self::Version(_) => true,
+            Self::Ended(_) => false,
+        }
+    }
+}
+
 /// Why a get cannot choose its versions, or may not be answered yet.
 pub(super) enum ChooseError {
     /// The latest versions of these keys must be looked up in the store first.

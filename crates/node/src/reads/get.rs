@@ -237,6 +237,10 @@ impl Reads {
             txns.attempts.running.note_reads(txn);
         }
         txns.replication.doubt_again(turn, std::mem::take(&mut get.suspects));
+        let chosen = chosen.and_then(|chosen| match Self::hidden_news(txns, &get, &chosen) {
+            Some(key) => Err(ChooseError::Abort(Refusal::NoConsistentVersion(key))),
+            None => Ok(chosen),
+        });
         match chosen {
             Ok(chosen) => {
                 if !unlisted.is_empty() {

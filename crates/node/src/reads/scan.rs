@@ -10,6 +10,7 @@
 use bytes::Bytes;
 
 use super::Reads;
+use super::choice::Chosen;
 use super::get::Get;
 use super::store_results::ReadContinuation;
 use crate::effect::{ClientReply, ReadValue};
@@ -46,8 +47,8 @@ pub(crate) struct Scan {
 /// How far the store has listed the range of a scan.
 #[derive(Debug, Clone, Copy, Default)]
 struct Listing {
-    /// Number of keys at the head of the list that are known to have no value.
-    deleted: usize,
+    /// Number of keys at the head of the list whose latest versions are known.
+    looked_up: usize,
     /// Whether the range has no further keys.
     is_at_end: bool,
 }
@@ -154,7 +155,7 @@ impl Reads {
         let Some(&Scan { listing: Some(listing), keys_max, .. }) = get.scan.as_deref() else {
             return;
         };
-        let new = get.keys.get(listing.deleted..).unwrap_or_default();
+        let new = get.keys.get(listing.looked_up..).unwrap_or_default();
         let is_unknown = |key: &&Key| {
             txns.replication.lacks_latest_version(turn.now.elapsed, key)
                 && !get.latest_versions.contains_key(*key)
@@ -163,7 +164,8 @@ impl Reads {
         if !unknown.is_empty() {
             return self.look_up_latest_versions(turn, txns, get, unknown);
         }
-        let places = (listing.deleted..).zip(new);
+        // A key that had no value a moment ago may have one by now.
+        let places = get.keys.iter().enumerate();
         let living = places.filter(|(_, key)| is_living(txns, &get, key)).map(|(place, _)| place);
         let living: Vec<_> = living.take(keys_max).collect();
         let listed = get.keys.len();
@@ -171,7 +173,7 @@ impl Reads {
         let has_time = turn.now.elapsed < get.asked_at + self.config.request_timeout / 4;
         if living.is_empty() && !listing.is_at_end && listed < DELETED_MAX && has_time {
             if let Some(scan) = &mut get.scan {
-                scan.listing = Some(Listing { deleted: listed, ..listing });
+                scan.listing = Some(Listing { looked_up: listed, ..listing });
             }
             return self.list(turn, txns, get, (listed * (GROWTH - 1)).clamp(1, LISTED_AT_ONCE));
         }
@@ -206,6 +208,16 @@ impl Reads {
         get.keys.sort();
         get.keys.dedup();
         self.choose(turn, txns, get);
+    }
+
+    /// A key that the client knows as missing, that the scan has read with a value, and that the page has no room for. The client
+    /// would see the other writes of that commit, and not this one.
+    pub(super) fn hidden_news(txns: &Transactions, get: &Get, chosen: &[Chosen]) -> Option<Key> {
+        let (scan, attempt) = (get.scan.as_ref()?, txns.attempts.get(get.txn.as_ref()?)?);
+        let mut living = get.keys.iter().zip(chosen).filter(|(_, chosen)| chosen.has_value());
+        let (first_hidden, _) = living.nth(scan.keys_max)?;
+        let is_hidden = |key: &&Key| *key >= first_hidden && scan.range.contains(key);
+        attempt.reads.appeared().find(is_hidden).cloned()
     }
 
     /// Keys of the listed range that the transaction must be able to read, because of commits that the scan has chosen. The
