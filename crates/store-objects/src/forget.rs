@@ -52,7 +52,12 @@ impl Engine {
             let keys = commit.keys.iter().filter(|w| !live_set.has_newer(&w.key, commit));
             newest.extend(keys.map(|w| (w.key.clone(), commit.version.timestamp)));
         }
+        let restored = self.damaged_segments.restored_names();
         swept.versions += self.delete_older(&newest).await?;
+        if self.damaged_segments.has_others_than(&restored) {
+            // The new damage may hide an older version, and its repair would bring the key back. The next sweep tries again.
+            return Ok(());
+        }
         let commits = over.iter().map(|(_, commit)| Superseded {
             commit: commit.clone(),
             keys: commit.keys.iter().map(|written| written.key.clone()).collect(),

@@ -1,7 +1,7 @@
 //! Damaged objects under several processes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,7 +14,7 @@ use crate::service::{Answer, Failure, ObjectService, Profile, Request};
 use crate::{ObjectStore, inspect, names};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, Version, WrittenKey};
 use aft_storage::runtime::{Runtime, Task, TokioRuntime};
-use aft_storage::{CommitBatch, LogPosition, LogScope, Storage, codec};
+use aft_storage::{CommitBatch, LogPosition, LogScope, Share, Storage, Sweep, codec};
 
 /// The machine's runtime. A test can make the first pause of a repair pass at once.
 #[derive(Debug, Default)]
@@ -55,6 +55,29 @@ impl ObjectService for Delayed {
     async fn request(&self, request: &Request, limit: Duration) -> Result<Answer, Failure> {
         if matches!(request, Request::Create { name, .. } if name.starts_with(names::OUTCOMES)) {
             self.outcomes.acquire().await.unwrap().forget();
+        }
+        self.service.request(request, limit).await
+    }
+}
+
+/// A connection that damages a segment before one of its requests.
+#[derive(Debug)]
+struct Damaging {
+    service: Arc<MemoryService>,
+    segment: String,
+    before: usize,
+    requests: AtomicUsize,
+}
+
+#[async_trait]
+impl ObjectService for Damaging {
+    fn profile(&self) -> &Profile {
+        self.service.profile()
+    }
+
+    async fn request(&self, request: &Request, limit: Duration) -> Result<Answer, Failure> {
+        if self.requests.fetch_add(1, Ordering::SeqCst) == self.before {
+            inspect::damage_segment(&self.service, &self.segment, None);
         }
         self.service.request(request, limit).await
     }
@@ -165,5 +188,46 @@ async fn a_repair_does_not_show_a_commit_that_is_in_no_log() {
         open(2).commit(logged.clone()).await.unwrap();
         inspect::damage_segment(&service, &segment(&service).await, None);
         assert_eq!(open(3).latest_versions(&[key()]).await, Ok(vec![Some(logged.commit)]));
+    }
+}
+
+/// The segment of the deleted value is damaged before each request of the sweep in turn.
+#[tokio::test]
+async fn damage_during_a_sweep_brings_no_deleted_key_back() {
+    let (long_after, never) = (Timestamp(10), Timestamp(0));
+    let sweep = Sweep {
+        superseded_before: long_after,
+        ended_before: long_after,
+        outcomes_before: never,
+        late_before: never,
+        orphans_before: never,
+        share: Share::ALL,
+        entries_max: 100,
+    };
+    for profile in [OBJECTS, TABLE] {
+        for before in 0.. {
+            let service = Arc::new(MemoryService::new(profile.clone(), 1000));
+            let open = |incarnation| {
+                ObjectStore::new(service.clone(), Arc::new(TokioRuntime), incarnation, "node")
+            };
+            let (value, mut deletion) = (write("value", 1), write("deletion", 2));
+            let ended = WrittenKey { expires: Timestamp(0), ..WrittenKey::new(key(), false) };
+            let version = deletion.commit.version.clone();
+            deletion.commit = Arc::new(Commit::new(version, vec![ended], "".into()));
+            open(1).commit(value.clone()).await.unwrap();
+            let (segment, requests) = (segment(&service).await, AtomicUsize::new(0));
+            open(2).commit(deletion).await.unwrap();
+
+            let damaging =
+                Arc::new(Damaging { service: service.clone(), segment, before, requests });
+            let sweeper = ObjectStore::new(damaging.clone(), Arc::new(TokioRuntime), 3, "node");
+            while !sweeper.sweep(&sweep).await.unwrap().end {}
+            let latest = open(4).latest_versions(&[key()]).await.unwrap();
+            assert_ne!(latest, [Some(value.commit)], "damage before request {before}");
+            if damaging.requests.load(Ordering::SeqCst) <= before {
+                assert_eq!(latest, [None], "without damage, the sweep forgets the key");
+                break;
+            }
+        }
     }
 }

@@ -47,6 +47,15 @@ impl DamagedSegments {
         self.met.lock().entry(segment.to_owned()).or_default();
     }
 
+    /// The segments whose commits are in a readable log again.
+    pub fn restored_names(&self) -> BTreeSet<String> {
+        self.names(Option::is_some)
+    }
+
+    pub fn has_others_than(&self, names: &BTreeSet<String>) -> bool {
+        self.met.lock().keys().any(|name| !names.contains(name))
+    }
+
     fn names(&self, which: impl Fn(&Option<Restoration>) -> bool) -> BTreeSet<String> {
         let met = self.met.lock();
         met.iter().filter(|(_, restored)| which(restored)).map(|(name, _)| name.clone()).collect()
