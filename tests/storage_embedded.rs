@@ -18,6 +18,8 @@ use aft_store_embedded::{EmbeddedOptions, EmbeddedStore, OpenError};
 use bytes::Bytes;
 use tempfile::TempDir;
 
+use crate::common::processes::ProcessStarter;
+
 mod power_failure;
 mod record;
 
@@ -246,6 +248,17 @@ fn a_second_store_in_the_directory_is_refused() {
     }
     drop(store);
     open(dir.path());
+}
+
+/// A new process has copies of all open files until it has loaded its program.
+#[test]
+fn a_closed_store_is_free_although_processes_are_being_started() {
+    let dir = directory();
+    let starter = ProcessStarter::begin();
+    for _ in 0..20 {
+        drop(open(dir.path()));
+    }
+    assert!(starter.end() > 0);
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub mod original;
 mod ports;
 #[cfg(feature = "postgres")]
 pub mod postgres;
+pub mod processes;
 #[cfg(any(feature = "redis", feature = "postgres"))]
 pub mod proxy;
 #[cfg(feature = "redis")]

@@ -56,10 +56,10 @@ fn identity(found: &Metadata) -> Identity {
     (found.dev(), found.ino())
 }
 
-/// The lock of a store. The store is locked as long as these files are open.
+/// The lock of a store. It ends when this value is dropped, or with the process.
 #[derive(Debug)]
 struct Lock {
-    _file: File,
+    file: File,
     /// The directory, which is locked as well, because somebody may delete the lock file.
     root: File,
 }
@@ -154,6 +154,15 @@ impl Lock {
     }
 }
 
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process that another thread starts at this moment has the files open, too.
+        // The directory is first, so that who gets the file also gets the directory.
+        let _ = self.root.unlock();
+        let _ = self.file.unlock();
+    }
+}
+
 /// Returns a function that adds a path to an I/O error.
 pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> OpenError {
     let path = path.to_owned();
@@ -214,10 +223,11 @@ fn lock(root: &Path) -> Result<Lock, OpenError> {
         Ok(()) => {}
     }
     // If two processes start at once, only the one that has locked the file gets here.
-    match directory.try_lock() {
+    let lock = Lock { file, root: directory };
+    match lock.root.try_lock() {
         Err(TryLockError::WouldBlock) => Err(OpenError::InUse(root.to_owned())),
         // Some file systems cannot lock directories.
-        _ => Ok(Lock { _file: file, root: directory }),
+        _ => Ok(lock),
     }
 }
 

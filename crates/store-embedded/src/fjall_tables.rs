@@ -70,7 +70,9 @@ impl FjallTables {
             }
             db.persist(PersistMode::SyncAll)?;
             Ok(())
-        })
+        })?;
+        wait_until_closed(&directory.held_db());
+        Ok(())
     }
 
     /// Opens the files of an existing store.
@@ -234,23 +236,24 @@ impl TableBatch for FjallBatch<'_> {
     }
 }
 
-/// Waits until fjall's threads have closed the journal. They close it a moment after the database is dropped,
-/// and first write the rest of its buffer. The store must not open the journal again before that. Returns
-/// `false` if the system does not show which files are open.
+/// Waits until fjall's threads have closed the journal and the lock file. They close them a moment after the database
+/// is dropped, and first write the rest of the journal's buffer. The store must not open these files again before that.
+/// Returns `false` if the system does not show which files are open.
 fn wait_until_closed(db: &Path) -> bool {
     let file = |path: PathBuf| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
-    let is_journal = |path: &PathBuf| path.extension().is_some_and(|e| e == "jnl");
+    let is_held =
+        |path: &PathBuf| path.ends_with("lock") || path.extension().is_some_and(|e| e == "jnl");
     let Ok(files) = std::fs::read_dir(db) else { return false };
-    let journals = files.filter_map(|entry| Some(entry.ok()?.path())).filter(is_journal);
+    let held = files.filter_map(|entry| Some(entry.ok()?.path())).filter(is_held);
     // Compares device and inode, because the directory may have been renamed.
-    let journals: HashSet<_> = journals.filter_map(file).collect();
-    let holds_journal = || {
+    let held: HashSet<_> = held.filter_map(file).collect();
+    let holds_any = || {
         let open = std::fs::read_dir("/proc/self/fd").ok()?;
         let mut open = open.filter_map(|fd| file(fd.ok()?.path()));
-        Some(open.any(|open| journals.contains(&open)))
+        Some(open.any(|open| held.contains(&open)))
     };
     loop {
-        match holds_journal() {
+        match holds_any() {
             Some(true) => std::thread::sleep(Duration::from_millis(1)),
             seen => return seen.is_some(),
         }
