@@ -20,6 +20,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 
+use crate::common::pause;
+
 /// Polls a future on this thread. The client needs no executor of its own.
 fn wait_for<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(Thread);
@@ -249,7 +251,7 @@ fn warm_up_saves_the_lookup() {
     client.warm_up("a");
     client.warm_up("");
     while client.counters().operations_open > 0 || client.counters().tuples == 0 {
-        std::thread::yield_now();
+        pause::block();
     }
     wait_for(client.put("a", lww("1"), Acks::Any)).unwrap();
     let counters = client.counters();
@@ -268,7 +270,7 @@ fn an_operation_outlasts_a_restart() {
     });
     // Wait until at least one try has timed out.
     while client.counters().timeouts == 0 {
-        std::thread::yield_now();
+        pause::block();
     }
     store.restart();
     waiting.join().unwrap().unwrap();
@@ -401,10 +403,10 @@ fn the_last_handle_ends_the_thread() {
     let other = client.clone();
     drop(client);
     while !is_running() {
-        std::thread::yield_now();
+        pause::block();
     }
     drop(other);
     while is_running() {
-        std::thread::yield_now();
+        pause::block();
     }
 }

@@ -15,6 +15,8 @@ use aft_wire::anna::StringSet;
 use aft_wire::{TransactionList, TransactionRecord, TransactionStatus};
 use prost::Message;
 
+use crate::common::pause;
+
 const SOON: Duration = Duration::from_secs(10);
 const BOUND: Duration = Duration::from_millis(200);
 
@@ -163,7 +165,7 @@ async fn an_unannounced_commit_is_announced_to_all_live_nodes() {
         cluster.tell(&word(&name, Vec::new()));
     });
     while cluster.manager.status().await.expect("it lives").following != Some(true) {
-        tokio::task::yield_now().await;
+        pause::wait().await;
     }
     let (told, record) = commit(&cluster.clock, "told.1");
     let (original, anonymous) = commit(&cluster.clock, "original.1");
@@ -187,7 +189,7 @@ async fn an_unannounced_commit_is_announced_to_all_live_nodes() {
     store.commit_now(before).expect("it is stored");
     let cluster = Cluster::new(SOON, Some(store));
     while cluster.manager.status().await.expect("it lives").following != Some(true) {
-        tokio::task::yield_now().await;
+        pause::wait().await;
     }
     let status = cluster.manager.status().await.expect("it lives");
     assert_eq!((status.commits_logged, status.commits_waiting), (0, 0));

@@ -15,6 +15,7 @@ use crate::common::commits::{
 };
 use crate::common::http_proxy::{Act, Proxy, Request};
 use crate::common::ministack::Server;
+use crate::common::pause;
 
 /// A table or a bucket that a test uses alone.
 pub(crate) trait CloudStore: Sized + 'static {
@@ -85,7 +86,7 @@ fn count<S: CloudStore>(store: &Arc<dyn Storage>, name: &str) -> u64 {
 /// Waits until something was counted this often.
 pub(crate) async fn until(counter: &AtomicU64, enough: u64) {
     while counter.load(Ordering::SeqCst) < enough {
-        tokio::task::yield_now().await;
+        pause::wait().await;
     }
 }
 
@@ -169,7 +170,7 @@ pub(crate) async fn a_server_that_restarts_or_freezes_loses_nothing<S: CloudStor
     server.signal(Signal::STOP);
     let unanswered = count::<S>(&store, "unanswered");
     while count::<S>(&store, "unanswered") == unanswered {
-        tokio::task::yield_now().await;
+        pause::wait().await;
     }
     server.signal(Signal::CONT);
     while let Some(task) = tasks.join_next().await {

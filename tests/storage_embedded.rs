@@ -18,6 +18,7 @@ use aft_store_embedded::{EmbeddedOptions, EmbeddedStore, OpenError};
 use bytes::Bytes;
 use tempfile::TempDir;
 
+use crate::common::pause;
 use crate::common::processes::ProcessStarter;
 
 mod power_failure;
@@ -57,7 +58,7 @@ async fn commit(store: &EmbeddedStore, batch: &CommitBatch) -> Result<(), String
             }
             Err(StorageError::Unconfirmed(why)) => {
                 assert!(begin.elapsed() < Duration::from_secs(60), "{why}");
-                tokio::task::yield_now().await;
+                pause::wait().await;
             }
             Err(why) if why.is_refusal() => return Err(why.to_string()),
             Err(what) => panic!("{what}"),
@@ -70,7 +71,7 @@ async fn log(store: &EmbeddedStore) -> Vec<Arc<Commit>> {
     loop {
         let page = match store.commits_since(&position, LogScope::All).await {
             Err(StorageError::Unconfirmed(_)) => {
-                tokio::task::yield_now().await;
+                pause::wait().await;
                 continue;
             }
             page => page.unwrap(),

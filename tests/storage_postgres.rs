@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::common::commits::{
     Follower, batch, commit_at_last, committed, id_of, small, versions_of,
 };
+use crate::common::pause;
 use crate::common::postgres::PostgresServer;
 use crate::common::proxy::{Mode, Proxy};
 use aft_core::{Outcome, TransactionId};
@@ -106,7 +107,7 @@ fn decide(id: &TransactionId, batch: Option<&CommitBatch>) -> String {
 
 async fn until(is_so: impl AsyncFn() -> bool) {
     while !is_so().await {
-        tokio::task::yield_now().await;
+        pause::wait().await;
     }
 }
 

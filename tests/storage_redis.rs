@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::original;
+use crate::common::pause;
 use crate::common::proxy::{Mode, Proxy};
 use crate::common::redis::{RedisCluster, RedisServer, wait_for};
 use aft_core::{AttemptId, Commit, IdSource, Key, Outcome, Timestamp, Version, WrittenKey};
@@ -196,7 +197,7 @@ async fn commits_survive(
 
 pub(crate) async fn until(is_so: impl AsyncFn() -> bool) {
     while !is_so().await {
-        tokio::task::yield_now().await;
+        pause::wait().await;
     }
 }
 

@@ -301,15 +301,19 @@ async fn an_answer_that_was_lost_is_found_again() {
     let proxy = Proxy::start(server.port).await;
     let bucket = Bucket::new(server.url());
     let store = bucket.over(&proxy).open().await;
-    let lost = AtomicU64::new(0);
+    let unanswered = metric(&store, "s3_unanswered");
+    let (outcomes, segments) = (AtomicU64::new(0), AtomicU64::new(0));
     proxy.rule(move |request| {
-        let is_write = writes(request, "o") || writes(request, "l");
-        let is_first = is_write && lost.fetch_add(1, Ordering::SeqCst) < 2;
-        if is_first { Act::LoseAnswer } else { Act::Pass }
+        let is_first = |kind, met: &AtomicU64| {
+            writes(request, kind) && met.fetch_add(1, Ordering::SeqCst) == 0
+        };
+        let is_lost = is_first("o", &outcomes) || is_first("l", &segments);
+        if is_lost { Act::LoseAnswer } else { Act::Pass }
     });
     let own = small("own", 1);
     assert_eq!(store.commit(own.clone()).await, Ok(committed(&own)), "both writes were executed");
-    assert_eq!(metric(&store, "s3_unanswered"), 2);
+    // An answer that is slow counts, too.
+    assert!(metric(&store, "s3_unanswered") >= unanswered + 2, "{:?}", store.metrics());
     assert_eq!(Follower::new(bucket.open().await).news().await, ["own"]);
 }
 

@@ -26,6 +26,8 @@ use bytes::Bytes;
 use prost::Message;
 use tempfile::TempDir;
 
+use crate::common::pause;
+
 const SOON: Duration = Duration::from_secs(20);
 
 /// Numbers of the reply sockets. Addresses and keys have separate sockets, so that a test can wait for either of them.
@@ -237,6 +239,6 @@ fn wait_until(condition: impl Fn() -> bool) {
     let began = Instant::now();
     while !condition() {
         assert!(began.elapsed() < SOON, "the condition did not become true in time");
-        std::thread::yield_now();
+        pause::block();
     }
 }

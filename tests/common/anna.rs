@@ -6,6 +6,8 @@ use aft_anna::server::{
     self, ClusterOptions, Control, Handle, Member, Options, PortOffset, ServerError,
 };
 
+use super::pause;
+
 /// Storage threads of each server.
 const THREADS: usize = 2;
 
@@ -24,7 +26,7 @@ impl Servers {
         // A server sends its data to another server as soon as it learns of that server's start.
         let joins = |number| servers.control(number).status().counters.joins;
         while (0..servers.members.len()).any(|number| joins(number) != u64::from(count) - 1) {
-            std::thread::yield_now();
+            pause::block();
         }
         servers
     }

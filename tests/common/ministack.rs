@@ -6,7 +6,8 @@
 // A test measures its timeout by the real clock.
 #![allow(clippy::disallowed_methods)]
 
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,9 +15,13 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
+use super::pause;
 use super::ports::free_port;
 
 const START_MAX: Duration = Duration::from_secs(60);
+const LIST_BUCKETS: &str = "GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n";
+const LIST_TABLES: &str = "POST / HTTP/1.1\r\nHost: 127.0.0.1\r\n\
+    X-Amz-Target: DynamoDB_20120810.ListTables\r\nContent-Length: 2\r\n\r\n{}";
 
 /// The server.
 pub struct Server {
@@ -66,14 +71,26 @@ impl Server {
         kill_process(pid, signal).unwrap();
     }
 
-    // A test measures its timeout by the real clock.
-    #[allow(clippy::disallowed_methods)]
+    /// The server loads a service with its first request. On a busy machine that takes longer than a store waits.
     fn wait(&self) {
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.port));
         let began = Instant::now();
-        while TcpStream::connect_timeout(&address, Duration::from_secs(1)).is_err() {
-            assert!(began.elapsed() < START_MAX, "ministack does not answer on port {}", self.port);
-            std::thread::yield_now();
+        for request in [LIST_BUCKETS, LIST_TABLES] {
+            while let Err(error) = self.ask(request) {
+                assert!(began.elapsed() < START_MAX, "ministack on port {}: {error}", self.port);
+                pause::block();
+            }
+        }
+    }
+
+    fn ask(&self, request: &str) -> io::Result<()> {
+        let mut connection = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
+        connection.set_read_timeout(Some(START_MAX))?;
+        connection.write_all(request.as_bytes())?;
+        let mut status = [0; 12];
+        connection.read_exact(&mut status)?;
+        match &status {
+            b"HTTP/1.1 200" => Ok(()),
+            _ => Err(io::Error::other(String::from_utf8_lossy(&status))),
         }
     }
 }

@@ -13,6 +13,7 @@ pub mod http_proxy;
 pub mod ministack;
 #[cfg(any(feature = "redis", feature = "dynamodb", feature = "s3"))]
 pub mod original;
+pub mod pause;
 #[cfg(any(feature = "redis", feature = "postgres", feature = "dynamodb", feature = "s3"))]
 mod ports;
 #[cfg(feature = "postgres")]

@@ -43,6 +43,8 @@ class Ministack:
     """The option for the name of the table or bucket."""
     used: ClassVar[str]
     """The counter in /status that grows with each write."""
+    first_request: ClassVar[bytes]
+    """A request to the service that changes nothing."""
 
     def __init__(self, place: Path) -> None:
         external = os.environ.get(f"AFT_TEST_{self.storage.upper()}")
@@ -87,11 +89,13 @@ class Ministack:
         until(self._answers, 60)
 
     def _answers(self) -> bool:
+        """The first request loads the service. On a busy machine that takes longer than a sidecar waits."""
         try:
-            socket.create_connection(("127.0.0.1", self.port), 1).close()
+            with socket.create_connection(("127.0.0.1", self.port), 60) as connection:
+                connection.sendall(self.first_request)
+                return connection.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 200"
         except OSError:
             return False
-        return True
 
     def stop(self) -> None:
         """Stop the server with SIGTERM, so that it saves its data first."""
@@ -113,6 +117,10 @@ class DynamoDb(Ministack):
     storage = "dynamodb"
     option = "dynamodb-table"
     used = "dynamodb_write_units"
+    first_request = (
+        b"POST / HTTP/1.1\r\nHost: 127.0.0.1\r\n"
+        b"X-Amz-Target: DynamoDB_20120810.ListTables\r\nContent-Length: 2\r\n\r\n{}"
+    )
 
 
 class S3(Ministack):
@@ -122,3 +130,4 @@ class S3(Ministack):
     storage = "s3"
     option = "s3-bucket"
     used = "s3_puts"
+    first_request = b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"

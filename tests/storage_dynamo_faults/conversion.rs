@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::common::fake_dynamo::name;
+use crate::common::pause;
 
 /// Partitions of the format 1 begin like this.
 const OLD: [&str; 8] = ["o=", "v=", "v~", "c=", "c~", "l=", "logs", "closed"];
@@ -267,7 +268,7 @@ async fn one_death(requests: usize) -> bool {
     });
     let death = async {
         while met.load(Ordering::SeqCst) <= requests {
-            tokio::task::yield_now().await;
+            pause::wait().await;
         }
     };
     select(Box::pin(try_open(&dying)), Box::pin(death)).await;

@@ -5,10 +5,11 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join;
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::*;
+use crate::common::pause;
 
 /// The node gives a read up after this time.
 const READ_MAX: Duration = Duration::from_secs(4);
@@ -18,7 +19,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Waits until this many requests were counted.
 async fn until(counter: &AtomicUsize, enough: usize) {
     while counter.load(Ordering::SeqCst) < enough {
-        yield_now().await;
+        pause::wait().await;
     }
 }
 
