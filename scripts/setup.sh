@@ -61,6 +61,13 @@ await() {
     record "$background" "$status" $(($(stat -c %Y "$log") - background_began))
 }
 
+# causes_in LOG: why tests failed, in short. CI services often keep only the end of what a run prints.
+causes_in() {
+    awk '/^failures:$/ { is_failure = 1 } /^test result: / { is_failure = 0 }
+        is_failure && / panicked at / { left = 4 } /^(stack backtrace:|note: run with )/ { left = 0 }
+        (left-- > 0 && NF || /^(FAILED|ERROR) /) && shown++ < 40 { print substr($0, 1, 400) }' "$1"
+}
+
 # record NAME STATUS SECONDS: notes for `finish` how a step ended.
 record() {
     local name=$1 status=$2 took=$3 log line
@@ -68,6 +75,7 @@ record() {
     if [ "$status" -ne 0 ]; then
         failed+=("$name")
         closing+=("$name: FAILED, see $log")
+        while IFS= read -r line; do closing+=("    $line"); done < <(causes_in "$log")
     fi
     # The lines with which test runners end, but not those of runs without tests.
     while IFS= read -r line; do

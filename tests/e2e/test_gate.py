@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -36,6 +37,19 @@ test src/lib.rs - example (line 3) ... ignored
 skipped: no server
 ---- store::returns stdout ----
 skipped: no server
+"""
+OF_FAILED_RUNS = """
+successes:
+thread 'store::survives_a_panic' panicked at tests/store.rs:3:5:
+as the test wants
+failures:
+---- store::fails stdout ----
+thread 'store::fails' panicked at tests/store.rs:7:5:
+the store is in use
+stack backtrace:
+   0: store::fails
+test result: FAILED. 1 passed; 1 failed
+FAILED tests/test_some.py::test_fails - assert 1 == 2
 """
 
 
@@ -114,3 +128,23 @@ def test_an_exemption_without_a_file_is_refused(project):
     (project / "scripts/unchecked.txt").write_text("gone.py mypy\n")
     ended = python(project, "scripts/check-files", "--list")
     assert (ended.returncode, "gone.py" in ended.stderr) == (1, True)
+
+
+def test_a_script_ends_with_the_causes_of_its_failed_tests(tmp_path):
+    output = tmp_path / "output"
+    output.write_text(OF_FAILED_RUNS)
+    script = f'. "{ROOT}/scripts/setup.sh"; step Tests sh -c "cat {output}; exit 1"; finish All'
+    done = subprocess.run(
+        ["bash", "-euo", "pipefail", "-c", script],
+        env={**os.environ, "CARGO_TARGET_DIR": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    closing = done.stdout.split("== All\n")[1].splitlines()
+    assert done.returncode == 1
+    assert [line.strip() for line in closing if line.startswith("    ")] == [
+        "thread 'store::fails' panicked at tests/store.rs:7:5:",
+        "the store is in use",
+        "FAILED tests/test_some.py::test_fails - assert 1 == 2",
+    ]
