@@ -91,10 +91,10 @@ def kind_of(file):
 
 
 def test_each_release_has_a_fixture_of_each_store():
-    kinds = {"embedded", "redis", "anna", "dynamodb"}
+    kinds = {"embedded", "redis", "anna", "dynamodb", "s3"}
     for version in RELEASES:
         assert kinds <= {kind_of(file) for file in FILES if file.parent.name == version}, version
-        kinds |= {"postgres", "s3", "export"}
+        kinds |= {"postgres", "export"}
 
 
 @pytest.mark.parametrize(
