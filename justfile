@@ -1,6 +1,6 @@
 # Daily commands; `just --list` shows them.
 
-# Run the tests; `just test --all` adds those with Chromium, Node.js, Go and Java
+# Run the tests; `just test --all` adds those with Chromium, Node.js, Go, Java, DynamoDB and S3
 test *options:
     scripts/test {{options}}
 
