@@ -89,7 +89,7 @@ class Ministack:
         until(self._answers, 60)
 
     def _answers(self) -> bool:
-        """The first request loads the service. On a busy machine that takes longer than a sidecar waits."""
+        """The first request loads the service. A busy machine needs longer than a sidecar waits."""
         try:
             with socket.create_connection(("127.0.0.1", self.port), 60) as connection:
                 connection.sendall(self.first_request)
