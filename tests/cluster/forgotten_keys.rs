@@ -219,3 +219,68 @@ fn a_version_that_arrives_after_its_key_was_forgotten_blocks_only_one_transactio
     });
     assert_eq!(second, Ok(vec![None, some("1")]));
 }
+
+/// Node 1 has read `b`. It does not find the deletion of `b` in the log, and `b` has left the store since.
+fn with_missed_deletion(config: NodeConfig, written: &[(&str, &str)], miss: Miss) -> Cluster {
+    let mut cluster = Cluster::with(2, config);
+    cluster.write(0, written);
+    // A node sweeps deleted keys only if it knows of one.
+    delete(&mut cluster, "any");
+    cluster.pass_following(Duration::from_secs(5));
+    assert_eq!(cluster.read(1, "b"), some("1"));
+    cluster.network(|_, _| false);
+    delete(&mut cluster, "b");
+    if !matches!(miss, Miss::OutageAfterGossip) {
+        cluster.kill(0);
+        cluster.restart(0);
+    }
+    cluster.network(|_, _| true);
+    cluster.write(0, &[("x", "1")]);
+    match miss {
+        Miss::Damage => {
+            cluster.begin_reading(1);
+            cluster.damage_log(1);
+            cluster.end_reading(1, Vec::new());
+            cluster.pass_following(LONG);
+        }
+        Miss::Outage | Miss::OutageAfterGossip => {
+            cluster.pass_following_at(LONG, &[0]);
+            cluster.pass_following(Duration::from_secs(1));
+        }
+    }
+    assert_eq!(cluster.usage().keys, written.len() as u64, "b has left the store");
+    cluster
+}
+
+/// Why a node does not find a deletion in the log.
+#[derive(Debug, Clone, Copy)]
+enum Miss {
+    Damage,
+    Outage,
+    /// The node has heard of the deletion, but the store can no longer confirm it.
+    OutageAfterGossip,
+}
+
+#[test]
+fn a_node_that_has_missed_a_deletion_does_not_keep_the_value() {
+    let commits: [&[_]; 2] = [&[("b", "1")], &[("a", "1"), ("b", "1")]];
+    for miss in [Miss::Damage, Miss::Outage, Miss::OutageAfterGossip] {
+        for written in commits {
+            let missed = || with_missed_deletion(config(1_000), written, miss);
+            assert_eq!(missed().read(1, "b"), None, "{miss:?} {written:?}");
+            assert_eq!(missed().list(1, None, "b"), [""; 0], "{miss:?} {written:?}");
+            let mut cluster = missed();
+            let txn = cluster.begin(1);
+            assert_eq!(get(&mut cluster, 1, &txn, "b"), None, "{miss:?} {written:?}");
+            let kept = some("1").filter(|_| written.len() > 1);
+            assert_eq!(get(&mut cluster, 1, &txn, "a"), kept, "{miss:?} {written:?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_still_lists_keys_from_its_index_after_a_long_outage() {
+    let config = NodeConfig { lists_keys: false, ..config(1_000) };
+    let mut cluster = with_missed_deletion(config, &[("a", "1"), ("b", "1")], Miss::Outage);
+    assert_eq!(cluster.list(1, None, ""), ["a", "x"]);
+}

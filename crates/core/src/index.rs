@@ -312,6 +312,11 @@ impl VersionIndex {
     /// Notes that the store may have newer versions of every key, because an entry of its log could not be read.
     pub fn mark_all_incomplete(&mut self) {
         self.note_gap();
+        self.mark_known_incomplete();
+    }
+
+    /// Notes that each key of this index may have been deleted. The store has no keys that the index lacks.
+    pub fn mark_known_incomplete(&mut self) {
         for known in self.keys.values_mut() {
             (known.is_partial, known.is_pruned) = (true, true);
         }

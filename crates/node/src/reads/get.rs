@@ -320,14 +320,22 @@ impl Reads {
         latest_versions: Vec<Option<Arc<Commit>>>,
     ) {
         txns.replication.latest_versions.end(&asked);
+        let mut unproven = Vec::new();
         for (key, head) in asked.into_iter().zip(latest_versions) {
             txns.replication.latest_version_found(turn, &key, head.as_ref());
+            if head.is_none() {
+                let known = txns.replication.maybe_deleted(turn.now, &key);
+                unproven.extend(known.map(|commit| (key.clone(), commit)));
+            }
             // The store's answer may be older than what is known here. The index may evict that knowledge while the get
             // waits for something else.
             let newest = txns.replication.newest_confirmed(&key);
             get.latest_versions.insert(key, newest);
         }
-        self.choose(turn, txns, get);
+        match unproven.is_empty() {
+            true => self.choose(turn, txns, get),
+            false => self.prove_forgotten(turn, get, unproven),
+        }
     }
 
     /// Continues a get after its plain values have been looked up.

@@ -76,6 +76,13 @@ impl Replication {
         self.config.forgets_keys() && commit.keys.len() > 1 && self.is_old(now, commit)
     }
 
+    /// For a key of which the store has no latest version: the newest commit that the node knows, if the node may have missed
+    /// a deletion after it. The commit may as well have landed after the store's answer.
+    pub(crate) fn maybe_deleted(&self, now: Now, key: &Key) -> Option<Arc<Commit>> {
+        let newest = self.newest_confirmed(key);
+        newest.filter(|commit| self.config.forgets_keys() && self.is_old(now, commit))
+    }
+
     fn is_old(&self, now: Now, commit: &Commit) -> bool {
         let old_before = self.config.superseded_before(now.wall_ns).max(self.forgotten_before);
         commit.version.timestamp < old_before

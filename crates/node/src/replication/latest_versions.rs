@@ -182,6 +182,9 @@ impl Replication {
         } else if self.index.known(key).versions.is_empty() && !self.latest_versions.is_emptied(key)
         {
             self.latest_versions.absent.note(key.clone(), turn.now.elapsed);
+        } else if self.maybe_deleted(turn.now, key).is_some() {
+            // Reads ask again, until one of them has the proof.
+            self.index.mark_incomplete(key);
         }
     }
 
