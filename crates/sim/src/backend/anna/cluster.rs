@@ -271,14 +271,16 @@ impl Cluster {
         keys.iter().for_each(|key| self.note_write(key));
     }
 
-    /// Lets all messages between servers arrive that are on their way.
+    /// Lets all messages between servers arrive that are on their way, and the answers to them.
     pub(super) fn hurry(&mut self) {
-        let queue = std::mem::take(&mut self.queue);
         let is_message = |happening: &Happening| matches!(happening, Happening::Arrives { .. });
-        let (messages, rest): (Vec<_>, Vec<_>) =
-            queue.into_iter().partition(|(_, happening)| is_message(happening));
-        self.queue = rest.into_iter().collect();
-        messages.into_iter().for_each(|(_, message)| self.happen(message));
+        while self.queue.values().any(is_message) {
+            let queue = std::mem::take(&mut self.queue);
+            let (messages, rest): (Vec<_>, Vec<_>) =
+                queue.into_iter().partition(|(_, happening)| is_message(happening));
+            self.queue = rest.into_iter().collect();
+            messages.into_iter().for_each(|(_, message)| self.happen(message));
+        }
     }
 
     pub(super) fn schedule(&mut self, delay: Duration, happening: Happening) {
