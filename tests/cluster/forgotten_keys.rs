@@ -1,11 +1,12 @@
 //! A commit wrote `a` and `b`, and a transaction finds `b` missing. It may read `a` only if `b` was deleted later.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use aft_core::AttemptId;
-use aft_node::{Event, NewValue, NodeConfig};
+use aft_core::{AttemptId, Commit, Timestamp, Version, WrittenKey};
+use aft_node::{Event, GossipBatch, NewValue, NodeConfig, PeerMessage};
 
-use super::harness::{Cluster, decided, key, some};
+use super::harness::{Cluster, address, decided, key, some};
 
 /// Longer than a deleted key stays in the store.
 const LONG: Duration = Duration::from_secs(40 * 60);
@@ -86,11 +87,33 @@ fn a_late_commit_is_not_read_beside_its_missing_key() {
     }
 }
 
+/// The store has neither a value nor a latest version of `b`, just as if `b` had been deleted after the announced commit.
+#[test]
+fn an_announced_commit_that_does_not_exist_proves_no_deletion() {
+    let (mut cluster, land) = with_late_commit(1_000);
+    let timestamp = Timestamp(cluster.wall_ns() - LONG.as_nanos() as u64 / 2);
+    let version = Version { timestamp, writer: AttemptId::parse("invented.0").expect("an id") };
+    let keys = ["b", "c"].map(|name| WrittenKey::new(key(name), false));
+    let commits = vec![Arc::new(Commit::new(version, keys.into(), address(0)))];
+    let (origin, wall_ns) = (cluster.origin(0), cluster.wall_ns());
+    let batch = GossipBatch { origin, first: 1, last: 0, wall_ns, commits };
+    cluster.hear(1, PeerMessage::Commits(batch));
+    let first = cluster.begin(1);
+    assert_ne!(cluster.get(1, &first, &["b"]), Ok(vec![some("late")]));
+    cluster.pass_following(Duration::from_secs(5));
+
+    let txn = cluster.begin(1);
+    assert_eq!(get(&mut cluster, 1, &txn, "b"), None);
+    land(&mut cluster);
+    cluster.pass_following(Duration::from_secs(5));
+    assert_ne!(cluster.get(1, &txn, &["a"]), Ok(vec![some("late")]));
+}
+
 #[test]
 fn a_late_commit_is_whole_on_a_node_that_has_not_heard_of_it() {
     for index_keys_max in INDEX_SIZES {
         let (mut cluster, land) = with_late_commit(index_keys_max);
-        cluster.network(|_, message| !matches!(message, aft_node::PeerMessage::Commits(_)));
+        cluster.network(|_, message| !matches!(message, PeerMessage::Commits(_)));
         land(&mut cluster);
         let txn = cluster.begin(0);
         assert_eq!(get(&mut cluster, 0, &txn, "a"), some("late"));
