@@ -76,8 +76,8 @@ impl Replication {
         self.config.forgets_keys() && commit.keys.len() > 1 && self.is_old(now, commit)
     }
 
-    /// For a key of which the store has no latest version: the newest commit that the node knows, if the node may have missed
-    /// a deletion after it. The commit may as well have landed after the store's answer.
+    /// The newest known commit of a key, if the node may have missed a deletion after it. The store has just answered that the
+    /// key has no latest version, but the commit may have landed after that answer.
     pub(crate) fn maybe_deleted(&self, now: Now, key: &Key) -> Option<Arc<Commit>> {
         let newest = self.newest_confirmed(key);
         newest.filter(|commit| self.config.forgets_keys() && self.is_old(now, commit))
