@@ -102,7 +102,10 @@ def wait_for_other_threads():
     earlier = None
     while True:
         others = [task for task in Path("/proc/self/task").iterdir() if task.name != str(os.getpid())]
-        states = [(task / "stat").read_text().rpartition(") ")[2][0] for task in others]
+        try:
+            states = [(task / "stat").read_text().rpartition(") ")[2][0] for task in others]
+        except (FileNotFoundError, ProcessLookupError):  # A thread has just ended.
+            continue
         places = {thread: frame.f_lasti for thread, frame in sys._current_frames().items()}
         if set(states) <= {"S"} and places == earlier:
             return
