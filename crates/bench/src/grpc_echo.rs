@@ -44,7 +44,7 @@ impl UnaryService<GetRequest> for Prepared {
 /// Answers until the process is killed.
 pub(crate) fn run(options: &GrpcEchoOptions) -> Result<String, BenchError> {
     let value = Some(vec![7; options.value_bytes].into());
-    let entry = Entry { key: key(0), value, timestamp_ns: 1 };
+    let entry = Entry { key: key(0), value, timestamp_ns: 1, ..Entry::default() };
     let prepared = Prepared(GetResponse { entries: vec![entry] });
     let runtime = tokio::runtime::Runtime::new().map_err(cannot("start a runtime"))?;
     runtime.block_on(serve(prepared)).map_err(cannot("serve"))

@@ -49,10 +49,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+pub use aft_api::ErrorCode;
 pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
-pub use errors::{Error, ErrorCode};
+pub use errors::Error;
 pub use owner::Owner;
 pub use requests::{Change, Outcome, Page, Scan, Started, Value};
 use session::Session;

@@ -9,7 +9,7 @@ use prost::Message;
 /// The files that are made, and their places in `crates`.
 const FILES: [(&str, &str); 3] = [
     ("_.rs", "gateway/src/generated/original.rs"),
-    ("aft.v1.rs", "client/src/generated/aft.v1.rs"),
+    ("aft.v1.rs", "api/src/generated/aft.v1.rs"),
     ("descriptors.bin", "gateway/src/generated/descriptors.bin"),
 ];
 

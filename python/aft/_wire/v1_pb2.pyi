@@ -8,6 +8,19 @@ DESCRIPTOR: _descriptor.FileDescriptor
 ISOLATION_READ_ATOMIC: Isolation
 ISOLATION_SERIALIZABLE: Isolation
 ISOLATION_UPDATE_ATOMIC: Isolation
+RESULT_FORMAT_BYTES: ResultFormat
+RESULT_FORMAT_GONE: ResultFormat
+RESULT_FORMAT_JSON: ResultFormat
+RESULT_FORMAT_NONE: ResultFormat
+RESULT_FORMAT_NOT_STORED: ResultFormat
+RESULT_FORMAT_PENDING: ResultFormat
+RESULT_FORMAT_PICKLE: ResultFormat
+RESULT_FORMAT_TAGGED_JSON: ResultFormat
+STATE_ABORTED: State
+STATE_COMMITTED: State
+STATE_NONE: State
+STATE_RUNNING: State
+STATE_UNKNOWN: State
 
 class AbortRequest(_message.Message):
     __slots__ = ["attempt"]
@@ -15,19 +28,63 @@ class AbortRequest(_message.Message):
     attempt: str
     def __init__(self, attempt: _Optional[str] = ...) -> None: ...
 
+class Add(_message.Message):
+    __slots__ = ["amount", "expires_ms", "keep_ttl", "key", "ttl_ms"]
+    AMOUNT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    amount: str
+    expires_ms: int
+    keep_ttl: bool
+    key: str
+    ttl_ms: int
+    def __init__(self, key: _Optional[str] = ..., amount: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ttl: bool = ...) -> None: ...
+
+class Begin(_message.Message):
+    __slots__ = ["wait_ms"]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    wait_ms: int
+    def __init__(self, wait_ms: _Optional[int] = ...) -> None: ...
+
 class Change(_message.Message):
-    __slots__ = ["deletes", "expires_ms", "key", "ttl_ms", "value"]
+    __slots__ = ["content_type", "deletes", "expires_ms", "keep_ttl", "key", "ttl_ms", "value"]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
     DELETES_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    content_type: str
     deletes: bool
     expires_ms: int
+    keep_ttl: bool
     key: str
     ttl_ms: int
     value: bytes
-    def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., deletes: bool = ..., expires_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., deletes: bool = ..., expires_ms: _Optional[int] = ..., keep_ttl: bool = ..., content_type: _Optional[str] = ...) -> None: ...
+
+class Check(_message.Message):
+    __slots__ = ["key", "none_of", "one_of"]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NONE_OF_FIELD_NUMBER: _ClassVar[int]
+    ONE_OF_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    none_of: Versions
+    one_of: Versions
+    def __init__(self, key: _Optional[str] = ..., one_of: _Optional[_Union[Versions, _Mapping]] = ..., none_of: _Optional[_Union[Versions, _Mapping]] = ...) -> None: ...
+
+class Commit(_message.Message):
+    __slots__ = ["is_repeated", "nodes", "result"]
+    IS_REPEATED_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    is_repeated: bool
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    result: StoredResult
+    def __init__(self, result: _Optional[_Union[StoredResult, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., is_repeated: bool = ...) -> None: ...
 
 class CommitRequest(_message.Message):
     __slots__ = ["attempt", "isolation", "nodes"]
@@ -45,15 +102,65 @@ class CommitResponse(_message.Message):
     token: str
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
+class Declare(_message.Message):
+    __slots__ = ["dead_letter_topic", "deliveries_max", "group", "removes", "topic"]
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_MAX_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    REMOVES_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    dead_letter_topic: str
+    deliveries_max: int
+    group: str
+    removes: bool
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., removes: bool = ...) -> None: ...
+
+class Emit(_message.Message):
+    __slots__ = ["payload", "topic"]
+    PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    payload: bytes
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., payload: _Optional[bytes] = ...) -> None: ...
+
 class Entry(_message.Message):
-    __slots__ = ["key", "timestamp_ns", "value"]
+    __slots__ = ["content_type", "expires_ms", "key", "lattice", "timestamp_ns", "value"]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    LATTICE_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    content_type: str
+    expires_ms: int
     key: str
+    lattice: int
     timestamp_ns: int
     value: bytes
-    def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., expires_ms: _Optional[int] = ..., content_type: _Optional[str] = ..., lattice: _Optional[int] = ...) -> None: ...
+
+class Failure(_message.Message):
+    __slots__ = ["code", "detail", "key", "node", "reason"]
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    code: str
+    detail: str
+    key: str
+    node: str
+    reason: str
+    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
+
+class Get(_message.Message):
+    __slots__ = ["content_types", "keys"]
+    CONTENT_TYPES_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    content_types: bool
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, keys: _Optional[_Iterable[str]] = ..., content_types: bool = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ["attempt", "keys"]
@@ -74,24 +181,36 @@ class LimitsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class LimitsResponse(_message.Message):
-    __slots__ = ["isolation", "isolation_detail", "keys_max", "message_bytes_max", "retry_window_ms", "scans", "value_bytes_max", "version"]
+    __slots__ = ["idle_ms", "isolation", "isolation_detail", "keys_max", "message_bytes_max", "result_bytes_max", "retry_window_ms", "scans", "transaction_bytes_max", "transaction_keys_max", "value_bytes_max", "version"]
+    IDLE_MS_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_DETAIL_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    RESULT_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     RETRY_WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
     SCANS_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    TRANSACTION_KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    idle_ms: int
     isolation: Isolation
     isolation_detail: str
     keys_max: int
     message_bytes_max: int
+    result_bytes_max: int
     retry_window_ms: int
     scans: bool
+    transaction_bytes_max: int
+    transaction_keys_max: int
     value_bytes_max: int
     version: str
-    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ...) -> None: ...
+
+class Mark(_message.Message):
+    __slots__ = []
+    def __init__(self) -> None: ...
 
 class MigrateRequest(_message.Message):
     __slots__ = ["attempt", "node"]
@@ -109,6 +228,26 @@ class MigrateResponse(_message.Message):
     node: str
     def __init__(self, attempt: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
 
+class Once(_message.Message):
+    __slots__ = ["fingerprint", "id", "is_generated", "operation", "scope"]
+    FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    IS_GENERATED_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    fingerprint: bytes
+    id: str
+    is_generated: bool
+    operation: str
+    scope: str
+    def __init__(self, id: _Optional[str] = ..., scope: _Optional[str] = ..., operation: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., is_generated: bool = ...) -> None: ...
+
+class Outcome(_message.Message):
+    __slots__ = ["keep_open"]
+    KEEP_OPEN_FIELD_NUMBER: _ClassVar[int]
+    keep_open: bool
+    def __init__(self, keep_open: bool = ...) -> None: ...
+
 class OutcomeRequest(_message.Message):
     __slots__ = ["id", "keep_open"]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -125,6 +264,12 @@ class OutcomeResponse(_message.Message):
     token: str
     def __init__(self, committed: bool = ..., token: _Optional[str] = ...) -> None: ...
 
+class Put(_message.Message):
+    __slots__ = ["changes"]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    changes: _containers.RepeatedCompositeFieldContainer[Change]
+    def __init__(self, changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ...) -> None: ...
+
 class PutRequest(_message.Message):
     __slots__ = ["attempt", "changes"]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +281,36 @@ class PutRequest(_message.Message):
 class PutResponse(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
+
+class Receive(_message.Message):
+    __slots__ = ["acknowledge", "group", "limit", "start_after", "topic", "wait_ms"]
+    ACKNOWLEDGE_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    acknowledge: _containers.RepeatedScalarFieldContainer[str]
+    group: str
+    limit: int
+    start_after: str
+    topic: str
+    wait_ms: int
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., acknowledge: _Optional[_Iterable[str]] = ..., limit: _Optional[int] = ..., start_after: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class Scan(_message.Message):
+    __slots__ = ["bytes_max", "limit", "prefix", "start_after", "values"]
+    BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    bytes_max: int
+    limit: int
+    prefix: str
+    start_after: str
+    values: bool
+    def __init__(self, prefix: _Optional[str] = ..., start_after: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., bytes_max: _Optional[int] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
     __slots__ = ["attempt", "limit", "prefix", "single_page", "start_after", "values"]
@@ -179,5 +354,129 @@ class StartResponse(_message.Message):
     node: str
     def __init__(self, attempt: _Optional[str] = ..., node: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
 
+class Step(_message.Message):
+    __slots__ = ["add", "check", "declare", "emit", "get", "put", "receive", "scan"]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
+    DECLARE_FIELD_NUMBER: _ClassVar[int]
+    EMIT_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    RECEIVE_FIELD_NUMBER: _ClassVar[int]
+    SCAN_FIELD_NUMBER: _ClassVar[int]
+    add: Add
+    check: Check
+    declare: Declare
+    emit: Emit
+    get: Get
+    put: Put
+    receive: Receive
+    scan: Scan
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ...) -> None: ...
+
+class StepResult(_message.Message):
+    __slots__ = ["entries", "message_id", "next", "total"]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    message_id: str
+    next: str
+    total: str
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ...) -> None: ...
+
+class StoredResult(_message.Message):
+    __slots__ = ["format", "is_optional", "value"]
+    FORMAT_FIELD_NUMBER: _ClassVar[int]
+    IS_OPTIONAL_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    format: ResultFormat
+    is_optional: bool
+    value: bytes
+    def __init__(self, format: _Optional[_Union[ResultFormat, str]] = ..., value: _Optional[bytes] = ..., is_optional: bool = ...) -> None: ...
+
+class TransactRequest(_message.Message):
+    __slots__ = ["abort", "after", "attempt", "begin", "branch", "commit", "from_node", "hand_on", "isolation", "late_result", "once", "outcome", "reserved", "steps", "traceparent", "wants_id", "wants_limits"]
+    ABORT_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    BEGIN_FIELD_NUMBER: _ClassVar[int]
+    BRANCH_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    FROM_NODE_FIELD_NUMBER: _ClassVar[int]
+    HAND_ON_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
+    LATE_RESULT_FIELD_NUMBER: _ClassVar[int]
+    ONCE_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    RESERVED_FIELD_NUMBER: _ClassVar[int]
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
+    WANTS_ID_FIELD_NUMBER: _ClassVar[int]
+    WANTS_LIMITS_FIELD_NUMBER: _ClassVar[int]
+    abort: Mark
+    after: _containers.RepeatedScalarFieldContainer[bytes]
+    attempt: str
+    begin: Begin
+    branch: int
+    commit: Commit
+    from_node: str
+    hand_on: Mark
+    isolation: Isolation
+    late_result: StoredResult
+    once: Once
+    outcome: Outcome
+    reserved: bool
+    steps: _containers.RepeatedCompositeFieldContainer[Step]
+    traceparent: str
+    wants_id: bool
+    wants_limits: bool
+    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ...) -> None: ...
+
+class TransactResponse(_message.Message):
+    __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "node", "replayed", "result", "results", "state", "timestamp_ns", "token"]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_ID_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    REPLAYED_FIELD_NUMBER: _ClassVar[int]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    attempt: str
+    error: Failure
+    id: str
+    isolation: Isolation
+    limits: LimitsResponse
+    next_id: str
+    node: str
+    replayed: bool
+    result: StoredResult
+    results: _containers.RepeatedCompositeFieldContainer[StepResult]
+    state: State
+    timestamp_ns: int
+    token: bytes
+    def __init__(self, error: _Optional[_Union[Failure, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ..., attempt: _Optional[str] = ..., id: _Optional[str] = ..., node: _Optional[str] = ..., token: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., replayed: bool = ..., result: _Optional[_Union[StoredResult, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., limits: _Optional[_Union[LimitsResponse, _Mapping]] = ..., next_id: _Optional[str] = ...) -> None: ...
+
+class Versions(_message.Message):
+    __slots__ = ["any", "versions"]
+    ANY_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    any: bool
+    versions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, versions: _Optional[_Iterable[int]] = ..., any: bool = ...) -> None: ...
+
 class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class ResultFormat(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = []
+
+class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

@@ -90,7 +90,7 @@ impl Way for Channel {
     ) -> Result<Option<SessionToken>, Error> {
         let change = |(key, change): (String, Change)| {
             let Fields { value, ttl_ms, expires_ms, deletes } = change.into();
-            v1::Change { key, value, ttl_ms, expires_ms, deletes }
+            v1::Change { key, value, ttl_ms, expires_ms, deletes, ..v1::Change::default() }
         };
         let changes = changes.into_iter().map(change).collect();
         let request = v1::PutRequest { attempt: text(attempt), changes };

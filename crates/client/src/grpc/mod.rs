@@ -6,6 +6,7 @@
 mod channel;
 mod connect;
 
+pub use aft_api::v1;
 pub(crate) use channel::Channel;
 pub use connect::{Connection, Credentials, connect, origin};
 
@@ -19,9 +20,3 @@ pub const ERROR_ID: &str = "id";
 pub const SESSION_TOKEN: &str = "aft-session-token";
 /// The name of the header with which a request names its [branch](crate::Client::in_branch), over gRPC and HTTP.
 pub const BRANCH: &str = "aft-branch";
-
-#[allow(missing_docs, clippy::all)]
-pub mod v1 {
-    //! The service `aft.v1.Aft`. `scripts/generate-grpc` makes this code from `proto/aft/v1/aft.proto`.
-    include!("../generated/aft.v1.rs");
-}

@@ -67,7 +67,7 @@ impl Rest {
         let entry = |(key, value)| Entry {
             key,
             value: Some(value).filter(|_| with_values),
-            timestamp_ns: 0,
+            ..Entry::default()
         };
         let entries = keys.into_iter().map(entry).collect();
         let page = ScanResponse { entries, next: next.clone().unwrap_or_default() };

@@ -31,6 +31,13 @@ impl Service {
 
 #[tonic::async_trait]
 impl Aft for Service {
+    async fn transact(
+        &self,
+        _: Request<v1::TransactRequest>,
+    ) -> Result<Response<v1::TransactResponse>, Status> {
+        Err(Status::unimplemented("the gateway has no way to the door"))
+    }
+
     async fn start(
         &self,
         request: Request<v1::StartRequest>,
@@ -71,7 +78,12 @@ impl Aft for Service {
         let names: Vec<&str> = keys.iter().map(String::as_str).collect();
         let values = caller.client.get(attempt, &names).await.map_err(failed)?;
         let entry = |(key, value): (String, Option<aft_client::Value>)| match value {
-            Some(value) => Entry { key, value: Some(value.bytes), timestamp_ns: value.timestamp },
+            Some(value) => Entry {
+                key,
+                value: Some(value.bytes),
+                timestamp_ns: value.timestamp,
+                ..Entry::default()
+            },
             None => Entry { key, ..Entry::default() },
         };
         let entries = keys.into_iter().zip(values).map(entry).collect();
@@ -156,6 +168,7 @@ impl Aft for Service {
             isolation_detail: limits.isolation_detail,
             version: limits.version,
             retry_window_ms: limits.retry_window_ms,
+            ..v1::LimitsResponse::default()
         }))
     }
 }
@@ -165,7 +178,7 @@ fn invalid(why: impl ToString) -> Status {
 }
 
 fn change_of(change: v1::Change) -> Result<(String, Change), Status> {
-    let v1::Change { key, value, ttl_ms, expires_ms, deletes } = change;
+    let v1::Change { key, value, ttl_ms, expires_ms, deletes, .. } = change;
     let change = match (deletes, ttl_ms, expires_ms) {
         (true, 0, 0) if value.is_empty() => Change::Delete,
         (true, ..) => {

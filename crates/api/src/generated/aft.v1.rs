@@ -70,6 +70,16 @@ pub struct Entry {
     /// transaction has written the value. 0 in the entries of a scan.
     #[prost(uint64, tag = "3")]
     pub timestamp_ns: u64,
+    /// When the key loses the value, in milliseconds since the Unix epoch. 0 if the key keeps the value. Only in replies to
+    /// Transact.
+    #[prost(uint64, tag = "4")]
+    pub expires_ms: u64,
+    /// The content type with which the value was written, if the request asked for it and the value has one.
+    #[prost(string, tag = "5")]
+    pub content_type: ::prost::alloc::string::String,
+    /// The number of Anna's lattice type, if the value is a serialized lattice other than last-writer-wins. Otherwise 0.
+    #[prost(uint32, tag = "6")]
+    pub lattice: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutRequest {
@@ -98,6 +108,13 @@ pub struct Change {
     /// `ttl_ms`.
     #[prost(uint64, tag = "5")]
     pub expires_ms: u64,
+    /// If the key has a value, the new value ends when that one would have ended. `ttl_ms` and `expires_ms` then count only
+    /// for a key without a value.
+    #[prost(bool, tag = "6")]
+    pub keep_ttl: bool,
+    /// The media type of the value, at most 1,024 bytes. It ends with the value.
+    #[prost(string, tag = "7")]
+    pub content_type: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutResponse {}
@@ -201,6 +218,366 @@ pub struct LimitsResponse {
     /// The time during which a transaction id can be retried, in milliseconds.
     #[prost(uint64, tag = "8")]
     pub retry_window_ms: u64,
+    /// The most bytes of keys and values that one transaction may write.
+    #[prost(uint64, tag = "9")]
+    pub transaction_bytes_max: u64,
+    /// The most keys that one transaction may write.
+    #[prost(uint64, tag = "10")]
+    pub transaction_keys_max: u64,
+    /// A transaction is aborted if it gets no request for this many milliseconds.
+    #[prost(uint64, tag = "11")]
+    pub idle_ms: u64,
+    /// The largest result of a commit, in bytes.
+    #[prost(uint64, tag = "12")]
+    pub result_bytes_max: u64,
+}
+/// A part of a transaction, or a whole one.
+///
+/// - With `begin`, the request begins an attempt. With `attempt`, it goes on with one.
+/// - With neither, the request is a transaction of its own, as if it had `begin` and `commit`.
+///
+/// The steps are taken in their order, and all or none of them. If a request with `begin` fails, no attempt runs. If a
+/// request that begins and commits meets a conflict, the sidecar runs it again.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactRequest {
+    /// The `attempt` of an earlier reply.
+    #[prost(string, tag = "1")]
+    pub attempt: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub begin: ::core::option::Option<Begin>,
+    #[prost(message, repeated, tag = "3")]
+    pub steps: ::prost::alloc::vec::Vec<Step>,
+    /// Names the work. A later request of the attempt may repeat this field, and need not.
+    #[prost(message, optional, tag = "9")]
+    pub once: ::core::option::Option<Once>,
+    /// The level of the commit. A beginning fails if the store lacks the level. The highest level that a request of the
+    /// attempt names on this node counts.
+    #[prost(enumeration = "Isolation", tag = "10")]
+    pub isolation: i32,
+    /// The `token` of earlier replies. The request reads these commits, or newer versions.
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    pub after: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Continues here the `attempt` that ran on the node with this address.
+    #[prost(string, tag = "12")]
+    pub from_node: ::prost::alloc::string::String,
+    /// A random number that tells this function from parallel functions of the transaction. 0 in the first function.
+    #[prost(fixed64, tag = "13")]
+    pub branch: u64,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`.
+    #[prost(string, tag = "14")]
+    pub traceparent: ::prost::alloc::string::String,
+    /// The reply has `limits`. A client sets this in its first request on a connection.
+    #[prost(bool, tag = "15")]
+    pub wants_limits: bool,
+    /// The reply has `next_id`.
+    #[prost(bool, tag = "16")]
+    pub wants_id: bool,
+    /// The steps may name the keys that the sidecar keeps for itself, and scans list these keys.
+    #[prost(bool, tag = "17")]
+    pub reserved: bool,
+    #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
+    pub end: ::core::option::Option<transact_request::End>,
+}
+/// Nested message and enum types in `TransactRequest`.
+pub mod transact_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum End {
+        #[prost(message, tag = "4")]
+        Commit(super::Commit),
+        /// Gives the attempt up.
+        #[prost(message, tag = "5")]
+        Abort(super::Mark),
+        /// The attempt goes on in another process, maybe on another node. What `once` says goes with it.
+        #[prost(message, tag = "6")]
+        HandOn(super::Mark),
+        /// Asks whether the work under `once.id` has taken effect. The request has nothing else.
+        #[prost(message, tag = "7")]
+        Outcome(super::Outcome),
+        /// Stores the result of `once.id`, which has committed with RESULT_FORMAT_PENDING. The request has nothing else.
+        #[prost(message, tag = "8")]
+        LateResult(super::StoredResult),
+    }
+}
+/// A field that says all by its presence.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Mark {}
+/// Names work that takes effect at most once, however often it is tried.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Once {
+    /// The transaction id: any text of 1 to 256 bytes. Empty for a new id.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The same id takes effect once in each scope. In a scope, an id has no age, even if it is a UUID of version 7.
+    #[prost(string, tag = "2")]
+    pub scope: ::prost::alloc::string::String,
+    /// What the work is, such as the name of a function; at most 1,024 bytes. If the id has taken effect as another
+    /// operation, the request fails with ID_REUSED.
+    #[prost(string, tag = "3")]
+    pub operation: ::prost::alloc::string::String,
+    /// A digest of the arguments, such as their SHA-256; at most 255 bytes. If the id has taken effect with another
+    /// fingerprint, the request fails with ID_REUSED.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub fingerprint: ::prost::bytes::Bytes,
+    /// The client has made the id for this work alone, to ask for a lost reply. Otherwise the sidecar also compares the steps
+    /// of a request that begins and commits with those that took effect under the id.
+    #[prost(bool, tag = "5")]
+    pub is_generated: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Begin {
+    /// If another attempt at the id runs on this node, wait up to this many milliseconds for its end, at most 60,000. After
+    /// that, the new attempt replaces the other one.
+    #[prost(uint32, tag = "1")]
+    pub wait_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Step {
+    #[prost(oneof = "step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    pub step: ::core::option::Option<step::Step>,
+}
+/// Nested message and enum types in `Step`.
+pub mod step {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "1")]
+        Get(super::Get),
+        #[prost(message, tag = "2")]
+        Scan(super::Scan),
+        #[prost(message, tag = "3")]
+        Put(super::Put),
+        #[prost(message, tag = "4")]
+        Check(super::Check),
+        #[prost(message, tag = "5")]
+        Add(super::Add),
+        #[prost(message, tag = "6")]
+        Emit(super::Emit),
+        /// The last two are no parts of transactions. They are the only step of a request without `begin` and `attempt`.
+        #[prost(message, tag = "7")]
+        Receive(super::Receive),
+        #[prost(message, tag = "8")]
+        Declare(super::Declare),
+    }
+}
+/// Reads keys. The result has one entry for each key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Get {
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The entries have content types.
+    #[prost(bool, tag = "2")]
+    pub content_types: bool,
+}
+/// Lists one page of the keys that begin with a prefix and have a value. A page may be short, and even empty, without
+/// being the last one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Scan {
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The page begins after this key. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub start_after: ::prost::alloc::string::String,
+    /// The most keys in the page. 0 for 1,000, or `keys_max` if that is less.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    /// The entries have values.
+    #[prost(bool, tag = "4")]
+    pub values: bool,
+    /// The page ends before it has more bytes than this, but not before its first entry. 0 for 64 MiB.
+    #[prost(uint64, tag = "5")]
+    pub bytes_max: u64,
+}
+/// Writes and deletes keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Put {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<Change>,
+}
+/// Fails with PRECONDITION_FAILED unless a key has the expected version. The commit checks that the key has not changed
+/// since. A version is the `timestamp_ns` of an entry.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Check {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// The key must have one of these versions.
+    #[prost(message, optional, tag = "2")]
+    pub one_of: ::core::option::Option<Versions>,
+    /// The key must have none of these versions.
+    #[prost(message, optional, tag = "3")]
+    pub none_of: ::core::option::Option<Versions>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Versions {
+    #[prost(uint64, repeated, tag = "1")]
+    pub versions: ::prost::alloc::vec::Vec<u64>,
+    /// Stands for all versions. A key without a value has no version.
+    #[prost(bool, tag = "2")]
+    pub any: bool,
+}
+/// Adds to a number that is stored as decimal text. A key without a value counts as 0. The transaction becomes at least
+/// update-atomic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Add {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// A whole number as decimal text, of at most 1,000 digits.
+    #[prost(string, tag = "2")]
+    pub amount: ::prost::alloc::string::String,
+    /// The lifetime of the new value, as in Change.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub expires_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub keep_ttl: bool,
+}
+/// Adds a message to a topic of the outbox. The message exists if and only if the transaction commits.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Emit {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub payload: ::prost::bytes::Bytes,
+}
+/// Acknowledges messages of a topic for a group, and takes further ones. A group gets a message again and again until it
+/// acknowledges the message. A group that was not declared exists from its first request until 7 days after its last one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Receive {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// The ids of the messages that the group has handled.
+    #[prost(string, repeated, tag = "3")]
+    pub acknowledge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The most messages in the result, at most 1,000. 0 only acknowledges.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// The `next` of the last result. The sidecar begins there, and goes on at the oldest message after the newest one.
+    #[prost(string, tag = "5")]
+    pub start_after: ::prost::alloc::string::String,
+    /// If there is no message, wait up to this many milliseconds for one, at most 60,000.
+    #[prost(uint32, tag = "6")]
+    pub wait_ms: u32,
+}
+/// Creates, changes or removes a group. The group gets each message that commits until the group is removed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Declare {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// After this number of deliveries without an acknowledgement, a message goes to `dead_letter_topic`. 0 for never.
+    #[prost(uint32, tag = "3")]
+    pub deliveries_max: u32,
+    #[prost(string, tag = "4")]
+    pub dead_letter_topic: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub removes: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Commit {
+    /// What a replay of the id answers.
+    #[prost(message, optional, tag = "1")]
+    pub result: ::core::option::Option<StoredResult>,
+    /// The addresses of other nodes on which functions of the transaction ran in parallel. The sidecar merges their writes.
+    #[prost(string, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The client has sent this request of a running attempt before, and has no outcome. If the attempt takes no more steps,
+    /// the reply is its outcome. A request that begins and commits under an id is repeated without this field.
+    #[prost(bool, tag = "3")]
+    pub is_repeated: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Outcome {
+    /// An id without an outcome stays open. Otherwise it becomes aborted, unless a node still works on it.
+    #[prost(bool, tag = "1")]
+    pub keep_open: bool,
+}
+/// What a function has returned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredResult {
+    #[prost(enumeration = "ResultFormat", tag = "1")]
+    pub format: i32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    /// If a limit refuses the value, the commit goes on with RESULT_FORMAT_NOT_STORED, and the reply says so.
+    #[prost(bool, tag = "3")]
+    pub is_optional: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactResponse {
+    /// Absent if the request has succeeded.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Failure>,
+    #[prost(enumeration = "State", tag = "2")]
+    pub state: i32,
+    /// One result for each step. In a replay: the results of the first time if that request began and committed, else none.
+    #[prost(message, repeated, tag = "3")]
+    pub results: ::prost::alloc::vec::Vec<StepResult>,
+    /// The attempt that the request has begun or continued. Over the network, it ends in `@` and the node.
+    #[prost(string, tag = "4")]
+    pub attempt: ::prost::alloc::string::String,
+    /// With `begin`, `outcome` or a replay: the transaction id in use. It is the id of the request, a new id, or an id that all
+    /// sidecars derive from that of the request: in a scope, or after the id was aborted.
+    #[prost(string, tag = "5")]
+    pub id: ::prost::alloc::string::String,
+    /// The address of this node. Only with `begin`, `from_node` or `hand_on`.
+    #[prost(string, tag = "6")]
+    pub node: ::prost::alloc::string::String,
+    /// The session token of the commit. Empty if the transaction wrote nothing.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub token: ::prost::bytes::Bytes,
+    /// The timestamp of the commit, which is the version of all its values.
+    #[prost(uint64, tag = "8")]
+    pub timestamp_ns: u64,
+    /// The id had taken effect before, or another attempt was faster. The steps of this request took no effect.
+    #[prost(bool, tag = "9")]
+    pub replayed: bool,
+    /// In a replay, the result of the commit. Otherwise present only if an optional result was not stored.
+    #[prost(message, optional, tag = "10")]
+    pub result: ::core::option::Option<StoredResult>,
+    /// The level that the commit of a running attempt needs because of its steps. Another node must be told.
+    #[prost(enumeration = "Isolation", tag = "11")]
+    pub isolation: i32,
+    #[prost(message, optional, tag = "12")]
+    pub limits: ::core::option::Option<LimitsResponse>,
+    /// A new transaction id. Its first use on this node, within 30 s, saves a look at the store. Any other use is safe, too.
+    #[prost(string, tag = "13")]
+    pub next_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StepResult {
+    /// Of a get or a scan. Of a receive: the messages, each with its id as the key.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<Entry>,
+    /// Of a scan: the next page begins after this text; empty on the last page. Of a receive: see `start_after`.
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
+    /// Of an add: the new number, as decimal text.
+    #[prost(string, tag = "3")]
+    pub total: ::prost::alloc::string::String,
+    /// Of an emit: the id of the message.
+    #[prost(string, tag = "4")]
+    pub message_id: ::prost::alloc::string::String,
+}
+/// Why a request has failed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Failure {
+    /// A code of docs/errors.md, such as CONFLICT. It decides what the client does next.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// Tells the causes of one code apart, such as `draining` or `buffers_full`. docs/errors.md lists them.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// What went wrong, in words. Programs do not match this text.
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
+    /// The key that is the cause, if there is one. A long key is cut.
+    #[prost(string, tag = "4")]
+    pub key: ::prost::alloc::string::String,
+    /// With WRONG_NODE: the node on which the transaction runs.
+    #[prost(string, tag = "5")]
+    pub node: ::prost::alloc::string::String,
 }
 /// What a commit guarantees. Each level includes those above it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -231,6 +608,94 @@ impl Isolation {
             "ISOLATION_READ_ATOMIC" => Some(Self::ReadAtomic),
             "ISOLATION_UPDATE_ATOMIC" => Some(Self::UpdateAtomic),
             "ISOLATION_SERIALIZABLE" => Some(Self::Serializable),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ResultFormat {
+    /// The function has returned nothing.
+    None = 0,
+    Json = 1,
+    Bytes = 2,
+    Pickle = 3,
+    /// JSON with tags for Python's other types.
+    TaggedJson = 4,
+    /// The function has returned a value that could not be stored.
+    NotStored = 5,
+    /// The function has committed before it returned: see `late_result`.
+    Pending = 6,
+    /// Only in replies: the id has taken effect, and its result has expired or was deleted.
+    Gone = 7,
+}
+impl ResultFormat {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "RESULT_FORMAT_NONE",
+            Self::Json => "RESULT_FORMAT_JSON",
+            Self::Bytes => "RESULT_FORMAT_BYTES",
+            Self::Pickle => "RESULT_FORMAT_PICKLE",
+            Self::TaggedJson => "RESULT_FORMAT_TAGGED_JSON",
+            Self::NotStored => "RESULT_FORMAT_NOT_STORED",
+            Self::Pending => "RESULT_FORMAT_PENDING",
+            Self::Gone => "RESULT_FORMAT_GONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESULT_FORMAT_NONE" => Some(Self::None),
+            "RESULT_FORMAT_JSON" => Some(Self::Json),
+            "RESULT_FORMAT_BYTES" => Some(Self::Bytes),
+            "RESULT_FORMAT_PICKLE" => Some(Self::Pickle),
+            "RESULT_FORMAT_TAGGED_JSON" => Some(Self::TaggedJson),
+            "RESULT_FORMAT_NOT_STORED" => Some(Self::NotStored),
+            "RESULT_FORMAT_PENDING" => Some(Self::Pending),
+            "RESULT_FORMAT_GONE" => Some(Self::Gone),
+            _ => None,
+        }
+    }
+}
+/// The state of a transaction after a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum State {
+    /// No attempt runs, and the request has committed nothing.
+    None = 0,
+    Running = 1,
+    Committed = 2,
+    /// The attempt has ended without effect. In the reply to `outcome`: the id has not taken effect.
+    Aborted = 3,
+    /// The outcome is not known yet. Send the request again.
+    Unknown = 4,
+}
+impl State {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "STATE_NONE",
+            Self::Running => "STATE_RUNNING",
+            Self::Committed => "STATE_COMMITTED",
+            Self::Aborted => "STATE_ABORTED",
+            Self::Unknown => "STATE_UNKNOWN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STATE_NONE" => Some(Self::None),
+            "STATE_RUNNING" => Some(Self::Running),
+            "STATE_COMMITTED" => Some(Self::Committed),
+            "STATE_ABORTED" => Some(Self::Aborted),
+            "STATE_UNKNOWN" => Some(Self::Unknown),
             _ => None,
         }
     }
@@ -321,6 +786,29 @@ pub mod aft_client {
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
+        }
+        /// Does any part of a transaction in one round trip: its beginning, steps, and its end. The other methods are special
+        /// cases of this one. The socket `call` and HTTP take the same messages.
+        pub async fn transact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/aft.v1.Aft/Transact");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("aft.v1.Aft", "Transact"));
+            self.inner.unary(req, path, codec).await
         }
         /// Begins a transaction.
         pub async fn start(
@@ -527,6 +1015,15 @@ pub mod aft_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AftServer.
     #[async_trait]
     pub trait Aft: std::marker::Send + std::marker::Sync + 'static {
+        /// Does any part of a transaction in one round trip: its beginning, steps, and its end. The other methods are special
+        /// cases of this one. The socket `call` and HTTP take the same messages.
+        async fn transact(
+            &self,
+            request: tonic::Request<super::TransactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactResponse>,
+            tonic::Status,
+        >;
         /// Begins a transaction.
         async fn start(
             &self,
@@ -667,6 +1164,49 @@ pub mod aft_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
+                "/aft.v1.Aft/Transact" => {
+                    #[allow(non_camel_case_types)]
+                    struct TransactSvc<T: Aft>(pub Arc<T>);
+                    impl<T: Aft> tonic::server::UnaryService<super::TransactRequest>
+                    for TransactSvc<T> {
+                        type Response = super::TransactResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TransactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Aft>::transact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TransactSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/aft.v1.Aft/Start" => {
                     #[allow(non_camel_case_types)]
                     struct StartSvc<T: Aft>(pub Arc<T>);

@@ -1,0 +1,20 @@
+//! What clients and the sidecar agree on: the messages of `aft.v1`, the codes of errors, and derived ids.
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod codes;
+mod failure;
+pub mod ids;
+mod owner;
+pub mod reserved;
+
+pub use codes::ErrorCode;
+pub use owner::Owner;
+
+/// The kind of a [`v1::TransactRequest`] on the socket `call`.
+pub const TRANSACT_KIND: u8 = 8;
+
+#[allow(missing_docs, clippy::all)]
+pub mod v1 {
+    //! The service `aft.v1.Aft`. `scripts/generate-grpc` makes this code from `proto/aft/v1/aft.proto`.
+    include!("generated/aft.v1.rs");
+}

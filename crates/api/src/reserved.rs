@@ -1,0 +1,27 @@
+//! The prefixes of the keys that the sidecar keeps for itself. Users neither use these keys nor see them in scans.
+//!
+//! Each purpose has a prefix of its own that ends in a slash. A store may guard all keys up to the first slash together, so a
+//! guarded transaction with one purpose does not slow the others down.
+
+/// All reserved prefixes begin with this text. Other keys that begin so belong to the user.
+pub const STEM: &str = "_aft.";
+/// Which group has handled which message.
+pub const ACKNOWLEDGED: &str = "_aft.acknowledged/";
+/// The groups that consume a topic.
+pub const GROUPS: &str = "_aft.groups/";
+/// The messages of the outbox.
+pub const MESSAGES: &str = "_aft.messages/";
+/// What the work under a transaction id was, and what it returned.
+pub const RESULTS: &str = "_aft.results/";
+/// The content types of values.
+pub const TYPES: &str = "_aft.types/";
+
+const PREFIXES: [&str; 6] = [ACKNOWLEDGED, "_aft.cloudburst/", GROUPS, MESSAGES, RESULTS, TYPES];
+
+/// The reserved prefix of a key, or `None` if the key belongs to the user.
+pub fn prefix_of(key: &str) -> Option<&'static str> {
+    if !key.starts_with(STEM) {
+        return None;
+    }
+    PREFIXES.into_iter().find(|prefix| key.starts_with(prefix))
+}
