@@ -251,7 +251,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .ok_or("the path of the store's file is missing; usage: store_in_a_file PATH")?;
     let store = FileStore::open(Path::new(&path))?;
     // Each run on the same file needs its own keys and transaction ids.
-    let run = aft_daemon::runtime::clock::random_seed()? >> 1;
+    let run = aft_ops::clock::random_seed()? >> 1;
     conformance::run(Arc::new(store), run).await;
     println!("the store passes the conformance suite");
     Ok(())

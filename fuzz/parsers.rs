@@ -5,15 +5,15 @@
 use std::net::IpAddr;
 use std::path::Path;
 
+use aft_cluster::peer;
 use aft_core::{AttemptId, Key, TransactionId};
-use aft_daemon::{config as configuration, frontend, peer};
 
 /// Parses some bytes and drops the result.
 pub type Parser = fn(&[u8]);
 
 /// All parsers, with their names.
 pub const ALL: &[(&str, Parser)] = &[
-    ("requests", frontend::ipc::parse_request),
+    ("requests", aft_compat::parse_request),
     ("calls", aft_transport::parse_unix_requests),
     ("peers", peer::parse),
     ("anna", aft_anna::client::parse_answer),
@@ -25,7 +25,7 @@ pub const ALL: &[(&str, Parser)] = &[
     ("ids", ids),
     ("addresses", addresses),
     ("config", config),
-    ("exports", aft_daemon::transfer::parse),
+    ("exports", aft_tools::transfer::parse),
 ];
 
 /// Hands bytes to the parser with this name.
@@ -50,7 +50,7 @@ fn ids(bytes: &[u8]) {
         assert_eq!(TransactionId::parse(id.as_str()).as_ref(), Ok(&id));
     }
     drop(Key::parse(&text));
-    drop(frontend::ipc::parse_token(&text));
+    drop(aft_compat::parse_token(&text));
 }
 
 fn addresses(bytes: &[u8]) {
@@ -66,7 +66,7 @@ fn addresses(bytes: &[u8]) {
 }
 
 fn config(bytes: &[u8]) {
-    drop(configuration::parse_file(
+    drop(aft_config::parse_file(
         &String::from_utf8_lossy(bytes),
         Path::new("config"),
         &["peer", "txn-max"],

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use aft_cluster::manager::{Manager, Options};
 use aft_core::{AttemptId, Commit, Key, Timestamp, Version, WrittenKey};
-use aft_daemon::manager::{Manager, Options};
-use aft_daemon::runtime::clock::Clock;
+use aft_ops::clock::Clock;
 use aft_storage::memory::MemoryStore;
 use aft_storage::{CommitBatch, Storage};
 use aft_transport::{OutboxLimits, ReqClient, Sockets};

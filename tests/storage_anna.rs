@@ -10,7 +10,7 @@ use std::time::Duration;
 use aft_anna::client::{Acks, Client, ClientConfig, parse_routing};
 use aft_anna::server::{self, Handle, Options, PortOffset};
 use aft_core::Key;
-use aft_daemon::runtime::clock::random_seed;
+use aft_ops::clock::random_seed;
 use aft_storage::{Storage, conformance};
 use aft_store_anna::{AnnaOptions, AnnaStore, Connection, KeyValue, Publication};
 use aft_wire::lattice::Lattice;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aft_daemon::runtime::clock::random_seed;
+use aft_ops::clock::random_seed;
 use aft_storage::{Garbage, Storage, Superseded, conformance};
 use bytes::Bytes;
 use rustix::process::Signal;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aft_core::{Key, Timestamp};
-use aft_daemon::runtime::clock::random_seed;
+use aft_ops::clock::random_seed;
 use aft_storage::{CommitBatch, GuardSupport, Guards, Storage, StorageError};
 use aft_store_cloud::OpenError;
 use aft_store_cloud::dynamo::{self, ConnectOptions, Credentials, DynamoOptions};

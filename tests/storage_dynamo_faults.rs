@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aft_core::{Key, Outcome, Timestamp};
-use aft_daemon::runtime::clock::random_seed;
+use aft_ops::clock::random_seed;
 use aft_storage::{
     CommitBatch, Garbage, LogPosition, LogScope, Share, Storage, StorageError, Superseded, Sweep,
     Swept,

@@ -12,7 +12,7 @@ use crate::common::pause;
 use crate::common::postgres::PostgresServer;
 use crate::common::proxy::{Mode, Proxy};
 use aft_core::{Outcome, TransactionId};
-use aft_daemon::runtime::clock::random_seed;
+use aft_ops::clock::random_seed;
 use aft_storage::runtime::TokioRuntime;
 use aft_storage::{
     CommitBatch, Garbage, Guards, LogPosition, LogScope, Storage, StorageError, Superseded, codec,

@@ -10,7 +10,7 @@ use crate::common::pause;
 use crate::common::proxy::{Mode, Proxy};
 use crate::common::redis::{RedisCluster, RedisServer, wait_for};
 use aft_core::{AttemptId, Commit, IdSource, Key, Outcome, Timestamp, Version, WrittenKey};
-use aft_daemon::runtime::clock::random_seed;
+use aft_ops::clock::random_seed;
 use aft_storage::runtime::TokioRuntime;
 use aft_storage::{
     CommitBatch, Garbage, LogPosition, LogScope, Share, Storage, StorageError, Superseded, Sweep,

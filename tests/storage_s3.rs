@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aft_core::{Key, Outcome, Timestamp};
-use aft_daemon::runtime::clock::random_seed;
+use aft_ops::clock::random_seed;
 use aft_storage::{
     CommitBatch, Garbage, LogPosition, LogScope, Share, Storage, StorageError, Superseded, Sweep,
     Swept,

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_daemon::config::units::seconds;
+use aft_ops::units::seconds;
 use clap::{Arg, Args};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

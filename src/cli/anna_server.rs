@@ -8,10 +8,10 @@ use std::time::Duration;
 use aft_anna::server::{
     self, ClusterOptions, Handle, Member, Misbehaviour, Options, PortOffset, ServerError, admin,
 };
-use aft_daemon::config::LogFormat;
-use aft_daemon::runtime::announce::announce;
-use aft_daemon::runtime::logging;
-use aft_daemon::runtime::signals::{self, Signals};
+use aft_config::LogFormat;
+use aft_ops::announce::announce;
+use aft_ops::logging;
+use aft_ops::signals::{self, Signals};
 use clap::Args;
 use tokio::net::TcpListener;
 
@@ -217,7 +217,7 @@ fn serve(options: Options, admin: Option<SocketAddr>) -> Result<(), ServerError>
     runtime.block_on(async {
         // Install the signal handlers first, so that a signal during the start also ends the server in order.
         let mut signals = Signals::listen().map_err(refused("handlers of SIGTERM and SIGINT"))?;
-        signals::ignore_hangups().map_err(refused("a handler of SIGHUP"))?;
+        signals::hangup().map(signals::ignore_hangups).map_err(refused("a handler of SIGHUP"))?;
         let listener = match admin {
             Some(address) => Some(listen(address).await?),
             None => None,

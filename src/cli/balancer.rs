@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_daemon::balancer::{self, BalancerError, Options};
-use aft_daemon::config::units::seconds;
-use aft_daemon::config::{AdminOptions, LogFormat, dns_name};
-use aft_daemon::peer;
-use aft_daemon::runtime::logging;
+use aft_cluster::balancer::{self, BalancerError, Options};
+use aft_cluster::peer;
+use aft_config::{AdminOptions, LogFormat, dns_name};
+use aft_ops::logging;
+use aft_ops::units::seconds;
 use clap::{ArgAction, ArgGroup, Args};
 
 /// Name a live node to each client.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use aft_daemon::config::{CommandLine, Parsed};
+use aft_config::{CommandLine, Parsed};
 
 use super::output;
 use super::sidecar::{self, SidecarArgs};

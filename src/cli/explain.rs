@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use aft_daemon::admin::explanation::{Explanation, VersionFacts};
+use aft_ops::admin::explanation::{Explanation, VersionFacts};
 use aft_storage::clock::wall_ns;
 use clap::Args;
 use serde::Serialize;

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 use std::str::FromStr;
 
-use aft_daemon::runtime::gc::{self, GcOptions, GcSummary};
 use aft_storage::Share;
+use aft_tools::gc::{self, GcOptions, GcSummary};
 use clap::Args;
 
 use super::output;

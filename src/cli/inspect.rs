@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use aft_daemon::runtime::inspect;
+use aft_tools::inspect;
 use clap::Args;
 
 use super::output;

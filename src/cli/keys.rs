@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan, SessionToken};
-use aft_daemon::config::units::seconds;
 use aft_gateway::reserved;
+use aft_ops::units::seconds;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde_json::{Value, json};

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_daemon::config::Parsed;
-use aft_daemon::config::units::seconds;
-use aft_daemon::manager::{self, ManagerError, Options};
-use aft_daemon::runtime::offline::OfflineError;
+use aft_cluster::manager::{self, ManagerError, Options};
+use aft_config::Parsed;
+use aft_ops::units::seconds;
+use aft_stores::StoreError;
 use clap::{Arg, Args};
 
 use super::store::{self, StoreArgs};
@@ -94,12 +94,12 @@ pub fn run(args: ManagerArgs, parsed: &Parsed) -> ExitCode {
     let serving = &config.serving;
     let (ip, port_offset) = (serving.ip, serving.port_offset);
     let options = Options { ip, port_offset, node_timeout, gossip_bound };
-    let store = parsed.is_given("storage").then_some(&config);
-    match manager::run(&options, store, &config.admin_options()) {
+    let store = parsed.is_given("storage").then(|| config.store_config());
+    match manager::run(&options, store.as_ref(), &config.admin_options()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(
-            error @ (ManagerError::PortOffset(_) | ManagerError::Store(OfflineError::NotShared)),
-        ) => super::fail(&error, super::EXIT_USAGE),
+        Err(error @ (ManagerError::PortOffset(_) | ManagerError::Store(StoreError::NotShared))) => {
+            super::fail(&error, super::EXIT_USAGE)
+        }
         Err(error) => super::fail(&error, 1),
     }
 }

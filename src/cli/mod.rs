@@ -30,8 +30,8 @@ mod txns;
 
 use std::process::ExitCode;
 
-use aft_daemon::config::{CommandLine, ParseError};
-use aft_daemon::runtime::limits;
+use aft_config::{CommandLine, ParseError};
+use aft_ops::limits;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// A configuration that cannot be used (EX_USAGE of sysexits.h).

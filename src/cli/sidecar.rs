@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use aft_daemon::config::{CommandLine, Config, ConfigError, Parsed};
+use aft_config::{CommandLine, Config, ConfigError, Parsed};
 use aft_daemon::preflight;
-use aft_daemon::runtime::reload::{ConfigFile, Loaded};
-use aft_daemon::runtime::sidecar::SidecarError;
-use aft_daemon::runtime::{limits, logging, sidecar};
+use aft_daemon::reload::{ConfigFile, Loaded};
+use aft_daemon::sidecar;
+use aft_daemon::sidecar::SidecarError;
+use aft_ops::{limits, logging};
 use clap::{Args, FromArgMatches, ValueEnum};
 
 use super::{Command, output};
@@ -101,8 +102,8 @@ fn load(line: &CommandLine) -> Result<Loaded, ConfigError> {
         why: error.to_string(),
     };
     let parsed = line.parse().map_err(|error| match error {
-        aft_daemon::config::ParseError::Config(error) => error,
-        aft_daemon::config::ParseError::Usage(error) => invalid(error),
+        aft_config::ParseError::Config(error) => error,
+        aft_config::ParseError::Usage(error) => invalid(error),
     })?;
     match super::Cli::from_arg_matches(&parsed.matches).map_err(invalid)?.command {
         Command::Sidecar(args) | Command::Grpc(args) | Command::Dev(args) => {

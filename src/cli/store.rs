@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use aft_daemon::config::{Config, ConfigError};
-use aft_daemon::runtime::logging::{self, Log};
+use aft_config::{Config, ConfigError};
+use aft_ops::logging::{self, Log};
 use clap::{Arg, Args};
 
 /// Headings of the options that matter to a store.

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_daemon::config::Config;
-use aft_daemon::stores::StorageKind;
-use aft_daemon::transfer::{self, Totals, TransferError};
+use aft_config::Config;
+use aft_stores::StorageKind;
+use aft_tools::transfer::{self, Totals, TransferError};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 

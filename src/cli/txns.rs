@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use aft_daemon::admin::TRANSACTIONS_MAX;
 use aft_node::RunningTransaction;
+use aft_ops::admin::TRANSACTIONS_MAX;
 use clap::Args;
 
 use super::admin::{self, AdminArgs};

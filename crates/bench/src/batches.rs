@@ -6,8 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
+use aft_config::Config;
 use aft_core::{Commit, HybridClock, IdSource, Key, Version, WrittenKey};
-use aft_daemon::config::Config;
 use aft_storage::{CommitBatch, Storage};
 
 use crate::measure::{COMMIT, Stopwatch, Work};
@@ -75,7 +75,7 @@ impl Library {
         // A node has one log on a shared store, so this one differs from the sidecars of the run.
         let options = store.args.iter().map(String::as_str).chain(["--port-offset=20"]);
         let config = Config::of(&options.collect::<Vec<_>>()).map_err(cannot("name the store"))?;
-        let store = runtime.block_on(aft_daemon::stores::open(&config, runtime));
+        let store = runtime.block_on(aft_stores::open(&config.store_config(), runtime));
         Ok(Self { runtime: runtime.clone(), store: store.map_err(cannot("open the store"))? })
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use aft_daemon::frontend::ipc::{RequestKind, UNIX_SOCKET_NAME};
+use aft_compat::{RequestKind, UNIX_SOCKET_NAME};
 use aft_transport::{Client, ClientContext, UnixClient};
 use aft_wire::anna::RequestType;
 use aft_wire::{Isolation, TransactionStatus};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use aft_daemon::frontend::ipc::RequestKind;
+use aft_compat::RequestKind;
 use aft_transport::Responder;
 
 use crate::{BenchError, cannot, messages};

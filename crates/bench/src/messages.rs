@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use aft_daemon::frontend::ipc::RequestKind;
+use aft_compat::RequestKind;
 use aft_wire::anna::{
     AnnaError, KeyRequest, KeyResponse, KeyTuple, LatticeType, LwwValue, RequestType,
 };

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aft_daemon::runtime::inspect::{self, Inspection};
+use aft_tools::inspect::{self, Inspection};
 
 use crate::run::{Process, Run};
 use crate::{BenchError, cannot};

@@ -1,13 +1,23 @@
-//! The daemons: the sidecar (`aft sidecar`), the manager (`aft manager`) and the load balancer (`aft lb`).
+//! The sidecar (`aft sidecar`): runs a [`Node`](aft_node::Node) with real sockets, stores, clocks and signals.
+//!
+//! [`sidecar`] puts the parts together, from the start to the end. `worker` is the thread that owns the node.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod admin;
-pub mod balancer;
-pub mod config;
-pub mod frontend;
-pub mod manager;
-pub mod peer;
+mod clock_behind;
+pub mod counters;
+mod drain;
+mod gateway;
+mod health;
+pub mod history;
+mod hot_keys;
+mod observer;
+mod peer_health;
 pub mod preflight;
-pub mod runtime;
-pub mod stores;
-pub mod transfer;
+pub mod reload;
+mod sampler;
+pub mod sidecar;
+mod store;
+mod store_metrics;
+mod store_tasks;
+mod work;
+mod worker;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use rustix::fs::{Access, access};
 
-use crate::config::Config;
-use crate::frontend::ipc::SocketDirectory;
-use crate::runtime::gateway;
-use crate::stores::{self, StorageKind, StoreError};
+use crate::gateway;
+use aft_compat::SocketDirectory;
+use aft_config::Config;
+use aft_stores::{self as stores, StorageKind, StoreError};
 
 /// Time limit for resolving one name.
 const RESOLVE_MAX: Duration = Duration::from_secs(5);
@@ -60,7 +60,8 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
         findings.push(Finding { option: "storage", result: stores::certificates() });
     }
     if asks_store {
-        let asking = tokio::time::timeout(STORE_MAX, stores::probe(config)).await;
+        let store = config.store_config();
+        let asking = tokio::time::timeout(STORE_MAX, stores::probe(&store)).await;
         let result = match asking {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err(format!("the store did not answer within {} s", STORE_MAX.as_secs())),
@@ -90,7 +91,7 @@ fn ipc_dir(config: &Config) -> Finding {
 }
 
 fn data_dir(path: &Path) -> Finding {
-    let result = match crate::transfer::unfinished::refusal(path) {
+    let result = match stores::unfinished(path) {
         Some(why) => Err(why),
         None => aft_store_embedded::check(path).map_err(|error| error.to_string()),
     };

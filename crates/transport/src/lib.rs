@@ -21,6 +21,7 @@
 //! [`Client`], [`UnixClient`] and [`Responder`] are the other side of the sockets, for benchmarks and tests.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod address;
 mod client;
 mod deferred;
 mod descriptors;

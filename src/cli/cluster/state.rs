@@ -185,7 +185,7 @@ impl Cluster {
 
     /// The name by which the nodes call a node.
     pub(super) fn address(&self, node: Member) -> String {
-        aft_daemon::peer::node_name(self.state.network.ip(node).into(), self.state.port_offset)
+        aft_cluster::peer::node_name(self.state.network.ip(node).into(), self.state.port_offset)
     }
 
     /// The member's process, if it runs.

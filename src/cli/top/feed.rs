@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_daemon::admin::overview::{Overview, Sample};
+use aft_ops::admin::overview::{Overview, Sample};
 use aft_storage::clock;
 use parking_lot::Mutex;
 use serde::Deserialize;

@@ -1,7 +1,7 @@
 //! Draws a view: a headline, charts, and tables.
 
-use aft_daemon::admin::SECONDS;
-use aft_daemon::admin::overview::{NodeRow, Sample};
+use aft_ops::admin::SECONDS;
+use aft_ops::admin::overview::{NodeRow, Sample};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};

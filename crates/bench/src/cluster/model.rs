@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::Serialize;
 
+use aft_cluster::peer::{decode_list, encode_commits};
 use aft_core::{AttemptId, Commit, Key, ReadAtomic, Timestamp, Version, WrittenKey};
-use aft_daemon::peer::{decode_list, encode_commits};
 use aft_node::{
     Effect, Event, GossipBatch, Node, NodeConfig, Now, Origin, PeerMessage, RequestId,
     StoreRequest, StoreResult,

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-use aft_daemon::peer;
+use aft_cluster::peer;
 
 use super::ClusterOptions;
 use crate::BenchError;

@@ -24,7 +24,7 @@ pub(super) struct Idle {
 
 impl Idle {
     pub(super) fn measure(sidecar: &Sidecar) -> Result<Self, BenchError> {
-        aft_daemon::runtime::limits::raise_file_limit();
+        aft_ops::limits::raise_file_limit();
         let dir = &sidecar.ipc_dir;
         let zmq = |number| SidecarClient::connect_zmq(dir, &format!("b-idle-{number}"));
         Ok(Self {

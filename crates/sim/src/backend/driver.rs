@@ -1,5 +1,5 @@
 //! The tasks of a process around its backend. They do the same as the daemon: `load` in
-//! `crates/daemon/src/runtime/sidecar.rs`, and `store_tasks.rs`.
+//! `crates/daemon/src/sidecar.rs`, and `store_tasks.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

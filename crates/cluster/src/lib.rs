@@ -1,0 +1,8 @@
+//! What lies between nodes: their messages ([`peer`]), who they are ([`members`]), and the two daemons that serve a
+//! cluster ([`manager`] and [`balancer`]).
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod balancer;
+pub mod manager;
+pub mod members;
+pub mod peer;

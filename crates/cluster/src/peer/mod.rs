@@ -1,0 +1,250 @@
+//! Messages between nodes over ZeroMQ. Each node binds a PULL socket per kind of message, and other nodes connect PUSH
+//! sockets.
+//!
+//! A request names the endpoint for its reply. Replies arrive on sockets of their own.
+
+mod bad_message_log;
+mod codec;
+mod load_codec;
+mod txn_codec;
+
+use std::net::IpAddr;
+
+use aft_node::PeerMessage;
+use aft_transport::{Sockets, TransportError};
+
+use aft_transport::address::{self, NodeAddress};
+pub use aft_transport::address::{BadAddress, node_name, normalize};
+pub use bad_message_log::BadMessageLog;
+pub use codec::BadMessage;
+pub use codec::{decode_anonymous, decode_list, encode_commits, encode_recovered_commits};
+pub use load_codec::{ClientPorts, decode_load_reply, encode_load_request};
+
+/// The sockets of a node, in the order in which they are bound. The values are the ports, before the port offset is
+/// added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Socket {
+    /// New commits, and requests about them.
+    Gossip = 7777,
+    /// Replies to migration requests.
+    MigrationReplies = 9000,
+    /// Replies to requests on the socket [`Self::Commits`].
+    CommitReplies = 9001,
+    /// Requests for values that a running transaction has buffered on this node.
+    BufferedReadRequests = 9100,
+    /// Replies to requests for buffered values.
+    BufferedReadReplies = 9200,
+    /// Requests to continue a transaction on another node.
+    MigrationRequests = 10000,
+    /// Requests about the commit of a transaction that ran on several nodes.
+    Commits = 10100,
+}
+
+impl Socket {
+    const ALL: [Self; 7] = [
+        Self::Gossip,
+        Self::MigrationReplies,
+        Self::CommitReplies,
+        Self::BufferedReadRequests,
+        Self::BufferedReadReplies,
+        Self::MigrationRequests,
+        Self::Commits,
+    ];
+
+    fn port(self) -> u16 {
+        self as u16
+    }
+
+    fn decode(self, message: bytes::Bytes) -> Result<PeerMessage, BadMessage> {
+        match self {
+            Self::Gossip => codec::decode_list(message),
+            Self::MigrationReplies => txn_codec::decode_migration_reply(message),
+            Self::CommitReplies => txn_codec::decode_commit_response(message),
+            Self::BufferedReadRequests => txn_codec::decode_buffered_read_request(message),
+            Self::BufferedReadReplies => txn_codec::decode_buffered_read_reply(message),
+            Self::MigrationRequests => txn_codec::decode_migration_request(&message),
+            Self::Commits => txn_codec::decode_commit_request(message),
+        }
+    }
+}
+
+/// The ports of a node with this port offset. Ports above 65535 are left out.
+pub fn ports(offset: u16) -> impl Iterator<Item = u16> {
+    Socket::ALL.into_iter().filter_map(move |socket| socket.port().checked_add(offset))
+}
+
+/// The port on which nodes and managers receive new commits, before the port offset is added.
+pub const GOSSIP_PORT: u16 = Socket::Gossip as u16;
+/// The port on which a manager answers requests for the list of nodes, before the port offset is added.
+pub const MEMBERS_PORT: u16 = 7007;
+
+/// The endpoint of a port of the node or manager at the address `name`. `None` if the port number plus the offset
+/// exceeds 65535.
+pub fn endpoint(name: &str, port: u16) -> Result<Option<String>, BadAddress> {
+    NodeAddress::parse(name).map(|address| address.endpoint(port))
+}
+
+/// The largest accepted message, in bytes.
+const MESSAGE_BYTES_MAX: usize = 512 << 20;
+
+/// Why other nodes cannot reach this node.
+#[derive(Debug, thiserror::Error)]
+pub enum PeerError {
+    /// The port offset moves a port above 65535. Holds the offset.
+    #[error("a port-offset of {0} is too large: ports end at 65535")]
+    PortOffset(u16),
+    /// A socket cannot be bound.
+    #[error("{0}; other nodes connect to this socket. Choose another --port-offset or --ip")]
+    Socket(#[from] TransportError),
+}
+
+/// The sockets on which a node receives messages from other nodes.
+pub struct PeerSockets {
+    /// The address of this node.
+    own: NodeAddress,
+    /// The index of the first socket for nodes among all sockets of the process.
+    first: usize,
+    traffic: Traffic,
+    /// What load balancers tell clients.
+    client_ports: ClientPorts,
+}
+
+/// Messages and bytes between this node and others since the start, without the overhead of TCP and ZeroMQ.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+pub struct Traffic {
+    /// Messages handed to the transport. Some may have been lost.
+    pub messages_sent: u64,
+    /// Bytes of the messages handed to the transport.
+    pub bytes_sent: u64,
+    /// Messages received.
+    pub messages_received: u64,
+    /// Bytes of the messages received.
+    pub bytes_received: u64,
+}
+
+impl PeerSockets {
+    /// Binds the sockets of a node. `bound` is the number of sockets that were bound before.
+    pub fn bind(
+        sockets: &mut Sockets,
+        bound: usize,
+        ip: IpAddr,
+        offset: u16,
+    ) -> Result<Self, PeerError> {
+        let own = NodeAddress::new(ip, offset);
+        for socket in Socket::ALL {
+            let endpoint = own.endpoint(socket.port()).ok_or(PeerError::PortOffset(offset))?;
+            sockets.bind(&endpoint, MESSAGE_BYTES_MAX)?;
+        }
+        let client_ports = ClientPorts::default();
+        Ok(Self { own, first: bound, traffic: Traffic::default(), client_ports })
+    }
+
+    /// Sets where this node serves clients over the network.
+    pub fn set_client_ports(&mut self, ports: ClientPorts) {
+        self.client_ports = ports.seen_from_outside(self.own.ip());
+    }
+
+    /// Takes one message from the socket with this index, if there is one.
+    pub fn receive(
+        &mut self,
+        sockets: &Sockets,
+        number: usize,
+    ) -> Option<Result<PeerMessage, BadMessage>> {
+        let socket = Socket::ALL.get(number.checked_sub(self.first)?)?;
+        let message = sockets.inbox(number)?.receive()?;
+        self.traffic.messages_received += 1;
+        self.traffic.bytes_received += message.len() as u64;
+        Some(socket.decode(message))
+    }
+
+    /// Sends a message to a node, or to the endpoint that a request named for its reply. Returns the size of the
+    /// message in bytes. If `to` is not a valid address, nothing is sent.
+    pub fn send(&mut self, sockets: &mut Sockets, to: &str, message: &PeerMessage) -> usize {
+        let (socket, bytes) = self.encode(message);
+        let length = bytes.len();
+        let of_node = || NodeAddress::parse(to).ok()?.endpoint(socket.port());
+        let endpoint = address::parse_endpoint(to).or_else(of_node);
+        if let Some(endpoint) = endpoint {
+            self.traffic.messages_sent += 1;
+            self.traffic.bytes_sent += bytes.len() as u64;
+            sockets.outbox().send(&endpoint, bytes);
+        }
+        length
+    }
+
+    /// The messages and bytes sent and received since the start.
+    pub fn traffic(&self) -> Traffic {
+        self.traffic
+    }
+
+    fn encode(&self, message: &PeerMessage) -> (Socket, Vec<u8>) {
+        let answered_at = |socket: Socket| self.own.endpoint(socket.port()).unwrap_or_default();
+        match message {
+            PeerMessage::Commits(batch) => (Socket::Gossip, codec::encode_commits(batch)),
+            PeerMessage::ResendRequest(asked) => {
+                (Socket::Gossip, codec::encode_resend_request(asked))
+            }
+            PeerMessage::RecoveredCommits(found) => {
+                (Socket::Gossip, codec::encode_recovered_commits(found))
+            }
+            PeerMessage::GraceRequest(ask) => (Socket::Gossip, codec::encode_grace_request(ask)),
+            PeerMessage::GraceReply(answer) => (Socket::Gossip, codec::encode_grace_reply(answer)),
+            PeerMessage::MigrationRequest(asked) => {
+                let answer = answered_at(Socket::MigrationReplies);
+                (Socket::MigrationRequests, txn_codec::encode_migration_request(asked, &answer))
+            }
+            PeerMessage::MigrationReply(answer) => {
+                (Socket::MigrationReplies, txn_codec::encode_migration_reply(answer))
+            }
+            PeerMessage::BufferedReadRequest(asked) => {
+                let answer = answered_at(Socket::BufferedReadReplies);
+                (
+                    Socket::BufferedReadRequests,
+                    txn_codec::encode_buffered_read_request(asked, &answer),
+                )
+            }
+            PeerMessage::BufferedReadReply(answer) => {
+                (Socket::BufferedReadReplies, txn_codec::encode_buffered_read_reply(answer))
+            }
+            PeerMessage::GatherRequest(asked) => {
+                let answer = answered_at(Socket::CommitReplies);
+                (Socket::Commits, txn_codec::encode_gather_request(asked, &answer))
+            }
+            PeerMessage::GatherReply(answer) => {
+                (Socket::CommitReplies, txn_codec::encode_gather_reply(answer))
+            }
+            PeerMessage::Finished(told) => (Socket::Commits, txn_codec::encode_finished(told)),
+            PeerMessage::ForwardRequest(asked) => {
+                let answer = answered_at(Socket::CommitReplies);
+                (Socket::Commits, txn_codec::encode_forward_request(asked, &answer))
+            }
+            PeerMessage::ForwardReply(answer) => {
+                (Socket::CommitReplies, txn_codec::encode_forward_reply(answer))
+            }
+            PeerMessage::ProbeRequest(asked) => {
+                let answer = answered_at(Socket::CommitReplies);
+                (Socket::Commits, txn_codec::encode_probe_request(asked, &answer))
+            }
+            PeerMessage::ProbeReply(answer) => {
+                (Socket::CommitReplies, txn_codec::encode_probe_reply(answer))
+            }
+            PeerMessage::LoadRequest(asked) => {
+                (Socket::Gossip, load_codec::encode_load_request(asked))
+            }
+            PeerMessage::LoadReply(answer) => {
+                (Socket::Gossip, load_codec::encode_load_reply(answer, self.client_ports))
+            }
+        }
+    }
+}
+
+/// Decodes a message. The first byte selects the socket on which the message arrives. For the fuzzers.
+pub fn parse(bytes: &[u8]) {
+    let Some((socket, message)) = bytes.split_first() else { return };
+    let message = bytes::Bytes::copy_from_slice(message);
+    if let Some(socket) = Socket::ALL.get(usize::from(*socket) % Socket::ALL.len()) {
+        drop(socket.decode(message.clone()));
+    }
+    drop(load_codec::decode_load_reply(message.clone()));
+    drop(codec::decode_anonymous(message));
+}

@@ -1,0 +1,400 @@
+//! The sockets for functions on the same machine, all in one directory:
+//!
+//! - Six ZeroMQ PULL sockets, one per kind of request. Each request names the socket that gets its reply.
+//! - `call`, a plain Unix socket for all kinds of requests. Each reply goes to the connection that carried the request.
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+mod address;
+mod answer;
+mod clients;
+mod directory;
+mod request;
+mod token;
+mod tuples;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use aft_core::{AttemptId, Map};
+use aft_node::{Branch, ClientReply, Event, Now, Refusal, RequestId};
+use aft_storage::GuardSupport;
+use aft_transport::{
+    BodyTooLarge, ReplyTo, RequestHandle, Sockets, TransportError, UnixEvent, UnixRequest,
+};
+use aft_wire::scan;
+
+use aft_ops::traces::TraceParent;
+
+pub use address::AddressError;
+use clients::ClientQuotas;
+pub use directory::{DirectoryError, SocketDirectory};
+pub use request::BadRequest;
+pub use request::parse as parse_request;
+use request::{Decoded, PendingReply, ReplyContext, ReplyRoute};
+pub use token::parse as parse_token;
+
+/// The name of the plain Unix socket for all kinds of requests.
+pub const UNIX_SOCKET_NAME: &str = "call";
+
+/// The kinds of requests, in the order in which their sockets are bound.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum RequestKind {
+    /// Start a transaction.
+    Start,
+    /// Read keys.
+    Get,
+    /// Write keys.
+    Put,
+    /// Continue a transaction that has run on another node.
+    Continue,
+    /// Commit a transaction, or ask for the outcome of a transaction id.
+    Commit,
+    /// Abort a transaction.
+    Abort,
+    /// List keys. Only on the socket `call`.
+    Scan,
+}
+
+impl RequestKind {
+    /// All kinds of requests, in the order of their codes.
+    pub const ALL: [Self; 7] =
+        [Self::Start, Self::Get, Self::Put, Self::Continue, Self::Commit, Self::Abort, Self::Scan];
+    /// The kinds that have a ZeroMQ socket, as in the original AFT. They are the first ones of [`ALL`](Self::ALL).
+    pub const WITH_SOCKET: [Self; 6] =
+        [Self::Start, Self::Get, Self::Put, Self::Continue, Self::Commit, Self::Abort];
+
+    /// The kind of request whose socket has this name.
+    pub fn named(name: &[u8]) -> Option<Self> {
+        Self::WITH_SOCKET.into_iter().find(|kind| kind.name().as_bytes() == name)
+    }
+
+    /// The code of this kind on the socket `call`: from 1 for a start to 7 for a scan.
+    pub fn code(self) -> u8 {
+        self as u8 + 1
+    }
+
+    fn of_code(code: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.code() == code)
+    }
+
+    /// The name of this kind, and of its ZeroMQ socket.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Get => "get",
+            Self::Put => "put",
+            Self::Continue => "continue",
+            Self::Commit => "commit",
+            Self::Abort => "abort",
+            Self::Scan => "scan",
+        }
+    }
+}
+
+/// The field `traceparent` of a request. Starts and aborts are plain text, and have none.
+fn traceparent(kind: RequestKind, message: Bytes) -> Option<TraceParent> {
+    let field = match kind {
+        RequestKind::Get | RequestKind::Put | RequestKind::Continue => 16,
+        RequestKind::Commit => 17,
+        RequestKind::Scan => 6,
+        RequestKind::Start | RequestKind::Abort => return None,
+    };
+    TraceParent::parse(&scan::text(&scan::fields(message), field))
+}
+
+/// Limits on the requests of clients.
+#[derive(Debug, Clone)]
+pub struct RequestLimits {
+    /// The largest request that is served, in bytes. A request up to four times as large is refused with a reply. For a
+    /// still larger one, the connection is closed.
+    pub message_bytes_max: usize,
+    /// The largest value that the node accepts, in bytes. Clients can ask for this limit before they send a value.
+    pub value_bytes_max: usize,
+    /// The most keys in one request.
+    pub keys_max: usize,
+    /// The most running transactions that one client may have started.
+    pub client_txn_max: usize,
+    /// The time in which a start, get or put is answered, counted from the request's arrival. After that, no reply is
+    /// sent to a get or put, because the client may take a late reply for the reply to its next request.
+    pub request_timeout: Duration,
+    /// The time during which a transaction id can be retried. Clients keep the results of their functions accordingly.
+    pub retry_window: Duration,
+    /// What the store can check for guarded commits. Clients can ask for this before they begin a transaction.
+    pub guards: GuardSupport,
+}
+
+/// What a message turned out to be.
+// Nearly every message is the large variant, so a box would only add an allocation.
+#[allow(clippy::large_enum_variant)]
+pub enum Incoming {
+    /// A request for the node.
+    Event {
+        /// When the request arrived.
+        at: Duration,
+        /// The size of the request, in bytes.
+        bytes: usize,
+        /// The event to hand to the node.
+        event: Event,
+        /// The branch of the transaction that has sent the request, if the client names one.
+        branch: Option<Branch>,
+        /// The client's trace, if the request names one and the sidecar records traces.
+        trace: Option<TraceParent>,
+    },
+    /// A get or put that arrived so long ago that its client has stopped waiting. The request is not served.
+    Late(RequestKind),
+    /// A request that was refused because its client has reached a limit. The refusal was sent.
+    Refused(RequestKind),
+    /// A request for the limits. The reply was sent.
+    Answered,
+    /// An invalid request. An error reply was sent if the request has a usable reply address.
+    Bad {
+        /// The name of the request's kind, or `call` if the kind is not known.
+        kind: &'static str,
+        /// Why the request is invalid.
+        why: BadRequest,
+    },
+}
+
+/// A request that was answered, for metrics.
+pub struct AnsweredRequest {
+    /// The kind of the request.
+    pub kind: RequestKind,
+    /// When the request arrived.
+    pub since: Duration,
+    /// Bytes that were copied to build the reply.
+    pub copied: usize,
+    /// Whether the reply was ready too late and so was not sent.
+    pub is_late: bool,
+}
+
+/// Whether clients find the sockets after [`Frontend::restore_sockets`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SocketFiles {
+    /// How many socket files were missing and were created again.
+    pub restored: usize,
+    /// Why clients do not find the ZeroMQ sockets. `None` if they do.
+    pub ipc_failure: Option<String>,
+    /// Why clients do not find the socket `call`. `None` if they do.
+    pub call_failure: Option<String>,
+}
+
+/// Receives the requests of functions on this machine, and remembers for each request id where its reply goes.
+pub struct Frontend {
+    directory: SocketDirectory,
+    address: String,
+    limits: RequestLimits,
+    waiting: Map<RequestId, (PendingReply, RequestKind, Duration)>,
+    clients: ClientQuotas,
+    tickets: u64,
+    reads_traceparents: bool,
+}
+
+impl Frontend {
+    /// Binds the sockets in a directory that this process has locked. `address` is the address of this node in replies.
+    pub fn bind(
+        directory: SocketDirectory,
+        sockets: &mut Sockets,
+        address: String,
+        limits: RequestLimits,
+    ) -> Result<Self, TransportError> {
+        // Above this limit, ZeroMQ closes the connection without a reply. A slightly too large request should get an
+        // error reply instead.
+        let hard_limit = limits.message_bytes_max.saturating_mul(4);
+        // `call` is bound first, so that a client which finds any other socket also finds `call`.
+        sockets.bind_unix_server(&directory.path_of(UNIX_SOCKET_NAME), limits.message_bytes_max)?;
+        for kind in RequestKind::WITH_SOCKET.map(RequestKind::name) {
+            sockets.bind_file(&directory.path_of(kind), hard_limit)?;
+        }
+        let clients = ClientQuotas::new(limits.client_txn_max);
+        Ok(Self {
+            directory,
+            address,
+            limits,
+            waiting: Map::default(),
+            clients,
+            tickets: 0,
+            reads_traceparents: false,
+        })
+    }
+
+    /// Sets whether requests are searched for the client's trace. The search costs a second pass over each message.
+    pub fn read_traceparents(&mut self, is_wanted: bool) {
+        self.reads_traceparents = is_wanted;
+    }
+
+    /// Creates the directory, its lock and the socket files again if somebody has removed them.
+    pub fn restore_sockets(&mut self, sockets: &mut Sockets) -> SocketFiles {
+        if let Err(error) = self.directory.reacquire() {
+            let why = Some(error.to_string());
+            return SocketFiles { restored: 0, ipc_failure: why.clone(), call_failure: why };
+        }
+        let (ipc, call) = (sockets.restore_files(), sockets.restore_unix_file());
+        SocketFiles {
+            restored: *ipc.as_ref().unwrap_or(&0) + usize::from(matches!(call, Ok(true))),
+            ipc_failure: ipc.err().map(|error| error.to_string()),
+            call_failure: call.err().map(|error| error.to_string()),
+        }
+    }
+
+    /// Takes one message that was pulled from the ZeroMQ socket of this kind, if there is one.
+    pub fn receive(
+        &mut self,
+        sockets: &mut Sockets,
+        kind: RequestKind,
+        elapsed: Duration,
+    ) -> Option<Incoming> {
+        let (at, message) = sockets.next_pulled(kind as usize)?;
+        if self.is_late(kind, at, elapsed) {
+            return Some(Incoming::Late(kind));
+        }
+        Some(self.take(sockets, kind, message, None, at))
+    }
+
+    /// Whether it is too late to reply to a request that arrived at `at`.
+    fn is_late(&self, kind: RequestKind, at: Duration, elapsed: Duration) -> bool {
+        self.answered_until(kind, at).is_some_and(|until| until <= elapsed)
+    }
+
+    /// The latest time for a reply to a request that arrived at `at`. `None` if the request is answered however late.
+    fn answered_until(&self, kind: RequestKind, at: Duration) -> Option<Duration> {
+        matches!(kind, RequestKind::Get | RequestKind::Put | RequestKind::Scan)
+            .then(|| at + self.limits.request_timeout)
+    }
+
+    /// Takes one message from the socket `call`, if there is one.
+    pub fn receive_unix(&mut self, sockets: &mut Sockets, elapsed: Duration) -> Option<Incoming> {
+        let bad = |why| Some(Incoming::Bad { kind: UNIX_SOCKET_NAME, why });
+        let UnixRequest { handle, at, kind, request } = match sockets.next_unix_event(elapsed)? {
+            UnixEvent::Request(call) => call,
+            UnixEvent::Bad(why) => return bad(BadRequest::Frame(why)),
+        };
+        let Some(kind) = RequestKind::of_code(kind) else {
+            // No kind of reply fits, so the client would wait for ever. A closed connection tells the client.
+            sockets.close_connection(handle);
+            return bad(BadRequest::UnknownKind(kind));
+        };
+        if self.is_late(kind, at, elapsed) {
+            return Some(Incoming::Late(kind));
+        }
+        Some(match request {
+            Ok(request) => self.take(sockets, kind, request, Some(handle), at),
+            Err(BodyTooLarge { bytes }) => {
+                let decoded = request::too_large(kind, bytes, handle, &self.limits);
+                self.serve(sockets, kind, decoded, at, 0)
+            }
+        })
+    }
+
+    fn take(
+        &mut self,
+        sockets: &mut Sockets,
+        kind: RequestKind,
+        message: Bytes,
+        handle: Option<RequestHandle>,
+        at: Duration,
+    ) -> Incoming {
+        if let (RequestKind::Get, true, Some(handle)) = (kind, message.is_empty(), handle) {
+            sockets.reply(&ReplyTo::Connection(handle), answer::limits(&self.limits), None);
+            return Incoming::Answered;
+        }
+        let bytes = message.len();
+        let route = handle.map_or(ReplyRoute::Named(&self.directory), ReplyRoute::SameConnection);
+        let searched = self.reads_traceparents.then(|| message.clone());
+        let decoded = request::decode(kind, message, route, &self.limits);
+        let mut incoming = self.serve(sockets, kind, decoded, at, bytes);
+        if let (Incoming::Event { trace, .. }, Some(message)) = (&mut incoming, searched) {
+            *trace = traceparent(kind, message);
+        }
+        incoming
+    }
+
+    fn serve(
+        &mut self,
+        sockets: &mut Sockets,
+        kind: RequestKind,
+        decoded: Decoded,
+        at: Duration,
+        bytes: usize,
+    ) -> Incoming {
+        match decoded {
+            Decoded::Request(pending, make_event, branch) => {
+                if let Err(why) = self.clients.check_quota(&pending.reply_to, kind) {
+                    self.refuse(sockets, &pending, kind, why, at);
+                    return Incoming::Refused(kind);
+                }
+                self.clients.request_started(&pending.reply_to);
+                self.tickets += 1;
+                let request_id = RequestId(self.tickets);
+                self.waiting.insert(request_id, (pending, kind, at));
+                Incoming::Event { at, bytes, event: make_event(request_id), branch, trace: None }
+            }
+            Decoded::Bad { why, reply_to } => {
+                if let Some(pending) = reply_to {
+                    let bytes = answer::bad_request(&pending, &why, &self.address);
+                    sockets.reply(&pending.reply_to, bytes, self.answered_until(kind, at));
+                }
+                Incoming::Bad { kind: kind.name(), why }
+            }
+        }
+    }
+
+    /// Answers a request that is refused before the node sees it.
+    fn refuse(
+        &self,
+        sockets: &mut Sockets,
+        pending: &PendingReply,
+        kind: RequestKind,
+        why: Refusal,
+        at: Duration,
+    ) {
+        let refused = match &pending.context {
+            ReplyContext::Start => ClientReply::Undecided { id: String::new(), why },
+            ReplyContext::Commit { id } | ReplyContext::Abort { id } => {
+                ClientReply::Undecided { id: id.clone(), why }
+            }
+            ReplyContext::Keys { .. } | ReplyContext::Continue | ReplyContext::Scan { .. } => {
+                ClientReply::Refused(why)
+            }
+        };
+        let parts = answer::encode(pending, refused, &self.address, 0);
+        sockets.reply(&pending.reply_to, parts, self.answered_until(kind, at));
+    }
+
+    /// Tells the frontend that a transaction has ended, so that it no longer counts against its client's limit.
+    pub fn ended(&mut self, attempt: &AttemptId) {
+        self.clients.txn_ended(attempt);
+    }
+
+    /// Sends the reply to a request, unless it is too late. Returns `None` if the request was already answered.
+    pub fn answer(
+        &mut self,
+        sockets: &mut Sockets,
+        request_id: RequestId,
+        answer: ClientReply,
+        now: Now,
+    ) -> Option<AnsweredRequest> {
+        let (pending, kind, since) = self.waiting.remove(&request_id)?;
+        self.clients.request_finished(&pending.reply_to);
+        if let ClientReply::Started(attempt) = &answer {
+            self.clients.txn_started(&pending.reply_to, attempt);
+        }
+        if self.is_late(kind, since, now.elapsed) {
+            return Some(AnsweredRequest { kind, since, copied: 0, is_late: true });
+        }
+        let parts = answer::encode(&pending, answer, &self.address, now.wall_ns);
+        let copied = parts.copied();
+        let joined = sockets.reply(&pending.reply_to, parts, self.answered_until(kind, since));
+        Some(AnsweredRequest { kind, since, copied: copied + joined, is_late: false })
+    }
+
+    /// Where the reply to a request goes. `None` if the request was already answered.
+    pub fn reply_address(&self, request_id: RequestId) -> Option<&ReplyTo> {
+        self.waiting.get(&request_id).map(|(pending, _, _)| &pending.reply_to)
+    }
+
+    /// The number of requests that wait for their reply.
+    pub fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+}

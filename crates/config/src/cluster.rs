@@ -1,0 +1,99 @@
+//! The other nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{ArgAction, Args};
+
+use super::units::{milliseconds, seconds};
+use super::{ConfigError, refused};
+use aft_transport::address;
+
+/// The other nodes of the cluster.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Cluster")]
+pub struct Cluster {
+    /// Other nodes, to which this node announces its commits: IP or IP:OFFSET
+    ///
+    /// Give several nodes with commas or by repeating the option. Each of them needs this node in its own list. SIGHUP
+    /// reads this list, and nothing else, from the --config file again. --manager and --dns may add more nodes.
+    #[arg(long, value_name = "IP[:OFFSET],...", value_delimiter = ',', action = ArgAction::Append)]
+    pub peer: Vec<String>,
+    /// Manager of the cluster (see aft manager): IP or IP:OFFSET
+    ///
+    /// The node asks the manager for the other nodes once a second, and announces its commits to the manager. While the
+    /// manager does not answer, the node keeps the members that it knows.
+    #[arg(long, value_name = "IP[:OFFSET]")]
+    pub manager: Option<String>,
+    /// DNS name that resolves to the addresses of all nodes, such as a headless service
+    ///
+    /// The node resolves the name every 5 seconds. All nodes behind the name need the --port-offset of this node.
+    #[arg(long, value_name = "NAME")]
+    pub dns: Option<String>,
+    /// Time between two announcements of new commits
+    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = milliseconds(0.001..=60.0))]
+    pub gossip_interval: Duration,
+    /// Largest clock skew with which this node still commits on a shared store
+    ///
+    /// The node compares this machine's clock with most of the clocks that it hears of: those of other nodes and of the
+    /// store.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = seconds(0.001..=1e10))]
+    pub clock_bound: Duration,
+}
+
+impl Cluster {
+    /// Whether the node may have other nodes.
+    pub fn is_clustered(&self) -> bool {
+        self.peer_names().next().is_some() || self.manager.is_some() || self.dns.is_some()
+    }
+
+    /// The nodes that `--peer` names.
+    pub fn peers(&self) -> Vec<Arc<str>> {
+        self.peer_names().filter_map(|name| address::normalize(name).ok()).map(Arc::from).collect()
+    }
+
+    /// The manager.
+    pub fn manager(&self) -> Option<Arc<str>> {
+        address::normalize(self.manager.as_deref()?).ok().map(Arc::from)
+    }
+
+    /// A node that cannot reach this one at a loopback address, if there is one.
+    pub fn remote_node(&self) -> Option<&str> {
+        self.peer_names().chain(self.manager.as_deref()).find(|name| address::may_be_remote(name))
+    }
+
+    /// The option that names other nodes, if one is given.
+    pub(super) fn source(&self) -> Option<&'static str> {
+        let peer = self.peer_names().next().map(|_| "peer");
+        let manager = self.manager.as_ref().map(|_| "manager");
+        peer.or(manager).or(self.dns.as_ref().map(|_| "dns"))
+    }
+
+    /// Checks all names. `own` is the name of this node.
+    pub(super) fn check(&self, own: &str) -> Result<(), ConfigError> {
+        for name in self.peer_names() {
+            address::check(name).map_err(|why| refused("peer", why))?;
+        }
+        if let Some(name) = &self.manager {
+            address::check(name).map_err(|why| refused("manager", why))?;
+            if self.manager().as_deref() == Some(own) {
+                let why = "this is the node's own address, and both would bind the same ports";
+                return Err(refused("manager", why));
+            }
+        }
+        let dns = self.dns.as_deref().map_or(Ok(()), |name| dns_name(name).map(drop));
+        dns.map_err(|why| refused("dns", why))
+    }
+
+    fn peer_names(&self) -> impl Iterator<Item = &str> {
+        self.peer.iter().map(|name| name.trim()).filter(|name| !name.is_empty())
+    }
+}
+
+/// Parses a DNS name.
+pub fn dns_name(text: &str) -> Result<String, String> {
+    if text.contains(|c: char| c.is_whitespace() || ",:".contains(c)) {
+        return Err(format!("{text:?} is not a DNS name"));
+    }
+    Ok(text.to_owned())
+}

@@ -1,0 +1,57 @@
+//! What the options mean for a node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_node::NodeConfig;
+use aft_storage::{GuardSupport, Storage};
+
+use super::{Config, ConsistencyKind};
+
+/// How long a node of a cluster waits for the reading of another clock before it relies on its own clock. Other nodes
+/// send their readings within some gossip intervals.
+const CLOCKS_WITHIN: Duration = Duration::from_secs(1);
+/// The node refuses a start, get, put or continue after this time, so that the refusal arrives within 4 s.
+const GIVEN_UP_AFTER: Duration = Duration::from_millis(3_800);
+
+/// What the store can check for guarded commits.
+pub fn guards(config: &Config, store: &dyn Storage) -> GuardSupport {
+    match config.transactions.consistency {
+        ConsistencyKind::ReadAtomic => store.profile().guards,
+        ConsistencyKind::Lww => GuardSupport::Nothing("it runs with --consistency lww"),
+    }
+}
+
+/// The configuration of a node.
+pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfig {
+    let address: Arc<str> = config.node_address().into();
+    NodeConfig {
+        node_tag: seed,
+        address,
+        incarnation: format!("{seed:016x}").into(),
+        clock_bound: config.cluster.clock_bound,
+        clocks_within: if config.cluster.is_clustered() { CLOCKS_WITHIN } else { Duration::ZERO },
+        gossip_interval: config.cluster.gossip_interval,
+        has_peers: config.cluster.is_clustered(),
+        shares_store: store.profile().is_shared,
+        plain_keys: store.profile().has_plain_keys,
+        request_timeout: GIVEN_UP_AFTER,
+        guards: guards(config, store),
+        lists_keys: store.profile().lists_keys,
+        idle_max: config.transactions.txn_timeout,
+        lifetime_max: config.transactions.txn_lifetime,
+        retry_window: config.transactions.retry_window,
+        forgotten_before: store.profile().forgotten_before,
+        value_bytes_max: config.limits.value_bytes_max,
+        txn_bytes_max: config.limits.txn_bytes_max,
+        buffer_bytes_max: config.limits.buffer_bytes_max,
+        txn_max: config.limits.txn_max,
+        cache_bytes_max: config.limits.cache_bytes_max as u64,
+        collects: config.garbage.collect_garbage && store.profile().collects_garbage,
+        index_keys_max: config.limits.index_keys_max,
+        collect_each: config.garbage.collect_each,
+        sweep_each: config.garbage.sweep_each.0.unwrap_or_else(|| store.profile().sweep_interval),
+        orphans_after: config.garbage.orphans_after,
+        ..NodeConfig::default()
+    }
+}

@@ -1,0 +1,123 @@
+//! Background tasks beside the worker for a store that several sidecars share:
+//!
+//! - follow the commit log, for the commits of other nodes;
+//! - run the store's regular maintenance;
+//! - take over the logs of dead processes;
+//! - report the cached keys to the store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use super::worker::{Command, Handle};
+use aft_ops::clock::Clock;
+use aft_ops::logging::LogOnChange;
+use aft_ops::store_health::{MonitoredStore, maintain};
+use aft_storage::{LogPosition, LogScope, Storage};
+
+/// Pause after the end of the commit log was reached, before the log is read again.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// The same pause while a client waits for the log.
+const FOLLOW_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
+
+/// Starts all tasks. `position` is the position in the log up to which the node has read it. `report_each` is the time
+/// between two reports of the cached keys. `None`: no reports.
+pub(super) fn start(
+    runtime: &tokio::runtime::Runtime,
+    store: &MonitoredStore,
+    worker: &Handle,
+    position: LogPosition,
+    report_each: Option<Duration>,
+) {
+    runtime.spawn(follow(store.clone(), worker.clone(), position));
+    runtime.spawn(maintain(store.clone()));
+    runtime.spawn(recover_dead_logs(store.storage.clone(), worker.clone()));
+    if let Some(each) = report_each {
+        runtime.spawn(report(store.storage.clone(), worker.clone(), each));
+    }
+}
+
+async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition) {
+    let MonitoredStore { storage: store, health } = store;
+    let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
+    let mut begins = true;
+    let (mut scope, mut failovers) = (LogScope::Others, 0);
+    loop {
+        if std::mem::take(&mut begins) {
+            worker.begin_reading().await;
+        }
+        if let Some(reading) = store.clock().await {
+            worker.send(Command::StoreClock(reading));
+        }
+        let page = store.commits_since(&position, scope).await;
+        health.note_log(&page);
+        if store.failovers() != failovers {
+            (position, scope, failovers) =
+                (LogPosition::default(), LogScope::All, store.failovers());
+            worker.send(Command::StoreFailedOver);
+            continue;
+        }
+        let mut is_end = true;
+        if let Some(page) = error_log.note(page) {
+            is_end = page.end;
+            position = page.next;
+            if !page.commits.is_empty() {
+                worker.send(Command::Learned(page.commits));
+            }
+            if page.damaged > 0 {
+                worker.send(Command::LogDamaged);
+            }
+            if is_end {
+                scope = LogScope::Others;
+                worker.send(Command::LogScanFinished);
+            }
+        }
+        if is_end {
+            begins = true;
+            sleep(FOLLOW_INTERVAL_MIN).await;
+            let rest = FOLLOW_INTERVAL.saturating_sub(FOLLOW_INTERVAL_MIN);
+            _ = timeout(rest, worker.log_scan_wanted()).await;
+        }
+    }
+}
+
+async fn recover_dead_logs(store: Arc<dyn Storage>, worker: Handle) {
+    sleep(store.profile().write_delay_max.unwrap_or_default()).await;
+    let clock = Clock::start();
+    let mut error_log = LogOnChange::new("cannot take over the logs of dead processes");
+    loop {
+        if let Some(commits) = error_log.note(store.recover_dead_logs(clock.now().wall_ns).await) {
+            if !commits.is_empty() {
+                tracing::info!(
+                    event = "log.commits_recovered",
+                    commits = commits.len(),
+                    "found commits in the logs of dead processes"
+                );
+                worker.send(Command::Learned(commits));
+            }
+            return;
+        }
+        sleep(CLEAR_UP_PAUSE).await;
+    }
+}
+
+async fn report(store: Arc<dyn Storage>, worker: Handle, each: Duration) {
+    let mut error_log = LogOnChange::new("cannot report the cached keys to the store");
+    let clock = Clock::start();
+    let mut reported = None;
+    let mut ticks = interval(each);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let Some(keys) = worker.cached_keys().await else { return };
+        if reported.as_ref() == Some(&keys) {
+            continue;
+        }
+        let told = store.report_cached_keys(keys.clone(), clock.now().wall_ns).await;
+        if error_log.note(told).is_some() {
+            reported = Some(keys);
+        }
+    }
+}
