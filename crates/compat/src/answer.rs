@@ -457,9 +457,9 @@ mod tests {
             Version { timestamp: Timestamp(77), writer: AttemptId::parse("t").expect("valid") };
         let large = Bytes::from(vec![7; 100_000]);
         let values = vec![
-            ReadValue { value: Some(large.clone()), source: ValueSource::Committed(version) },
-            ReadValue { value: None, source: ValueSource::Nothing },
-            ReadValue { value: Some(Bytes::new()), source: ValueSource::OwnWrite },
+            ReadValue::new(Some(large.clone()), ValueSource::Committed(version)),
+            ReadValue::new(None, ValueSource::Nothing),
+            ReadValue::new(Some(Bytes::new()), ValueSource::OwnWrite),
         ];
         let mut reply_tuples =
             vec![reply_tuple("a"), reply_tuple("b"), reply_tuple(""), reply_tuple("c")];

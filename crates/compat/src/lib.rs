@@ -10,12 +10,15 @@ mod clients;
 mod directory;
 mod request;
 mod token;
+mod transact;
 mod tuples;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use aft_api::TRANSACT_KIND;
+use aft_api::v1::TransactRequest;
 use aft_core::{AttemptId, Map};
 use aft_node::{Branch, ClientReply, Event, Now, Refusal, RequestId};
 use aft_storage::GuardSupport;
@@ -33,6 +36,7 @@ pub use request::BadRequest;
 pub use request::parse as parse_request;
 use request::{Decoded, PendingReply, ReplyContext, ReplyRoute};
 pub use token::parse as parse_token;
+pub use transact::reply_to_transact;
 
 /// The name of the plain Unix socket for all kinds of requests.
 pub const UNIX_SOCKET_NAME: &str = "call";
@@ -140,6 +144,15 @@ pub enum Incoming {
         branch: Option<Branch>,
         /// The client's trace, if the request names one and the sidecar records traces.
         trace: Option<TraceParent>,
+    },
+    /// A request for the door. [`reply_to_transact`] sends its response.
+    Transact {
+        /// When the request arrived.
+        at: Duration,
+        /// Where the response goes.
+        handle: RequestHandle,
+        /// The request.
+        request: TransactRequest,
     },
     /// A get or put that arrived so long ago that its client has stopped waiting. The request is not served.
     Late(RequestKind),
@@ -269,6 +282,9 @@ impl Frontend {
             UnixEvent::Request(call) => call,
             UnixEvent::Bad(why) => return bad(BadRequest::Frame(why)),
         };
+        if kind == TRANSACT_KIND {
+            return Some(transact::receive(sockets, handle, at, request, &self.limits));
+        }
         let Some(kind) = RequestKind::of_code(kind) else {
             // No kind of reply fits, so the client would wait for ever. A closed connection tells the client.
             sockets.close_connection(handle);

@@ -28,7 +28,7 @@ const TOKENS_MAX: usize = 1_024;
 pub enum BadRequest {
     /// The code of the request's kind is unknown.
     #[error(
-        "{0} is not a kind of request; use 1 for start, 2 get, 3 put, 4 continue, 5 commit, 6 abort, 7 scan"
+        "{0} is not a kind of request; use 1 for start, 2 get, 3 put, 4 continue, 5 commit, 6 abort, 7 scan, 8 transact"
     )]
     UnknownKind(u8),
     /// The bytes on the connection do not form a request.
@@ -37,6 +37,9 @@ pub enum BadRequest {
     /// The message cannot be decoded. Holds the type of the message and the decoder's error.
     #[error("the message is not a valid {0}: {1}")]
     Undecodable(&'static str, String),
+    /// A batched request cannot be decoded, for this reason.
+    #[error("{0}")]
+    Transact(String),
     /// The reply address is missing or not allowed.
     #[error(transparent)]
     Address(#[from] AddressError),
@@ -95,7 +98,7 @@ impl BadRequest {
         match self {
             Self::UnknownKind(_) => "kind",
             Self::Frame(_) => "frame",
-            Self::Undecodable(..) => "undecodable",
+            Self::Undecodable(..) | Self::Transact(_) => "undecodable",
             Self::Address(_) => "reply_address",
             Self::Id(_) => "transaction_id",
             Self::TwoIds => "two_transaction_ids",

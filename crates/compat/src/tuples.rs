@@ -1,21 +1,18 @@
 //! Decodes the tuples of a get or put. A tuple that cannot be served gets its own error in the reply.
 
 use std::fmt::Display;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::request::ReplyTuple;
-use aft_core::{Key, Timestamp};
+use aft_core::Key;
 use aft_node::{Lifetime, NewValue};
 use aft_wire::anna::{AnnaError, KeyTuple, LatticeType, LwwValue};
 use aft_wire::{lattice, scan};
 
 /// The most fields of one `LWWValue`. A valid value has two.
 const VALUE_FIELDS_MAX: usize = 16;
-/// The longest time to live of a value: 100 years, in milliseconds.
-const TTL_MS_MAX: u64 = 100 * 365 * 86_400_000;
 
 pub(super) fn untouched(tuples: Vec<KeyTuple>) -> Vec<ReplyTuple> {
     tuples.into_iter().map(|tuple| ReplyTuple::of(tuple.key)).collect()
@@ -100,7 +97,8 @@ fn merge(tuple: &KeyTuple) -> Result<Merge, (AnnaError, String)> {
 
 fn write(tuple: &KeyTuple, message_bytes: usize) -> Result<(Key, NewValue), (AnnaError, String)> {
     let key = Key::parse(&tuple.key).map_err(|why| (AnnaError::Invalid, why.to_string()))?;
-    let lifetime = lifetime(tuple).map_err(|why| (AnnaError::Invalid, why))?;
+    let lifetime = aft_service::lifetime(tuple.ttl_ms, tuple.expires_ms, tuple.deletes)
+        .map_err(|why| (AnnaError::Invalid, why))?;
     if lifetime == Lifetime::Ended {
         return Ok((key, NewValue::DELETION));
     }
@@ -122,22 +120,4 @@ fn write(tuple: &KeyTuple, message_bytes: usize) -> Result<(Key, NewValue), (Ann
     let value =
         if value.len() * 2 < message_bytes { Bytes::copy_from_slice(&value) } else { value };
     Ok((key, NewValue { value, lifetime }))
-}
-
-/// How long the key of a tuple keeps its value.
-fn lifetime(tuple: &KeyTuple) -> Result<Lifetime, String> {
-    let latest_ms = Timestamp::LAST.0 / 1_000_000;
-    match (tuple.ttl_ms, tuple.expires_ms, tuple.deletes) {
-        (0, 0, false) => Ok(Lifetime::Unlimited),
-        (0, 0, true) => Ok(Lifetime::Ended),
-        (ttl, 0, false) if ttl <= TTL_MS_MAX => Ok(Lifetime::For(Duration::from_millis(ttl))),
-        (0, at, false) if at <= latest_ms => Ok(Lifetime::Until(Timestamp(at * 1_000_000))),
-        (ttl, 0, false) => {
-            Err(format!("ttl_ms is {ttl}, at most {TTL_MS_MAX} are allowed, which is 100 years"))
-        }
-        (0, at, false) => Err(format!("expires_ms is {at}, which is beyond the year 2262")),
-        _ => {
-            Err("a tuple sets more than one of ttl_ms, expires_ms and deletes; set one".to_owned())
-        }
-    }
 }

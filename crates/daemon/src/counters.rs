@@ -5,6 +5,7 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, counter, describe_counter, describe_gauge, describe_histogram};
 use metrics::{Unit, gauge, histogram};
 
+use aft_api::ErrorCode;
 use aft_cluster::peer::{BadMessage, Traffic};
 use aft_compat::{BadRequest, RequestKind};
 use aft_node::{AttemptEnd, ReadCounts, Status};
@@ -15,6 +16,7 @@ pub(super) struct Counters {
     seconds: [Histogram; RequestKind::ALL.len()],
     late: [Counter; RequestKind::ALL.len()],
     refused: [Counter; RequestKind::ALL.len()],
+    succeeded: Counter,
     committed: Counter,
     read_only: Counter,
     commit_queued: Histogram,
@@ -36,6 +38,7 @@ impl Counters {
                 .map(|kind| counter!("aft_requests_late_total", "kind" => kind.name())),
             refused: RequestKind::ALL
                 .map(|kind| counter!("aft_requests_over_limit_total", "kind" => kind.name())),
+            succeeded: counter!("aft_transact_requests_total", "code" => "OK"),
             committed: counter!("aft_transactions_ended_total", "end" => "committed"),
             read_only: counter!("aft_transactions_ended_total", "end" => "read_only"),
             commit_queued: commit_phase("queue"),
@@ -56,6 +59,15 @@ impl Counters {
     pub(super) fn answered(&self, kind: RequestKind, took: Duration) {
         if let Some(seconds) = self.seconds.get(kind as usize) {
             seconds.record(took.as_secs_f64());
+        }
+    }
+
+    pub(super) fn responded(&self, error: Option<ErrorCode>) {
+        match error {
+            None => self.succeeded.increment(1),
+            Some(code) => {
+                counter!("aft_transact_requests_total", "code" => code.name()).increment(1)
+            }
         }
     }
 
@@ -207,6 +219,10 @@ fn publish_garbage(node: &Status) {
 }
 
 fn describe() {
+    describe_counter!(
+        "aft_transact_requests_total",
+        "Batched requests of all clients, by the code of their error or OK. Each is one round trip"
+    );
     describe_requests();
     describe_transactions();
     describe_peers();

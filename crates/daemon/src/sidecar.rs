@@ -26,6 +26,7 @@ use aft_ops::startup::{Process, SystemError, system};
 use aft_ops::store_health::{self, MonitoredStore};
 use aft_ops::systemd;
 use aft_ops::traces;
+use aft_service::Door;
 use aft_storage::clock::wall_ns;
 use aft_storage::{LogPosition, LogScope, Storage, StorageError};
 use aft_stores::{self as stores, StorageKind, StoreError};
@@ -180,6 +181,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         retry_window: config.transactions.retry_window,
         guards: guards(config, &*store),
     };
+    let door = new_door(&node, &limits)?;
     let frontend = Frontend::bind(directory, &mut sockets, config.node_address(), limits)?;
     let peers = if config.cluster.is_clustered() {
         let bound = RequestKind::WITH_SOCKET.len();
@@ -200,7 +202,8 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         .url()
         .map(|url| traces::start(url, config.node_address(), config.traces.share));
     let recorders = (history, tracer.transpose().map_err(system("a thread for traces"))?);
-    let worker = Worker::new(node, frontend, peers, sockets, monitored.clone(), clock, recorders);
+    let worker =
+        Worker::new((node, door), frontend, peers, sockets, monitored.clone(), clock, recorders);
     let handle = worker.handle();
     runtime.spawn(feed_watchdog(handle.clone()));
     let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
@@ -317,6 +320,17 @@ fn open_history(config: &Config) -> Result<Option<HistoryWriter>, SidecarError> 
     let Some(path) = &config.logs.history else { return Ok(None) };
     let failed = |source| SidecarError::History { path: path.clone(), source };
     HistoryWriter::create(path).map(Some).map_err(failed)
+}
+
+fn new_door(node: &Node, limits: &RequestLimits) -> Result<Door, SidecarError> {
+    let config = aft_service::Config {
+        message_bytes_max: limits.message_bytes_max,
+        keys_max: limits.keys_max,
+        connection_transactions_max: limits.client_txn_max,
+        node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),
+        ..aft_service::Config::default()
+    };
+    Ok(Door::new(config, node, clock::random_seed().map_err(system("random bytes"))?))
 }
 
 fn new_node(config: &Config, store: &dyn Storage) -> Result<Node, SidecarError> {

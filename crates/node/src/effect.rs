@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::event::{OpId, RequestId};
 use super::peer::{Address, PeerMessage, SessionToken};
 use super::refusal::Refusal;
-use aft_core::{AttemptId, Commit, Key, KeyRange, TransactionId, Version};
+use aft_core::{AttemptId, Commit, Key, KeyRange, Timestamp, TransactionId, Version};
 use aft_storage::{CommitBatch, Garbage, LatticeType, Sweep};
 
 /// An order to the driver. The driver must carry out effects in the order given.
@@ -151,6 +151,15 @@ pub struct ReadValue {
     pub value: Option<Bytes>,
     /// Where the value comes from.
     pub source: ValueSource,
+    /// When the key loses the value. [`Timestamp::NEVER`] if the key keeps the value, or has none.
+    pub expires: Timestamp,
+}
+
+impl ReadValue {
+    /// The entry for a value without a lifetime, or for a key without a value.
+    pub fn new(value: Option<Bytes>, source: ValueSource) -> Self {
+        Self { value, source, expires: Timestamp::NEVER }
+    }
 }
 
 /// Where the value in the answer to a get comes from.

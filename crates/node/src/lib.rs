@@ -31,6 +31,7 @@ mod effect;
 mod event;
 mod leak_check;
 mod peer;
+mod questions;
 mod reads;
 mod reclaiming;
 mod refusal;

@@ -3,8 +3,11 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use aft_api::Owner;
-use aft_api::v1::{TransactRequest, TransactResponse};
+use aft_api::v1::{Failure, TransactRequest, TransactResponse};
+use aft_api::{ErrorCode, Owner};
+use aft_core::{AttemptId, Key, TransactionId, abbreviated};
+
+use crate::failure::invalid;
 
 /// The door, as other threads of the sidecar reach it.
 pub trait Service: Send + Sync {
@@ -44,5 +47,76 @@ impl Rights {
     /// Rights for everything.
     pub fn all() -> Self {
         Self { prefixes: vec![String::new()], is_read_only: false, owner: None, is_admin: true }
+    }
+}
+
+impl Caller {
+    pub(crate) fn owner(&self) -> Option<&Owner> {
+        self.rights.as_ref()?.owner.as_ref()
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.rights.as_ref().is_some_and(|rights| rights.is_read_only)
+    }
+
+    /// Checks that the caller may read a key, or all keys that begin with a text.
+    pub(crate) fn may_read(&self, key: &str) -> Result<(), Failure> {
+        let Some(rights) = &self.rights else { return Ok(()) };
+        let is_own =
+            rights.owner.is_some() && Owner::is_private(key) && !rights.prefixes.is_empty();
+        if is_own || rights.prefixes.iter().any(|prefix| key.starts_with(prefix.as_str())) {
+            return Ok(());
+        }
+        let why = format!("the token gives no right to the key {:?}", abbreviated(key));
+        Err(Failure::new(ErrorCode::Forbidden, "prefix", why).about(key))
+    }
+
+    pub(crate) fn may_write(&self, key: &str) -> Result<(), Failure> {
+        if self.is_read_only() {
+            return Err(read_only());
+        }
+        self.may_read(key)
+    }
+
+    pub(crate) fn may_scan(&self, prefix: &str) -> Result<(), Failure> {
+        let Some(rights) = &self.rights else { return Ok(()) };
+        if rights.prefixes.iter().any(|allowed| prefix.starts_with(allowed.as_str())) {
+            return Ok(());
+        }
+        let shown = abbreviated(prefix);
+        let why = format!("the token gives no right to all keys that begin with {shown:?}");
+        Err(Failure::new(ErrorCode::Forbidden, "prefix", why))
+    }
+
+    /// The key that the node sees.
+    pub(crate) fn stored_key(&self, key: &str) -> Result<Key, Failure> {
+        let private = self.owner().and_then(|owner| owner.stored_key(key));
+        let stored = Key::parse(private.as_deref().unwrap_or(key));
+        stored.map_err(|why| invalid("key", why).about(key))
+    }
+
+    /// The transaction id that the node sees.
+    pub(crate) fn stored_id(&self, id: &TransactionId) -> Result<TransactionId, Failure> {
+        let Some(owner) = self.owner() else { return Ok(id.clone()) };
+        TransactionId::of(&owner.stored_id(id)).map_err(|why| invalid("id", why))
+    }
+
+    /// The attempt that the node sees.
+    pub(crate) fn stored_attempt(&self, attempt: AttemptId) -> Result<AttemptId, Failure> {
+        let Some(owner) = self.owner() else { return Ok(attempt) };
+        let stored = with_nonce(&owner.stored_id(&attempt.transaction_id()), &attempt);
+        AttemptId::parse(&stored).map_err(|why| invalid("attempt", why))
+    }
+}
+
+pub(crate) fn read_only() -> Failure {
+    Failure::new(ErrorCode::Forbidden, "read_only", "the token gives only the right to read")
+}
+
+/// The name of an id with the nonce of an attempt, if the attempt has one.
+pub(crate) fn with_nonce(name: &str, attempt: &AttemptId) -> String {
+    match attempt.as_str().split_once('.') {
+        Some((_, nonce)) => format!("{name}.{nonce}"),
+        None => name.to_owned(),
     }
 }

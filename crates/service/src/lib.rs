@@ -1,6 +1,49 @@
-//! The door of a sidecar.
+//! The door of a sidecar: all that a request of a client means, without I/O.
+//!
+//! [`Door`] turns a [`TransactRequest`](aft_api::v1::TransactRequest) into events of the node, and the node's answers into
+//! the reply. It owns validation, limits, rights and owners, the successors of ids, stored results, checks, counters, content
+//! types and the outbox. The daemon and the simulator drive it in the same way:
+//!
+//! 1. Hand each request to [`Door::call`].
+//! 2. Pass each event through [`Door::before`] on its way to the node, and each effect through [`Door::after`].
+//! 3. Hand the replies that the door [owns](Door::owns) to [`Door::answered`].
+//! 4. After all of these, and at [`Door::next_deadline`], carry out what [`Door::next`] returns until it returns nothing.
+//!
+//! # Layout
+//!
+//! Each request is an `async` function that the door polls itself. It waits only for the node, for the driver's clock, and for
+//! other requests, so a run of the simulator repeats exactly.
+//!
+//! - `door` faces the driver. `task` and `turns` are what a request can wait for.
+//! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
+//! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
+//!   writes, with `checks`, `counter` and `content_types`.
+//! - `once` stores what took effect under an id, and answers replays.
+//! - `outbox` has topics and groups.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod attempt;
 mod caller;
+mod checks;
+mod codec;
+mod config;
+mod content_types;
+mod counter;
+mod door;
+mod failure;
+mod lifetimes;
+mod once;
+mod outbox;
+mod plan;
+mod steps;
+mod task;
+pub mod tokens;
+mod transaction;
+mod turns;
 
 pub use caller::{Caller, Rights, Service};
+pub use codec::{decode, encode};
+pub use config::Config;
+pub use door::{CallId, Door, Output};
+pub use failure::code_of;
+pub use lifetimes::lifetime;

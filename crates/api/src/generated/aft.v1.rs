@@ -407,7 +407,7 @@ pub struct Check {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Versions {
-    #[prost(uint64, repeated, tag = "1")]
+    #[prost(fixed64, repeated, tag = "1")]
     pub versions: ::prost::alloc::vec::Vec<u64>,
     /// Stands for all versions. A key without a value has no version.
     #[prost(bool, tag = "2")]
@@ -550,7 +550,8 @@ pub struct StepResult {
     /// Of a get or a scan. Of a receive: the messages, each with its id as the key.
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
-    /// Of a scan: the next page begins after this text; empty on the last page. Of a receive: see `start_after`.
+    /// Of a scan: the next page begins after this text; empty on the last page. Of a receive: the next `start_after`;
+    /// empty if the group has no message left.
     #[prost(string, tag = "2")]
     pub next: ::prost::alloc::string::String,
     /// Of an add: the new number, as decimal text.
@@ -665,7 +666,7 @@ impl ResultFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum State {
-    /// No attempt runs, and the request has committed nothing.
+    /// No attempt runs, and the request has committed nothing. In the reply to `outcome`: the id is open.
     None = 0,
     Running = 1,
     Committed = 2,

@@ -1,12 +1,14 @@
 //! Put: writes go into the buffer of the attempt. Other transactions do not see them before the commit.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::Attempts;
 use crate::effect::{ClientReply, Effect};
 use crate::event::{NewValue, RequestId};
 use crate::{Refusal, Turn};
-use aft_core::{AttemptId, Key};
+use aft_core::{AttemptId, Key, WriteBuffer};
 
 /// Most keys that one transaction may write. A commit is one step, and other requests wait until it is done.
 pub const TXN_KEYS_MAX: usize = 65_536;
@@ -63,6 +65,33 @@ impl Attempts {
     fn write_time(&self, turn: &Turn<'_>, txn: &AttemptId) -> u64 {
         let as_of = self.running.get(txn).map_or(0, |attempt| attempt.as_of.0);
         turn.now.wall_ns.max(as_of)
+    }
+
+    /// Whether [`buffer`](Self::buffer) would take all of these writes. `txn` is `None` for an autocommit.
+    pub(crate) fn has_room_for_all(
+        &self,
+        txn: Option<&AttemptId>,
+        writes: &[(Key, NewValue)],
+    ) -> Result<(), (Key, Refusal)> {
+        let empty = WriteBuffer::default();
+        let buffer = txn.and_then(|txn| self.running.get(txn)).map_or(&empty, |one| &one.writes);
+        let (mut bytes, mut keys) = (buffer.bytes(), buffer.key_count());
+        let mut sizes = BTreeMap::new();
+        for (key, new) in writes {
+            let buffered = || buffer.get(key).map(|write| write.value.len());
+            match sizes.insert(key, new.value.len()).or_else(buffered) {
+                Some(replaced) => bytes -= replaced,
+                None => (bytes, keys) = (bytes + key.as_str().len(), keys + 1),
+            }
+            bytes += new.value.len();
+            let refused = |why| (key.clone(), why);
+            self.check_value(&new.value).map_err(refused)?;
+            if keys > TXN_KEYS_MAX {
+                return Err(refused(Refusal::TooManyKeys { max: TXN_KEYS_MAX }));
+            }
+            self.check_bytes(buffer.bytes(), bytes).map_err(refused)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn has_room(

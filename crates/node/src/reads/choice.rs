@@ -15,7 +15,7 @@ use crate::replication::{Absent, Replication, Unproven};
 use crate::{NodeConfig, Now, Refusal};
 use aft_core::{
     AttemptId, Choice, Commit, Consistency, ForeignPin, Key, KnownVersions, Pinned, ReadSet, Set,
-    Version, Write, WrittenKey,
+    Timestamp, Version, Write, WrittenKey,
 };
 use aft_storage::{LatticeType, PlainValue};
 
@@ -186,7 +186,8 @@ impl Chooser<'_> {
             }
             let own = self.own_write(get, key).map(|Write { value, expires }| {
                 let value = Some(value).filter(|_| get.as_of < expires);
-                Chosen::Here(ReadValue { value, source: ValueSource::OwnWrite })
+                let expires = if value.is_some() { expires } else { Timestamp::NEVER };
+                Chosen::Here(ReadValue { value, source: ValueSource::OwnWrite, expires })
             });
             if own.is_some() && reads.is_unlisted(key) {
                 // An earlier listing has shown that the key is missing, and the client will not see any other version of it.
@@ -214,7 +215,7 @@ impl Chooser<'_> {
     ) -> Result<Option<Chosen>, ChooseError> {
         if reads.missing_since(key).is_some() {
             // Another request of the transaction has reported the key as missing since this one arrived.
-            let nothing = ReadValue { value: None, source: ValueSource::Nothing };
+            let nothing = ReadValue::new(None, ValueSource::Nothing);
             return Ok(Some(Chosen::Here(nothing)));
         }
         let known = self.replication.index().known(key);
@@ -368,12 +369,12 @@ impl Chooser<'_> {
             if self.consistency.binds_reads() {
                 reads.note_missing(key.clone());
             }
-            return Ok(ReadValue { value: None, source: ValueSource::Nothing });
+            return Ok(ReadValue::new(None, ValueSource::Nothing));
         };
         if let Some(pin) = pin.filter(|_| self.consistency.binds_reads()) {
             reads.pin_foreign(key.clone(), pin);
         }
-        Ok(ReadValue { value: Some(value), source: ValueSource::Foreign(timestamp) })
+        Ok(ReadValue::new(Some(value), ValueSource::Foreign(timestamp)))
     }
 
     fn not_in_memory(&self, get: &Get, chosen: &[Chosen]) -> Vec<(Key, Arc<Commit>)> {
@@ -399,7 +400,7 @@ fn other_lattice(
             Some(_) => Err(ChooseError::Refuse(Refusal::OtherLattice(key.clone(), plain.lattice))),
             None => {
                 let source = ValueSource::Lattice(plain.lattice);
-                Ok(Some(ReadValue { value: Some(plain.value.clone()), source }))
+                Ok(Some(ReadValue::new(Some(plain.value.clone()), source)))
             }
         },
         _ => Ok(None),

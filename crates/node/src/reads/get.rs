@@ -151,6 +151,12 @@ pub(crate) struct MissingValue {
     commit: Arc<Commit>,
 }
 
+/// When the value ends that `commit` wrote for `key`.
+fn expiry(commit: &Commit, key: &Key) -> Timestamp {
+    let written = commit.may_end().then(|| commit.written(key)).flatten();
+    written.map_or(Timestamp::NEVER, |written| written.expires)
+}
+
 impl Reads {
     pub(crate) fn get(
         &mut self,
@@ -374,12 +380,12 @@ impl Reads {
                 }
                 Chosen::Ended(commit) => {
                     let source = ValueSource::Committed(commit.version.clone());
-                    values.push(ReadValue { value: None, source });
+                    values.push(ReadValue::new(None, source));
                     continue;
                 }
                 Chosen::Version(commit) => commit,
             };
-            let version = commit.version.clone();
+            let (version, expires) = (commit.version.clone(), expiry(&commit, key));
             let is_listed_only = get
                 .scan
                 .as_ref()
@@ -392,7 +398,7 @@ impl Reads {
                 holes.push(MissingValue { place: values.len(), commit });
                 wanted.push((key.clone(), version.clone()));
             }
-            values.push(ReadValue { value, source: ValueSource::Committed(version) });
+            values.push(ReadValue { value, source: ValueSource::Committed(version), expires });
         }
         self.counts.add(&values, holes.len(), get.fetched.len());
         let reading = Reading::of(get);

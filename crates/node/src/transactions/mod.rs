@@ -9,6 +9,7 @@ mod finish;
 mod forward;
 mod gather;
 mod guards;
+mod handed_out;
 mod leak_check;
 mod migration;
 mod peer_calls;
@@ -40,6 +41,7 @@ pub(crate) struct Transactions {
     config: Arc<NodeConfig>,
     hasher: FixedState,
     ids: IdSource,
+    handed_out: handed_out::HandedOut,
     /// The commits that the transactions read, and to which they add their own.
     pub(crate) replication: Replication,
     pub(crate) attempts: Attempts,
@@ -64,6 +66,7 @@ impl Transactions {
     ) -> Self {
         Self {
             ids: IdSource::new(seed),
+            handed_out: Default::default(),
             attempts: Attempts::new(config.clone(), hasher),
             store_ops: StoreOps::new(hasher),
             peer_calls: PeerCalls::new(config.peer_timeout, seed, hasher),

@@ -108,7 +108,7 @@ impl Transactions {
     }
 
     /// Whether the commit of a session token can be read on this node.
-    fn is_readable(&self, token: &SessionToken) -> bool {
+    pub(crate) fn is_readable(&self, token: &SessionToken) -> bool {
         if token.is_cumulative() {
             return self.replication.knows_all_up_to(token);
         }

@@ -63,6 +63,11 @@ impl Transactions {
                 self.begin_here(turn, attempt.clone(), FastBallotRight::Here, required);
                 turn.reply(asked.request_id, ClientReply::Started(attempt));
             }
+            Some(base) if self.take_handed_out(turn, &base) => {
+                let attempt = AttemptId::first(&base);
+                self.begin_here(turn, attempt.clone(), FastBallotRight::Here, required);
+                turn.reply(asked.request_id, ClientReply::Started(attempt));
+            }
             Some(base) => self.retry(turn, asked, base, required),
         }
     }

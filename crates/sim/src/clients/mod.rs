@@ -505,7 +505,7 @@ fn note_listed(
 ) {
     let read = |key: &Key| {
         let found = listed.iter().find(|(of, _)| of == key).map(|(_, read)| read.clone());
-        found.unwrap_or(ReadValue { value: None, source: ValueSource::Nothing })
+        found.unwrap_or(ReadValue::new(None, ValueSource::Nothing))
     };
     let keys = world.keys_in(&range);
     let values: Vec<_> = keys.iter().map(read).collect();

@@ -1,7 +1,10 @@
-//! The worker: one thread that owns the node and all sockets.
+//! The worker: one thread that owns the node, its door and all sockets.
 //!
 //! In each round, the worker does a bounded amount of work for each source: the commands of other threads, the answers
 //! of the store, and the messages of each socket. The worker sleeps only when no work is left.
+
+mod calls;
+mod handle;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use std::time::Duration;
 
 use crossbeam::queue::SegQueue;
 use tokio::runtime::Runtime;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use super::counters::SocketStatus;
 use super::history::HistoryWriter;
@@ -20,14 +23,16 @@ use super::store::StoreDriver;
 use super::work::{self, WorkBudget};
 use aft_cluster::peer::{BadMessage, BadMessageLog, PeerSockets};
 use aft_compat::{Frontend, Incoming, RequestKind, SocketFiles};
-use aft_core::{Commit, Key};
-use aft_node::{Address, Branch, Effect, Event, Node, Now, Status};
+use aft_core::Commit;
+use aft_node::{Branch, Effect, Event, Node, Now};
 use aft_ops::clock::Clock;
 use aft_ops::panics;
 use aft_ops::store_health::MonitoredStore;
 use aft_ops::traces::Tracer;
-use aft_storage::ClockReading;
+use aft_service::Door;
 use aft_transport::{Sockets, TransportError, UNIX_SOCKET_INDEX, Wake};
+use calls::Calls;
+pub(crate) use handle::{Command, Handle};
 
 /// The node gets commits from the store's log in events of about this number of keys.
 const LEARNED_KEYS_AT_ONCE: usize = 1_024;
@@ -44,94 +49,6 @@ const AFTERMATH: Duration = Duration::from_millis(250);
 /// How often the worker checks that clients find the sockets.
 const LOOK_EACH: Duration = Duration::from_secs(1);
 
-/// A command of another thread to the worker.
-pub(super) enum Command {
-    /// Report the status of the node and of the sockets.
-    Status(oneshot::Sender<(Status, SocketStatus)>),
-    /// Report what has happened since the last such command.
-    Observe(oneshot::Sender<Observation>),
-    /// Let this function look at the node.
-    Ask(Box<dyn FnOnce(&Node) + Send>),
-    /// A new reading of the store's clock.
-    StoreClock(ClockReading),
-    /// The store's log has an entry that cannot be read.
-    LogDamaged,
-    /// The store's server was restarted or replaced.
-    StoreFailedOver,
-    /// A scan of the store's log for commits of other nodes begins. The scan waits until the worker drops the sender.
-    LogScanStarted(oneshot::Sender<()>),
-    /// The scan has found these commits of other nodes.
-    Learned(Vec<Arc<Commit>>),
-    /// The scan has reached the end of the log.
-    LogScanFinished,
-    /// The other nodes of the cluster. The list replaces the one before.
-    Members(Vec<Address>),
-    /// Programs that receive all commits but are not nodes: the manager.
-    Listeners(Vec<Address>),
-    /// Begin no new transactions. End when no transaction runs, or at the latest after this time.
-    Drain(Duration),
-}
-
-/// Hands commands to the worker from any thread.
-#[derive(Clone)]
-pub(super) struct Handle {
-    commands: Arc<SegQueue<Command>>,
-    wake: Arc<Wake>,
-    log_scan_wish: Arc<Notify>,
-}
-
-impl Handle {
-    pub(super) fn send(&self, command: Command) {
-        self.commands.push(command);
-        self.wake.wake();
-    }
-
-    /// Asks the node a question between two events. `None` if the worker has ended.
-    pub(super) async fn ask<T: Send + 'static>(
-        &self,
-        question: impl FnOnce(&Node) -> T + Send + 'static,
-    ) -> Option<T> {
-        let (sender, receiver) = oneshot::channel();
-        self.send(Command::Ask(Box::new(move |node| drop(sender.send(question(node))))));
-        receiver.await.ok()
-    }
-
-    /// What has happened since the last call. `None` if the worker has ended.
-    pub(super) async fn observe(&self) -> Option<Observation> {
-        let (sender, receiver) = oneshot::channel();
-        self.send(Command::Observe(sender));
-        receiver.await.ok()
-    }
-
-    /// The keys whose values are cached. `None` if the worker has ended.
-    pub(super) async fn cached_keys(&self) -> Option<Vec<Key>> {
-        let mut keys = self.ask(Node::cached_keys).await?;
-        keys.sort_unstable();
-        keys.dedup();
-        Some(keys)
-    }
-
-    /// Announces a scan of the log, and returns when the worker knows. The scan counts only for commits that the node
-    /// heard of before this moment.
-    pub(super) async fn begin_reading(&self) {
-        let (sender, receiver) = oneshot::channel();
-        self.send(Command::LogScanStarted(sender));
-        let _ = receiver.await;
-    }
-
-    /// Returns when a client waits for the next scan of the log.
-    pub(super) async fn log_scan_wanted(&self) {
-        self.log_scan_wish.notified().await;
-    }
-
-    /// The status of the node and of the sockets. `None` if the worker has ended.
-    pub(super) async fn status(&self) -> Option<(Status, SocketStatus)> {
-        let (sender, receiver) = oneshot::channel();
-        self.send(Command::Status(sender));
-        receiver.await.ok()
-    }
-}
-
 /// Why a worker has ended without a command to drain.
 pub(super) enum WorkerError {
     /// The sockets cannot be used.
@@ -143,6 +60,8 @@ pub(super) enum WorkerError {
 /// Owns the node and all sockets. See the [module's page](self).
 pub(super) struct Worker {
     node: Node,
+    door: Door,
+    calls: Calls,
     // Declared before `frontend`: the socket files must be removed before the directory is unlocked.
     sockets: Sockets,
     frontend: Frontend,
@@ -178,7 +97,7 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn new(
-        node: Node,
+        (node, door): (Node, Door),
         frontend: Frontend,
         peers: Option<PeerSockets>,
         sockets: Sockets,
@@ -194,6 +113,8 @@ impl Worker {
         sockets.tick(clock.elapsed());
         let mut worker = Self {
             node,
+            door,
+            calls: Calls::new(tracer.is_some()),
             frontend,
             peers,
             bad_messages: BadMessageLog::default(),
@@ -225,6 +146,8 @@ impl Worker {
     pub(super) fn handle(&self) -> Handle {
         Handle {
             commands: self.commands.clone(),
+            calls: self.calls.sender(),
+            clock: self.clock,
             wake: self.wake.clone(),
             log_scan_wish: self.log_scan_wish.clone(),
         }
@@ -247,10 +170,10 @@ impl Worker {
                 break;
             }
             // Poll once with wake-ups disarmed, because store calls submitted in this round signal when they start.
-            let mut busy = self.serve_commands() | self.serve_store();
+            let mut busy = self.serve_commands() | self.serve_network() | self.serve_store();
             if !busy {
                 self.wake.may_sleep();
-                busy = self.serve_commands() | self.serve_store();
+                busy = self.serve_commands() | self.serve_network() | self.serve_store();
             }
             if self.node.take_log_scan_wish() {
                 self.log_scan_wish.notify_one();
@@ -346,6 +269,7 @@ impl Worker {
                 self.work.add(work::of_bytes(bytes));
                 self.handle_asked_at(now, at, branch, event);
             }
+            Incoming::Transact { at, handle, request } => self.take_local(now, at, handle, request),
             Incoming::Late(kind) => {
                 self.work.add(work::MESSAGE);
                 self.observer.counters.late(kind);
@@ -497,6 +421,8 @@ impl Worker {
         let now = self.clock.now();
         if self.node.next_deadline().is_some_and(|due| due <= now.elapsed) {
             self.handle_event(now, Event::Tick);
+        } else if self.door.next_deadline().is_some_and(|due| due <= now.elapsed) {
+            self.guarded(|worker| worker.serve_door(now));
         }
         if now.elapsed >= self.look_at {
             self.restore_sockets();
@@ -545,25 +471,39 @@ impl Worker {
         branch: Option<Branch>,
         event: Event,
     ) {
-        if self.has_panicked {
-            return;
-        }
-        let mut effects = std::mem::take(&mut self.effects);
-        let handled = panics::catch("node", || {
-            self.work.add(work::of_event(&event));
-            self.node.handle_in_branch(now, asked_at, branch, event, &mut effects);
-            for effect in effects.drain(..) {
-                self.work.add(work::of_effect(&effect));
-                self.act(now, effect);
-            }
+        self.guarded(|worker| {
+            worker.step(now, asked_at, branch, event);
+            worker.serve_door(now);
         });
-        self.has_panicked = handled.is_none();
+    }
+
+    /// Does work with the node or the door. After a panic, their state is not to be trusted.
+    fn guarded(&mut self, work: impl FnOnce(&mut Self)) {
+        if !self.has_panicked {
+            self.has_panicked = panics::catch("node", || work(self)).is_none();
+        }
+    }
+
+    /// Hands one event to the node, and carries out its effects.
+    fn step(&mut self, now: Now, asked_at: Duration, branch: Option<Branch>, mut event: Event) {
+        let mut effects = std::mem::take(&mut self.effects);
+        self.door.before(now, &self.node, &mut event);
+        self.work.add(work::of_event(&event));
+        self.node.handle_in_branch(now, asked_at, branch, event, &mut effects);
+        for mut effect in effects.drain(..) {
+            self.door.after(&mut effect);
+            self.work.add(work::of_effect(&effect));
+            self.act(now, effect);
+        }
         self.effects = effects;
     }
 
     fn act(&mut self, now: Now, effect: Effect) {
         self.observer.ordered(now, &effect);
         match effect {
+            Effect::Reply { request_id, answer } if Door::owns(request_id) => {
+                self.answer_door(request_id, answer);
+            }
             Effect::Reply { request_id, answer } => {
                 if let Some(history) = &mut self.history
                     && let Some(address) = self.frontend.reply_address(request_id)
@@ -600,7 +540,12 @@ impl Worker {
     }
 
     fn sleep_for(&mut self) -> Duration {
-        let deadlines = [self.node.next_deadline(), self.sockets.next_tick(), self.drain_until];
+        let deadlines = [
+            self.node.next_deadline(),
+            self.door.next_deadline(),
+            self.sockets.next_tick(),
+            self.drain_until,
+        ];
         let next = deadlines.into_iter().flatten().min();
         let time = next.map(|next| next.saturating_sub(self.clock.elapsed()));
         let most = if self.drain_until.is_some() { DRAIN_SLEEP_MAX } else { SLEEP_MAX };
@@ -612,6 +557,7 @@ impl Worker {
         self.drain_until.is_some()
             && self.node.is_idle()
             && self.frontend.waiting() == 0
+            && self.calls.waiting() == 0
             && !self.sockets.has_unsent()
     }
 
@@ -620,7 +566,7 @@ impl Worker {
     }
 
     fn socket_status(&mut self) -> SocketStatus {
-        let requests_waiting = self.frontend.waiting();
+        let requests_waiting = self.frontend.waiting() + self.calls.waiting();
         SocketStatus {
             requests_waiting,
             reply_sockets: self.sockets.outbox().peer_count(),
@@ -675,8 +621,9 @@ mod tests {
         let frontend = Frontend::bind(directory, &mut sockets, "127.0.0.1".into(), limits).unwrap();
         let node = Node::new(NodeConfig::default(), Box::new(Panics), 1);
         let store = MonitoredStore::new(Arc::new(MemoryStore::default()));
+        let door = Door::new(aft_service::Config::default(), &node, 2);
         let worker =
-            Worker::new(node, frontend, None, sockets, store, Clock::start(), (None, None));
+            Worker::new((node, door), frontend, None, sockets, store, Clock::start(), (None, None));
         let path = place.path().join(UNIX_SOCKET_NAME);
         let client = std::thread::spawn(move || {
             let mut client = UnixClient::open(&path, Duration::from_secs(10)).unwrap();

@@ -1,0 +1,56 @@
+//! What the door asks of the node between two events. The answers hold until the next event.
+
+use crate::{NewValue, Node, NodeConfig, Now, Refusal, SessionToken};
+use aft_core::{AttemptId, Key, Timestamp, TransactionId};
+
+impl Node {
+    /// Names, limits and intervals of this node.
+    pub fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    /// Notes an id that has just been made from random bits. Its first start on this node needs no look at the store.
+    pub fn hand_out(&mut self, now: Now, id: TransactionId) {
+        self.parts.transactions.hand_out_id(now.elapsed, id);
+    }
+
+    /// Whether an attempt runs on this node. If so, an [`Effect::Ended`](crate::Effect::Ended) will tell its end.
+    pub fn runs(&self, attempt: &AttemptId) -> bool {
+        self.parts.transactions.attempts.get(attempt).is_some()
+    }
+
+    /// Whether reads on this node see the commit of a session token, or newer versions.
+    pub fn can_read(&self, token: &SessionToken) -> bool {
+        self.parts.transactions.is_readable(token)
+    }
+
+    /// Whether a put would keep to all limits. `txn` is `None` for an autocommit.
+    ///
+    /// # Errors
+    /// The first key that a limit refuses, with the refusal.
+    pub fn has_room(
+        &self,
+        txn: Option<&AttemptId>,
+        writes: &[(Key, NewValue)],
+    ) -> Result<(), (Key, Refusal)> {
+        self.parts.transactions.attempts.has_room_for_all(txn, writes)
+    }
+
+    /// Whether a key has a value, in the writes of an attempt or else in its newest version. `None` if only the store knows.
+    pub fn has_value(&self, now: Now, txn: Option<&AttemptId>, key: &Key) -> Option<bool> {
+        let (transactions, at) = (&self.parts.transactions, Timestamp(now.wall_ns));
+        if let Some(attempt) = txn.and_then(|txn| transactions.attempts.get(txn)) {
+            if attempt.branch_clock.holder(key).is_some() {
+                return Some(true);
+            }
+            if let Some(write) = attempt.writes.get(key) {
+                return Some(at < write.expires);
+            }
+        }
+        match transactions.replication.index().known(key).versions.last() {
+            Some(newest) => Some(newest.has_value(key, at)),
+            None if transactions.replication.lacks_latest_version(now.elapsed, key) => None,
+            None => Some(false),
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Begins and ends attempts, and finds the outcomes of ids.
+
+use crate::failure::{invalid, refused};
+use crate::plan::{Commit, Once, name_of};
+use crate::task::{Task, failure_in};
+use aft_api::v1::Failure;
+use aft_api::{ErrorCode, ids};
+use aft_core::{AttemptId, TransactionId};
+use aft_node::{Address, Advice, ClientReply, Event, Isolation, Refusal, SessionToken};
+
+/// The ids of a caller that may only read begin with this text. Such a caller can end no other transaction, and so it neither
+/// uses up the id of a writer nor commits half of a writer's work.
+pub(crate) const READER: &str = "reader-";
+/// How many successors of an aborted id are followed.
+const SUCCESSORS_MAX: usize = 1_024;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Attempt {
+    /// The transaction id as the caller knows it.
+    pub(crate) name: TransactionId,
+    /// The attempt as the node knows it.
+    pub(crate) stored: AttemptId,
+}
+
+/// What is known of an id, or of the successor that is in use.
+pub(crate) enum Found {
+    Running(Attempt),
+    Committed(Option<SessionToken>),
+    Aborted,
+    Open,
+}
+
+/// How an attempt has ended.
+pub(crate) enum Verdict {
+    /// The id has taken effect, in this attempt or in another one.
+    Committed(Option<SessionToken>),
+    Aborted(Failure),
+}
+
+impl Attempt {
+    /// Whether a commit of this attempt's id is that of another attempt.
+    pub(crate) fn has_lost_to(&self, token: Option<&SessionToken>) -> bool {
+        // A text without a nonce, or with one of these, asks for the outcome of an id and names no attempt.
+        let nonce = self.stored.as_str().split_once('.').map(|(_, nonce)| nonce);
+        !matches!(nonce, None | Some("ask" | "look"))
+            && token.is_some_and(|token| token.attempt != self.stored)
+    }
+}
+
+impl Task {
+    /// Begins an attempt, unless the id has taken effect. The text is the id in use.
+    pub(crate) async fn begin(
+        &self,
+        once: &Once,
+        after: &[SessionToken],
+    ) -> Result<(String, Found), Failure> {
+        let Some(mut id) = once.id.clone() else { return self.begin_new(after).await };
+        if self.caller.is_read_only() {
+            if let committed @ (_, Found::Committed(_)) = self.outcome(&id, true).await? {
+                return Ok(committed);
+            }
+            return Ok((id, self.begin_new(after).await?.1));
+        }
+        for _ in 0..SUCCESSORS_MAX {
+            match self.start(Some(name_of(&id)?), false, after).await? {
+                Found::Aborted => id = ids::successor(&id),
+                found => return Ok((id, found)),
+            }
+        }
+        let why = format!("this id and its next {SUCCESSORS_MAX} successors are aborted");
+        Err(invalid("successors", why))
+    }
+
+    /// Begins the first attempt at a new id.
+    pub(crate) async fn begin_new(
+        &self,
+        after: &[SessionToken],
+    ) -> Result<(String, Found), Failure> {
+        let prefix = if self.caller.is_read_only() { READER } else { "" };
+        let id = format!("{prefix}{}", self.state().new_id());
+        let found = self.start(Some(name_of(&id)?), true, after).await?;
+        Ok((id, found))
+    }
+
+    async fn start(
+        &self,
+        name: Option<TransactionId>,
+        is_new: bool,
+        after: &[SessionToken],
+    ) -> Result<Found, Failure> {
+        let id = name.as_ref().map(|name| self.caller.stored_id(name)).transpose()?;
+        let start = |request_id| Event::Start { request_id, id, after: after.to_vec() };
+        match self.ask_about(is_new, start).await? {
+            ClientReply::Started(stored) => {
+                let name = name.unwrap_or_else(|| stored.transaction_id());
+                Ok(Found::Running(Attempt { name, stored }))
+            }
+            ClientReply::Decided { committed: true, token, .. } => Ok(Found::Committed(token)),
+            ClientReply::Decided { .. } => Ok(Found::Aborted),
+            other => Err(failure_in(other)),
+        }
+    }
+
+    /// Waits until this node can read commits. Only a start can name them.
+    pub(crate) async fn catch_up(&self, after: &[SessionToken]) -> Result<(), Failure> {
+        if let Found::Running(attempt) = self.start(None, false, after).await? {
+            self.abort(&attempt).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn continue_from(
+        &self,
+        attempt: &Attempt,
+        node: &Address,
+    ) -> Result<(), Failure> {
+        let (txn, upstream) = (attempt.stored.clone(), node.clone());
+        match self.ask(|request_id| Event::Continue { request_id, txn, upstream }).await? {
+            ClientReply::Continued => Ok(()),
+            // The other node tells its refusal in words only.
+            ClientReply::Refused(Refusal::Elsewhere(_, why))
+                if why == Refusal::AlreadyCommitted.to_string() =>
+            {
+                Err(refused(&Refusal::AlreadyCommitted))
+            }
+            other => Err(failure_in(other)),
+        }
+    }
+
+    pub(crate) async fn commit(
+        &self,
+        attempt: &Attempt,
+        commit: &Commit,
+        isolation: Isolation,
+    ) -> Result<Verdict, Failure> {
+        let (txn, addresses) = (attempt.stored.clone(), commit.nodes.clone());
+        verdict(
+            self.ask(|request_id| Event::Commit { request_id, txn, addresses, isolation }).await?,
+        )
+    }
+
+    pub(crate) async fn abort(&self, attempt: &Attempt) -> Result<Verdict, Failure> {
+        let txn = attempt.stored.clone();
+        verdict(self.ask(|request_id| Event::Abort { request_id, txn }).await?)
+    }
+
+    /// Finds out whether an id or one of its successors has taken effect. The text is the id that has.
+    pub(crate) async fn outcome(
+        &self,
+        id: &str,
+        keep_open: bool,
+    ) -> Result<(String, Found), Failure> {
+        let mut tried = id.to_owned();
+        for successors in 0..SUCCESSORS_MAX {
+            // A successor stays open, since a retry of the work would go on under it.
+            let nonce = if keep_open || successors > 0 { "look" } else { "ask" };
+            let txn = format!("{}.{nonce}", self.caller.stored_id(&name_of(&tried)?)?);
+            let txn = AttemptId::parse(&txn).map_err(|why| invalid("id", why))?;
+            let (addresses, isolation) = Default::default();
+            let ask = |request_id| Event::Commit { request_id, txn, addresses, isolation };
+            let answer = self.ask(ask).await?;
+            let is_settled = matches!(answer, ClientReply::Decided { .. });
+            match verdict(answer)? {
+                Verdict::Committed(token) => return Ok((tried, Found::Committed(token))),
+                Verdict::Aborted(_) if is_settled => tried = ids::successor(&tried),
+                Verdict::Aborted(_) if keep_open && successors == 0 => {
+                    return Ok((tried, Found::Open));
+                }
+                Verdict::Aborted(_) => break,
+            }
+        }
+        Ok((id.to_owned(), Found::Aborted))
+    }
+}
+
+fn verdict(answer: ClientReply) -> Result<Verdict, Failure> {
+    match answer {
+        ClientReply::Decided { committed: true, token, .. } => Ok(Verdict::Committed(token)),
+        ClientReply::Decided { why, .. } => {
+            let mut failure = refused(&why.unwrap_or(Refusal::NothingKnown));
+            if failure.error_code() == ErrorCode::OutcomeUnknown {
+                failure.code = ErrorCode::Aborted.name().to_owned();
+            }
+            Ok(Verdict::Aborted(failure))
+        }
+        ClientReply::Undecided { why, .. } => match why.advice() {
+            Advice::Retry => Ok(Verdict::Aborted(refused(&why))),
+            Advice::Correct => Err(refused(&why)),
+            // All other codes say that nothing took effect.
+            _ => Err(Failure::new(ErrorCode::OutcomeUnknown, why.label(), why.to_string())),
+        },
+        other => Err(failure_in(other)),
+    }
+}

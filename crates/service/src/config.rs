@@ -1,0 +1,70 @@
+//! The limits of the door.
+
+use std::time::Duration;
+
+use aft_api::v1::{Isolation, LimitsResponse};
+use aft_node::{NodeConfig, TXN_KEYS_MAX};
+use aft_storage::GuardSupport;
+
+/// The largest stored result, in bytes.
+pub(crate) const RESULT_BYTES_MAX: usize = 1 << 20;
+/// The most bytes of values in one reply.
+pub(crate) const REPLY_BYTES_MAX: usize = 512 << 20;
+/// The most bytes of one page of keys or messages, unless the request names another limit.
+pub(crate) const PAGE_BYTES: usize = 64 << 20;
+/// The most session tokens in a request, and the most nodes in a commit.
+pub(crate) const NAMES_MAX: usize = 1_024;
+/// The longest wait that a request may ask for.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// What the door needs to know beside the configuration of its node.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The largest request, in bytes. The transports keep to it, and the door tells it.
+    pub message_bytes_max: usize,
+    /// The most keys in one request.
+    pub keys_max: usize,
+    /// The most running transactions that one connection may have begun.
+    pub connection_transactions_max: usize,
+    /// The most requests of one connection that may wait for their replies.
+    pub connection_requests_max: usize,
+    /// Gives the address of a node in the spelling of the nodes, or says why a text is no address.
+    pub node_address: fn(&str) -> Result<String, String>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            message_bytes_max: 128 << 20,
+            keys_max: 65_536,
+            connection_transactions_max: 25_000,
+            connection_requests_max: 16_384,
+            node_address: |text| Ok(text.to_owned()),
+        }
+    }
+}
+
+impl Config {
+    /// What clients learn of the sidecar.
+    pub(crate) fn limits(&self, node: &NodeConfig) -> LimitsResponse {
+        let (isolation, isolation_detail) = match node.guards {
+            GuardSupport::Nothing(why) => (Isolation::ReadAtomic, why.to_owned()),
+            _ => (Isolation::Serializable, String::new()),
+        };
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        LimitsResponse {
+            value_bytes_max: node.value_bytes_max as u64,
+            message_bytes_max: self.message_bytes_max as u64,
+            keys_max: self.keys_max as u64,
+            isolation: isolation.into(),
+            scans: true,
+            isolation_detail,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            retry_window_ms: millis(node.retry_window),
+            transaction_bytes_max: node.txn_bytes_max as u64,
+            transaction_keys_max: TXN_KEYS_MAX as u64,
+            idle_ms: millis(node.idle_max),
+            result_bytes_max: RESULT_BYTES_MAX as u64,
+        }
+    }
+}

@@ -1,0 +1,392 @@
+//! The door as its driver sees it.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use fastrand::Rng;
+use foldhash::fast::FixedState;
+use parking_lot::Mutex;
+
+use crate::failure::refused;
+use crate::outbox::{self, Topics};
+use crate::plan::{Once, Plan, Target};
+use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
+use crate::transaction::{self, Done};
+use crate::turns::{Turn, Turns};
+use crate::{Caller, Config, content_types};
+use aft_api::ErrorCode;
+use aft_api::v1::{Failure, TransactRequest, TransactResponse};
+use aft_core::timers::Timers;
+use aft_core::{AttemptId, Map, TransactionId};
+use aft_node::{
+    AttemptEnd, Branch, ClientReply, Effect, Event, Isolation, Node, Now, PeerMessage, Refusal,
+    RequestId,
+};
+
+/// Identifies a request until its response. The driver chooses the number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct CallId(pub u64);
+
+/// An order of the door to its driver.
+// Each value is used at once, so a box would only add an allocation.
+#[allow(clippy::large_enum_variant)]
+#[derive(Debug)]
+pub enum Output {
+    /// Hand this event to [`Node::handle_in_branch`], before any other event.
+    Event {
+        /// The request that needs the event. `None` for background work.
+        call: Option<CallId>,
+        /// The time from which the deadline counts.
+        asked_at: Duration,
+        /// The branch of the transaction that asks.
+        branch: Option<Branch>,
+        /// The event.
+        event: Event,
+    },
+    /// Send this response. Each request gets exactly one.
+    Response {
+        /// The request.
+        call: CallId,
+        /// Its response.
+        response: TransactResponse,
+    },
+}
+
+/// What the door needs to answer a request, beside the result of its task.
+#[derive(Clone, Copy)]
+struct Call {
+    id: CallId,
+    connection: u64,
+    wants_limits: bool,
+}
+
+struct Running {
+    future: Pin<Box<dyn Future<Output = Done> + Send>>,
+    /// `None` for background work.
+    call: Option<Call>,
+}
+
+/// What the door remembers of an attempt between two requests.
+#[derive(Default)]
+struct Remembered {
+    /// The connection that began the attempt.
+    connection: Option<u64>,
+    once: Option<Arc<Once>>,
+    isolation: Isolation,
+    /// Duplicates wait for the end of the attempt.
+    turn: Option<Turn>,
+}
+
+/// What one connection uses of its limits.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+struct Usage {
+    requests: usize,
+    transactions: usize,
+}
+
+/// See the [crate's page](crate).
+pub struct Door {
+    shared: Arc<Shared>,
+    tasks: Map<TaskId, Running>,
+    last_task: u64,
+    done: VecDeque<(Call, Done)>,
+    attempts: Map<AttemptId, Remembered>,
+    usage: Map<u64, Usage>,
+    /// Puts of other adapters to which the door has added writes, each with the number of its own writes.
+    extended_puts: Map<RequestId, usize>,
+}
+
+impl Door {
+    /// Creates the door of a node. `seed` must differ between any two incarnations, and from the seeds of all nodes, because
+    /// the door makes transaction ids from it.
+    pub fn new(config: Config, node: &Node, seed: u64) -> Self {
+        let hasher = FixedState::with_seed(seed);
+        let state = State {
+            now: Now { wall_ns: 0, elapsed: Duration::ZERO },
+            random: Rng::with_seed(seed),
+            is_draining: false,
+            ready: VecDeque::new(),
+            timers: Timers::default(),
+            questions: VecDeque::new(),
+            answers: Map::with_hasher(hasher.clone()),
+            turns: Turns::new(),
+            topics: Topics::default(),
+        };
+        Self {
+            tasks: Map::with_hasher(hasher.clone()),
+            last_task: 0,
+            done: VecDeque::new(),
+            attempts: Map::with_hasher(hasher.clone()),
+            usage: Map::with_hasher(hasher.clone()),
+            extended_puts: Map::with_hasher(hasher.clone()),
+            shared: Arc::new(Shared {
+                config,
+                node: node.config().clone(),
+                state: Mutex::new(state),
+            }),
+        }
+    }
+
+    /// Takes a request that arrived at `asked_at`, as [`Now::elapsed`].
+    pub fn call(
+        &mut self,
+        now: Now,
+        node: &Node,
+        asked_at: Duration,
+        id: CallId,
+        caller: Caller,
+        request: TransactRequest,
+    ) {
+        let call = Call { id, connection: caller.connection, wants_limits: request.wants_limits };
+        let branch = (request.branch != 0).then_some(Branch(request.branch));
+        let planned = Plan::of(request, &caller, &self.shared);
+        let admitted = planned.and_then(|plan| self.admit(now, asked_at, call, plan));
+        self.change_usage(call.connection, |usage| usage.requests += 1);
+        match admitted {
+            Ok(mut plan) => {
+                plan.is_caught_up = plan.after.iter().all(|token| node.can_read(token));
+                let task = Task { caller, branch, ..self.new_task(asked_at) };
+                self.spawn(task.id, Some(call), transaction::run(task, plan));
+            }
+            Err(failure) => self.done.push_back((call, failure.into())),
+        }
+    }
+
+    /// Checks the limits of a connection, and adds what earlier requests of the attempt have said.
+    fn admit(
+        &self,
+        now: Now,
+        asked_at: Duration,
+        call: Call,
+        mut plan: Plan,
+    ) -> Result<Plan, Failure> {
+        let (config, timeout) = (&self.shared.config, self.shared.node.request_timeout);
+        // The client may have given up and gone on. A late write could then overwrite a newer one.
+        if now.elapsed >= asked_at + timeout && !plan.steps.is_empty() && !plan.is_repeated() {
+            let why =
+                format!("the request has waited for more than {timeout:?}; nothing of it was done");
+            return Err(Failure::new(ErrorCode::Overloaded, "late", why));
+        }
+        let usage = self.usage.get(&call.connection).copied().unwrap_or_default();
+        if usage.requests >= config.connection_requests_max {
+            return Err(refused(&Refusal::TooManyWaiting { max: config.connection_requests_max }));
+        }
+        let max = config.connection_transactions_max;
+        if plan.leaves_new_attempt() && usage.transactions >= max {
+            return Err(refused(&Refusal::TooManyOfClient { max }));
+        }
+        if let Target::Running { attempt, .. } = &plan.target
+            && let Some(known) = self.attempts.get(&attempt.stored)
+        {
+            plan.isolation = plan.isolation.max(known.isolation);
+            if let Some(once) = known.once.as_ref().filter(|_| !plan.once.names_work()) {
+                plan.once = once.clone();
+            }
+        }
+        Ok(plan)
+    }
+
+    fn new_task(&mut self, asked_at: Duration) -> Task {
+        self.last_task += 1;
+        let (id, shared) = (TaskId(self.last_task), self.shared.clone());
+        Task { id, shared, caller: Caller::default(), branch: None, asked_at }
+    }
+
+    fn spawn(
+        &mut self,
+        id: TaskId,
+        call: Option<Call>,
+        future: impl Future<Output = Done> + Send + 'static,
+    ) {
+        self.tasks.insert(id, Running { future: Box::pin(future), call });
+        self.shared.state.lock().ready.push_back(id);
+    }
+
+    /// Looks at an event on its way to the node, and completes it. This is for all events, also those of the door.
+    pub fn before(&mut self, now: Now, node: &Node, event: &mut Event) {
+        let state = || self.shared.state.lock();
+        match event {
+            Event::Put { request_id, txn, writes } => {
+                let own = writes.len();
+                content_types::end_with_values(now, node, txn.as_ref(), writes);
+                if writes.len() > own && !Self::owns(*request_id) {
+                    self.extended_puts.insert(*request_id, own);
+                }
+            }
+            Event::Commit { txn, isolation, .. } => {
+                let known = self.attempts.get(txn).map(|known| known.isolation);
+                *isolation = known.unwrap_or_default().max(*isolation);
+            }
+            Event::CommitsInLog(commits) => state().note_messages(commits),
+            Event::Peer(PeerMessage::Commits(batch)) => state().note_messages(&batch.commits),
+            Event::Peer(PeerMessage::RecoveredCommits(found)) => {
+                state().note_messages(&found.commits);
+            }
+            Event::LogScanStarted => state().log_scan_started(),
+            Event::LogScanFinished => state().log_scan_finished(),
+            Event::Drain => {
+                let mut state = state();
+                state.is_draining = true;
+                state.wake_consumers();
+            }
+            _ => {}
+        }
+    }
+
+    /// Looks at an effect of the node, before the driver carries it out.
+    pub fn after(&mut self, effect: &mut Effect) {
+        match effect {
+            Effect::Reply { request_id, answer } => {
+                if let Some(own) = self.extended_puts.remove(request_id)
+                    && let ClientReply::Written(results)
+                    | ClientReply::Autocommitted { results, .. } = answer
+                {
+                    results.truncate(own);
+                }
+            }
+            Effect::Ended { attempt, end } => {
+                if let AttemptEnd::Committed(commit) = end {
+                    self.shared.state.lock().note_messages(std::slice::from_ref(commit));
+                }
+                self.forget(attempt);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the reply to a request of the node belongs to the door. The driver keeps its own ids below 2^63.
+    pub fn owns(request_id: RequestId) -> bool {
+        request_id.0 & DOOR_BIT != 0
+    }
+
+    /// Takes the node's reply to an event of the door.
+    pub fn answered(&mut self, request_id: RequestId, answer: ClientReply) {
+        let (task, mut state) = (TaskId(request_id.0 & !DOOR_BIT), self.shared.state.lock());
+        state.answers.insert(task, Ok(answer));
+        state.ready.push_back(task);
+    }
+
+    /// The next order to the driver, if there is one.
+    pub fn next(&mut self, now: Now, node: &mut Node) -> Option<Output> {
+        loop {
+            if let Some((call, done)) = self.done.pop_front() {
+                return Some(self.respond(now, node, call, done));
+            }
+            let mut state = self.shared.state.lock();
+            state.now = now;
+            if let Some(question) = state.questions.pop_front() {
+                drop(state);
+                if let Some(output) = self.pose(now, node, question) {
+                    return Some(output);
+                }
+            } else if let Some(task) =
+                state.ready.pop_front().or_else(|| state.timers.pop_due(now.elapsed))
+            {
+                drop(state);
+                self.poll(task);
+            } else {
+                let topic = state.topics.next_to_tidy()?;
+                drop(state);
+                let task = self.new_task(now.elapsed);
+                self.spawn(task.id, None, async move {
+                    outbox::tidy(task, topic).await;
+                    Done::default()
+                });
+            }
+        }
+    }
+
+    fn poll(&mut self, task: TaskId) {
+        let Some(running) = self.tasks.get_mut(&task) else { return };
+        let mut context = Context::from_waker(Waker::noop());
+        if let Poll::Ready(done) = running.future.as_mut().poll(&mut context) {
+            self.done.extend(running.call.map(|call| (call, done)));
+            self.tasks.remove(&task);
+        }
+    }
+
+    /// `None` if the question needs no event, because a limit refuses it.
+    fn pose(&mut self, now: Now, node: &mut Node, question: Question) -> Option<Output> {
+        let Question { task, asked_at, branch, event, has_new_id } = question;
+        match &event {
+            Event::Start { id: Some(id), .. } if has_new_id => node.hand_out(now, id.clone()),
+            // The node would keep the writes that fit.
+            Event::Put { txn, writes, .. } if txn.as_ref().is_none_or(|txn| node.runs(txn)) => {
+                if let Err((key, why)) = node.has_room(txn.as_ref(), writes) {
+                    let mut state = self.shared.state.lock();
+                    state.answers.insert(task, Err(refused(&why).about(key.as_str())));
+                    state.ready.push_back(task);
+                    return None;
+                }
+            }
+            _ => {}
+        }
+        let call = self.tasks.get(&task).and_then(|running| running.call).map(|call| call.id);
+        Some(Output::Event { call, asked_at, branch, event })
+    }
+
+    fn respond(&mut self, now: Now, node: &mut Node, call: Call, done: Done) -> Output {
+        let Done { mut response, left, next_id } = done;
+        self.change_usage(call.connection, |usage| usage.requests -= 1);
+        if let Some(left) = left {
+            let known = self.attempts.entry(left.attempt.clone()).or_default();
+            known.once = left.once.or(known.once.take());
+            known.isolation = known.isolation.max(left.isolation);
+            known.turn = known.turn.take().or(left.turn);
+            if left.is_new && known.connection.replace(call.connection).is_none() {
+                self.change_usage(call.connection, |usage| usage.transactions += 1);
+            }
+            if !node.runs(&left.attempt) {
+                self.forget(&left.attempt);
+            }
+        }
+        next_id.into_iter().for_each(|id: TransactionId| node.hand_out(now, id));
+        if call.wants_limits {
+            response.limits = Some(self.shared.config.limits(&self.shared.node));
+        }
+        Output::Response { call: call.id, response }
+    }
+
+    fn forget(&mut self, attempt: &AttemptId) {
+        let Some(Remembered { connection, turn, .. }) = self.attempts.remove(attempt) else {
+            return;
+        };
+        turn.into_iter().for_each(|turn| self.shared.state.lock().leave(turn));
+        if let Some(connection) = connection {
+            self.change_usage(connection, |usage| usage.transactions -= 1);
+        }
+    }
+
+    fn change_usage(&mut self, connection: u64, change: impl FnOnce(&mut Usage)) {
+        let usage = self.usage.entry(connection).or_default();
+        change(usage);
+        if *usage == Usage::default() {
+            self.usage.remove(&connection);
+        }
+    }
+
+    /// When the driver must call [`next`](Self::next) if nothing else happens, as [`Now::elapsed`].
+    pub fn next_deadline(&self) -> Option<Duration> {
+        self.shared.state.lock().timers.next_at()
+    }
+
+    /// The number of requests that wait for their responses.
+    pub fn waiting(&self) -> usize {
+        self.usage.values().map(|usage| usage.requests).sum()
+    }
+
+    /// Whether the door holds nothing at all: no request, no background work, and no attempt.
+    pub fn is_empty(&self) -> bool {
+        let state = self.shared.state.lock();
+        self.tasks.is_empty()
+            && self.attempts.is_empty()
+            && self.usage.is_empty()
+            && self.extended_puts.is_empty()
+            && state.turns.is_empty()
+            && state.answers.is_empty()
+            && state.topics.is_empty()
+    }
+}

@@ -1,0 +1,68 @@
+//! The node's refusals, as clients see them.
+
+use std::fmt::Display;
+
+use aft_api::ErrorCode;
+use aft_api::v1::Failure;
+use aft_node::{Advice, Refusal};
+
+/// The code of a refusal.
+pub fn code_of(why: &Refusal) -> ErrorCode {
+    use Refusal as R;
+    match (why, why.advice()) {
+        (R::AlreadyCommitted, _) => ErrorCode::AlreadyCommitted,
+        (R::Draining, _) => ErrorCode::SidecarUnavailable,
+        (R::NotGuarded(_) | R::RangeNotGuarded | R::NotListed, _) => ErrorCode::Unsupported,
+        (
+            R::ValueTooLarge { .. }
+            | R::TransactionTooLarge { .. }
+            | R::TooManyKeys { .. }
+            | R::TooManyReads { .. }
+            | R::TooManyGuards { .. },
+            _,
+        ) => ErrorCode::TooLarge,
+        (R::Storage(_) | R::NotReadable(_), _) => ErrorCode::StoreUnavailable,
+        (_, Advice::Later) => ErrorCode::Overloaded,
+        (_, Advice::Retry) => ErrorCode::Aborted,
+        (_, Advice::RetryAfterConflict) => ErrorCode::Conflict,
+        (_, Advice::Correct) => ErrorCode::Invalid,
+        (_, Advice::Repeat) => ErrorCode::StoreTimeout,
+        (_, Advice::AskAgain) => ErrorCode::OutcomeUnknown,
+    }
+}
+
+pub(crate) fn refused(why: &Refusal) -> Failure {
+    use Refusal as R;
+    let mut failure = Failure::new(code_of(why), why.label(), why.to_string());
+    match why {
+        R::NoConsistentVersion(key)
+        | R::Collected(key)
+        | R::ForeignChanged(key)
+        | R::ForeignNotGuarded(key)
+        | R::Conflict(key)
+        | R::LostUpdate(key)
+        | R::Fractured(key)
+        | R::LostWrite(key, _)
+        | R::OtherLattice(key, _) => return failure.about(key.as_str()),
+        R::TooOld(_) => {
+            failure.detail += "; if the id is that of an event, give it a scope (scope=), in which an id has no age"
+        }
+        _ => {}
+    }
+    failure
+}
+
+pub(crate) fn invalid(reason: &str, why: impl Display) -> Failure {
+    Failure::new(ErrorCode::Invalid, reason, why.to_string())
+}
+
+pub(crate) fn too_large(reason: &str, why: String) -> Failure {
+    Failure::new(ErrorCode::TooLarge, reason, why)
+}
+
+/// The node's answer does not fit the event.
+pub(crate) fn mismatch() -> Failure {
+    let why = "the node's reply does not fit the request, which is a fault of this program; please report it";
+    tracing::error!(event = "request.reply_mismatch", code = "INTERNAL", "{why}");
+    Failure::new(ErrorCode::Internal, "internal", why)
+}

@@ -1,0 +1,399 @@
+//! What has taken effect under an id, and what it has returned.
+//!
+//! The attempt that commits writes up to two records, under the name of its id:
+//!
+//! - The *result*: a byte for the format, a byte for the length of the fingerprint, the fingerprint, and the value. A missing
+//!   record stands for a function that returned nothing. Clients of version 0.2.0 read and write this record themselves. They
+//!   refuse an unknown first byte, and ignore the value after `-`. So newer formats begin with `-`, and the first byte of the
+//!   value names them.
+//! - The [`Identity`], which has what those clients would not understand. An id without one matches any operation.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+use crate::attempt::Attempt;
+use crate::config::RESULT_BYTES_MAX;
+use crate::counter;
+use crate::failure::mismatch;
+use crate::plan::{End, Once, Plan, name_of};
+use crate::steps::{Step, Work};
+use crate::task::Task;
+use aft_api::ErrorCode;
+use aft_api::reserved::RESULTS;
+use aft_api::v1::{self, Failure, ResultFormat, StepResult, StoredResult};
+use aft_core::{Key, TransactionId, abbreviated};
+use aft_node::{Lifetime, NewValue, ReadValue, SessionToken, ValueSource};
+
+/// Records last this long, or twice the retry window if that is longer. For so long the store keeps outcomes.
+const LIFETIME_MIN: Duration = Duration::from_secs(4 * 3_600);
+
+/// The bytes that name each format in a result.
+const FORMATS: [(ResultFormat, &[u8]); 7] = [
+    (ResultFormat::Json, b"j"),
+    (ResultFormat::Bytes, b"b"),
+    (ResultFormat::Pickle, b"p"),
+    (ResultFormat::TaggedJson, b"-t"),
+    (ResultFormat::NotStored, b"-?"),
+    (ResultFormat::Pending, b"-!"),
+    (ResultFormat::None, b"-"),
+];
+
+/// What the work under an id was.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Identity {
+    #[prost(string, tag = "1")]
+    operation: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    fingerprint: Bytes,
+    /// The digest of the steps, if one request was the whole work.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) steps: Bytes,
+    #[prost(string, tag = "4")]
+    summary: String,
+    /// The results of that request's steps. None if they are all empty.
+    #[prost(message, repeated, tag = "5")]
+    results: Vec<StepResult>,
+    /// The results were too large.
+    #[prost(bool, tag = "6")]
+    lacks_results: bool,
+    /// The request has failed a check, and the id is open.
+    #[prost(message, optional, tag = "7")]
+    pub(crate) failure: Option<Failure>,
+}
+
+impl Identity {
+    pub(crate) fn new(once: &Once) -> Self {
+        let (steps, summary) = once.steps.clone().unwrap_or_default();
+        let (operation, fingerprint) = (once.operation.clone(), once.fingerprint.clone());
+        Self { operation, fingerprint, steps, summary, ..Self::default() }
+    }
+
+    pub(crate) fn of(read: &ReadValue) -> Option<Self> {
+        let record = read.value.clone().filter(|record| record.len() <= 2 * RESULT_BYTES_MAX)?;
+        Self::decode(record).ok()
+    }
+
+    pub(crate) fn value(&self, task: &Task) -> NewValue {
+        lasting(task, self.encode_to_vec())
+    }
+
+    /// The work in a few words. `None` if nothing is known of it.
+    fn name(&self) -> Option<String> {
+        match (self.operation.is_empty(), self.steps.is_empty()) {
+            (false, _) => Some(format!("{:?}", abbreviated(&self.operation))),
+            (true, false) => Some(self.summary.clone()),
+            (true, true) => None,
+        }
+    }
+
+    /// Refuses `asked` if it is known to be other work.
+    fn compare(&self, asked: &Self) -> Result<(), Failure> {
+        let both =
+            |one: &[u8], other: &[u8]| (!one.is_empty() && !other.is_empty()).then(|| one == other);
+        let same_operation = both(self.operation.as_bytes(), asked.operation.as_bytes());
+        let same_steps = both(&self.steps, &asked.steps);
+        if let (Some(before), Some(now)) = (self.name(), asked.name()) {
+            if same_operation.or(same_steps) != Some(true) && before != now {
+                return Err(reused("operation", &format!("as {before}, and this is {now}")));
+            }
+            if same_steps.or(same_operation) != Some(true) {
+                return Err(reused("steps", &format!("as {before} with other contents")));
+            }
+        }
+        match both(&self.fingerprint, &asked.fingerprint) {
+            Some(false) => Err(reused("fingerprint", "with another fingerprint")),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn reused(reason: &str, how: &str) -> Failure {
+    Failure::new(ErrorCode::IdReused, reason, format!("the id has taken effect {how}"))
+}
+
+/// The digest of the steps of a request.
+pub(crate) fn digest(steps: &[v1::Step]) -> Bytes {
+    let mut hash = Sha256::new();
+    for step in steps {
+        let Some(v1::step::Step::Put(put)) = &step.step else {
+            hash.update(step.encode_length_delimited_to_vec());
+            continue;
+        };
+        // Values are hashed where they are.
+        for change in &put.changes {
+            let value = Bytes::copy_from_slice(&Sha256::digest(&change.value));
+            hash.update([0]);
+            hash.update(v1::Change { value, ..change.clone() }.encode_length_delimited_to_vec());
+        }
+    }
+    Bytes::copy_from_slice(&hash.finalize())
+}
+
+fn lifetime(task: &Task) -> Duration {
+    LIFETIME_MIN.max(task.shared.node.retry_window * 2)
+}
+
+fn lasting(task: &Task, record: Vec<u8>) -> NewValue {
+    NewValue { value: record.into(), lifetime: Lifetime::For(lifetime(task)) }
+}
+
+/// The key of a result as the caller names it.
+fn result_name(name: &TransactionId) -> String {
+    [RESULTS, name.as_str()].concat()
+}
+
+/// No name of an id has a dot.
+pub(crate) fn identity_key(task: &Task, name: &TransactionId) -> Result<Key, Failure> {
+    task.caller.stored_key(&format!("{RESULTS}{name}.once"))
+}
+
+fn encode_result(fingerprint: &[u8], result: &StoredResult) -> Vec<u8> {
+    let code = FORMATS.iter().find(|(format, _)| *format == result.format());
+    let (first, rest) = code.map_or(&b"-"[..], |(_, code)| code).split_at(1);
+    let length = [u8::try_from(fingerprint.len()).unwrap_or(u8::MAX)];
+    [first, &length, fingerprint, rest, &result.value].concat()
+}
+
+/// The fingerprint and the result in a record. A record that cannot be read has no value.
+fn decode_result(record: &Bytes) -> (Bytes, StoredResult) {
+    let decode = || {
+        let (first, length) = (*record.first()?, usize::from(*record.get(1)?));
+        let body = record.get(2 + length..)?;
+        let is_it = |code: &[u8]| {
+            code.first() == Some(&first)
+                && body.starts_with(&code[1..])
+                && (code != b"-" || body.is_empty())
+        };
+        let (format, code) = FORMATS.iter().find(|(_, code)| is_it(code))?;
+        let value = record.slice(1 + length + code.len()..);
+        Some((record.slice(2..2 + length), StoredResult { value, ..without_value(*format) }))
+    };
+    decode().unwrap_or_else(|| (Bytes::new(), without_value(ResultFormat::NotStored)))
+}
+
+fn without_value(format: ResultFormat) -> StoredResult {
+    StoredResult { format: format.into(), ..StoredResult::default() }
+}
+
+/// Whether the result of a request is the sum of its only step. Released clients store an increment like that.
+fn is_increment(plan: &Plan) -> bool {
+    let has_no_result =
+        matches!(&plan.end, End::Commit(commit) if commit.result.format() == ResultFormat::None);
+    plan.is_whole() && has_no_result && matches!(plan.steps[..], [Step::Add { .. }])
+}
+
+/// Hands the writes of a request to its attempt, with the records that its end stores. Says so if an optional result was not
+/// stored.
+pub(crate) async fn write_with(
+    task: &Task,
+    plan: &Plan,
+    attempt: &Attempt,
+    work: &mut Work<'_>,
+    results: &[StepResult],
+) -> Result<Option<StoredResult>, Failure> {
+    let once = &plan.once;
+    let has_replays = !plan.is_whole()
+        || once.chosen_id().is_some()
+        || once.id.is_some() && plan.steps.iter().any(Step::writes);
+    let mut result = match &plan.end {
+        End::Commit(commit) if has_replays && !task.caller.is_read_only() => commit.result.clone(),
+        End::HandOn if once.names_work() && !task.caller.is_read_only() => StoredResult::default(),
+        _ => return work.flush(Vec::new()).await.map(|()| None),
+    };
+    let mut identity = Identity::new(once);
+    if let (true, [sum]) = (is_increment(plan), results) {
+        let value = Bytes::copy_from_slice(sum.total.as_bytes());
+        result = StoredResult { value, ..without_value(ResultFormat::Json) };
+    } else if plan.is_whole() && results.iter().any(|one| one.encoded_len() > 0) {
+        identity.lacks_results =
+            results.iter().map(Message::encoded_len).sum::<usize>() > RESULT_BYTES_MAX;
+        identity.results = if identity.lacks_results { Vec::new() } else { results.to_vec() };
+    }
+    let records = |result: &StoredResult| records(task, plan, attempt, &identity, result);
+    let stored = match records(&result) {
+        Ok(writes) => work.flush(writes).await,
+        Err(failure) => Err(failure),
+    };
+    let is_refused = |failure: &Failure| {
+        matches!(failure.error_code(), ErrorCode::TooLarge | ErrorCode::Forbidden)
+    };
+    match stored {
+        Err(failure) if result.is_optional && is_refused(&failure) => {}
+        stored => return stored.map(|()| None),
+    }
+    let not_stored = without_value(ResultFormat::NotStored);
+    match work.flush(records(&not_stored)?).await {
+        // The function's own writes have filled the transaction.
+        Err(failure) if is_refused(&failure) && !once.names_work() => {
+            work.flush(Vec::new()).await?
+        }
+        stored => stored?,
+    }
+    Ok(Some(not_stored))
+}
+
+fn records(
+    task: &Task,
+    plan: &Plan,
+    attempt: &Attempt,
+    identity: &Identity,
+    result: &StoredResult,
+) -> Result<Vec<(Key, NewValue)>, Failure> {
+    let (mut writes, name) = (Vec::new(), result_name(&attempt.name));
+    if result.format() != ResultFormat::None || !identity.fingerprint.is_empty() {
+        if !result.value.is_empty() && !is_increment(plan) {
+            check_value(task, &name, result)?;
+        }
+        let record = encode_result(&identity.fingerprint, result);
+        writes.push((task.caller.stored_key(&name)?, lasting(task, record)));
+    }
+    // The commit of another node would replace the result, and lose the fingerprint in it.
+    let is_handed_on = matches!(plan.end, End::HandOn);
+    if identity.name().is_some()
+        || !identity.results.is_empty()
+        || identity.lacks_results
+        || is_handed_on
+    {
+        writes.push((identity_key(task, &attempt.name)?, identity.value(task)));
+    }
+    Ok(writes)
+}
+
+/// Callers without an owner share their results, and loading one may run code. So a value needs the right to its key.
+fn check_value(task: &Task, name: &str, result: &StoredResult) -> Result<(), Failure> {
+    if result.value.len() > RESULT_BYTES_MAX {
+        return Err(Failure::new(
+            ErrorCode::TooLarge,
+            "result_too_large",
+            "the result is too large",
+        ));
+    }
+    task.caller.may_write(name)
+}
+
+/// The answer to a request whose id has taken effect in the commit of `token`: the result, and the results of the steps.
+pub(crate) async fn replay(
+    task: &Task,
+    plan: &Plan,
+    name: &TransactionId,
+    token: Option<&SessionToken>,
+) -> Result<(StoredResult, Vec<StepResult>), Failure> {
+    let (record, identity) = read_records(task, name, token).await?;
+    let has_expired = |token: &SessionToken| {
+        token.at != SessionToken::NOTHING
+            && Duration::from_nanos(task.now().wall_ns.saturating_sub(token.at.0)) > lifetime(task)
+    };
+    let (fingerprint, mut result) = match &record {
+        Some(ReadValue { value: Some(record), .. }) => decode_result(record),
+        None if !token.is_some_and(has_expired) => Default::default(),
+        _ => (Bytes::new(), without_value(ResultFormat::Gone)),
+    };
+    let is_known = identity.is_some();
+    let mut identity = identity.unwrap_or_default();
+    if !fingerprint.is_empty() {
+        identity.fingerprint = fingerprint;
+    }
+    identity.compare(&Identity::new(&plan.once))?;
+    let mut results =
+        vec![StepResult::default(); if plan.is_whole() { plan.steps.len() } else { 0 }];
+    let has_value = !matches!(result.format(), ResultFormat::None | ResultFormat::Gone);
+    let wants_value =
+        matches!(&plan.end, End::Commit(commit) if commit.result.format() != ResultFormat::None);
+    if let (true, [sum], Some(_)) =
+        (is_increment(plan), &mut results[..], counter::number(&result.value))
+    {
+        sum.total = String::from_utf8_lossy(&result.value).into_owned();
+        return Ok((result, results));
+    }
+    if plan.once.steps.is_some() && !is_known && has_value && !wants_value && !is_increment(plan) {
+        return Err(reused("operation", "as a function that returned a value"));
+    }
+    if identity.results.len() == results.len() && identity.steps == Identity::new(&plan.once).steps
+    {
+        results = identity.results;
+    }
+    let is_hidden = has_value && task.caller.may_read(&result_name(name)).is_err();
+    if is_hidden || identity.lacks_results && !has_value {
+        result = without_value(ResultFormat::NotStored);
+    }
+    Ok((result, results))
+}
+
+/// The records that the commit of `token` or a later one wrote. Older ones belong to an earlier use of the id.
+async fn read_records(
+    task: &Task,
+    name: &TransactionId,
+    token: Option<&SessionToken>,
+) -> Result<(Option<ReadValue>, Option<Identity>), Failure> {
+    let Some(token) = token.filter(|token| token.at != SessionToken::NOTHING) else {
+        return Ok((None, None));
+    };
+    let keys = vec![task.caller.stored_key(&result_name(name))?, identity_key(task, name)?];
+    let mut reads = task.get(None, keys).await?.into_iter().map(|read| {
+        matches!(&read.source, ValueSource::Committed(version) if version.timestamp >= token.at)
+            .then_some(read)
+    });
+    let (record, identity) = (reads.next().flatten(), reads.next().flatten());
+    Ok((
+        record,
+        identity.as_ref().and_then(Identity::of).filter(|identity| identity.failure.is_none()),
+    ))
+}
+
+/// Stores the result of a function that has committed before it returned. Any other record stays as it is.
+pub(crate) async fn store_late(
+    task: &Task,
+    once: &Once,
+    result: &StoredResult,
+) -> Result<(), Failure> {
+    if task.caller.is_read_only() {
+        return Ok(());
+    }
+    let name = result_name(&name_of(once.id.as_deref().ok_or_else(mismatch)?)?);
+    let key = task.caller.stored_key(&name)?;
+    let record = task.get_one(None, key.clone()).await?.value;
+    let pending = record.as_ref().map(decode_result);
+    let Some((fingerprint, _)) = pending.filter(|(_, one)| one.format() == ResultFormat::Pending)
+    else {
+        return Ok(());
+    };
+    let stored = async {
+        if !result.value.is_empty() {
+            check_value(task, &name, result)?;
+        }
+        task.put(None, vec![(key, lasting(task, encode_result(&fingerprint, result)))]).await
+    };
+    stored.await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_have_the_bytes_of_released_clients() {
+        for (record, fingerprint, format, value) in [
+            (&b"j\0{}"[..], "", ResultFormat::Json, "{}"),
+            (b"b\x02fp", "fp", ResultFormat::Bytes, ""),
+            (b"p\0t", "", ResultFormat::Pickle, "t"),
+            (b"-\x02fpt[]", "fp", ResultFormat::TaggedJson, "[]"),
+            (b"-\0?", "", ResultFormat::NotStored, ""),
+            (b"-\x01!", "!", ResultFormat::None, ""),
+        ] {
+            let result = StoredResult { value: value.into(), ..without_value(format) };
+            assert_eq!(encode_result(fingerprint.as_bytes(), &result), record);
+            assert_eq!(decode_result(&Bytes::from_static(record)), (fingerprint.into(), result));
+        }
+    }
+
+    #[test]
+    fn a_damaged_record_has_no_value() {
+        for record in [&b""[..], b"j", b"j\x09short", b"z\0", b"-\0z"] {
+            let (_, result) = decode_result(&Bytes::from_static(record));
+            assert_eq!(result, without_value(ResultFormat::NotStored));
+        }
+    }
+}

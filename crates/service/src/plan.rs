@@ -1,0 +1,310 @@
+//! Checks a request, before anything of it is done.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::attempt::{Attempt, READER};
+use crate::caller::read_only;
+use crate::config::{NAMES_MAX, RESULT_BYTES_MAX, WAIT_MAX};
+use crate::failure::{invalid, refused, too_large};
+use crate::steps::{Step, Steps};
+use crate::task::Shared;
+use crate::{Caller, once, outbox, tokens};
+use aft_api::v1::transact_request::End as Ending;
+use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
+use aft_api::{ErrorCode, ids};
+use aft_core::{AttemptId, TransactionId, abbreviated};
+use aft_node::{Address, Isolation, Refusal, SessionToken};
+use aft_storage::GuardSupport;
+
+const SCOPE_BYTES_MAX: usize = 256;
+const OPERATION_BYTES_MAX: usize = 1_024;
+/// A record has one byte for the length.
+const FINGERPRINT_BYTES_MAX: usize = 255;
+
+/// A request that is valid and allowed.
+pub(crate) struct Plan {
+    pub(crate) target: Target,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) end: End,
+    pub(crate) once: Arc<Once>,
+    pub(crate) isolation: Isolation,
+    pub(crate) after: Vec<SessionToken>,
+    /// Whether the node can read all commits of `after`.
+    pub(crate) is_caught_up: bool,
+    pub(crate) wants_id: bool,
+}
+
+/// What a request is about.
+pub(crate) enum Target {
+    /// The node can do the steps as a transaction of their own.
+    Lone,
+    /// A new attempt. It waits this long for a duplicate.
+    New(Duration),
+    Running {
+        attempt: Attempt,
+        from_node: Option<Address>,
+    },
+    Outcome {
+        keep_open: bool,
+    },
+    LateResult(StoredResult),
+    Outbox(outbox::Request),
+}
+
+pub(crate) enum End {
+    None,
+    Commit(Commit),
+    Abort,
+    HandOn,
+}
+
+#[derive(Default)]
+pub(crate) struct Commit {
+    pub(crate) result: StoredResult,
+    pub(crate) nodes: Vec<Address>,
+    pub(crate) is_repeated: bool,
+}
+
+/// The work that takes effect once.
+#[derive(Default)]
+pub(crate) struct Once {
+    /// The id in its scope. `None` for a new id.
+    pub(crate) id: Option<String>,
+    pub(crate) is_generated: bool,
+    pub(crate) operation: String,
+    pub(crate) fingerprint: Bytes,
+    /// The digest of the steps and a few words about them, if the request is the whole work.
+    pub(crate) steps: Option<(Bytes, String)>,
+}
+
+impl Once {
+    fn of(once: v1::Once) -> Result<Self, Failure> {
+        let v1::Once { id, scope, operation, fingerprint, is_generated } = once;
+        for (name, bytes, max) in [
+            ("scope", scope.len(), SCOPE_BYTES_MAX),
+            ("operation", operation.len(), OPERATION_BYTES_MAX),
+            ("fingerprint", fingerprint.len(), FINGERPRINT_BYTES_MAX),
+        ] {
+            if bytes > max {
+                let why = format!("the {name} has {bytes} bytes, at most {max} are allowed");
+                return Err(invalid(name, why));
+            }
+        }
+        let id = match (id.is_empty(), scope.is_empty()) {
+            (true, true) => None,
+            (true, false) => return Err(invalid("scope", "a scope needs an id")),
+            (false, is_bare) => {
+                name_of(&id)?;
+                Some(if is_bare { id } else { ids::scoped(&scope, &id) })
+            }
+        };
+        // A slice would keep the whole request in memory for as long as the attempt runs.
+        let fingerprint = Bytes::copy_from_slice(&fingerprint);
+        Ok(Self { id, is_generated, operation, fingerprint, steps: None })
+    }
+
+    /// Whether a replay can be compared with this work.
+    pub(crate) fn names_work(&self) -> bool {
+        !self.operation.is_empty() || !self.fingerprint.is_empty() || self.steps.is_some()
+    }
+
+    /// The id, if a caller has chosen it. Other requests may then have the same one.
+    pub(crate) fn chosen_id(&self) -> Option<&str> {
+        self.id.as_deref().filter(|_| !self.is_generated)
+    }
+}
+
+pub(crate) fn name_of(id: &str) -> Result<TransactionId, Failure> {
+    TransactionId::of(id).map_err(|why| invalid("id", why))
+}
+
+impl Plan {
+    pub(crate) fn of(
+        mut request: TransactRequest,
+        caller: &Caller,
+        shared: &Shared,
+    ) -> Result<Self, Failure> {
+        let mut once = Once::of(request.once.take().unwrap_or_default())?;
+        let mut target = target(&mut request, &once, caller, shared)?;
+        let is_own = matches!(target, Target::Lone);
+        let end = match request.end {
+            Some(Ending::Commit(commit)) => End::Commit(Commit::of(commit, shared)?),
+            Some(Ending::Abort(_)) => End::Abort,
+            Some(Ending::HandOn(_)) => End::HandOn,
+            _ if is_own => End::Commit(Commit::default()),
+            _ => End::None,
+        };
+        let is_whole = matches!((&target, &end), (Target::Lone | Target::New(_), End::Commit(_)));
+        let digest = (is_whole && once.chosen_id().is_some()).then(|| once::digest(&request.steps));
+        let steps = Steps::new(caller, shared, request.reserved).check(request.steps)?;
+        if let Some(first) = steps.first() {
+            once.steps = digest.map(|digest| (digest, first.summary()));
+        }
+        if is_own && (once.id.is_some() || !Step::need_no_attempt(&steps)) {
+            target = Target::New(Duration::ZERO);
+        }
+        if let Target::Running { attempt, .. } = &target
+            && matches!(end, End::Commit(_) | End::Abort)
+            && caller.is_read_only()
+            && !attempt.name.as_str().starts_with(READER)
+        {
+            return Err(read_only());
+        }
+        Ok(Self {
+            isolation: isolation(request.isolation, &steps, shared)?,
+            after: session(&request.after)?,
+            target,
+            steps,
+            end,
+            once: Arc::new(once),
+            is_caught_up: false,
+            wants_id: request.wants_id,
+        })
+    }
+
+    /// Whether the request begins and commits.
+    pub(crate) fn is_whole(&self) -> bool {
+        matches!((&self.target, &self.end), (Target::New(_), End::Commit(_)))
+    }
+
+    pub(crate) fn is_repeated(&self) -> bool {
+        matches!(&self.end, End::Commit(commit) if commit.is_repeated)
+    }
+
+    pub(crate) fn leaves_new_attempt(&self) -> bool {
+        matches!((&self.target, &self.end), (Target::New(_), End::None | End::HandOn))
+    }
+}
+
+fn target(
+    request: &mut TransactRequest,
+    once: &Once,
+    caller: &Caller,
+    shared: &Shared,
+) -> Result<Target, Failure> {
+    let malformed = |why: &str| Err(invalid("request", why));
+    let is_running = !request.attempt.is_empty();
+    let is_alone = !is_running && request.begin.is_none();
+    if !is_running && !request.from_node.is_empty() {
+        return malformed("from_node needs the attempt that ran there");
+    }
+    if let Some(asked) = outbox::Request::take(&mut request.steps, caller)? {
+        return match is_alone && request.end.is_none() && once.id.is_none() {
+            true => Ok(Target::Outbox(asked)),
+            false => malformed("receive and declare are no parts of a transaction"),
+        };
+    }
+    match (&request.end, &request.begin) {
+        (Some(Ending::Outcome(_) | Ending::LateResult(_)), _)
+            if !is_alone || !request.steps.is_empty() || once.id.is_none() =>
+        {
+            malformed(
+                "outcome and late_result need once.id, and take no attempt, beginning or step",
+            )
+        }
+        (Some(Ending::Outcome(asked)), _) => {
+            Ok(Target::Outcome { keep_open: asked.keep_open || caller.is_read_only() })
+        }
+        (Some(Ending::LateResult(result)), _) => Ok(Target::LateResult(checked(result.clone())?)),
+        (_, Some(_)) if is_running => malformed("a request has begin or attempt, and not both"),
+        (_, Some(begin)) => Ok(Target::New(wait(begin.wait_ms)?)),
+        _ if is_running => running(&request.attempt, &request.from_node, caller, shared),
+        (Some(Ending::Commit(_)), _) if !request.steps.is_empty() || once.id.is_some() => {
+            Ok(Target::New(Duration::ZERO))
+        }
+        (Some(_), _) => {
+            malformed("the request has no attempt; use the one from the reply to the beginning")
+        }
+        (None, _) if request.steps.is_empty() && once.id.is_some() => {
+            malformed("the request has an id and nothing to do; add begin, a step or an end")
+        }
+        (None, _) => Ok(Target::Lone),
+    }
+}
+
+/// `text` is an attempt id, with `@` and its node if it comes from a reply over the network.
+fn running(text: &str, from: &str, caller: &Caller, shared: &Shared) -> Result<Target, Failure> {
+    let (text, node) = text.rsplit_once('@').map_or((text, None), |(id, node)| (id, Some(node)));
+    if let Some(node) = node.filter(|node| from.is_empty() && **node != *shared.node.address) {
+        let node = abbreviated(node);
+        let why = format!("the transaction runs on the node {node}");
+        return Err(Failure { node, ..Failure::new(ErrorCode::WrongNode, "wrong_node", why) });
+    }
+    let shown = AttemptId::named(text).map_err(|why| invalid("attempt", why))?;
+    let attempt = Attempt { name: shown.transaction_id(), stored: caller.stored_attempt(shown)? };
+    let from_node = (!from.is_empty()).then(|| address(from, shared)).transpose()?;
+    Ok(Target::Running { attempt, from_node })
+}
+
+fn address(text: &str, shared: &Shared) -> Result<Address, Failure> {
+    (shared.config.node_address)(text).map(Into::into).map_err(|why| invalid("node", why))
+}
+
+pub(crate) fn wait(wait_ms: u32) -> Result<Duration, Failure> {
+    let (wait, max) = (Duration::from_millis(wait_ms.into()), WAIT_MAX.as_millis());
+    let why = || invalid("wait", format!("wait_ms is {wait_ms}, at most {max} are allowed"));
+    (wait <= WAIT_MAX).then_some(wait).ok_or_else(why)
+}
+
+impl Commit {
+    fn of(commit: v1::Commit, shared: &Shared) -> Result<Self, Failure> {
+        if commit.nodes.len() > NAMES_MAX {
+            return Err(refused(&Refusal::TooManyNodes { max: NAMES_MAX }));
+        }
+        let named = commit.nodes.iter().filter(|node| !node.is_empty());
+        Ok(Self {
+            nodes: named.map(|node| address(node, shared)).collect::<Result<_, _>>()?,
+            result: checked(commit.result.unwrap_or_default())?,
+            is_repeated: commit.is_repeated,
+        })
+    }
+}
+
+fn checked(result: StoredResult) -> Result<StoredResult, Failure> {
+    use ResultFormat as F;
+    let bytes = result.value.len();
+    match F::try_from(result.format) {
+        Ok(F::Gone) | Err(_) => {
+            Err(invalid("result", format!("a result cannot have the format {}", result.format)))
+        }
+        Ok(F::None | F::NotStored | F::Pending) if bytes > 0 => {
+            Err(invalid("result", "the result has a value, and no format for it"))
+        }
+        _ if bytes > RESULT_BYTES_MAX && !result.is_optional => Err(too_large(
+            "result_too_large",
+            format!(
+                "the result has {bytes} bytes, at most {RESULT_BYTES_MAX} can be stored; write it to a key"
+            ),
+        )),
+        _ => Ok(result),
+    }
+}
+
+/// The level that the request names, or the higher one that its steps need.
+fn isolation(named: i32, steps: &[Step], shared: &Shared) -> Result<Isolation, Failure> {
+    let named = match v1::Isolation::try_from(named) {
+        Ok(v1::Isolation::ReadAtomic) => Isolation::ReadAtomic,
+        Ok(v1::Isolation::UpdateAtomic) => Isolation::UpdateAtomic,
+        Ok(v1::Isolation::Serializable) => Isolation::Serializable,
+        Err(_) => return Err(invalid("isolation", format!("there is no isolation level {named}"))),
+    };
+    let level = named.max(Step::isolation_of(steps));
+    match shared.node.guards {
+        GuardSupport::Nothing(why) if level > Isolation::ReadAtomic => {
+            Err(refused(&Refusal::NotGuarded(why)))
+        }
+        _ => Ok(level),
+    }
+}
+
+fn session(after: &[Bytes]) -> Result<Vec<SessionToken>, Failure> {
+    if after.len() > NAMES_MAX {
+        return Err(refused(&Refusal::TooManyRequiredCommits { max: NAMES_MAX }));
+    }
+    let why = "this is not a session token; use the token from the reply to a commit";
+    let named = after.iter().filter(|token| !token.is_empty());
+    named.map(|token| tokens::decode(token).ok_or_else(|| invalid("token", why))).collect()
+}

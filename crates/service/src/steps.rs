@@ -1,0 +1,480 @@
+//! The steps of a request: what makes them valid, and what they read and write.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::checks::Check;
+use crate::codec::SHARED_BYTES_MIN;
+use crate::config::{PAGE_BYTES, REPLY_BYTES_MAX};
+use crate::counter::Amount;
+use crate::failure::{invalid, too_large};
+use crate::task::{Shared, Task};
+use crate::{Caller, content_types, lifetime, outbox};
+use aft_api::v1::step::Step as Sent;
+use aft_api::v1::{self, Entry, Failure, StepResult};
+use aft_api::{Owner, reserved};
+use aft_core::key::KEY_BYTES_MAX;
+use aft_core::{AttemptId, Key, KeyRange, Timestamp, abbreviated};
+use aft_node::{Isolation, Lifetime, NewValue, ReadValue, ValueSource};
+
+/// The keys of a page, unless the request names a limit.
+const PAGE_KEYS: usize = 1_000;
+/// The most bytes that an entry takes in a reply, beside its key and value.
+const ENTRY_BYTES: usize = 40;
+
+pub(crate) enum Step {
+    /// Each key as the caller and as the node name it.
+    Get {
+        keys: Vec<(String, Key)>,
+        content_types: bool,
+    },
+    Scan(Scan),
+    Put(Vec<Change>),
+    Check(Check),
+    Add {
+        amount: Amount,
+        change: Change,
+    },
+    /// The keys of the topic's messages begin with `prefix`.
+    Emit {
+        prefix: String,
+        payload: Bytes,
+    },
+}
+
+pub(crate) struct Scan {
+    range: KeyRange,
+    keys_max: usize,
+    values: bool,
+    bytes_max: usize,
+    shows_reserved: bool,
+}
+
+pub(crate) struct Change {
+    key: Key,
+    new: NewValue,
+    keep_ttl: bool,
+    /// The key and the record of the value's content type.
+    content_type: Option<(Key, Bytes)>,
+}
+
+impl Step {
+    /// Whether the node can do these steps as one event without an attempt.
+    pub(crate) fn need_no_attempt(steps: &[Self]) -> bool {
+        let is_blind = |step: &Self| match step {
+            Self::Put(changes) => !changes.iter().any(|change| change.keep_ttl),
+            other => matches!(other, Self::Emit { .. }),
+        };
+        matches!(steps, [Self::Get { .. } | Self::Scan(_)]) || steps.iter().all(is_blind)
+    }
+
+    pub(crate) fn writes(&self) -> bool {
+        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Emit { .. })
+    }
+
+    /// The key that this step reads and that must not change until the commit.
+    pub(crate) fn guarded_key(&self) -> Option<Key> {
+        match self {
+            Self::Check(check) => Some(check.key.clone()),
+            Self::Add { change, .. } => Some(change.key.clone()),
+            _ => None,
+        }
+    }
+
+    fn changes(&self) -> &[Change] {
+        match self {
+            Self::Put(changes) => changes,
+            Self::Add { change, .. } => std::slice::from_ref(change),
+            _ => &[],
+        }
+    }
+
+    /// The lowest level at which the commit guards all keys that the steps rely on.
+    pub(crate) fn isolation_of(steps: &[Self]) -> Isolation {
+        let mut guarded: BTreeSet<_> = steps.iter().filter_map(Self::guarded_key).collect();
+        if guarded.is_empty() {
+            return Isolation::ReadAtomic;
+        }
+        for change in steps.iter().flat_map(Self::changes) {
+            guarded.remove(&change.key);
+        }
+        if guarded.is_empty() { Isolation::UpdateAtomic } else { Isolation::Serializable }
+    }
+
+    /// A few words that name the step in a refusal.
+    pub(crate) fn summary(&self) -> String {
+        let (what, key) = match self {
+            Self::Get { keys, .. } => ("a read of", keys.first().map(|(key, _)| key.as_str())),
+            Self::Scan(scan) => ("a scan of", Some(scan.range.prefix.as_str())),
+            Self::Put(changes) => ("a write of", changes.first().map(|change| change.key.as_str())),
+            Self::Check(check) => ("a conditional write of", Some(check.key.as_str())),
+            Self::Add { change, .. } => ("an increment of", Some(change.key.as_str())),
+            Self::Emit { prefix, .. } => ("a message below", Some(prefix.as_str())),
+        };
+        format!("{what} {:?}", abbreviated(key.unwrap_or_default()))
+    }
+}
+
+/// Checks the steps of one request.
+pub(crate) struct Steps<'a> {
+    caller: &'a Caller,
+    keys_max: usize,
+    reserved: bool,
+    /// About the size of the request.
+    bytes: usize,
+}
+
+impl<'a> Steps<'a> {
+    pub(crate) fn new(caller: &'a Caller, shared: &Shared, reserved: bool) -> Self {
+        Self { caller, keys_max: shared.config.keys_max, reserved, bytes: 0 }
+    }
+
+    pub(crate) fn check(mut self, steps: Vec<v1::Step>) -> Result<Vec<Step>, Failure> {
+        let mut keys = 0;
+        for step in steps.iter().map(|step| step.step.as_ref()) {
+            keys += match step {
+                Some(Sent::Get(get)) => get.keys.len(),
+                Some(Sent::Put(put)) => put.changes.len(),
+                Some(Sent::Scan(scan)) => self.page_keys(scan)?,
+                _ => 1,
+            }
+            .max(1);
+            self.bytes += step.map_or(0, Sent::encoded_len);
+        }
+        if keys > self.keys_max {
+            let max = self.keys_max;
+            let why =
+                format!("the request names {keys} keys, at most {max} are allowed (keys-max)");
+            return Err(too_large("too_many_keys", why));
+        }
+        steps.into_iter().map(|step| self.step(step)).collect()
+    }
+
+    fn step(&self, step: v1::Step) -> Result<Step, Failure> {
+        Ok(match step.step {
+            Some(Sent::Get(v1::Get { keys, content_types })) => {
+                let keys =
+                    keys.into_iter().map(|key| self.readable(&key).map(|stored| (key, stored)));
+                Step::Get { keys: keys.collect::<Result<_, _>>()?, content_types }
+            }
+            Some(Sent::Scan(scan)) => Step::Scan(self.scan(scan)?),
+            Some(Sent::Put(v1::Put { changes })) => Step::Put(
+                changes.into_iter().map(|one| self.change(one)).collect::<Result<_, _>>()?,
+            ),
+            Some(Sent::Check(check)) => Step::Check(Check::new(self.readable(&check.key)?, check)?),
+            Some(Sent::Add(v1::Add { key, amount, ttl_ms, expires_ms, keep_ttl })) => {
+                let change = v1::Change { key, ttl_ms, expires_ms, keep_ttl, ..Default::default() };
+                Step::Add { amount: Amount::parse(&amount)?, change: self.change(change)? }
+            }
+            Some(Sent::Emit(v1::Emit { topic, payload })) => {
+                let prefix = outbox::messages_of(&topic, self.caller)?;
+                Step::Emit { prefix, payload: self.detached(payload) }
+            }
+            _ => {
+                return Err(invalid(
+                    "step",
+                    "a step is empty, or of a kind that this sidecar lacks",
+                ));
+            }
+        })
+    }
+
+    fn readable(&self, key: &str) -> Result<Key, Failure> {
+        self.check_reserved(key)?;
+        if key == "TRANSACTION_ID" {
+            let why = "the key TRANSACTION_ID is reserved: in Cloudburst's requests, it names the transaction";
+            return Err(invalid("reserved_key", why).about(key));
+        }
+        let stored = self.caller.stored_key(key)?;
+        self.caller.may_read(key)?;
+        Ok(stored)
+    }
+
+    fn check_reserved(&self, key: &str) -> Result<(), Failure> {
+        let Some(prefix) = reserved::prefix_of(key).filter(|_| !self.reserved) else {
+            return Ok(());
+        };
+        let why = format!("keys that begin with {prefix:?} are reserved for aft itself");
+        Err(invalid("reserved_key", why).about(key))
+    }
+
+    fn page_keys(&self, scan: &v1::Scan) -> Result<usize, Failure> {
+        match (usize::try_from(scan.limit).unwrap_or(usize::MAX), self.keys_max) {
+            (0, max) => Ok(PAGE_KEYS.min(max)),
+            (limit, max) if limit <= max => Ok(limit),
+            (limit, max) => Err(invalid(
+                "scan",
+                format!("the limit of a scan is {limit}; allowed are 1 to {max}"),
+            )),
+        }
+    }
+
+    fn scan(&self, scan: v1::Scan) -> Result<Scan, Failure> {
+        let keys_max = self.page_keys(&scan)?;
+        let v1::Scan { prefix, start_after, values, bytes_max, .. } = scan;
+        if prefix.len() > KEY_BYTES_MAX {
+            let why =
+                format!("the prefix has {} bytes, which is longer than any key", prefix.len());
+            return Err(invalid("scan", why));
+        }
+        self.check_reserved(&prefix)?;
+        self.caller.may_scan(&prefix)?;
+        let after = (!start_after.is_empty()).then(|| Key::parse(&start_after)).transpose();
+        let after =
+            after.map_err(|why| invalid("scan", format!("start_after is no key: {why}")))?;
+        let bytes_max = match usize::try_from(bytes_max).unwrap_or(usize::MAX) {
+            0 => PAGE_BYTES,
+            bytes => bytes,
+        };
+        let range = KeyRange { prefix, after, up_to: None };
+        Ok(Scan { range, keys_max, values, bytes_max, shows_reserved: self.reserved })
+    }
+
+    fn change(&self, change: v1::Change) -> Result<Change, Failure> {
+        self.caller.may_write(&change.key)?;
+        let key = self.readable(&change.key)?;
+        let refused = |why: &str| invalid("lifetime", why).about(&change.key);
+        if change.deletes
+            && (!change.value.is_empty() || change.keep_ttl || !change.content_type.is_empty())
+        {
+            return Err(refused("a deletion takes no value, keep_ttl or content type"));
+        }
+        let lifetime = lifetime(change.ttl_ms, change.expires_ms, change.deletes)
+            .map_err(|why| refused(&why))?;
+        let content_type = content_types::record(&key, &change.content_type, &change.value)?;
+        let new = NewValue { value: self.detached(change.value), lifetime };
+        Ok(Change { key, new, keep_ttl: change.keep_ttl, content_type })
+    }
+
+    /// A small value is copied, because it would keep the whole request in memory.
+    fn detached(&self, value: Bytes) -> Bytes {
+        let is_most = value.len() >= SHARED_BYTES_MIN && value.len() * 2 >= self.bytes;
+        if is_most { value } else { Bytes::copy_from_slice(&value) }
+    }
+}
+
+/// Takes steps. The writes wait here, so that a later step can fail without a trace.
+pub(crate) struct Work<'a> {
+    task: &'a Task,
+    txn: Option<&'a AttemptId>,
+    writes: Vec<(Key, NewValue)>,
+    /// The keys of the first `indexed` writes. Requests without a read after a write need no index.
+    written: BTreeSet<Key>,
+    indexed: usize,
+    reply_bytes: usize,
+    /// Whether the attempt has writes of this request, because a later step has read them.
+    pub(crate) has_written: bool,
+    /// The position of the check that has failed on a stored version.
+    pub(crate) failed_check: Option<usize>,
+}
+
+impl<'a> Work<'a> {
+    pub(crate) fn new(task: &'a Task, txn: Option<&'a AttemptId>) -> Self {
+        let (writes, written) = Default::default();
+        let (has_written, failed_check) = (false, None);
+        Self { task, txn, writes, written, indexed: 0, reply_bytes: 0, has_written, failed_check }
+    }
+
+    pub(crate) fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    pub(crate) fn into_writes(self) -> Vec<(Key, NewValue)> {
+        self.writes
+    }
+
+    /// Hands the waiting writes to the attempt, together with `more`. After a failure they still wait.
+    pub(crate) async fn flush(&mut self, more: Vec<(Key, NewValue)>) -> Result<(), Failure> {
+        if self.writes.is_empty() && more.is_empty() {
+            return Ok(());
+        }
+        self.task.put(self.txn, self.writes.iter().cloned().chain(more).collect()).await?;
+        (self.writes, self.written, self.indexed) = Default::default();
+        self.has_written = true;
+        Ok(())
+    }
+
+    pub(crate) async fn take(&mut self, steps: &[Step]) -> Result<Vec<StepResult>, Failure> {
+        let mut results = Vec::with_capacity(steps.len());
+        for (at, step) in steps.iter().enumerate() {
+            let mut result = StepResult::default();
+            match step {
+                Step::Get { keys, content_types } => {
+                    result.entries = self.get(keys, *content_types).await?;
+                }
+                Step::Scan(scan) => result = self.scan(scan).await?,
+                Step::Put(changes) => self.put(changes).await?,
+                Step::Check(check) => {
+                    let read = self.read_one(&check.key).await?;
+                    if let Err(failure) = check.judge(&read) {
+                        self.failed_check = (read.source != ValueSource::OwnWrite).then_some(at);
+                        return Err(failure);
+                    }
+                }
+                Step::Add { amount, change } => {
+                    let read = self.read_one(&change.key).await?;
+                    result.total = amount.added_to(&change.key, read.value.as_deref())?;
+                    self.write(
+                        change,
+                        Bytes::copy_from_slice(result.total.as_bytes()),
+                        Some(&read),
+                    );
+                }
+                Step::Emit { prefix, payload } => {
+                    result.message_id = self.task.state().new_message_id();
+                    let key = outbox::key(&[prefix, &result.message_id])?;
+                    self.writes.push((key, payload.clone().into()));
+                }
+            }
+            self.count(&result)?;
+            results.push(result);
+        }
+        Ok(results)
+    }
+
+    /// Values are shared with the cache so far. The transport may have to copy them.
+    fn count(&mut self, result: &StepResult) -> Result<(), Failure> {
+        self.reply_bytes += result.entries.iter().map(entry_bytes).sum::<usize>();
+        if self.reply_bytes <= REPLY_BYTES_MAX {
+            return Ok(());
+        }
+        let bytes = self.reply_bytes;
+        let why = format!(
+            "the requested values have {bytes} bytes, at most {REPLY_BYTES_MAX} fit into one reply; request fewer keys at once"
+        );
+        Err(too_large("reply_too_large", why))
+    }
+
+    fn index_writes(&mut self) {
+        self.written.extend(self.writes.iter().skip(self.indexed).map(|(key, _)| key.clone()));
+        self.indexed = self.writes.len();
+    }
+
+    async fn read(&mut self, keys: Vec<Key>) -> Result<Vec<ReadValue>, Failure> {
+        self.index_writes();
+        if keys.iter().any(|key| self.written.contains(key)) {
+            self.flush(Vec::new()).await?;
+        }
+        self.task.get(self.txn, keys).await
+    }
+
+    async fn read_one(&mut self, key: &Key) -> Result<ReadValue, Failure> {
+        self.read(vec![key.clone()]).await?.pop().ok_or_else(crate::failure::mismatch)
+    }
+
+    async fn get(
+        &mut self,
+        keys: &[(String, Key)],
+        with_types: bool,
+    ) -> Result<Vec<Entry>, Failure> {
+        let mut wanted: Vec<_> = keys.iter().map(|(_, key)| key.clone()).collect();
+        let typed = keys.iter().filter(|_| with_types).map(|(_, key)| content_types::key_of(key));
+        let typed: Vec<_> = typed.collect();
+        wanted.extend(typed.iter().flatten().cloned());
+        let mut values = self.read(wanted).await?;
+        let mut types = values.split_off(keys.len()).into_iter();
+        let wall_ns = self.task.now().wall_ns;
+        let entries =
+            keys.iter().zip(values).map(|((key, _), read)| entry(key.clone(), read, wall_ns));
+        let mut entries: Vec<_> = entries.collect();
+        for (entry, _) in entries.iter_mut().zip(typed).filter(|(_, key)| key.is_some()) {
+            if let (Some(record), Some(value)) =
+                (types.next().and_then(|read| read.value), &entry.value)
+            {
+                entry.content_type = content_types::parse(&record, value).unwrap_or_default();
+            }
+        }
+        Ok(entries)
+    }
+
+    async fn put(&mut self, changes: &[Change]) -> Result<(), Failure> {
+        let kept = changes.iter().filter(|change| change.keep_ttl).map(|change| change.key.clone());
+        let kept: Vec<_> = kept.collect();
+        let mut before =
+            if kept.is_empty() { Vec::new() } else { self.read(kept).await? }.into_iter();
+        for change in changes {
+            let before = if change.keep_ttl { before.next() } else { None };
+            self.write(change, change.new.value.clone(), before.as_ref());
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, change: &Change, value: Bytes, before: Option<&ReadValue>) {
+        let lifetime = match before.filter(|before| change.keep_ttl && before.value.is_some()) {
+            Some(before) if before.expires == Timestamp::NEVER => Lifetime::Unlimited,
+            Some(before) => Lifetime::Until(before.expires),
+            None => change.new.lifetime,
+        };
+        self.writes.push((change.key.clone(), NewValue { value, lifetime }));
+        if let Some((key, value)) = change.content_type.clone() {
+            self.writes.push((key, NewValue { value, lifetime }));
+        }
+    }
+
+    async fn scan(&mut self, scan: &Scan) -> Result<StepResult, Failure> {
+        let mut range = scan.range.clone();
+        if self.writes.iter().any(|(key, _)| range.contains(key)) {
+            self.flush(Vec::new()).await?;
+        }
+        let has_owner = self.task.caller.owner().is_some();
+        let hidden_by = |key: &Key| {
+            let is_hidden =
+                |prefix: &&str| !scan.shows_reserved || has_owner && Owner::is_private(prefix);
+            reserved::prefix_of(key.as_str()).filter(is_hidden)
+        };
+        loop {
+            let (keys, next) =
+                self.task.scan(self.txn, range.clone(), scan.keys_max, scan.values).await?;
+            // The rest of a hidden prefix is of no interest.
+            let end =
+                next.as_ref().and_then(hidden_by).map(|prefix| format!("{prefix}{}", char::MAX));
+            let end =
+                end.and_then(|end| Key::parse(&end).ok()).filter(|end| Some(end) > next.as_ref());
+            let page = page(keys.into_iter().filter(|(key, _)| hidden_by(key).is_none()), scan);
+            match end {
+                Some(end) if page.entries.is_empty() => range.after = Some(end),
+                _ if !page.next.is_empty() => return Ok(page),
+                _ => {
+                    let next = end.or(next).map(|key| key.to_string()).unwrap_or_default();
+                    return Ok(StepResult { next, ..page });
+                }
+            }
+        }
+    }
+}
+
+/// The entries that fit into a page. It has a `next` if some do not.
+fn page(keys: impl Iterator<Item = (Key, ReadValue)>, scan: &Scan) -> StepResult {
+    let (mut page, mut bytes) = (StepResult::default(), 0);
+    for (key, read) in keys {
+        let mut entry = Entry { timestamp_ns: 0, ..entry(key.to_string(), read, 0) };
+        entry.value.take_if(|_| !scan.values);
+        bytes += entry_bytes(&entry);
+        // The page repeats its last key as `next`.
+        if let Some(last) = page.entries.last().filter(|_| bytes + entry.key.len() > scan.bytes_max)
+        {
+            page.next.clone_from(&last.key);
+            break;
+        }
+        page.entries.push(entry);
+    }
+    page
+}
+
+pub(crate) fn entry_bytes(entry: &Entry) -> usize {
+    ENTRY_BYTES + entry.key.len() + entry.value.as_ref().map_or(0, Bytes::len)
+}
+
+/// `wall_ns` is the timestamp of the transaction's own writes.
+fn entry(key: String, read: ReadValue, wall_ns: u64) -> Entry {
+    let Some(value) = read.value else { return Entry { key, ..Entry::default() } };
+    let (timestamp_ns, lattice) = match read.source {
+        ValueSource::Committed(version) => (version.timestamp.0, 0),
+        ValueSource::Foreign(timestamp) => (timestamp, 0),
+        ValueSource::Lattice(kind) => (0, kind as u32),
+        ValueSource::OwnWrite | ValueSource::Nothing => (wall_ns, 0),
+    };
+    let expires_ms = if read.expires == Timestamp::NEVER { 0 } else { read.expires.0 / 1_000_000 };
+    Entry { key, value: Some(value), timestamp_ns, expires_ms, lattice, ..Entry::default() }
+}

@@ -1,0 +1,205 @@
+//! A task is a request in progress, or background work. It waits for the node, for the clock and for other tasks.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::failure::{mismatch, refused};
+use crate::outbox::Topics;
+use crate::turns::Turns;
+use crate::{Caller, Config};
+use aft_api::ids::uuid7;
+use aft_api::v1::Failure;
+use aft_core::timers::Timers;
+use aft_core::{AttemptId, Key, KeyRange, Map};
+use aft_node::{
+    Branch, ClientReply, Event, NewValue, NodeConfig, Now, ReadValue, RequestId, SessionToken,
+};
+
+/// The ids of the door's requests to the node have this bit. The other bits are the number of the task.
+pub(crate) const DOOR_BIT: u64 = 1 << 63;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct TaskId(pub(crate) u64);
+
+/// An event on its way to the node.
+pub(crate) struct Question {
+    pub(crate) task: TaskId,
+    pub(crate) asked_at: Duration,
+    pub(crate) branch: Option<Branch>,
+    pub(crate) event: Event,
+    /// The event is a start under an id that the door has just made.
+    pub(crate) has_new_id: bool,
+}
+
+/// What the door and all its tasks share. Only the driver's thread takes the lock.
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    pub(crate) node: NodeConfig,
+    pub(crate) state: Mutex<State>,
+}
+
+pub(crate) struct State {
+    pub(crate) now: Now,
+    pub(crate) random: Rng,
+    pub(crate) is_draining: bool,
+    /// The tasks to poll. A task that has no reason to go on only waits again.
+    pub(crate) ready: VecDeque<TaskId>,
+    pub(crate) timers: Timers<TaskId>,
+    pub(crate) questions: VecDeque<Question>,
+    pub(crate) answers: Map<TaskId, Answer>,
+    pub(crate) turns: Turns,
+    pub(crate) topics: Topics,
+}
+
+/// The node's reply to a [`Question`], or the reason why the door has not asked.
+pub(crate) type Answer = Result<ClientReply, Failure>;
+
+impl State {
+    pub(crate) fn new_id(&mut self) -> String {
+        let mut random = [0; 10];
+        self.random.fill(&mut random);
+        uuid7(self.now.wall_ns / 1_000_000, random)
+    }
+}
+
+/// What a task knows of itself.
+pub(crate) struct Task {
+    pub(crate) id: TaskId,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) caller: Caller,
+    pub(crate) branch: Option<Branch>,
+    /// The deadlines of the node count from this time: the arrival of the request, or the end of a wait that it asked for.
+    pub(crate) asked_at: Duration,
+}
+
+impl Task {
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.shared.state.lock()
+    }
+
+    pub(crate) fn now(&self) -> Now {
+        self.state().now
+    }
+
+    /// The time after which a request begins no further round, so that its reply comes in time.
+    pub(crate) fn last_round_at(&self) -> Duration {
+        self.asked_at + self.shared.node.request_timeout / 2
+    }
+
+    pub(crate) fn restart_deadline(&mut self) {
+        self.asked_at = self.now().elapsed;
+    }
+
+    /// Waits until a condition holds, at most until `deadline`. Returns whether it holds. The code that changes the
+    /// condition must make this task ready.
+    pub(crate) async fn wait(&self, deadline: Duration, holds: impl Fn(&State) -> bool) -> bool {
+        let mut timer = None;
+        poll_fn(|_| {
+            let mut state = self.state();
+            let is_done = holds(&state);
+            if is_done || state.now.elapsed >= deadline {
+                timer.take().into_iter().for_each(|timer| state.timers.cancel(timer));
+                return Poll::Ready(is_done);
+            }
+            timer.get_or_insert_with(|| state.timers.set(deadline, self.id));
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Hands an event to the node, and waits for the answer. The node answers each request by its deadline.
+    pub(crate) fn ask(
+        &self,
+        event: impl FnOnce(RequestId) -> Event,
+    ) -> impl Future<Output = Answer> {
+        self.ask_about(false, event)
+    }
+
+    pub(crate) fn ask_about(
+        &self,
+        has_new_id: bool,
+        event: impl FnOnce(RequestId) -> Event,
+    ) -> impl Future<Output = Answer> {
+        let (task, asked_at, branch) = (self.id, self.asked_at, self.branch);
+        let event = event(RequestId(DOOR_BIT | task.0));
+        self.state().questions.push_back(Question { task, asked_at, branch, event, has_new_id });
+        poll_fn(move |_| self.state().answers.remove(&task).map_or(Poll::Pending, Poll::Ready))
+    }
+
+    /// Reads keys, in an attempt or as a transaction of their own. There is one value for each key.
+    pub(crate) async fn get(
+        &self,
+        txn: Option<&AttemptId>,
+        keys: Vec<Key>,
+    ) -> Result<Vec<ReadValue>, Failure> {
+        let (txn, wanted) = (txn.cloned(), keys.len());
+        if wanted == 0 && txn.is_none() {
+            return Ok(Vec::new());
+        }
+        match self.ask(|request_id| Event::Get { request_id, txn, keys }).await? {
+            ClientReply::Values(values) if values.len() == wanted => Ok(values),
+            other => Err(failure_in(other)),
+        }
+    }
+
+    pub(crate) async fn get_one(
+        &self,
+        txn: Option<&AttemptId>,
+        key: Key,
+    ) -> Result<ReadValue, Failure> {
+        self.get(txn, vec![key]).await?.pop().ok_or_else(mismatch)
+    }
+
+    /// Lists one page: the keys that have a value, and the key after which the next page begins.
+    pub(crate) async fn scan(
+        &self,
+        txn: Option<&AttemptId>,
+        range: KeyRange,
+        keys_max: usize,
+        with_values: bool,
+    ) -> Result<(Vec<(Key, ReadValue)>, Option<Key>), Failure> {
+        let txn = txn.cloned();
+        let scan = |request_id| Event::Scan { request_id, txn, range, keys_max, with_values };
+        match self.ask(scan).await? {
+            ClientReply::Listed { mut keys, next } => {
+                keys.retain(|(_, read)| read.value.is_some());
+                Ok((keys, next))
+            }
+            other => Err(failure_in(other)),
+        }
+    }
+
+    /// Writes all keys or none. Without an attempt, the result is the session token of the commit.
+    pub(crate) async fn put(
+        &self,
+        txn: Option<&AttemptId>,
+        writes: Vec<(Key, NewValue)>,
+    ) -> Result<Option<SessionToken>, Failure> {
+        let txn = txn.cloned();
+        if writes.is_empty() && txn.is_none() {
+            return Ok(None);
+        }
+        match self.ask(|request_id| Event::Put { request_id, txn, writes }).await? {
+            ClientReply::Autocommitted { token, .. } => Ok(token),
+            ClientReply::Written(results) => match results.into_iter().find_map(Result::err) {
+                Some(why) => Err(refused(&why)),
+                None => Ok(None),
+            },
+            other => Err(failure_in(other)),
+        }
+    }
+}
+
+/// The failure in an answer that is no success.
+pub(crate) fn failure_in(answer: ClientReply) -> Failure {
+    match answer {
+        ClientReply::Refused(why) | ClientReply::Undecided { why, .. } => refused(&why),
+        _ => mismatch(),
+    }
+}

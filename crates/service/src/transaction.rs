@@ -1,0 +1,386 @@
+//! Leads a request from its beginning to its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::attempt::{Attempt, Found, Verdict};
+use crate::caller::with_nonce;
+use crate::failure::{mismatch, refused};
+use crate::plan::{Commit, End, Once, Plan, Target, name_of};
+use crate::steps::{Step, Work};
+use crate::task::Task;
+use crate::turns::{Subject, Turn};
+use crate::{checks, once, outbox, tokens};
+use aft_api::ErrorCode;
+use aft_api::v1::{self, Failure, State, TransactResponse};
+use aft_core::{AttemptId, TransactionId};
+use aft_node::{Address, Isolation, Refusal, SessionToken};
+
+/// How often a request that begins and commits is tried, conflicts aside. After a conflict, another transaction has succeeded.
+const TRIES_MAX: usize = 10;
+
+/// The end of a task.
+#[derive(Default)]
+pub(crate) struct Done {
+    pub(crate) response: TransactResponse,
+    pub(crate) left: Option<LeftRunning>,
+    /// The `next_id` of the response, as the node will see it.
+    pub(crate) next_id: Option<TransactionId>,
+}
+
+impl From<Failure> for Done {
+    fn from(failure: Failure) -> Self {
+        Self { response: failure.into(), ..Self::default() }
+    }
+}
+
+/// What later requests of an attempt need to know.
+pub(crate) struct LeftRunning {
+    pub(crate) attempt: AttemptId,
+    pub(crate) is_new: bool,
+    pub(crate) once: Option<Arc<Once>>,
+    pub(crate) isolation: Isolation,
+    pub(crate) turn: Option<Turn>,
+}
+
+/// A request with the reply that it has so far.
+struct Request<'a> {
+    task: Task,
+    plan: &'a Plan,
+    reply: TransactResponse,
+    left: Option<LeftRunning>,
+}
+
+pub(crate) async fn run(task: Task, plan: Plan) -> Done {
+    let mut request = Request { task, plan: &plan, reply: TransactResponse::default(), left: None };
+    let result = request.serve().await;
+    let Request { task, mut reply, left, .. } = request;
+    if let Err(failure) = result {
+        if failure.error_code() == ErrorCode::OutcomeUnknown {
+            reply.set_state(State::Unknown);
+        }
+        (reply.error, reply.results) = (Some(failure), Vec::new());
+    }
+    let mut next_id = None;
+    if plan.wants_id {
+        reply.next_id = task.state().new_id();
+        next_id = name_of(&reply.next_id).and_then(|id| task.caller.stored_id(&id)).ok();
+    }
+    Done { response: reply, left, next_id }
+}
+
+impl Request<'_> {
+    async fn serve(&mut self) -> Result<(), Failure> {
+        let plan = self.plan;
+        if !plan.is_caught_up && !matches!(plan.target, Target::New(_)) {
+            Box::pin(self.task.catch_up(&plan.after)).await?;
+        }
+        // A get is the most frequent request. The boxes keep the other futures out of its allocation.
+        match &plan.target {
+            Target::Lone => self.lone().await,
+            Target::New(wait) => Box::pin(self.begin(*wait)).await,
+            Target::Running { attempt, from_node } => {
+                Box::pin(self.go_on(attempt, from_node.as_ref())).await
+            }
+            Target::Outcome { keep_open } => Box::pin(self.outcome(*keep_open)).await,
+            Target::LateResult(result) => {
+                Box::pin(once::store_late(&self.task, &plan.once, result)).await
+            }
+            Target::Outbox(asked) => {
+                self.reply.results.push(Box::pin(outbox::serve(&mut self.task, asked)).await?);
+                Ok(())
+            }
+        }
+    }
+
+    async fn lone(&mut self) -> Result<(), Failure> {
+        let mut work = Work::new(&self.task, None);
+        let results = work.take(&self.plan.steps).await?;
+        if work.has_writes() {
+            let token = self.task.put(None, work.into_writes()).await?;
+            self.committed(token.as_ref());
+        }
+        self.reply.results = results;
+        Ok(())
+    }
+
+    async fn outcome(&mut self, keep_open: bool) -> Result<(), Failure> {
+        let id = self.plan.once.id.as_deref().ok_or_else(mismatch)?;
+        let (id, found) = self.task.outcome(id, keep_open).await?;
+        self.reply.id = id;
+        match found {
+            Found::Committed(token) => self.committed(token.as_ref()),
+            Found::Aborted => self.reply.set_state(State::Aborted),
+            Found::Open | Found::Running(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Serves a request that begins an attempt, in its turn.
+    async fn begin(&mut self, wait: Duration) -> Result<(), Failure> {
+        let plan = self.plan;
+        let mut subjects = Vec::new();
+        if let Some(id) = plan.once.chosen_id().filter(|_| !self.task.caller.is_read_only()) {
+            subjects.push(Subject::Id(self.task.caller.stored_id(&name_of(id)?)?));
+        }
+        let mut patience = self.task.now().elapsed + wait;
+        if plan.is_whole() {
+            subjects.extend(plan.steps.iter().filter_map(Step::guarded_key).map(Subject::Key));
+            patience = patience.max(self.task.asked_at + self.task.shared.node.request_timeout / 4);
+        }
+        let turn = self.task.take_turn(subjects, patience).await;
+        if !wait.is_zero() {
+            self.task.restart_deadline();
+        }
+        let result = self.try_until_done().await;
+        match &mut self.left {
+            Some(left) => left.turn = Some(turn),
+            None => self.task.state().leave(turn),
+        }
+        result
+    }
+
+    async fn try_until_done(&mut self) -> Result<(), Failure> {
+        let mut tries = 0;
+        loop {
+            self.reply = TransactResponse::default();
+            let Err(failure) = self.try_once().await else { return Ok(()) };
+            let code = failure.error_code();
+            tries += usize::from(code != ErrorCode::Conflict);
+            let is_worth_a_try = match code {
+                // The next beginning answers with the replay.
+                ErrorCode::AlreadyCommitted => tries == 1 && !self.reply.replayed,
+                ErrorCode::Conflict | ErrorCode::Aborted => {
+                    self.plan.is_whole()
+                        && tries < TRIES_MAX
+                        && self.task.now().elapsed < self.task.last_round_at()
+                }
+                _ => false,
+            };
+            if !is_worth_a_try {
+                return Err(failure);
+            }
+        }
+    }
+
+    async fn try_once(&mut self) -> Result<(), Failure> {
+        let plan = self.plan;
+        let (id, found) = self.task.begin(&plan.once, &plan.after).await?;
+        let attempt = match found {
+            Found::Running(attempt) => attempt,
+            // The first copy of this request has left nothing to repeat, and reading again does no harm.
+            Found::Committed(_) if plan.once.is_generated && plan.is_whole() && !self.writes() => {
+                running(self.task.begin_new(&plan.after).await?.1)?
+            }
+            Found::Committed(token) => {
+                let name = name_of(&id)?;
+                self.reply.id = id;
+                return self.replay(&name, token).await;
+            }
+            Found::Aborted | Found::Open => return Err(mismatch()),
+        };
+        self.reply.id = id;
+        self.name(&attempt);
+        let mut work = Work::new(&self.task, Some(&attempt.stored));
+        let taken = async {
+            if let Some(failure) = checks::earlier_failure(&self.task, plan, &attempt).await? {
+                self.reply.replayed = true;
+                return Err(failure);
+            }
+            take_steps(&self.task, plan, &attempt, &mut work, &mut self.reply).await
+        };
+        let Err(failure) = taken.await else { return self.end(&attempt, true).await };
+        let failed_check = work.failed_check;
+        self.give_up(&attempt).await;
+        self.reply.attempt.clear();
+        match failed_check.filter(|_| plan.is_whole()).and_then(|at| plan.steps.get(at)) {
+            Some(Step::Check(check)) => {
+                Err(checks::confirm(&self.task, plan, &attempt, check).await)
+            }
+            _ => Err(failure),
+        }
+    }
+
+    fn writes(&self) -> bool {
+        self.plan.steps.iter().any(Step::writes)
+    }
+
+    /// Serves a request of a running attempt.
+    async fn go_on(&mut self, attempt: &Attempt, from: Option<&Address>) -> Result<(), Failure> {
+        if let Some(node) = from {
+            self.task.continue_from(attempt, node).await?;
+        }
+        if from.is_some() || matches!(self.plan.end, End::HandOn) {
+            self.name(attempt);
+        }
+        if !matches!(self.plan.end, End::Commit(_)) || self.plan.steps.is_empty() {
+            return self.step_and_end(attempt).await;
+        }
+        let subjects = vec![Subject::Commit(attempt.stored.clone())];
+        let until = self.task.asked_at + self.task.shared.node.request_timeout;
+        let turn = self.task.take_turn(subjects, until).await;
+        let result = match self.task.now().elapsed >= until && self.plan.is_repeated() {
+            true => Err(refused(&Refusal::Undecided)),
+            false => self.step_and_end(attempt).await,
+        };
+        self.task.state().leave(turn);
+        result
+    }
+
+    async fn step_and_end(&mut self, attempt: &Attempt) -> Result<(), Failure> {
+        let plan = self.plan;
+        let mut work = Work::new(&self.task, Some(&attempt.stored));
+        let taken = take_steps(&self.task, plan, attempt, &mut work, &mut self.reply).await;
+        let Err(failure) = taken else { return self.end(attempt, false).await };
+        let has_written = work.has_written;
+        let code = failure.error_code();
+        let is_committing = failure.reason == Refusal::Committing.label();
+        let is_over = matches!(code, ErrorCode::Aborted | ErrorCode::AlreadyCommitted);
+        match &plan.end {
+            End::Commit(commit)
+                if (is_over || is_committing) && (commit.is_repeated || plan.steps.is_empty()) =>
+            {
+                self.reply.results.clear();
+                // Without the steps, a commit may only join one that is under way. An abort tells the outcome, too.
+                let verdict = match is_committing {
+                    true => self.task.commit(attempt, commit, plan.isolation).await?,
+                    false => self.task.abort(attempt).await?,
+                };
+                let verdict = match verdict {
+                    Verdict::Aborted(_) if code == ErrorCode::Aborted => Verdict::Aborted(failure),
+                    verdict => verdict,
+                };
+                return self.decided(attempt, verdict).await;
+            }
+            End::Commit(_) if code == ErrorCode::AlreadyCommitted => {
+                if let Verdict::Committed(token) = self.task.abort(attempt).await?
+                    && attempt.has_lost_to(token.as_ref())
+                {
+                    return self.replay(&attempt.name, token).await;
+                }
+            }
+            _ if code == ErrorCode::Aborted => self.reply.set_state(State::Aborted),
+            _ if is_over || is_committing => {}
+            // A part of the steps is in the attempt, so nothing of it may take effect.
+            _ if has_written => self.give_up(attempt).await,
+            _ => self.reply.set_state(State::Running),
+        }
+        Err(failure)
+    }
+
+    /// Aborts an attempt after a failure, which stays the cause that the client learns.
+    async fn give_up(&mut self, attempt: &Attempt) {
+        let is_aborted = matches!(self.task.abort(attempt).await, Ok(Verdict::Aborted(_)));
+        self.reply.set_state(if is_aborted { State::Aborted } else { State::None });
+    }
+
+    async fn end(&mut self, attempt: &Attempt, is_new: bool) -> Result<(), Failure> {
+        let plan = self.plan;
+        match &plan.end {
+            End::Commit(commit) => self.commit(attempt, commit).await,
+            End::Abort => {
+                match self.task.abort(attempt).await? {
+                    Verdict::Committed(token) => {
+                        self.reply.replayed = attempt.has_lost_to(token.as_ref());
+                        self.committed(token.as_ref());
+                    }
+                    Verdict::Aborted(_) => self.reply.set_state(State::Aborted),
+                }
+                Ok(())
+            }
+            End::None | End::HandOn => {
+                self.reply.set_state(State::Running);
+                self.reply.set_isolation(match plan.isolation {
+                    Isolation::ReadAtomic => v1::Isolation::ReadAtomic,
+                    Isolation::UpdateAtomic => v1::Isolation::UpdateAtomic,
+                    Isolation::Serializable => v1::Isolation::Serializable,
+                });
+                self.left = Some(LeftRunning {
+                    attempt: attempt.stored.clone(),
+                    is_new,
+                    once: plan.once.names_work().then(|| plan.once.clone()),
+                    isolation: plan.isolation,
+                    turn: None,
+                });
+                Ok(())
+            }
+        }
+    }
+
+    async fn commit(&mut self, attempt: &Attempt, commit: &Commit) -> Result<(), Failure> {
+        let verdict = self.task.commit(attempt, commit, self.plan.isolation).await?;
+        self.decided(attempt, verdict).await
+    }
+
+    async fn decided(&mut self, attempt: &Attempt, verdict: Verdict) -> Result<(), Failure> {
+        match verdict {
+            Verdict::Committed(token) if attempt.has_lost_to(token.as_ref()) => {
+                self.replay(&attempt.name, token).await
+            }
+            Verdict::Committed(token) => {
+                self.committed(token.as_ref());
+                Ok(())
+            }
+            Verdict::Aborted(failure) => {
+                self.reply.set_state(State::Aborted);
+                Err(failure)
+            }
+        }
+    }
+
+    async fn replay(
+        &mut self,
+        name: &TransactionId,
+        token: Option<SessionToken>,
+    ) -> Result<(), Failure> {
+        self.committed(token.as_ref());
+        self.reply.replayed = true;
+        self.reply.attempt.clear();
+        // A commit may have taken longer than a read is allowed to.
+        self.task.restart_deadline();
+        let (result, results) = once::replay(&self.task, self.plan, name, token.as_ref()).await?;
+        (self.reply.result, self.reply.results) = (Some(result), results);
+        Ok(())
+    }
+
+    fn committed(&mut self, token: Option<&SessionToken>) {
+        self.reply.set_state(State::Committed);
+        if let Some(token) = token.filter(|token| token.at != SessionToken::NOTHING) {
+            self.reply.token = tokens::encode(token).into();
+            self.reply.timestamp_ns = token.at.0;
+        }
+    }
+
+    /// Tells the client how to name an attempt.
+    fn name(&mut self, attempt: &Attempt) {
+        let node = &self.task.shared.node.address;
+        self.reply.attempt = with_nonce(attempt.name.as_str(), &attempt.stored);
+        self.reply.node = node.to_string();
+        if self.task.caller.is_remote {
+            self.reply.attempt.extend(["@", node]);
+        }
+    }
+}
+
+fn running(found: Found) -> Result<Attempt, Failure> {
+    if let Found::Running(attempt) = found { Ok(attempt) } else { Err(mismatch()) }
+}
+
+/// Takes the steps of a request in an attempt, and writes what its end must store.
+async fn take_steps(
+    task: &Task,
+    plan: &Plan,
+    attempt: &Attempt,
+    work: &mut Work<'_>,
+    reply: &mut TransactResponse,
+) -> Result<(), Failure> {
+    // A request without anything to do keeps the attempt alive, and tells whether it still runs.
+    if plan.steps.is_empty()
+        && matches!((&plan.target, &plan.end), (Target::Running { .. }, End::None))
+    {
+        return task.get(Some(&attempt.stored), Vec::new()).await.map(drop);
+    }
+    reply.results = work.take(&plan.steps).await?;
+    reply.result = once::write_with(task, plan, attempt, work, &reply.results).await?;
+    Ok(())
+}
