@@ -1,6 +1,9 @@
 //! The ports for clients over the network.
 
+use std::sync::Arc;
+
 use aft_gateway::{Gateway, GatewayError, Options, Serving};
+use aft_service::Service;
 use aft_transport::network_connections_max;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
@@ -22,9 +25,9 @@ pub(crate) fn options(config: &Config) -> Option<Options> {
         http: network.http,
         tls: network.tls(),
         tokens: network.tokens.clone(),
-        ipc_dir: config.serving.ipc_dir.clone(),
         node: config.node_address(),
         message_bytes_max: config.limits.message_bytes_max,
+        value_bytes_max: config.limits.value_bytes_max,
         keys_max: config.limits.keys_max,
         connections_max: network_connections_max(),
     })
@@ -54,7 +57,7 @@ pub(super) struct Running {
 
 impl Running {
     /// Starts to serve.
-    pub(super) fn start(gateway: Gateway) -> std::io::Result<Self> {
+    pub(super) fn start(gateway: Gateway, door: Arc<dyn Service>) -> std::io::Result<Self> {
         // A request that changes the thread costs several times as much as the work of the gateway. So a small machine has
         // one thread for the network.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -63,7 +66,7 @@ impl Running {
             .thread_name("aft-network")
             .enable_all()
             .build()?;
-        Ok(Self { serving: gateway.serve(runtime.handle())?, runtime })
+        Ok(Self { serving: gateway.serve(runtime.handle(), door)?, runtime })
     }
 
     /// Becomes true when the sidecar begins to end: see [`Serving::draining`].

@@ -232,7 +232,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         store_tasks::start(&runtime, &monitored, &handle, log.position, each);
     }
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());
-    let gateway = gateway.map(gateway::Running::start).transpose();
+    let gateway = gateway.map(|ports| gateway::Running::start(ports, handle.service())).transpose();
     let gateway = gateway.map_err(system("threads for the network"))?;
     if config.cluster.is_clustered() {
         runtime.spawn(announce_when_clocks_are_known(handle.clone(), ready));

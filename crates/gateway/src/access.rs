@@ -13,15 +13,19 @@
 //! ```
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use aft_client::{Error, ErrorCode, Owner};
+use aft_api::{ErrorCode, Owner};
+use aft_service::Rights;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use crate::Rights;
+use crate::GatewayError;
+use crate::error::Error;
+use crate::files::FromFiles;
 
 /// The shortest token. A shorter one could be guessed.
 const TOKEN_BYTES_MIN: usize = 16;
@@ -45,30 +49,44 @@ struct Entry {
     token: Option<String>,
     sha256: Option<String>,
     prefixes: Option<Vec<String>>,
-    #[serde(default)]
+    #[serde(default, alias = "read_only")]
     read_only: bool,
-    #[serde(default)]
+    #[serde(default, alias = "all_transactions")]
     all_transactions: bool,
     #[serde(default)]
     admin: bool,
 }
 
 impl Tokens {
-    pub(crate) fn parse(files: &[Vec<u8>]) -> Result<Self, String> {
+    /// Reads the file at the start of a daemon. Only later may it be without tokens, so that the last one can be revoked.
+    pub(crate) fn open(path: PathBuf) -> Result<FromFiles<Self>, GatewayError> {
+        let empty =
+            format!("{}: the file needs 1 to {TOKENS_MAX} entries [[token]]", path.display());
+        let tokens = FromFiles::open(vec![path], Self::parse).map_err(GatewayError::Tokens)?;
+        if tokens.get().0.is_empty() { Err(GatewayError::Tokens(empty)) } else { Ok(tokens) }
+    }
+
+    fn parse(files: &[Vec<u8>]) -> Result<Self, String> {
         let text = files.first().map(Vec::as_slice).unwrap_or_default();
         // The error of the TOML library quotes the line, which may hold a token.
         let file: TokenFile = toml::from_slice(text).map_err(|why| {
             let line = why.span().and_then(|span| text.get(..span.start)).map(line_number);
             format!("line {}: {}", line.unwrap_or(1), why.message())
         })?;
-        if file.token.is_empty() || file.token.len() > TOKENS_MAX {
-            return Err(format!("the file needs 1 to {TOKENS_MAX} entries [[token]]"));
+        if file.token.len() > TOKENS_MAX {
+            return Err(format!("the file has more than {TOKENS_MAX} entries [[token]]"));
         }
         let mut tokens = HashMap::with_capacity(file.token.len());
         for entry in file.token {
             let name = entry.name.clone();
             let invalid = |why: &str| format!("the token {name:?} {why}");
             let digest = entry.digest().map_err(invalid)?;
+            if digest == *Sha256::digest("test") {
+                tracing::warn!(
+                    event = "token.guessable",
+                    "the token {name:?} is the word \"test\", which anybody can guess; replace it"
+                );
+            }
             let prefixes = entry.prefixes.unwrap_or_else(|| vec![String::new()]);
             let owner = (!entry.all_transactions).then(|| Owner::named(&name));
             let rights =
@@ -82,7 +100,7 @@ impl Tokens {
 
     /// The rights of the token in a request.
     pub(crate) fn rights(&self, headers: &HeaderMap) -> Result<Arc<Rights>, Error> {
-        let refused = |why: &str| Error::new(ErrorCode::Unauthenticated, why);
+        let refused = |why: &str| Error::new(ErrorCode::Unauthenticated, "no_token", why);
         let shown = headers.get(AUTHORIZATION);
         let shown = shown.ok_or_else(|| refused("the request has no header Authorization"))?;
         let (scheme, token) = shown
@@ -100,7 +118,7 @@ impl Tokens {
 
 impl Entry {
     fn digest(&self) -> Result<[u8; 32], &'static str> {
-        match (&self.token, &self.sha256) {
+        match (self.token.as_deref().map(str::trim), self.sha256.as_deref().map(str::trim)) {
             (Some(token), None) if token.len() < TOKEN_BYTES_MIN => {
                 Err("is shorter than 16 bytes, so it could be guessed")
             }
@@ -151,18 +169,34 @@ mod tests {
         let tokens = tokens.ok().unwrap();
         assert_eq!(*rights(&tokens, "Bearer 0123456789abcdef").unwrap(), Rights::all());
         let orders = rights(&tokens, "bearer 123").unwrap();
-        assert!(orders.is_read_only && orders.check_read("order/1").is_ok());
-        assert!(orders.check_read("cart/1").is_err());
+        assert!(orders.is_read_only && orders.prefixes == ["order/"]);
         for wrong in ["Bearer 1234", "Basic 123", "123", "Bearer", ""] {
-            assert_eq!(rights(&tokens, wrong).unwrap_err().code, ErrorCode::Unauthenticated);
+            assert_eq!(rights(&tokens, wrong).unwrap_err().code(), ErrorCode::Unauthenticated);
         }
         assert!(tokens.rights(&HeaderMap::new()).is_err());
     }
 
     #[test]
+    fn the_last_token_can_be_revoked_but_a_start_needs_one() {
+        let place = tempfile::tempdir().unwrap();
+        let path = place.path().join("tokens");
+        for revoked in ["# none\n", ""] {
+            std::fs::write(&path, "[[token]]\nname = \"a\"\ntoken = \"0123456789abcdef\"").unwrap();
+            let tokens = Tokens::open(path.clone()).unwrap();
+            let works = || rights(&tokens.get(), "Bearer 0123456789abcdef").is_ok();
+            std::fs::write(&path, revoked).unwrap();
+            tokens.refresh();
+            assert_eq!(works(), revoked.is_empty(), "an empty file may be about to be written");
+            tokens.refresh();
+            assert!(!works());
+            let refused = Tokens::open(path.clone()).err().unwrap();
+            assert!(refused.to_string().contains("1 to 10000 entries"));
+        }
+    }
+
+    #[test]
     fn a_wrong_file_is_refused_without_a_look_at_its_tokens() {
         for (text, why) in [
-            ("", "1 to 10000 entries"),
             ("[[token]]\nname = \"a\"", "needs either"),
             ("[[token]]\nname = \"a\"\ntoken = \"secret\"", "shorter than 16"),
             ("[[token]]\nname = \"a\"\nsha256 = \"secret\"", "64 hexadecimal"),

@@ -4,16 +4,17 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aft_client::{Error, ErrorCode};
+use aft_api::ErrorCode;
 use axum::extract::{FromRef, FromRequestParts};
 use http::request::Parts;
 use tokio::time::interval;
 
-use crate::GatewayError;
 use crate::access::Tokens;
+use crate::error::Error;
 use crate::files::FromFiles;
 use crate::gateway::REFRESH_EACH;
-use crate::http::{Problem, web_page};
+use crate::http::Problem;
+use crate::{GatewayError, web_page};
 
 /// Where the admin endpoint of a daemon serves, and who may use it.
 #[derive(Debug, Clone)]
@@ -47,10 +48,7 @@ impl AdminAccess {
     pub fn open(options: &AdminOptions) -> Result<Self, GatewayError> {
         Ok(Self(match &options.tokens {
             _ if options.address.ip().is_loopback() => Rule::Local,
-            Some(path) => {
-                let tokens = FromFiles::open(vec![path.clone()], Tokens::parse);
-                Rule::Tokens(Arc::new(tokens.map_err(GatewayError::Tokens)?))
-            }
+            Some(path) => Rule::Tokens(Arc::new(Tokens::open(path.clone())?)),
             None if options.insecure_listen => Rule::Open,
             None => Rule::Closed,
         }))
@@ -71,10 +69,7 @@ impl AdminAccess {
     fn check(&self, request: &Parts) -> Result<(), Error> {
         let headers = &request.headers;
         let why = match &self.0 {
-            Rule::Local if web_page::is_local(&request.uri, headers) => return Ok(()),
-            Rule::Local => {
-                "the header Host could be that of a web site: use \"localhost\" or an IP address in the URL"
-            }
+            Rule::Local => return web_page::check(&request.uri, headers),
             Rule::Open => return Ok(()),
             Rule::Tokens(tokens) if tokens.get().rights(headers)?.is_admin => return Ok(()),
             Rule::Tokens(_) => "the token does not have admin = true",
@@ -83,7 +78,7 @@ impl AdminAccess {
                  --insecure-listen"
             }
         };
-        Err(Error::new(ErrorCode::Forbidden, why))
+        Err(Error::new(ErrorCode::Forbidden, "not_admin", why))
     }
 }
 

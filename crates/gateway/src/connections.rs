@@ -1,7 +1,7 @@
 //! The open connections of the gateway, and what each of them uses.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -9,17 +9,20 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::error::Error;
+use crate::replies::{Replies, SMALL_BYTES, Share};
+
 /// A connection cannot be replaced until it has been idle for this long. Its client may be about to send a request, or
 /// a response may still be on its way.
 const IDLE_AT_LEAST: Duration = Duration::from_millis(50);
-/// No request takes as long as this. Only streams do, such as those of health checks. Their connections can be replaced, too.
-const REQUEST_MAX: Duration = Duration::from_secs(60);
+/// No request is silent for as long as this. Its connection can then be replaced, too.
+const REQUEST_MAX: Duration = Duration::from_secs(80);
 /// How often a new connection checks whether an idle one can be replaced.
 const ROOM_PAUSE: Duration = Duration::from_millis(5);
 /// A connection ends if its client has sent nothing of an incomplete request, and read nothing of a response, for this
 /// long.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
-/// The most bytes of unfinished requests and responses of all connections.
+/// The most bytes of unfinished requests and of small responses, of all connections. `replies` bounds large responses.
 const TRANSFER_BYTES_MAX: usize = 512 << 20;
 
 /// The connections of all ports.
@@ -30,6 +33,9 @@ pub(crate) struct Connections {
     bytes: AtomicUsize,
     /// Tells [`Connections::guard`] that there are too many bytes.
     has_too_many_bytes: Notify,
+    replies: Replies,
+    /// How many connections there have been.
+    count: AtomicU64,
 }
 
 struct Connection {
@@ -39,25 +45,40 @@ struct Connection {
 
 /// What one connection uses.
 pub(crate) struct Usage {
+    /// Tells the connection from all others.
+    pub(crate) number: u64,
     connections: Arc<Connections>,
     state: Mutex<UsageState>,
 }
 
 struct UsageState {
-    /// Requests whose response has not been sent to its end.
+    /// Requests of clients whose response has not been sent to its end.
     requests: usize,
+    /// The same for requests that anybody may send, such as health checks. They do not keep the connection's place.
+    public_requests: usize,
     /// Requests and responses that wait until the client sends or reads.
     waiting: usize,
     bytes: usize,
     /// When the connection opened, or when its client last sent or read something.
     active_at: Instant,
+    /// When the connection opened, or when its last request ended that was not public.
+    idle_since: Instant,
 }
 
 /// A request whose response has not been sent to its end.
 pub(crate) struct OpenRequest {
     usage: Arc<Usage>,
-    bytes: AtomicUsize,
+    is_public: bool,
+    received: Mutex<Counted>,
     has_response: AtomicBool,
+    /// The memory for the next part of the response.
+    share: Mutex<Option<Share>>,
+}
+
+/// Bytes that count against a connection until this is dropped.
+pub(crate) struct Counted {
+    usage: Arc<Usage>,
+    bytes: usize,
 }
 
 impl Connections {
@@ -67,6 +88,8 @@ impl Connections {
             open: Mutex::default(),
             bytes: AtomicUsize::new(0),
             has_too_many_bytes: Notify::new(),
+            replies: Replies::new(),
+            count: AtomicU64::new(0),
         })
     }
 
@@ -86,9 +109,9 @@ impl Connections {
         if open.len() < self.connections_max {
             return true;
         }
-        close_oldest(&mut open, |usage| {
-            let idle_min = if usage.requests == 0 { IDLE_AT_LEAST } else { REQUEST_MAX };
-            usage.active_at.elapsed() >= idle_min
+        close_oldest(&mut open, |usage| match usage.requests {
+            0 => usage.idle_since.elapsed() >= IDLE_AT_LEAST,
+            _ => usage.active_at.elapsed() >= REQUEST_MAX,
         })
     }
 
@@ -113,7 +136,8 @@ impl Connections {
             tracing::debug!("closed a network connection whose client neither sends nor reads");
         }
         if self.bytes.load(Ordering::Relaxed) > TRANSFER_BYTES_MAX
-            && close_oldest(&mut open, |usage| usage.bytes > 0)
+            && (close_oldest(&mut open, |usage| usage.bytes > SMALL_BYTES)
+                || close_oldest(&mut open, |usage| usage.bytes > 0))
         {
             tracing::warn!(
                 event = "network.memory_full",
@@ -129,7 +153,8 @@ impl Connections {
 fn close_oldest(open: &mut Vec<Connection>, condition: impl Fn(&UsageState) -> bool) -> bool {
     let matching = open.iter().enumerate().filter_map(|(at, connection)| {
         let usage = connection.usage.state.lock();
-        condition(&usage).then_some((usage.active_at, at))
+        let since = if usage.requests == 0 { usage.idle_since } else { usage.active_at };
+        condition(&usage).then_some((since, at))
     });
     let Some((_, at)) = matching.min() else { return false };
     open.swap_remove(at).task.abort();
@@ -138,24 +163,56 @@ fn close_oldest(open: &mut Vec<Connection>, condition: impl Fn(&UsageState) -> b
 
 impl Usage {
     pub(crate) fn new(connections: &Arc<Connections>) -> Arc<Self> {
-        let state = UsageState { requests: 0, waiting: 0, bytes: 0, active_at: Instant::now() };
-        Arc::new(Self { connections: connections.clone(), state: Mutex::new(state) })
+        let now = Instant::now();
+        let state = UsageState {
+            requests: 0,
+            public_requests: 0,
+            waiting: 0,
+            bytes: 0,
+            active_at: now,
+            idle_since: now,
+        };
+        let number = connections.count.fetch_add(1, Ordering::Relaxed) + 1;
+        Arc::new(Self { number, connections: connections.clone(), state: Mutex::new(state) })
     }
 
     /// Counts a request until the result is dropped.
-    pub(crate) fn begin(self: &Arc<Self>) -> Arc<OpenRequest> {
+    pub(crate) fn begin(self: &Arc<Self>, is_public: bool) -> Arc<OpenRequest> {
         let mut state = self.state.lock();
-        state.requests += 1;
+        *if is_public { &mut state.public_requests } else { &mut state.requests } += 1;
         state.active_at = Instant::now();
         Arc::new(OpenRequest {
             usage: self.clone(),
-            bytes: AtomicUsize::new(0),
+            is_public,
+            received: Mutex::new(Counted { usage: self.clone(), bytes: 0 }),
             has_response: AtomicBool::new(false),
+            share: Mutex::default(),
         })
+    }
+
+    pub(crate) fn public_requests(&self) -> usize {
+        self.state.lock().public_requests
     }
 }
 
 impl OpenRequest {
+    /// Waits until there is memory for the next part of the response. See [`Replies::share`].
+    pub(crate) async fn make_room(&self, bytes: usize, may_refuse: bool) -> Result<(), Error> {
+        // Waiting with a share could wait for that share.
+        self.share.lock().take();
+        let share = self.usage.connections.replies.share(bytes, may_refuse).await?;
+        *self.share.lock() = share;
+        Ok(())
+    }
+
+    /// Accounts for a part of the response, until the result is dropped.
+    pub(crate) fn hold(&self, bytes: usize) -> (Option<Share>, Counted) {
+        let share = self.share.lock().take();
+        let mut counted = Counted { usage: self.usage.clone(), bytes: 0 };
+        counted.add(if share.is_some() { 0 } else { bytes });
+        (share, counted)
+    }
+
     pub(crate) fn begin_response(&self) {
         self.has_response.store(true, Ordering::Relaxed);
     }
@@ -175,9 +232,28 @@ impl OpenRequest {
         if is_waiting { state.waiting += 1 } else { state.waiting -= 1 }
     }
 
-    /// Counts bytes that stay in memory until the request is over.
+    /// Counts bytes that stay in memory until the request is over. Public requests are small, or are not read.
     pub(crate) fn add_bytes(&self, bytes: usize) {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.received.lock().add(if self.is_public { 0 } else { bytes });
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        let mut state = self.usage.state.lock();
+        state.active_at = Instant::now();
+        if self.is_public {
+            state.public_requests -= 1;
+        } else {
+            state.requests -= 1;
+            state.idle_since = state.active_at;
+        }
+    }
+}
+
+impl Counted {
+    fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
         let mut state = self.usage.state.lock();
         state.bytes += bytes;
         state.active_at = Instant::now();
@@ -189,14 +265,10 @@ impl OpenRequest {
     }
 }
 
-impl Drop for OpenRequest {
+impl Drop for Counted {
     fn drop(&mut self) {
-        let bytes = *self.bytes.get_mut();
-        self.usage.connections.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        let mut state = self.usage.state.lock();
-        state.requests -= 1;
-        state.bytes -= bytes;
-        state.active_at = Instant::now();
+        self.usage.connections.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.usage.state.lock().bytes -= self.bytes;
     }
 }
 
@@ -218,29 +290,41 @@ mod tests {
 
     /// Moves the last activity of a connection into the past.
     fn age(usage: &Usage, by: Duration) {
-        usage.state.lock().active_at -= by;
+        let mut state = usage.state.lock();
+        state.active_at -= by;
+        state.idle_since -= by;
     }
 
     #[tokio::test]
     async fn the_connection_that_was_idle_longest_gives_its_place() {
         let connections = Connections::new(3);
         let (busy, old, older) = (open(&connections), open(&connections), open(&connections));
-        let _request = busy.begin();
+        let _request = busy.begin(false);
         age(&busy, 4 * IDLE_AT_LEAST);
         age(&old, 2 * IDLE_AT_LEAST);
         age(&older, 3 * IDLE_AT_LEAST);
         assert!(connections.has_room());
         assert!(!is_open(&connections, &older) && is_open(&connections, &old));
-        let _second_request = old.begin();
+        let _second_request = old.begin(false);
         open(&connections);
         assert!(!connections.has_room(), "two connections are busy, and one is new");
+    }
+
+    #[tokio::test]
+    async fn a_public_request_keeps_no_place() {
+        let connections = Connections::new(1);
+        let watcher = open(&connections);
+        age(&watcher, IDLE_AT_LEAST);
+        drop(watcher.begin(true));
+        let _watch = watcher.begin(true);
+        assert!(connections.has_room() && !is_open(&connections, &watcher));
     }
 
     #[tokio::test]
     async fn a_stalled_client_is_closed_and_others_are_not() {
         let connections = Connections::new(3);
         let (stalled, slow, idle) = (open(&connections), open(&connections), open(&connections));
-        let (stalled_request, slow_request) = (stalled.begin(), slow.begin());
+        let (stalled_request, slow_request) = (stalled.begin(false), slow.begin(false));
         let (mut stalled_waits, mut slow_waits) = (false, false);
         stalled_request.set_waiting(&mut stalled_waits, true);
         slow_request.set_waiting(&mut slow_waits, true);
@@ -257,7 +341,7 @@ mod tests {
     async fn too_many_bytes_close_the_oldest_of_their_owners() {
         let connections = Connections::new(3);
         let (first, second, idle) = (open(&connections), open(&connections), open(&connections));
-        let (first_request, second_request) = (first.begin(), second.begin());
+        let (first_request, second_request) = (first.begin(false), second.begin(false));
         first_request.add_bytes(TRANSFER_BYTES_MAX);
         second_request.add_bytes(1);
         age(&first, Duration::from_secs(1));

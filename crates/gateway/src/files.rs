@@ -19,6 +19,8 @@ struct State<T> {
     value: Arc<T>,
     /// The contents that were parsed last, or that were refused.
     contents: Vec<Vec<u8>>,
+    /// Whether a file was empty at the last look.
+    was_empty: bool,
 }
 
 impl<T> FromFiles<T> {
@@ -29,7 +31,7 @@ impl<T> FromFiles<T> {
     ) -> Result<Self, String> {
         let contents = read(&paths)?;
         let value = parse(&contents).map_err(|why| format!("{}: {why}", shown(&paths)))?;
-        let state = State { value: Arc::new(value), contents };
+        let state = State { value: Arc::new(value), contents, was_empty: false };
         Ok(Self { paths, parse, state: Mutex::new(state) })
     }
 
@@ -41,6 +43,11 @@ impl<T> FromFiles<T> {
     /// Reads the files again. If they cannot be used, the value stays, and the log says why, once for each change.
     pub(crate) fn refresh(&self) {
         let contents = read(&self.paths);
+        // A program that writes a file empties it first. So an empty file counts only if it stays empty.
+        let is_empty = contents.as_ref().is_ok_and(|contents| contents.iter().any(Vec::is_empty));
+        if !std::mem::replace(&mut self.state.lock().was_empty, is_empty) && is_empty {
+            return;
+        }
         let (contents, parsed) = match contents {
             Ok(contents) if contents == self.state.lock().contents => return,
             Ok(contents) => {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_client::{Client, Error};
+use aft_service::{Rights, Service};
 use http::HeaderMap;
 use rustls::ServerConfig;
 use tokio::runtime::Handle;
@@ -17,12 +17,13 @@ use tonic_health::server::HealthReporter;
 
 use crate::access::Tokens;
 use crate::connections::Connections;
+use crate::error::Error;
 use crate::files::FromFiles;
-use crate::server::Port;
-use crate::{Rights, TlsFiles, grpc, http as http_api};
+use crate::server::{Port, Protocol};
+use crate::{TlsFiles, grpc, http as http_api};
 
 /// How often the certificates and tokens are read again.
-pub(crate) const REFRESH_EACH: Duration = Duration::from_secs(2);
+pub(crate) const REFRESH_EACH: Duration = Duration::from_secs(1);
 /// How long the last responses may take when the sidecar ends.
 const END_MAX: Duration = Duration::from_secs(2);
 
@@ -37,12 +38,12 @@ pub struct Options {
     pub tls: Option<TlsFiles>,
     /// The file of tokens. If set, each request needs a token.
     pub tokens: Option<PathBuf>,
-    /// The directory of the sidecar's sockets.
-    pub ipc_dir: PathBuf,
     /// The address of the sidecar among the nodes of its cluster.
     pub node: String,
     /// The largest request, in bytes.
     pub message_bytes_max: usize,
+    /// The largest value, in bytes.
+    pub value_bytes_max: usize,
     /// The most keys in one request.
     pub keys_max: usize,
     /// The most connections.
@@ -71,31 +72,20 @@ pub enum GatewayError {
 }
 
 /// What all requests share.
-pub struct Shared {
-    /// From this client, each network connection makes its own.
-    pub(crate) client: Client,
+pub(crate) struct Shared {
+    pub(crate) options: Options,
     pub(crate) tls: Option<FromFiles<Arc<ServerConfig>>>,
     tokens: Option<FromFiles<Tokens>>,
-    all_rights: Arc<Rights>,
-    /// The address of the sidecar among the nodes of its cluster.
-    pub node: String,
-    /// The largest request, in bytes.
-    pub message_bytes_max: usize,
-    /// The most keys in one request.
-    pub keys_max: usize,
     /// Becomes true when the sidecar begins to end. It then serves running transactions, and begins no new ones.
-    pub draining: watch::Sender<bool>,
+    pub(crate) draining: watch::Sender<bool>,
     /// Becomes true when the sidecar has ended. Connections then end after their last response.
     pub(crate) ending: watch::Sender<bool>,
 }
 
 impl Shared {
-    /// The rights of the sender of a request.
-    pub(crate) fn rights(&self, headers: &HeaderMap) -> Result<Arc<Rights>, Error> {
-        match &self.tokens {
-            Some(tokens) => tokens.get().rights(headers),
-            None => Ok(self.all_rights.clone()),
-        }
+    /// The rights of the sender of a request. `None` for all rights.
+    pub(crate) fn rights(&self, headers: &HeaderMap) -> Result<Option<Arc<Rights>>, Error> {
+        self.tokens.as_ref().map(|tokens| tokens.get().rights(headers)).transpose()
     }
 
     /// Whether each request needs a token.
@@ -137,8 +127,7 @@ impl Options {
 
     fn files(&self) -> Result<Files, GatewayError> {
         let tls = self.tls.as_ref().map(TlsFiles::open).transpose().map_err(GatewayError::Tls)?;
-        let tokens = self.tokens.clone().map(|path| FromFiles::open(vec![path], Tokens::parse));
-        Ok((tls, tokens.transpose().map_err(GatewayError::Tokens)?))
+        Ok((tls, self.tokens.clone().map(Tokens::open).transpose()?))
     }
 }
 
@@ -146,22 +135,12 @@ impl Gateway {
     /// Reads the files and opens the ports.
     pub fn open(options: Options) -> Result<Self, GatewayError> {
         let (tls, tokens) = options.files()?;
-        let shared = Shared {
-            client: Client::new(&options.ipc_dir).without_session(),
-            tls,
-            tokens,
-            all_rights: Arc::new(Rights::all()),
-            node: options.node,
-            message_bytes_max: options.message_bytes_max,
-            keys_max: options.keys_max,
-            draining: watch::Sender::new(false),
-            ending: watch::Sender::new(false),
-        };
+        let (draining, ending) = (watch::Sender::new(false), watch::Sender::new(false));
         Ok(Self {
-            shared: Arc::new(shared),
             grpc: listen("grpc", options.grpc)?,
             http: listen("http", options.http)?,
             connections: Connections::new(options.connections_max),
+            shared: Arc::new(Shared { options, tls, tokens, draining, ending }),
         })
     }
 
@@ -171,21 +150,23 @@ impl Gateway {
         Addresses { grpc: address(&self.grpc), http: address(&self.http) }
     }
 
-    /// Serves in tasks of a runtime.
-    pub fn serve(self, runtime: &Handle) -> io::Result<Serving> {
+    /// Serves in tasks of a runtime, and hands the requests to `door`.
+    pub fn serve(self, runtime: &Handle, door: Arc<dyn Service>) -> io::Result<Serving> {
         let _entered = runtime.enter();
         let addresses = self.addresses();
         let Self { shared, grpc, http, connections } = self;
         let health = HealthReporter::new();
         let mut tasks = JoinSet::new();
         let ports = [
-            (grpc, grpc::router(&shared, health.clone())),
-            (http, http_api::router(&shared, addresses.http)),
+            (grpc, Protocol::Grpc, grpc::router(&shared, health.clone())),
+            (http, Protocol::Http, http_api::router(&shared, addresses.http)),
         ];
-        for (listener, router) in ports {
+        for (listener, protocol, router) in ports {
             let Some(listener) = listener else { continue };
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            let port = Port::new(shared.clone(), router, connections.clone());
+            let is_loopback = listener.local_addr()?.ip().is_loopback();
+            let (shared, door, connections) = (shared.clone(), door.clone(), connections.clone());
+            let port = Port::new(shared, door, connections, protocol, router, is_loopback);
             tasks.spawn(Arc::new(port).serve(listener));
         }
         tasks.spawn(connections.guard());

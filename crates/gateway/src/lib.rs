@@ -1,40 +1,37 @@
 //! The ways into a sidecar over the network: gRPC and HTTP.
 //!
-//! The gateway is a client of the sidecar's own socket `call`. So a request over the network takes the same path as
-//! any other request, and clients of all kinds see each other's commits at once.
+//! The gateway only decodes requests, and hands them to the door ([`aft_service::Service`]), which checks and serves them.
 //!
 //! # Layout
 //!
-//! - [`Gateway`] opens the ports and serves them. The ports share their limits, their TLS and their tokens (`server`,
-//!   `tls`, `access`).
-//! - [`Caller`] is who has sent a request. Only a caller can reach the sidecar, so a handler cannot forget to ask who
-//!   may do what. A handler of HTTP takes a `Caller` as an argument. A method of gRPC takes it from the request's
-//!   extensions with [`Caller::of`].
-//! - [`Shared::attempt_here`] reads the name of an attempt in a request, and [`Shared::attempt_name`] makes one for a
-//!   reply.
+//! - [`Gateway`] opens the ports and serves them. The ports share their TLS and their tokens (`server`, `tls`, `access`,
+//!   `web_page`), and their limits (`connections`, `transfer`, `replies`).
+//! - `caller` is who has sent a request. Only a caller can reach the door, so a handler cannot forget the token.
+//!   `single_steps` has the requests of the routes and methods that do one thing each.
 //! - [`grpc`] has the services of gRPC, and [`mod@http`] has the routes of HTTP.
 //! - [`AdminAccess`] applies the same tokens to the admin endpoint of a daemon.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod access;
 mod admin;
-mod attempt;
 mod caller;
 mod connections;
+mod error;
 mod files;
 mod framing;
 mod gateway;
 pub mod grpc;
 pub mod http;
-pub mod reserved;
-mod rights;
+mod replies;
 mod server;
+mod single_steps;
 mod tls;
+mod token;
 mod transfer;
+mod web_page;
 
 pub use admin::{AdminAccess, AdminOptions, Operator};
-pub use attempt::OtherNode;
-pub use caller::Caller;
-pub use gateway::{Addresses, Gateway, GatewayError, Options, Serving, Shared};
-pub use rights::Rights;
+pub use aft_api::reserved;
+pub use gateway::{Addresses, Gateway, GatewayError, Options, Serving};
 pub use tls::TlsFiles;
+pub use web_page::refuse as refuse_web_pages;

@@ -7,10 +7,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_client::Client;
+use aft_api::ErrorCode;
 use axum::Router;
 use axum::body::Body;
-use hyper::Request;
+use axum::response::{IntoResponse, Response};
+use http::{Request, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -21,12 +22,14 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tower::Service;
 
-use crate::Shared;
-use crate::caller::{Caller, Identified};
+use crate::caller::Caller;
 use crate::connections::{Connections, Usage};
+use crate::error::Error;
 use crate::framing::Checked;
-use crate::grpc;
+use crate::gateway::Shared;
+use crate::http::Problem;
 use crate::transfer::{Received, Sent};
+use crate::{grpc, web_page};
 
 /// How long the TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,10 +38,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// A longer header `traceparent` is ignored. Today's form has 55 bytes.
-const TRACEPARENT_BYTES_MAX: usize = 256;
 /// The most requests at the same time on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
+/// The most of these that anybody may send: those of health checks and reflection.
+const PUBLIC_STREAMS_MAX: usize = 16;
 /// How many bytes a client may send before the server has read them: in one stream, and on the whole connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
@@ -48,16 +51,33 @@ const PONG_WITHIN: Duration = Duration::from_secs(20);
 /// How long the server waits before it accepts again, after the system had no descriptor for a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// What a port speaks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Grpc,
+    Http,
+}
+
 /// One port with its routes.
 pub(crate) struct Port {
     shared: Arc<Shared>,
+    door: Arc<dyn aft_service::Service>,
+    protocol: Protocol,
+    is_loopback: bool,
     router: Router,
     http: Builder<TokioExecutor>,
     connections: Arc<Connections>,
 }
 
 impl Port {
-    pub(crate) fn new(shared: Arc<Shared>, router: Router, connections: Arc<Connections>) -> Self {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        door: Arc<dyn aft_service::Service>,
+        connections: Arc<Connections>,
+        protocol: Protocol,
+        router: Router,
+        is_loopback: bool,
+    ) -> Self {
         let mut http = Builder::new(TokioExecutor::new());
         http.http1()
             .timer(TokioTimer::new())
@@ -72,7 +92,15 @@ impl Port {
             .keep_alive_interval(PING_AFTER)
             .keep_alive_timeout(PONG_WITHIN);
         // Without this call, the router would build its routes anew for each connection.
-        Self { shared, router: router.with_state(()), http, connections }
+        Self {
+            shared,
+            door,
+            protocol,
+            is_loopback,
+            router: router.with_state(()),
+            http,
+            connections,
+        }
     }
 
     /// Accepts and serves connections until the task is aborted.
@@ -109,8 +137,7 @@ impl Port {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let client = self.shared.client.separate();
-        let service = service_fn(|request| self.answer(request, &client, &usage));
+        let service = service_fn(|request| self.answer(request, &usage));
         let connection = self.http.serve_connection(TokioIo::new(Checked::new(stream)), service);
         let mut connection = std::pin::pin!(connection);
         let mut ending = self.shared.ending.subscribe();
@@ -126,27 +153,61 @@ impl Port {
     fn answer(
         &self,
         request: Request<Incoming>,
-        client: &Client,
         usage: &Arc<Usage>,
     ) -> impl Future<Output = Result<hyper::Response<Sent>, Infallible>> + use<> {
         let rights = self.shared.rights(request.headers());
-        let deadline = grpc::deadline(request.headers());
-        let caller = rights.and_then(|rights| Caller::new(client, rights, request.headers()));
-        let refusal = caller.as_ref().err().and_then(|why| grpc::refusal(request.uri(), why));
-        let open = usage.begin();
-        let traceparent = request.headers().get("traceparent").and_then(|text| text.to_str().ok());
-        let traceparent = traceparent.filter(|text| text.len() <= TRACEPARENT_BYTES_MAX);
-        let traceparent = traceparent.unwrap_or_default().to_owned();
+        let refusal = self.refusal(&request, usage);
+        let is_public = self.protocol == Protocol::Grpc && !grpc::needs_caller(request.uri());
+        let open = usage.begin(is_public || rights.is_err() || refusal.is_some());
+        let caller = rights.and_then(|rights| {
+            let sender = aft_service::Caller { connection: usage.number, rights, is_remote: true };
+            Caller::new(self.door.clone(), sender, open.clone(), request.headers())
+        });
         let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
-        request.extensions_mut().insert(Identified(caller));
-        let response = aft_client::in_trace(traceparent, self.router.clone().call(request));
-        let response = grpc::finish(deadline, self.shared.message_bytes_max, response);
+        request.extensions_mut().insert(caller);
+        let mut router = self.router.clone();
         async move {
             let response = match refusal {
                 Some(refusal) => refusal,
-                None => response.await?,
+                None => router.call(request).await?,
             };
             Ok(response.map(|body| Sent::new(body, open)))
         }
+    }
+
+    /// The response to a request that must not reach the routes.
+    fn refusal<B>(&self, request: &Request<B>, usage: &Usage) -> Option<Response> {
+        if let Err(why) = self.check_for_web_page(request) {
+            return Some(Problem::from(why).into_response());
+        }
+        if self.protocol == Protocol::Http {
+            return None;
+        }
+        // A failed call has the HTTP status 200, which other clients would take for a success.
+        if !grpc::is_call(request) {
+            let why = "this port serves only gRPC: send other requests to the port of --http";
+            return Some(Problem::unsupported_type(why).into_response());
+        }
+        let is_full = usage.public_requests() >= PUBLIC_STREAMS_MAX;
+        (is_full && !grpc::needs_caller(request.uri())).then(|| {
+            let why = format!(
+                "a connection may have {PUBLIC_STREAMS_MAX} health checks and reflections at once"
+            );
+            grpc::refusal(Error::new(ErrorCode::Overloaded, "too_many_streams", why))
+        })
+    }
+
+    /// A web page has no token. But it reaches loopback, and its browser may have a certificate.
+    fn check_for_web_page<B>(&self, request: &Request<B>) -> Result<(), Error> {
+        if self.shared.needs_tokens() || !(self.is_loopback || self.shared.tls.is_some()) {
+            return Ok(());
+        }
+        web_page::check_origin(request.uri(), request.headers())?;
+        // Clients of gRPC name any host. A browser speaks HTTP/2 only to a host that has a certificate for its name.
+        let is_grpc = self.protocol == Protocol::Grpc && request.version() == Version::HTTP_2;
+        if self.is_loopback && !is_grpc {
+            web_page::check_host(request.uri(), request.headers())?;
+        }
+        Ok(())
     }
 }

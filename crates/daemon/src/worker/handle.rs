@@ -92,7 +92,6 @@ fn ended(may_have_committed: bool) -> TransactResponse {
 
 impl Handle {
     /// The door, for the gateway.
-    #[allow(dead_code)]
     pub(crate) fn service(&self) -> Arc<dyn Service> {
         Arc::new(self.clone())
     }

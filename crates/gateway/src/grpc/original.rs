@@ -1,30 +1,22 @@
-//! The service of the original AFT.
+//! The service of the original AFT. Its requests always belong to a transaction.
 
-use std::sync::Arc;
-
-use aft_client::{Change, Error, ErrorCode, Isolation, Outcome};
+use aft_api::v1::step::Step;
+use aft_api::v1::{Begin, Change, Entry, Get, Put, State, TransactRequest};
 use tonic::{Request, Response, Status};
 
 use super::proto::original::aft_key_request::KeyPair;
 use super::proto::original::aft_server::Aft;
 use super::proto::original::{AftKeyRequest, TransactionStatus, TransactionTag};
-use super::status::{elsewhere, failed};
-use super::{opened, start};
-use crate::Shared;
+use super::{opened, place};
+use crate::error::Error;
+use crate::single_steps::required;
 
-pub(super) struct Service(pub(super) Arc<Shared>);
+/// Holds the address of the node.
+pub(super) struct Service(pub(super) String);
 
 impl Service {
-    /// The attempt id in a request. Requests of this service always belong to a transaction.
-    fn attempt<'a>(&self, name: &'a str) -> Result<&'a str, Status> {
-        let attempt = self.0.attempt_here(name).map_err(elsewhere)?;
-        let missing = || Error::new(ErrorCode::Invalid, "the request names no transaction");
-        attempt.ok_or_else(|| failed(missing()))
-    }
-
     fn tag(&self, id: String, status: TransactionStatus) -> Response<TransactionTag> {
-        let address = self.0.node.clone();
-        Response::new(TransactionTag { id, status: status.into(), address })
+        Response::new(TransactionTag { id, status: status.into(), address: self.0.clone() })
     }
 }
 
@@ -35,7 +27,7 @@ impl Aft for Service {
         request: Request<()>,
     ) -> Result<Response<TransactionTag>, Status> {
         let (caller, ()) = opened(request)?;
-        let attempt = start(&self.0, &caller, None, &[]).await?.attempt;
+        let attempt = caller.start(Begin::default(), TransactRequest::default()).await?.attempt;
         Ok(self.tag(attempt, TransactionStatus::Running))
     }
 
@@ -43,17 +35,16 @@ impl Aft for Service {
         &self,
         request: Request<AftKeyRequest>,
     ) -> Result<Response<AftKeyRequest>, Status> {
-        let (caller, AftKeyRequest { tid, pairs }) = opened(request)?;
-        let attempt = self.attempt(&tid)?;
-        let mut changes = Vec::with_capacity(pairs.len());
-        let mut written = Vec::with_capacity(pairs.len());
-        for KeyPair { key, value } in pairs {
-            caller.rights.check_write(&key).map_err(failed)?;
-            written.push(KeyPair { key: key.clone(), ..KeyPair::default() });
-            changes.push((key, Change::Value(value)));
-        }
-        caller.client.put(Some(attempt), changes).await.map_err(failed)?;
-        Ok(Response::new(AftKeyRequest { tid, pairs: written }))
+        let (caller, AftKeyRequest { tid, mut pairs }) = opened(request)?;
+        // The reply has the keys without their values.
+        let change = |KeyPair { key, value }: &mut KeyPair| Change {
+            key: key.clone(),
+            value: std::mem::take(value),
+            ..Change::default()
+        };
+        let put = Step::Put(Put { changes: pairs.iter_mut().map(change).collect() });
+        caller.call(place(required(tid.clone())?).request([put])).await?;
+        Ok(Response::new(AftKeyRequest { tid, pairs }))
     }
 
     async fn read(
@@ -61,21 +52,15 @@ impl Aft for Service {
         request: Request<AftKeyRequest>,
     ) -> Result<Response<AftKeyRequest>, Status> {
         let (caller, AftKeyRequest { tid, pairs }) = opened(request)?;
-        let attempt = self.attempt(&tid)?;
-        let keys: Vec<&str> = pairs.iter().map(|pair| pair.key.as_str()).collect();
-        for key in &keys {
-            caller.rights.check_read(key).map_err(failed)?;
-        }
-        let values = caller.client.get(Some(attempt), &keys).await.map_err(failed)?;
-        let mut found = Vec::with_capacity(pairs.len());
-        for (KeyPair { key, .. }, value) in pairs.into_iter().zip(values) {
-            let missing = || {
-                failed(Error::new(ErrorCode::KeyNotFound, format!("the key {key:?} has no value")))
-            };
-            let value = value.ok_or_else(missing)?.bytes;
-            found.push(KeyPair { key, value });
-        }
-        Ok(Response::new(AftKeyRequest { tid, pairs: found }))
+        let keys = pairs.into_iter().map(|pair| pair.key).collect();
+        let get = Step::Get(Get { keys, content_types: false });
+        let entries = caller.read(place(required(tid.clone())?).request([get])).await?.entries;
+        let pair = |Entry { key, value, .. }| match value {
+            Some(value) => Ok(KeyPair { key, value }),
+            None => Err(Error::no_value(&key)),
+        };
+        let pairs = entries.into_iter().map(pair).collect::<Result<_, _>>()?;
+        Ok(Response::new(AftKeyRequest { tid, pairs }))
     }
 
     async fn commit_transaction(
@@ -83,11 +68,14 @@ impl Aft for Service {
         request: Request<TransactionTag>,
     ) -> Result<Response<TransactionTag>, Status> {
         let (caller, TransactionTag { id, .. }) = opened(request)?;
-        let attempt = self.attempt(&id)?;
-        let status = match caller.client.commit(attempt, &[], Isolation::ReadAtomic).await {
+        let status = match caller.commit(id.clone(), Vec::new(), 0).await {
             Ok(_) => TransactionStatus::Committed,
-            Err(error) if error.code.is_retryable() => TransactionStatus::Aborted,
-            Err(error) => return Err(failed(error)),
+            Err(error)
+                if error.code().is_retryable() && error.reply().state() != State::Running =>
+            {
+                TransactionStatus::Aborted
+            }
+            Err(error) => return Err(error.into()),
         };
         Ok(self.tag(id, status))
     }
@@ -97,10 +85,9 @@ impl Aft for Service {
         request: Request<TransactionTag>,
     ) -> Result<Response<TransactionTag>, Status> {
         let (caller, TransactionTag { id, .. }) = opened(request)?;
-        let attempt = self.attempt(&id)?;
-        let status = match caller.client.abort(attempt).await.map_err(failed)? {
-            Outcome::Committed(_) => TransactionStatus::Committed,
-            Outcome::Aborted => TransactionStatus::Aborted,
+        let status = match caller.abort(id.clone()).await? {
+            Some(_) => TransactionStatus::Committed,
+            None => TransactionStatus::Aborted,
         };
         Ok(self.tag(id, status))
     }

@@ -1,41 +1,33 @@
 //! The service `aft.v1.Aft`.
 
 use std::pin::Pin;
-use std::sync::Arc;
-use std::time::Duration;
 
-use aft_client::grpc::SESSION_TOKEN;
-use aft_client::{Change, Error, ErrorCode, Outcome, SessionToken};
+use aft_api::v1::aft_server::Aft;
+use aft_api::v1::step::Step;
+use aft_api::v1::{self, Begin, Once, TransactRequest};
+use bytes::Bytes;
 use futures_util::Stream;
+use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::proto::v1::aft_server::Aft;
-use super::proto::v1::{self, Entry};
-use super::scan;
-use super::status::{elsewhere, failed};
-use super::{opened, start};
-use crate::Shared;
-use crate::attempt;
+use super::{opened, place, scan, status};
+use crate::single_steps::split;
+use crate::token;
 
-pub(super) struct Service(pub(super) Arc<Shared>);
-
-impl Service {
-    /// The attempt id in a request that needs one.
-    fn attempt<'a>(&self, name: &'a str) -> Result<&'a str, Status> {
-        let attempt = self.0.attempt_here(name).map_err(elsewhere)?;
-        attempt.ok_or_else(|| {
-            invalid("the request has no attempt; use the one from the reply to Start")
-        })
-    }
-}
+/// Holds the most keys in one request.
+pub(super) struct Service(pub(super) usize);
 
 #[tonic::async_trait]
 impl Aft for Service {
     async fn transact(
         &self,
-        _: Request<v1::TransactRequest>,
+        mut request: Request<TransactRequest>,
     ) -> Result<Response<v1::TransactResponse>, Status> {
-        Err(Status::unimplemented("the gateway has no way to the door"))
+        // `call::admit` has counted and decoded the message.
+        let decoded = request.extensions_mut().remove();
+        let (caller, message) = opened(request)?;
+        let reply = caller.transact(decoded.unwrap_or(message), Message::encoded_len).await;
+        reply.map(Response::new).map_err(status::with_reply)
     }
 
     async fn start(
@@ -43,10 +35,12 @@ impl Aft for Service {
         request: Request<v1::StartRequest>,
     ) -> Result<Response<v1::StartResponse>, Status> {
         let (caller, v1::StartRequest { id, after }) = opened(request)?;
-        let after: Result<Vec<SessionToken>, _> = after.iter().map(|token| token.parse()).collect();
-        let after = after.map_err(invalid)?;
-        let id = Some(id.as_str()).filter(|id| !id.is_empty());
-        start(&self.0, &caller, id, &after).await.map(Response::new)
+        let once = (!id.is_empty()).then(|| Once { id, ..Once::default() });
+        let request =
+            TransactRequest { once, after: token::parse_all(&after)?, ..Default::default() };
+        let v1::TransactResponse { attempt, node, id, .. } =
+            caller.start(Begin::default(), request).await?;
+        Ok(Response::new(v1::StartResponse { attempt, node, id }))
     }
 
     async fn migrate(
@@ -54,15 +48,10 @@ impl Aft for Service {
         request: Request<v1::MigrateRequest>,
     ) -> Result<Response<v1::MigrateResponse>, Status> {
         let (caller, v1::MigrateRequest { attempt, node }) = opened(request)?;
-        let (attempt, named) = attempt::split(&attempt);
-        let upstream = if node.is_empty() { named.unwrap_or_default() } else { &node };
-        if attempt.is_empty() || upstream.is_empty() {
-            return Err(invalid(
-                "the request needs an attempt, and the node on which it ran before",
-            ));
-        }
-        let node = caller.client.continue_from(attempt, upstream).await.map_err(failed)?;
-        let attempt = self.0.attempt_name(attempt);
+        let (attempt, named) = split(&attempt);
+        let upstream = if node.is_empty() { named } else { &node };
+        let v1::TransactResponse { attempt, node, .. } =
+            caller.migrate(attempt, upstream, 0).await?;
         Ok(Response::new(v1::MigrateResponse { attempt, node }))
     }
 
@@ -71,22 +60,8 @@ impl Aft for Service {
         request: Request<v1::GetRequest>,
     ) -> Result<Response<v1::GetResponse>, Status> {
         let (caller, v1::GetRequest { attempt, keys }) = opened(request)?;
-        let attempt = self.0.attempt_here(&attempt).map_err(elsewhere)?;
-        for key in &keys {
-            caller.rights.check_read(key).map_err(failed)?;
-        }
-        let names: Vec<&str> = keys.iter().map(String::as_str).collect();
-        let values = caller.client.get(attempt, &names).await.map_err(failed)?;
-        let entry = |(key, value): (String, Option<aft_client::Value>)| match value {
-            Some(value) => Entry {
-                key,
-                value: Some(value.bytes),
-                timestamp_ns: value.timestamp,
-                ..Entry::default()
-            },
-            None => Entry { key, ..Entry::default() },
-        };
-        let entries = keys.into_iter().zip(values).map(entry).collect();
+        let get = Step::Get(v1::Get { keys, content_types: false });
+        let entries = caller.read(place(attempt).request([get])).await?.entries;
         Ok(Response::new(v1::GetResponse { entries }))
     }
 
@@ -95,16 +70,10 @@ impl Aft for Service {
         request: Request<v1::PutRequest>,
     ) -> Result<Response<v1::PutResponse>, Status> {
         let (caller, v1::PutRequest { attempt, changes }) = opened(request)?;
-        let attempt = self.0.attempt_here(&attempt).map_err(elsewhere)?;
-        let mut asked = Vec::with_capacity(changes.len());
-        for change in changes {
-            caller.rights.check_write(&change.key).map_err(failed)?;
-            asked.push(change_of(change)?);
-        }
-        let token = caller.client.put_for_token(attempt, asked).await.map_err(failed)?;
+        let reply = caller.call(place(attempt).request([Step::Put(v1::Put { changes })])).await?;
         let mut response = Response::new(v1::PutResponse {});
-        if let Some(token) = token.and_then(|token| token.to_string().parse().ok()) {
-            response.metadata_mut().insert(SESSION_TOKEN, token);
+        if let Some(token) = token::text(&reply.token).and_then(|token| token.parse().ok()) {
+            response.metadata_mut().insert(token::HEADER, token);
         }
         Ok(response)
     }
@@ -116,32 +85,24 @@ impl Aft for Service {
         request: Request<v1::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (caller, request) = opened(request)?;
-        let attempt = self.0.attempt_here(&request.attempt).map_err(elsewhere)?.map(str::to_owned);
-        caller.rights.check_scan(&request.prefix).map_err(failed)?;
-        let pages = scan::pages(caller.client, attempt, request, self.0.keys_max).await;
-        Ok(Response::new(Box::pin(pages.map_err(failed)?)))
+        Ok(Response::new(Box::pin(scan::pages(caller, request, self.0).await?)))
     }
 
     async fn commit(
         &self,
         request: Request<v1::CommitRequest>,
     ) -> Result<Response<v1::CommitResponse>, Status> {
-        let (caller, request) = opened(request)?;
-        let attempt = self.attempt(&request.attempt)?;
-        let isolation = aft_client::Isolation::try_from(request.isolation)
-            .map_err(|_| invalid(format!("{} is no isolation level", request.isolation)))?;
-        let committed = caller.client.commit(attempt, &request.nodes, isolation).await;
-        let token = text(committed.map_err(failed)?);
-        Ok(Response::new(v1::CommitResponse { token }))
+        let (caller, v1::CommitRequest { attempt, isolation, nodes }) = opened(request)?;
+        let token = caller.commit(attempt, nodes, isolation).await?;
+        Ok(Response::new(v1::CommitResponse { token: token::text(&token).unwrap_or_default() }))
     }
 
     async fn abort(
         &self,
         request: Request<v1::AbortRequest>,
     ) -> Result<Response<v1::OutcomeResponse>, Status> {
-        let (caller, request) = opened(request)?;
-        let attempt = self.attempt(&request.attempt)?;
-        caller.client.abort(attempt).await.map(outcome).map_err(failed)
+        let (caller, v1::AbortRequest { attempt }) = opened(request)?;
+        Ok(outcome(caller.abort(attempt).await?))
     }
 
     async fn outcome(
@@ -149,7 +110,7 @@ impl Aft for Service {
         request: Request<v1::OutcomeRequest>,
     ) -> Result<Response<v1::OutcomeResponse>, Status> {
         let (caller, v1::OutcomeRequest { id, keep_open }) = opened(request)?;
-        caller.outcome(&id, keep_open).await.map(outcome).map_err(failed)
+        Ok(outcome(caller.outcome(Once { id, ..Once::default() }, keep_open).await?))
     }
 
     async fn limits(
@@ -157,48 +118,11 @@ impl Aft for Service {
         request: Request<v1::LimitsRequest>,
     ) -> Result<Response<v1::LimitsResponse>, Status> {
         let (caller, v1::LimitsRequest {}) = opened(request)?;
-        let limits = caller.client.limits().await.map_err(failed)?;
-        Ok(Response::new(v1::LimitsResponse {
-            value_bytes_max: limits.value_bytes,
-            message_bytes_max: limits.message_bytes,
-            keys_max: limits.keys,
-            // The levels have the same numbers in both protocols.
-            isolation: i32::try_from(limits.isolation).unwrap_or_default(),
-            scans: limits.scans,
-            isolation_detail: limits.isolation_detail,
-            version: limits.version,
-            retry_window_ms: limits.retry_window_ms,
-            ..v1::LimitsResponse::default()
-        }))
+        Ok(Response::new(caller.limits().await?))
     }
 }
 
-fn invalid(why: impl ToString) -> Status {
-    failed(Error::new(ErrorCode::Invalid, why.to_string()))
-}
-
-fn change_of(change: v1::Change) -> Result<(String, Change), Status> {
-    let v1::Change { key, value, ttl_ms, expires_ms, deletes, .. } = change;
-    let change = match (deletes, ttl_ms, expires_ms) {
-        (true, 0, 0) if value.is_empty() => Change::Delete,
-        (true, ..) => {
-            return Err(invalid(format!("the key {key:?} has a value or a lifetime, and deletes")));
-        }
-        (false, 0, 0) => Change::Value(value),
-        (false, ttl_ms, 0) => Change::ValueFor(value, Duration::from_millis(ttl_ms)),
-        (false, 0, expires_ms) => Change::ValueUntil(value, expires_ms),
-        (false, ..) => return Err(invalid(format!("the key {key:?} has ttl_ms and expires_ms"))),
-    };
-    Ok((key, change))
-}
-
-fn text(token: Option<SessionToken>) -> String {
-    token.map(|token| token.to_string()).unwrap_or_default()
-}
-
-fn outcome(outcome: Outcome) -> Response<v1::OutcomeResponse> {
-    Response::new(match outcome {
-        Outcome::Committed(token) => v1::OutcomeResponse { committed: true, token: text(token) },
-        Outcome::Aborted => v1::OutcomeResponse::default(),
-    })
+fn outcome(commit: Option<Bytes>) -> Response<v1::OutcomeResponse> {
+    let token = commit.as_deref().and_then(token::text).unwrap_or_default();
+    Response::new(v1::OutcomeResponse { committed: commit.is_some(), token })
 }

@@ -1,45 +1,45 @@
 //! Errors as the status of a call.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
-use aft_client::grpc::{ERROR_DOMAIN, ERROR_ID, ERROR_SESSION_TOKEN};
-use aft_client::{Error, ErrorCode, SessionToken};
+use aft_api::v1::Failure;
+use prost::Message;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::attempt::OtherNode;
+use crate::error::Error;
+use crate::token;
 
-/// The status of a failed call.
-pub(super) fn failed(error: Error) -> Status {
-    with(error, HashMap::new())
-}
+/// The `domain` in the google.rpc.ErrorInfo of a sidecar.
+const DOMAIN: &str = "aft";
+/// The trailer with the whole reply to a failed `Transact`.
+const RESPONSE: &str = "aft-response-bin";
 
-/// The status if the transaction runs on another node. The details have the address of that node.
-pub(super) fn elsewhere(other: OtherNode) -> Status {
-    with(Error::from(&other), HashMap::from([("node".to_owned(), other.0)]))
-}
-
-/// The status of a start whose work has taken effect under this id.
-pub(super) fn already_committed(id: String, token: Option<SessionToken>) -> Status {
-    with(Error::already_committed(token), HashMap::from([(ERROR_ID.to_owned(), id)]))
-}
-
-fn with(error: Error, mut metadata: HashMap<String, String>) -> Status {
-    let code = error.code;
-    metadata.insert("advice".to_owned(), code.advice().to_owned());
-    let token =
-        error.session_token.map(|token| (ERROR_SESSION_TOKEN.to_owned(), token.to_string()));
-    metadata.extend(token);
-    let mut details = ErrorDetails::with_error_info(code.name(), ERROR_DOMAIN, metadata);
-    if let Some(delay) = code.retry_delay() {
-        details.set_retry_info(Some(delay));
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        let (code, Failure { reason, detail, node, .. }) = (error.code(), error.failure());
+        let metadata = [
+            ("advice", code.advice().to_owned()),
+            ("reason", reason.clone()),
+            ("node", node.clone()),
+            ("id", error.reply().id.clone()),
+            ("session_token", token::text(&error.reply().token).unwrap_or_default()),
+        ];
+        let metadata = metadata.into_iter().filter(|(_, text)| !text.is_empty());
+        let metadata: HashMap<_, _> = metadata.map(|(name, text)| (name.into(), text)).collect();
+        let mut details = ErrorDetails::with_error_info(code.name(), DOMAIN, metadata);
+        if let Some(delay) = code.retry_delay() {
+            details.set_retry_info(Some(delay));
+        }
+        Self::with_error_details(Code::from_i32(code.grpc_status()), detail, details)
     }
-    Status::with_error_details(Code::from_i32(code.grpc_status()), error.detail, details)
 }
 
-/// The status after the client's deadline.
-pub(super) fn late(deadline: Duration) -> Status {
-    let detail = format!("the sidecar had no reply within the client's deadline of {deadline:?}");
-    failed(Error::new(ErrorCode::DeadlineExceeded, detail))
+/// The status of a failed `Transact`.
+pub(super) fn with_reply(error: Error) -> Status {
+    let reply = MetadataValue::from_bytes(&error.to_reply().encode_to_vec());
+    let mut status = Status::from(error);
+    status.metadata_mut().insert_bin(RESPONSE, reply);
+    status
 }

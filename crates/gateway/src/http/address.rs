@@ -1,15 +1,16 @@
 //! The address under which clients reach the HTTP port of this node.
 
-use std::fmt;
 use std::net::SocketAddr;
 
-/// The scheme and the address of the HTTP port. Displayed as a URL without a path.
+use http::{HeaderMap, Uri};
+
+use crate::web_page;
+
+/// The scheme and the address of the HTTP port.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HttpAddress {
     pub(super) scheme: &'static str,
     pub(super) address: SocketAddr,
-    /// Only programs on this machine can reach the port.
-    pub(super) is_loopback: bool,
 }
 
 impl HttpAddress {
@@ -22,13 +23,19 @@ impl HttpAddress {
             address.set_ip(ip.unwrap_or(listener.ip()));
         }
         let scheme = if has_tls { "https" } else { "http" };
-        Self { scheme, address, is_loopback: listener.ip().is_loopback() }
+        Self { scheme, address }
     }
-}
 
-impl fmt::Display for HttpAddress {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}://{}", self.scheme, self.address)
+    /// The URL of the port without a path, as a request names it. Its client may know only this name, or check it against
+    /// a certificate.
+    pub(super) fn as_asked(&self, uri: &Uri, headers: &HeaderMap) -> String {
+        let is_behind_tls =
+            headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+        let scheme = if is_behind_tls { "https" } else { self.scheme };
+        match web_page::host(uri, headers) {
+            Some(host) => format!("{scheme}://{host}"),
+            None => format!("{scheme}://{}", self.address),
+        }
     }
 }
 
@@ -45,7 +52,7 @@ mod tests {
             ("[::]:80", "fd00::7", "http://[fd00::7]:80"),
         ] {
             let address = HttpAddress::new(listener.parse().unwrap(), node, false);
-            assert_eq!(address.to_string(), url);
+            assert_eq!(address.as_asked(&Uri::default(), &HeaderMap::new()), url);
         }
     }
 }

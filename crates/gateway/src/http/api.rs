@@ -5,34 +5,40 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::handler::Handler;
+use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodFilter, get, on};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use utoipa::__dev::SchemaReferences;
-use utoipa::openapi::path::{HttpMethod, Operation, Paths};
+use utoipa::openapi::path::{HttpMethod, Operation, ParameterBuilder, ParameterIn, Paths};
 use utoipa::openapi::schema::Schema;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{
-    ComponentsBuilder, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr,
+    ComponentsBuilder, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Required,
     ResponseBuilder,
 };
 use utoipa::{PartialSchema, Path, ToSchema};
 
 use super::Site;
+use super::options::{self, Obeyed};
 use super::problem::{Details, PROBLEM_TYPE};
 
 /// The name of the security scheme.
 const TOKEN: &str = "token";
 
 /// Routes with their descriptions.
-#[derive(Default)]
 pub(super) struct Api {
+    site: Arc<Site>,
     router: Router<Arc<Site>>,
     paths: Paths,
     schemas: BTreeMap<String, RefOr<Schema>>,
 }
 
 impl Api {
+    pub(super) fn new(site: Arc<Site>) -> Self {
+        Self { site, router: Router::new(), paths: Paths::new(), schemas: BTreeMap::new() }
+    }
+
     /// Adds a route. `utoipa::path` makes its description from the handler.
     pub(super) fn route<P, H, T>(mut self, _description: P, handler: H) -> Self
     where
@@ -47,8 +53,12 @@ impl Api {
         for method in P::methods() {
             // A key may contain slashes.
             let route = path.replace("{key}", "{*key}");
-            self.router = self.router.route(&route, on(filter(&method), handler.clone()));
-            self.paths.add_path_operation(&path, vec![method], with_problems(P::operation()));
+            let operation = with_problems(with_common_parameters(&path, P::operation()));
+            let check =
+                from_fn_with_state((Obeyed::by(&operation), self.site.clone()), options::check);
+            self.router =
+                self.router.route(&route, on(filter(&method), handler.clone()).route_layer(check));
+            self.paths.add_path_operation(&path, vec![method], operation);
         }
         self
     }
@@ -73,6 +83,42 @@ fn filter(method: &HttpMethod) -> MethodFilter {
         HttpMethod::Patch => MethodFilter::PATCH,
         HttpMethod::Trace => MethodFilter::TRACE,
     }
+}
+
+/// Adds the headers that every request may have, and the transaction in its path.
+fn with_common_parameters(path: &str, mut operation: Operation) -> Operation {
+    let mut common = vec![
+        (
+            "Aft-Session-Token",
+            ParameterIn::Header,
+            "The request sees the commits of these tokens, on any node",
+        ),
+        (
+            "Aft-Branch",
+            ParameterIn::Header,
+            "A random number that tells parallel functions of a transaction apart",
+        ),
+    ];
+    if path.contains("{transaction}") {
+        common.push((
+            "transaction",
+            ParameterIn::Path,
+            "The transaction, from the response to its start",
+        ));
+        common.push((
+            "Aft-Scope",
+            ParameterIn::Header,
+            "If present, that of the transaction's start",
+        ));
+    }
+    let parameters = operation.parameters.get_or_insert_default();
+    for (name, place, description) in common {
+        let required = if place == ParameterIn::Path { Required::True } else { Required::False };
+        let parameter = ParameterBuilder::new().name(name).parameter_in(place).required(required);
+        parameters
+            .push(parameter.description(Some(description)).schema(Some(String::schema())).build());
+    }
+    operation
 }
 
 /// Every request can fail in the same ways: each error is a problem.

@@ -1,28 +1,26 @@
 //! Reads, writes and lists many keys at once, as JSON with values in base64.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
-use aft_client::{Change, Error, ErrorCode, Scan};
-use axum::extract::{FromRequestParts, State};
-use axum::response::IntoResponse;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
+use aft_api::v1::step::Step;
+use aft_api::v1::{Change, Entry, Get, Put, Scan, StepResult};
+use axum::extract::FromRequestParts;
+use axum::response::Response;
 use http::StatusCode;
 use http::request::Parts;
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::api::Api;
 use super::body::Json;
-use super::conditions::Conditions;
-use super::headers::{Id, lifetime};
-use super::key::{check_reserved, is_reserved, next_start};
+use super::headers::lifetime_ms;
+use super::json::{self, Base64, counted, is_default};
+use super::once::{Named, written};
 use super::running::Running;
-use super::{Problem, Site, commit, values};
-use crate::Caller;
+use super::{Problem, Site};
+use crate::caller::Caller;
+use crate::error::Error;
+use crate::single_steps::{Place, found};
 
 /// The number of keys in a page, if the request does not say.
 const PAGE_KEYS: u32 = 100;
@@ -36,31 +34,11 @@ pub(super) fn add_to(api: Api) -> Api {
         .route(__path_list_in_transaction, list_in_transaction)
 }
 
-/// The bytes of a value. In JSON, they are in base64 with the standard alphabet and padding.
-#[derive(Debug, Clone, ToSchema)]
-#[schema(value_type = String, content_encoding = "base64", example = "aGVsbG8=")]
-struct Base64(Bytes);
-
-impl Serialize for Base64 {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&base64::display::Base64Display::new(&self.0, &BASE64_STANDARD))
-    }
-}
-
-impl<'de> Deserialize<'de> for Base64 {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = Cow::<str>::deserialize(deserializer)?;
-        let bytes = BASE64_STANDARD.decode(text.as_bytes());
-        bytes
-            .map(|bytes| Self(bytes.into()))
-            .map_err(|why| D::Error::custom(format!("a value is not base64: {why}")))
-    }
-}
-
 /// The keys to read.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Keys {
+    #[serde(deserialize_with = "counted")]
     #[schema(min_items = 1)]
     keys: Vec<String>,
     /// For client libraries: allows their own keys, which begin with `_aft.`
@@ -80,12 +58,16 @@ struct KeyValue {
     key: String,
     /// `null` if the key has no value.
     value: Option<Base64>,
+    /// Only if the value ends: when, in milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "is_default")]
+    expires_ms: u64,
 }
 
 /// Changes that take effect together.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Changes {
+    #[serde(deserialize_with = "counted")]
     #[schema(min_items = 1)]
     changes: Vec<KeyChange>,
     /// For client libraries: allows their own keys, which begin with `_aft.`
@@ -111,6 +93,9 @@ struct KeyChange {
     #[serde(default)]
     #[schema(nullable = false)]
     expires_ms: Option<u64>,
+    /// If the key has a value, the new one ends when that one would have ended.
+    #[serde(default)]
+    keep_ttl: bool,
 }
 
 /// Deserializes `null` as `None`. A member with this function cannot be left out, so a wrong name deletes nothing.
@@ -149,7 +134,8 @@ impl FromRequestParts<Arc<Site>> for Listing {
 
     async fn from_request_parts(parts: &mut Parts, _: &Arc<Site>) -> Result<Self, Problem> {
         let query = serde_urlencoded::from_str(parts.uri.query().unwrap_or_default());
-        query.map_err(|why| Problem::invalid(format!("the query of the URL: {why}")))
+        Ok(query
+            .map_err(|why| Error::invalid("bad_query", format!("the query of the URL: {why}")))?)
     }
 }
 
@@ -178,132 +164,134 @@ struct ListedKey {
 /// The values belong to one state of the store.
 #[utoipa::path(post, path = "/v1/read", tag = "Keys", request_body = Keys,
     responses((status = 200, description = "The values", body = Values)))]
-async fn read(caller: Caller, Json(keys): Json<Keys>) -> Result<axum::Json<Values>, Problem> {
-    read_keys(&caller, None, keys).await
+async fn read(caller: Caller, Json(keys): Json<Keys>) -> Result<Response, Problem> {
+    read_keys(&caller, String::new(), keys).await
 }
 
 /// Read several keys in a transaction
 #[utoipa::path(post, path = "/v1/transactions/{transaction}/read", tag = "Transactions", request_body = Keys,
-    params(("transaction" = String, Path, description = "The transaction, from the response to its start")),
     responses((status = 200, description = "The values", body = Values)))]
 async fn read_in_transaction(
     caller: Caller,
     running: Running,
     Json(keys): Json<Keys>,
-) -> Result<axum::Json<Values>, Problem> {
-    read_keys(&caller, Some(&running.attempt), keys).await
+) -> Result<Response, Problem> {
+    read_keys(&caller, running.attempt, keys).await
 }
 
 async fn read_keys(
     caller: &Caller,
-    attempt: Option<&str>,
+    attempt: String,
     Keys { keys, reserved }: Keys,
-) -> Result<axum::Json<Values>, Problem> {
-    for key in &keys {
-        if reserved { caller.rights.check_read(key) } else { caller.may_read(key) }?;
-    }
+) -> Result<Response, Problem> {
     check_count(keys.len())?;
-    let names: Vec<_> = keys.iter().map(String::as_str).collect();
-    let found = caller.client.get(attempt, &names).await?;
-    let bytes = found.into_iter().map(|value| value.map(|value| Base64(value.bytes)));
-    let values = keys.into_iter().zip(bytes).map(|(key, value)| KeyValue { key, value }).collect();
-    Ok(axum::Json(Values { values }))
+    let get = Step::Get(Get { keys, content_types: false });
+    let (result, bytes) = take(caller, Place { attempt, reserved }, get).await?;
+    let value = |Entry { key, value, expires_ms, .. }| KeyValue {
+        key,
+        value: value.map(Base64),
+        expires_ms,
+    };
+    Ok(json::response(&Values { values: result.entries.into_iter().map(value).collect() }, bytes))
+}
+
+/// Takes a step that reads. Returns its result, and the size of that in JSON.
+async fn take(caller: &Caller, place: Place, step: Step) -> Result<(StepResult, usize), Error> {
+    let mut bytes = 0;
+    let reply = caller.call_for(place.request([step]), |reply| {
+        bytes = json::bytes_of(reply, false);
+        bytes
+    });
+    Ok((found(reply.await?)?, bytes))
 }
 
 /// Write several keys
 ///
 /// The changes are one transaction. They are durable when the response arrives.
 #[utoipa::path(post, path = "/v1/write", tag = "Keys", request_body = Changes,
-    params(("Idempotency-Key" = Option<String>, Header, description = "Requests with the same text take effect once")),
+    params(
+        ("Idempotency-Key" = Option<String>, Header, description = "Requests with the same text take effect once"),
+        ("Aft-Scope" = Option<String>, Header, description = "An Idempotency-Key takes effect once in each scope"),
+    ),
     responses((status = 204, description = "All changes are durable", headers(
-        ("Aft-Session-Token" = String, description = "Names the commit")))))]
+        ("Aft-Session-Token" = String, description = "Names the commit"),
+        ("Idempotent-Replayed" = String, description = "`true` if the Idempotency-Key had taken effect before")))))]
 async fn write(
-    State(site): State<Arc<Site>>,
     caller: Caller,
-    Id(id): Id,
-    Json(changes): Json<Changes>,
-) -> Result<impl IntoResponse, Problem> {
-    let changes = allowed(&caller, changes)?;
-    let committed =
-        commit::commit(&site, &caller.client, id, &Conditions::default(), changes).await?;
-    Ok(values::written(committed, false))
+    named: Named,
+    Json(Changes { changes, reserved }): Json<Changes>,
+) -> Result<Response, Problem> {
+    let put = Step::Put(Put { changes: decoded(changes)? });
+    Ok(written(&named.write(&caller, ("POST /v1/write".to_owned(), reserved), [put]).await?, false))
 }
 
 /// Write several keys in a transaction
 #[utoipa::path(post, path = "/v1/transactions/{transaction}/write", tag = "Transactions", request_body = Changes,
-    params(("transaction" = String, Path, description = "The transaction, from the response to its start")),
     responses((status = 204, description = "The transaction has the changes")))]
 async fn write_in_transaction(
     caller: Caller,
     running: Running,
-    Json(changes): Json<Changes>,
+    named: Named,
+    Json(Changes { changes, reserved }): Json<Changes>,
 ) -> Result<StatusCode, Problem> {
-    let changes = allowed(&caller, changes)?;
-    caller.client.put(Some(&running.attempt), changes).await?;
-    Ok(StatusCode::NO_CONTENT)
+    running.write(&caller, named, decoded(changes)?, reserved).await
 }
 
-fn allowed(caller: &Caller, asked: Changes) -> Result<Vec<(String, Change)>, Error> {
-    let Changes { changes, reserved } = asked;
+fn decoded(changes: Vec<KeyChange>) -> Result<Vec<Change>, Error> {
     check_count(changes.len())?;
-    let change = |KeyChange { key, value, ttl, expires_ms }| {
-        if reserved { caller.rights.check_write(&key) } else { caller.may_write(&key) }?;
-        let invalid = |why| Error::new(ErrorCode::Invalid, format!("the change of {key:?} {why}"));
-        let change = match (value, ttl.map(lifetime).transpose()?, expires_ms) {
-            (Some(Base64(value)), None, None) => Change::Value(value),
-            (Some(Base64(value)), Some(ttl), None) => Change::ValueFor(value, ttl),
-            (Some(Base64(value)), None, Some(at_ms)) => Change::ValueUntil(value, at_ms),
-            (Some(_), ..) => return Err(invalid("has ttl and expires_ms: send one of them")),
-            (None, None, None) => Change::Delete,
-            (None, ..) => return Err(invalid("deletes the key, so it has no ttl or expires_ms")),
-        };
-        Ok((key, change))
+    let change = |KeyChange { key, value, ttl, expires_ms, keep_ttl }| {
+        Ok(Change {
+            key,
+            deletes: value.is_none(),
+            value: value.map(|Base64(value)| value).unwrap_or_default(),
+            ttl_ms: ttl.map_or(Ok(0), lifetime_ms)?,
+            expires_ms: expires_ms.unwrap_or_default(),
+            keep_ttl,
+            ..Change::default()
+        })
     };
     changes.into_iter().map(change).collect()
 }
 
 fn check_count(keys: usize) -> Result<(), Error> {
-    if keys > 0 { Ok(()) } else { Err(Error::new(ErrorCode::Invalid, "the request names no keys")) }
+    if keys > 0 { Ok(()) } else { Err(Error::invalid("no_keys", "the request asks for no keys")) }
 }
 
 /// List keys
 #[utoipa::path(get, path = "/v1/keys", tag = "Keys", params(Listing),
     responses((status = 200, description = "A page of keys", body = Page)))]
-async fn list(caller: Caller, listing: Listing) -> Result<axum::Json<Page>, Problem> {
-    list_keys(&caller, None, listing).await
+async fn list(caller: Caller, listing: Listing) -> Result<Response, Problem> {
+    list_keys(&caller, String::new(), listing).await
 }
 
 /// List keys in a transaction
 ///
 /// All pages belong to one state of the store.
-#[utoipa::path(get, path = "/v1/transactions/{transaction}/keys", tag = "Transactions",
-    params(("transaction" = String, Path, description = "The transaction, from the response to its start"), Listing),
+#[utoipa::path(get, path = "/v1/transactions/{transaction}/keys", tag = "Transactions", params(Listing),
     responses((status = 200, description = "A page of keys", body = Page)))]
 async fn list_in_transaction(
     caller: Caller,
     running: Running,
     listing: Listing,
-) -> Result<axum::Json<Page>, Problem> {
-    list_keys(&caller, Some(&running.attempt), listing).await
+) -> Result<Response, Problem> {
+    list_keys(&caller, running.attempt, listing).await
 }
 
 async fn list_keys(
     caller: &Caller,
-    attempt: Option<&str>,
+    attempt: String,
     listing: Listing,
-) -> Result<axum::Json<Page>, Problem> {
-    let Listing { prefix, start_after, limit: keys_max, values: with_values, reserved } = listing;
-    if !reserved {
-        check_reserved(&prefix)?;
-    }
-    caller.rights.check_scan(&prefix)?;
-    let scan = Scan { prefix, start_after, keys_max, with_values };
-    let page = caller.client.scan(attempt, &scan).await?;
-    let found = page.keys.into_iter().filter(|(key, _)| reserved || !is_reserved(key));
-    let keys =
-        found.map(|(key, value)| ListedKey { key, value: with_values.then_some(Base64(value)) });
-    let next = if reserved { page.next } else { page.next.map(next_start) };
-    Ok(axum::Json(Page { keys: keys.collect(), next }))
+) -> Result<Response, Problem> {
+    let Listing { prefix, start_after, limit, values, reserved } = listing;
+    check_count(limit as usize)?;
+    let start_after = start_after.unwrap_or_default();
+    let scan = Step::Scan(Scan { prefix, start_after, limit, values, bytes_max: 0 });
+    let (StepResult { entries, next, .. }, bytes) =
+        take(caller, Place { attempt, reserved }, scan).await?;
+    let key =
+        |Entry { key, value, .. }| ListedKey { key, value: value.filter(|_| values).map(Base64) };
+    let next = Some(next).filter(|next| !next.is_empty());
+    Ok(json::response(&Page { keys: entries.into_iter().map(key).collect(), next }, bytes))
 }
 
 #[cfg(test)]

@@ -2,21 +2,16 @@
 
 use std::sync::Arc;
 
-use aft_client::{Error, ErrorCode};
-use axum::body::{Body, HttpBody};
 use axum::extract::{FromRequest, Request};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, StatusCode};
-use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
-use super::{Problem, Site};
-use crate::Caller;
-
-/// A body of unknown length begins with at most this much space, in bytes.
-const FIRST_BYTES_MAX: usize = 64 << 10;
+use super::{Problem, Site, json};
+use crate::error::Error;
+use crate::transfer::read_whole;
 
 /// A value, as raw bytes.
 #[derive(ToSchema)]
@@ -27,9 +22,8 @@ impl FromRequest<Arc<Site>> for RawValue {
     type Rejection = Problem;
 
     async fn from_request(request: Request, site: &Arc<Site>) -> Result<Self, Problem> {
-        let caller = Caller::of(request.extensions())?;
-        let bytes_max = site.limits(&caller.client).await?.value_bytes;
-        Ok(Self(read(request.into_body(), bytes_max, "value-bytes-max").await?))
+        let limit = (site.options.value_bytes_max, "value-bytes-max");
+        Ok(Self(read_whole(request.into_body(), limit, |_| 0).await?))
     }
 }
 
@@ -40,60 +34,28 @@ impl<T: DeserializeOwned> FromRequest<Arc<Site>> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, site: &Arc<Site>) -> Result<Self, Problem> {
-        let caller = Caller::of(request.extensions())?;
-        let bytes_max = site.limits(&caller.client).await?.message_bytes;
-        let (parts, body) = request.into_parts();
-        let body = read(body, bytes_max, "message-bytes-max").await?;
-        if body.is_empty() {
-            return parse(b"{}");
-        }
+        let is_json = has_type(request.headers(), "application/json");
+        let body = message(request, site).await?;
         // A web page of another site cannot send this type without the consent of this server.
-        if !is_json(&parts.headers) {
+        if !is_json && !body.is_empty() {
             let why = "the body must be JSON, with the header Content-Type: application/json";
-            let error = Error::new(ErrorCode::Invalid, why);
-            return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, error));
+            return Err(Problem::unsupported_type(why));
         }
-        parse(&body)
+        let text: &[u8] = if body.is_empty() { b"{}" } else { &body };
+        if !text.trim_ascii_start().starts_with(b"{") {
+            return Err(Error::invalid("bad_body", "the body must be a JSON object").into());
+        }
+        Ok(Self(json::parse(text, site.options.keys_max)?))
     }
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<Json<T>, Problem> {
-    serde_json::from_slice(body)
-        .map(Json)
-        .map_err(|why| Problem::invalid(format!("the body: {why}")))
+/// A body that is more than one value.
+pub(super) async fn message(request: Request, site: &Site) -> Result<Bytes, Error> {
+    let limit = (site.options.message_bytes_max, "message-bytes-max");
+    read_whole(request.into_body(), limit, |_| 0).await
 }
 
-fn is_json(headers: &HeaderMap) -> bool {
+pub(super) fn has_type(headers: &HeaderMap, media_type: &str) -> bool {
     let sent = headers.get(CONTENT_TYPE).and_then(|sent| sent.to_str().ok()).unwrap_or_default();
-    let essence = sent.split(';').next().unwrap_or_default().trim();
-    essence.eq_ignore_ascii_case("application/json")
-}
-
-async fn read(mut body: Body, bytes_max: u64, option: &str) -> Result<Bytes, Problem> {
-    let too_large = || {
-        let why = format!("the body has more than {bytes_max} bytes ({option})");
-        Problem::from(Error::new(ErrorCode::TooLarge, why))
-    };
-    let announced = body.size_hint().lower();
-    if announced > bytes_max {
-        return Err(too_large());
-    }
-    let mut whole = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|why| Problem::invalid(format!("the body ends early: {why}")))?;
-        // Trailers say nothing here.
-        let Ok(data) = frame.into_data() else { continue };
-        if (whole.len() + data.len()) as u64 > bytes_max {
-            return Err(too_large());
-        }
-        if whole.is_empty() && body.is_end_stream() {
-            return Ok(data);
-        }
-        if whole.is_empty() {
-            let announced = usize::try_from(announced).unwrap_or(usize::MAX);
-            whole.reserve(announced.min(FIRST_BYTES_MAX).max(data.len()));
-        }
-        whole.extend_from_slice(&data);
-    }
-    Ok(whole.freeze())
+    sent.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(media_type)
 }

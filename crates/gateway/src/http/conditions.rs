@@ -1,20 +1,25 @@
-//! The conditions of a request: `If-Match` and `If-None-Match` (RFC 9110, section 13).
+//! The conditions of a request: `If-Match`, `If-None-Match` and `If-Modified-Since` (RFC 9110, section 13).
 //!
 //! The `ETag` of a value is its version: the timestamp of the commit that wrote the value.
 
-use aft_client::{Error, ErrorCode};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use aft_api::ErrorCode;
+use aft_api::v1::{Check, Entry, Versions};
 use axum::extract::FromRequestParts;
-use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+use http::header::{ETAG, HeaderName, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
 use super::Problem;
+use crate::error::Error;
 
 /// The headers of a request that make it depend on the version of its key.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct Conditions {
     matches: Option<Tags>,
     matches_none: Option<Tags>,
+    modified_since: Option<SystemTime>,
 }
 
 /// The versions that a header names.
@@ -53,36 +58,44 @@ impl<S: Send + Sync> FromRequestParts<S> for Conditions {
 impl Conditions {
     pub(super) fn of(headers: &HeaderMap) -> Result<Self, Error> {
         let tags = |name| Tags::of(headers, name);
-        Ok(Self { matches: tags(IF_MATCH)?, matches_none: tags(IF_NONE_MATCH)? })
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
+        // RFC 9110 says to ignore a text that is no date.
+        let date = headers.get(IF_MODIFIED_SINCE).and_then(|date| date.to_str().ok());
+        let modified_since = date.and_then(|date| httpdate::parse_http_date(date).ok());
+        Ok(Self { matches: tags(IF_MATCH)?, matches_none: tags(IF_NONE_MATCH)?, modified_since })
     }
 
     /// Checks a read of a key that has this version.
     pub(super) fn check_read(&self, version: u64) -> Result<Fresh, Error> {
         if self.matches.as_ref().is_some_and(|tags| !tags.contain(version, false)) {
-            return Err(Error::new(ErrorCode::PreconditionFailed, ""));
+            return Err(Error::new(ErrorCode::PreconditionFailed, "other_version", ""));
         }
-        let is_known = self.matches_none.as_ref().is_some_and(|tags| tags.contain(version, true));
+        let written = UNIX_EPOCH + Duration::from_nanos(version);
+        let is_known = match &self.matches_none {
+            Some(tags) => tags.contain(version, true),
+            None => self.modified_since.is_some_and(|since| written < since),
+        };
         Ok(if is_known { Fresh::NotModified } else { Fresh::Wanted })
     }
 
-    /// Checks a write of a key that has this version, or no value.
-    pub(super) fn check_write(&self, version: Option<u64>) -> Result<(), Error> {
-        let is_in = |tags: &Tags, weak| version.is_some_and(|version| tags.contain(version, weak));
-        let refused = match (&self.matches, &self.matches_none) {
-            (Some(tags), _) if !is_in(tags, false) => match version {
-                Some(_) => "the key has another version than If-Match names",
-                None => "If-Match wants a version, and the key has no value",
-            },
-            (_, Some(tags)) if is_in(tags, true) => {
-                "the key has a value that If-None-Match excludes"
-            }
-            _ => return Ok(()),
-        };
-        Err(Error::new(ErrorCode::PreconditionFailed, refused))
+    /// The check for the versions that the client names, and that are newer than an entry. `None` if there are none.
+    pub(super) fn newer_than(&self, key: &str, entry: &Entry) -> Option<Check> {
+        let known = if entry.value.is_some() { entry.timestamp_ns } else { 0 };
+        let named = self.matches.iter().chain(&self.matches_none);
+        let mut versions: Vec<_> = named.flat_map(|tags| tags.versions(true).versions).collect();
+        versions.retain(|version| *version > known);
+        let one_of = (!versions.is_empty()).then_some(Versions { versions, any: false })?;
+        Some(Check { key: key.to_owned(), one_of: Some(one_of), none_of: None })
+    }
+
+    /// The step by which the door checks a write.
+    pub(super) fn of_write(&self, key: &str) -> Option<Check> {
+        let one_of = self.matches.as_ref().map(|tags| tags.versions(false));
+        let none_of = self.matches_none.as_ref().map(|tags| tags.versions(true));
+        (one_of.is_some() || none_of.is_some()).then(|| Check {
+            key: key.to_owned(),
+            one_of,
+            none_of,
+        })
     }
 }
 
@@ -101,6 +114,13 @@ impl Tags {
         Ok(headers.contains_key(&name).then_some(Self::These(tags)))
     }
 
+    /// The versions that the tags name. Weak tags count only with `weak`.
+    fn versions(&self, weak: bool) -> Versions {
+        let Self::These(tags) = self else { return Versions { any: true, ..Versions::default() } };
+        let counting = tags.iter().filter(|tag| weak || !tag.is_weak);
+        Versions { versions: counting.filter_map(|tag| tag.version).collect(), any: false }
+    }
+
     fn contain(&self, version: u64, weak: bool) -> bool {
         match self {
             Self::Any => true,
@@ -114,7 +134,7 @@ impl Tags {
 fn invalid(name: &HeaderName) -> Error {
     let why =
         format!("the header {name} is neither * nor an ETag in double quotes, such as \"1a2b\"");
-    Error::new(ErrorCode::Invalid, why)
+    Error::invalid("bad_header", why)
 }
 
 /// Parses `"one", W/"two"`.
@@ -135,9 +155,9 @@ fn parse_list(text: &str) -> Option<Vec<Tag>> {
     }
 }
 
-/// The `ETag` of a version.
-pub(super) fn etag(version: u64) -> Option<HeaderValue> {
-    HeaderValue::from_str(&format!("\"{version:x}\"")).ok()
+/// The header `ETag` of a version.
+pub(super) fn etag(version: u64) -> Option<(HeaderName, HeaderValue)> {
+    Some((ETAG, HeaderValue::from_str(&format!("\"{version:x}\"")).ok()?))
 }
 
 #[cfg(test)]
@@ -151,44 +171,35 @@ mod tests {
 
     #[test]
     fn a_write_needs_the_version_that_it_names() {
-        let matches = |text| conditions(&[(IF_MATCH, text)]).unwrap();
-        for (text, version, may) in [
-            ("\"1a\"", Some(0x1a), true),
-            ("\"1b\", \"1a\"", Some(0x1a), true),
-            ("\"x, y\",\"1a\"", Some(0x1a), true),
-            ("\"1b\"", Some(0x1a), false),
-            ("W/\"1a\"", Some(0x1a), false),
-            ("\"1a\"", None, false),
-            ("*", Some(1), true),
-            ("*", None, false),
+        let check = |name, text| conditions(&[(name, text)]).unwrap().of_write("key").unwrap();
+        for (text, strong, all) in [
+            ("\"1a\"", &[0x1a][..], &[0x1a][..]),
+            ("\"1b\", \"1a\"", &[0x1b, 0x1a], &[0x1b, 0x1a]),
+            ("\"x, y\",\"1a\"", &[0x1a], &[0x1a]),
+            ("W/\"1a\"", &[], &[0x1a]),
+            ("*", &[], &[]),
         ] {
-            assert_eq!(matches(text).check_write(version).is_ok(), may, "{text} {version:?}");
-        }
-        let none = |text| conditions(&[(IF_NONE_MATCH, text)]).unwrap();
-        for (text, version, may) in [
-            ("*", None, true),
-            ("*", Some(1), false),
-            ("\"1a\"", Some(0x1a), false),
-            ("\"1a\"", Some(1), true),
-        ] {
-            assert_eq!(none(text).check_write(version).is_ok(), may, "{text} {version:?}");
+            let named =
+                |versions: &[u64]| Some(Versions { versions: versions.to_vec(), any: text == "*" });
+            assert_eq!(check(IF_MATCH, text).one_of, named(strong), "{text}");
+            assert_eq!(check(IF_NONE_MATCH, text).none_of, named(all), "{text}");
         }
     }
 
     #[test]
     fn a_read_tells_what_the_client_has_already() {
         let none = conditions(&[(IF_NONE_MATCH, "W/\"1a\"")]).unwrap();
-        assert_eq!(none.check_read(0x1a), Ok(Fresh::NotModified));
-        assert_eq!(none.check_read(0x1b), Ok(Fresh::Wanted));
+        assert_eq!(none.check_read(0x1a).unwrap(), Fresh::NotModified);
+        assert_eq!(none.check_read(0x1b).unwrap(), Fresh::Wanted);
         assert!(conditions(&[(IF_MATCH, "\"1a\"")]).unwrap().check_read(2).is_err());
-        assert!(conditions(&[]).unwrap().is_empty());
+        assert!(conditions(&[]).unwrap().of_write("key").is_none());
     }
 
     #[test]
     fn a_tag_without_quotes_is_refused() {
         for text in ["1a", "\"1a", "\"1a\" \"1b\"", "\"1a\",", "", "w/\"1a\""] {
             let error = conditions(&[(IF_MATCH, text)]).unwrap_err();
-            assert_eq!(error.code, ErrorCode::Invalid, "{text}");
+            assert_eq!(error.code(), ErrorCode::Invalid, "{text}");
         }
     }
 }

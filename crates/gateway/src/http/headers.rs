@@ -1,102 +1,99 @@
-//! The headers of requests that change keys.
+//! The headers that describe a value: its content type and its lifetime.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use aft_client::{Error, ErrorCode};
+use aft_api::ErrorCode;
+use aft_api::v1::{Change, Entry};
 use axum::extract::FromRequestParts;
+use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
-use super::conditions::Conditions;
-use super::{Problem, content_type};
+use super::Problem;
+use crate::error::Error;
 
-/// Names a write or a transaction, so that a repeated request takes effect once.
-pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// How many seconds the key keeps its value.
-pub(super) const TTL: &str = "aft-ttl";
-/// The session token of a commit, in a response.
-pub(super) const SESSION_TOKEN: &str = "aft-session-token";
+const TTL: &str = "aft-ttl";
+/// When the key loses its value, in milliseconds since the Unix epoch.
+const EXPIRES: &str = "aft-expires-ms";
+/// Whether the new value ends when the old one would have ended.
+const KEEP_TTL: &str = "aft-keep-ttl";
+/// The longest content type, in bytes.
+const TYPE_BYTES_MAX: usize = 1024;
+/// `curl` and `urllib` send this type with every body, unless their user names another one. So it says nothing.
+const FORM: &str = "application/x-www-form-urlencoded";
+const UNKNOWN: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// The shortest lifetime. The sidecar counts milliseconds.
-const TTL_MIN: Duration = Duration::from_millis(1);
+/// What the headers of a request say about a new value. The change lacks the key and the value.
+pub(super) struct Described(pub(super) Change);
 
-/// The headers of a request that writes one key.
-pub(super) struct WriteHeaders {
-    /// The transaction id of the write.
-    pub(super) id: Option<String>,
-    pub(super) conditions: Conditions,
-    /// How long the key keeps its value. `None` if the value stays.
-    pub(super) ttl: Option<Duration>,
-    pub(super) content_type: Option<HeaderValue>,
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for WriteHeaders {
+impl<S: Send + Sync> FromRequestParts<S> for Described {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let headers = &parts.headers;
-        Ok(Self {
-            id: idempotency_key(headers)?,
-            conditions: Conditions::of(headers)?,
-            ttl: headers.get(TTL).map(ttl_of).transpose()?,
-            content_type: content_type::sent(headers)?,
-        })
+        let seconds = parsed(headers, TTL, "a number of seconds")?;
+        let expires_ms = parsed(headers, EXPIRES, "a number of milliseconds since the Unix epoch")?;
+        Ok(Self(Change {
+            ttl_ms: seconds.map_or(Ok(0), lifetime_ms)?,
+            expires_ms: expires_ms.map_or(0, end_ms),
+            keep_ttl: parsed(headers, KEEP_TTL, "true or false")?.unwrap_or_default(),
+            content_type: content_type(headers)?,
+            ..Change::default()
+        }))
     }
 }
 
-/// The header `Idempotency-Key` of a request.
-pub(super) struct Id(pub(super) Option<String>);
-
-impl<S: Send + Sync> FromRequestParts<S> for Id {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        Ok(Self(idempotency_key(&parts.headers)?))
-    }
-}
-
-/// A lifetime in seconds.
-pub(super) fn lifetime(seconds: f64) -> Result<Duration, Error> {
-    let lifetime = Duration::try_from_secs_f64(seconds).ok().filter(|ttl| *ttl >= TTL_MIN);
-    lifetime.ok_or_else(|| {
-        let why = "a lifetime is a number of seconds, at least 0.001: leave it out for a value that stays";
-        Error::new(ErrorCode::Invalid, why)
-    })
-}
-
-fn ttl_of(header: &HeaderValue) -> Result<Duration, Error> {
-    let seconds = header.to_str().ok().and_then(|text| text.trim().parse().ok());
-    lifetime(seconds.unwrap_or(f64::NAN))
-}
-
-/// The IETF draft wants the key in double quotes. Many clients send it without.
-fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Error> {
-    let invalid = |why: &str| Error::new(ErrorCode::Invalid, format!("Idempotency-Key: {why}"));
-    let mut sent = headers.get_all(IDEMPOTENCY_KEY).iter();
-    let Some(header) = sent.next() else { return Ok(None) };
-    if sent.next().is_some() {
-        return Err(invalid("the request has this header twice"));
-    }
-    let text = std::str::from_utf8(header.as_bytes()).map_err(|_| invalid("it is not UTF-8"))?;
-    let text = text.trim();
-    let id = match text.strip_prefix('"') {
-        None => text.to_owned(),
-        Some(rest) => unquoted(rest).ok_or_else(|| invalid("the quotes are not closed"))?,
-    };
-    if id.is_empty() { Err(invalid("it is empty")) } else { Ok(Some(id)) }
-}
-
-/// The text up to the closing quote, which must be at the end.
-fn unquoted(text: &str) -> Option<String> {
-    let mut found = String::with_capacity(text.len());
-    let mut characters = text.chars();
-    loop {
-        match characters.next()? {
-            '"' => return characters.next().is_none().then_some(found),
-            '\\' => found.push(characters.next()?),
-            character => found.push(character),
+/// Describes a value in a response.
+#[allow(clippy::disallowed_methods)] // The time that is left only informs the client.
+pub(super) fn describe(entry: &Entry, headers: &mut HeaderMap) {
+    let stored = HeaderValue::from_str(&entry.content_type).ok();
+    headers.insert(CONTENT_TYPE, stored.filter(|stored| !stored.is_empty()).unwrap_or(UNKNOWN));
+    if entry.expires_ms != 0 {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let left = Duration::from_millis(entry.expires_ms).saturating_sub(now);
+        headers.insert(EXPIRES, entry.expires_ms.into());
+        if let Ok(left) = format!("{:.3}", left.as_secs_f64().max(0.001)).parse() {
+            headers.insert(TTL, left);
         }
     }
+}
+
+/// A lifetime in seconds, as the sidecar counts it.
+pub(super) fn lifetime_ms(seconds: f64) -> Result<u64, Error> {
+    let lifetime_ms = Duration::try_from_secs_f64(seconds).map_or(0, |ttl| ttl.as_millis());
+    if lifetime_ms == 0 {
+        let why = "a lifetime is a number of seconds, at least 0.001: leave it out for a value that stays";
+        return Err(Error::invalid("bad_lifetime", why));
+    }
+    Ok(u64::try_from(lifetime_ms).unwrap_or(u64::MAX))
+}
+
+/// The end of a lifetime. To the door, 0 would mean that the value stays.
+fn end_ms(named_ms: u64) -> u64 {
+    named_ms.max(1)
+}
+
+fn parsed<T: std::str::FromStr>(
+    headers: &HeaderMap,
+    name: &str,
+    expected: &str,
+) -> Result<Option<T>, Error> {
+    let Some(header) = headers.get(name) else { return Ok(None) };
+    let value = header.to_str().ok().and_then(|text| text.trim().parse().ok());
+    let wrong = || Error::invalid("bad_header", format!("the header {name} must be {expected}"));
+    value.map(Some).ok_or_else(wrong)
+}
+
+fn content_type(headers: &HeaderMap) -> Result<String, Error> {
+    let sent = headers.get(CONTENT_TYPE).filter(|sent| *sent != FORM);
+    let sent = sent.map(HeaderValue::as_bytes).unwrap_or_default();
+    if sent.len() > TYPE_BYTES_MAX {
+        let why = format!("the header Content-Type has more than {TYPE_BYTES_MAX} bytes");
+        return Err(Error::new(ErrorCode::TooLarge, "too_large", why));
+    }
+    let wrong = |_| Error::invalid("bad_header", "the header Content-Type is not UTF-8");
+    String::from_utf8(sent.to_vec()).map_err(wrong)
 }
 
 #[cfg(test)]
@@ -104,29 +101,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_idempotency_key_may_have_quotes() {
-        let id = |text: &str| {
-            let header = (IDEMPOTENCY_KEY.parse().unwrap(), text.parse().unwrap());
-            idempotency_key(&HeaderMap::from_iter([header])).ok().flatten()
-        };
-        for (sent, expected) in [
-            ("\"order 7\"", "order 7"),
-            (r#""a\"b\\c""#, r#"a"b\c"#),
-            (" evt.1 ", "evt.1"),
-            ("a\"b", "a\"b"),
-        ] {
-            assert_eq!(id(sent).as_deref(), Some(expected));
-        }
-        for wrong in ["", "\"", "\"\"", "\"a", "\"a\"b", "\"a\\"] {
-            assert_eq!(id(wrong), None, "{wrong}");
-        }
-    }
-
-    #[test]
     fn a_lifetime_is_at_least_a_millisecond() {
-        assert_eq!(lifetime(1.5).unwrap(), Duration::from_millis(1500));
+        assert_eq!(lifetime_ms(1.5).unwrap(), 1500);
         for wrong in [0.0, -1.0, 0.000_9, f64::NAN, f64::INFINITY, 1e300] {
-            assert_eq!(lifetime(wrong).unwrap_err().code, ErrorCode::Invalid, "{wrong}");
+            assert_eq!(lifetime_ms(wrong).unwrap_err().code(), ErrorCode::Invalid, "{wrong}");
         }
     }
 }

@@ -1,15 +1,13 @@
 //! Says what the sidecar and its store can do.
 
-use std::sync::Arc;
-
-use axum::extract::State;
+use aft_api::v1::LimitsResponse;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::Problem;
 use super::api::Api;
 use super::transactions::Level;
-use super::{Problem, Site};
-use crate::Caller;
+use crate::caller::Caller;
 
 pub(super) fn add_to(api: Api) -> Api {
     api.route(__path_limits, limits)
@@ -17,7 +15,7 @@ pub(super) fn add_to(api: Api) -> Api {
 
 /// What the sidecar and its store can do.
 #[derive(Serialize, ToSchema)]
-struct Limits {
+pub(super) struct Limits {
     /// The largest value, in bytes.
     value_bytes_max: u64,
     /// The largest JSON document of a request, in bytes.
@@ -34,28 +32,38 @@ struct Limits {
     version: String,
     /// The time during which a transaction id can be retried, in milliseconds.
     retry_window_ms: u64,
+    /// The most bytes of keys and values that one transaction may write.
+    transaction_bytes_max: u64,
+    /// The most keys that one transaction may write.
+    transaction_keys_max: u64,
+    /// A transaction is aborted if it gets no request for this many milliseconds.
+    idle_ms: u64,
+    /// The largest result of a commit, in bytes.
+    result_bytes_max: u64,
+}
+
+impl From<LimitsResponse> for Limits {
+    fn from(limits: LimitsResponse) -> Self {
+        Self {
+            value_bytes_max: limits.value_bytes_max,
+            message_bytes_max: limits.message_bytes_max,
+            keys_max: limits.keys_max,
+            isolation: limits.isolation().into(),
+            isolation_detail: limits.isolation_detail,
+            scans: limits.scans,
+            version: limits.version,
+            retry_window_ms: limits.retry_window_ms,
+            transaction_bytes_max: limits.transaction_bytes_max,
+            transaction_keys_max: limits.transaction_keys_max,
+            idle_ms: limits.idle_ms,
+            result_bytes_max: limits.result_bytes_max,
+        }
+    }
 }
 
 /// Read the limits
 #[utoipa::path(get, path = "/v1/limits", tag = "Sidecar",
     responses((status = 200, description = "What the sidecar and its store can do", body = Limits)))]
-async fn limits(
-    State(site): State<Arc<Site>>,
-    caller: Caller,
-) -> Result<axum::Json<Limits>, Problem> {
-    let limits = site.limits(&caller.client).await?;
-    Ok(axum::Json(Limits {
-        value_bytes_max: limits.value_bytes,
-        message_bytes_max: limits.message_bytes,
-        keys_max: limits.keys,
-        isolation: match limits.isolation {
-            0 => Level::ReadAtomic,
-            1 => Level::UpdateAtomic,
-            _ => Level::Serializable,
-        },
-        isolation_detail: limits.isolation_detail.clone(),
-        scans: limits.scans,
-        version: limits.version.clone(),
-        retry_window_ms: limits.retry_window_ms,
-    }))
+async fn limits(caller: Caller) -> Result<axum::Json<Limits>, Problem> {
+    Ok(axum::Json(caller.limits().await?.into()))
 }

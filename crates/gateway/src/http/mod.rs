@@ -4,86 +4,88 @@
 //!
 //! # Layout
 //!
-//! - `values`: reads, writes and deletes one key.
-//! - `batches`: reads, writes and lists many keys.
+//! - `transact`: any part of a transaction in one request.
+//! - `values`: reads, writes and deletes one key. `batches`: reads, writes and lists many keys.
 //! - `transactions`: begins, continues and ends transactions. `running` finds the transaction of a request.
 //! - `limits`: says what the sidecar can do.
-//! - `conditions`: `If-Match` and `If-None-Match`. `commit`: the transaction behind a conditional write.
-//! - `content_type`: keeps the content types of values.
-//! - `key`, `headers`, `body`: the parts of a request, checked. `problem`: errors as responses.
-//! - `api`: joins each route with its description. `web_page` refuses requests of foreign web pages.
+//! - `path`, `headers`, `conditions`, `range`, `once`, `body`, `json`: the parts of a request. `problem`: errors as responses.
+//! - `api`: joins each route with its description. `options` refuses what the description does not name.
 
 mod address;
 mod api;
 mod batches;
 mod body;
-mod commit;
 mod conditions;
-mod content_type;
 mod headers;
-mod key;
+mod json;
 mod limits;
+mod once;
+mod options;
+mod path;
 mod problem;
+mod range;
 mod running;
+mod transact;
 mod transactions;
 mod values;
-pub(crate) mod web_page;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aft_client::{Client, Error, ErrorCode, Isolation, Limits};
 use axum::Router;
-use axum::middleware::from_fn;
-use http::StatusCode;
-use tokio::sync::OnceCell;
+use axum::extract::FromRequestParts;
+use axum::middleware::map_response;
+use axum::response::Response;
+use http::header::CACHE_CONTROL;
+use http::request::Parts;
+use http::{HeaderValue, StatusCode};
 
 pub use problem::Problem;
 
-use crate::Shared;
+use crate::caller::Caller;
+use crate::error::Error;
+use crate::gateway::{Options, Shared};
 use address::HttpAddress;
 use api::Api;
 
 /// What all handlers share.
 struct Site {
     address: HttpAddress,
-    /// The limits of the sidecar. They are read with the first request that needs them, and never change.
-    limits: OnceCell<Limits>,
+    options: Options,
 }
 
-impl Site {
-    async fn limits(&self, client: &Client) -> Result<&Limits, Error> {
-        self.limits.get_or_try_init(|| client.limits()).await
-    }
+impl<S: Sync> FromRequestParts<S> for Caller {
+    type Rejection = Problem;
 
-    /// Checks that commits of this sidecar can give a guarantee.
-    async fn check_isolation(&self, client: &Client, level: Isolation) -> Result<(), Error> {
-        let limits = self.limits(client).await?;
-        if i64::from(level as i32) <= i64::from(limits.isolation) {
-            return Ok(());
-        }
-        Err(Error::new(ErrorCode::Unsupported, limits.isolation_detail.clone()))
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        Ok(Self::of(&parts.extensions)?)
     }
 }
 
 /// All routes of the port with this address.
 pub(crate) fn router(gateway: &Shared, port: Option<SocketAddr>) -> Router {
     let port = port.unwrap_or_else(|| ([0, 0, 0, 0], 0).into());
-    let address = HttpAddress::new(port, &gateway.node, gateway.tls.is_some());
-    let site = Arc::new(Site { address, limits: OnceCell::new() });
-    let api = transactions::add_to(batches::add_to(values::add_to(Api::default())));
-    let api = limits::add_to(api);
+    let address = HttpAddress::new(port, &gateway.options.node, gateway.tls.is_some());
+    let site = Arc::new(Site { address, options: gateway.options.clone() });
+    let parts =
+        [transact::add_to, values::add_to, batches::add_to, transactions::add_to, limits::add_to];
+    let api = parts.iter().fold(Api::new(site.clone()), |api, add_to| add_to(api));
     let no_path = async || {
         let why = "there is nothing at this path: docs/http.md and /openapi.json list the paths";
-        Problem::new(StatusCode::NOT_FOUND, Error::new(ErrorCode::Invalid, why))
+        Problem::new(StatusCode::NOT_FOUND, Error::invalid("bad_path", why))
     };
     let no_method = async || {
         let why = "this path does not support the method: the header Allow lists its methods";
-        Problem::new(StatusCode::METHOD_NOT_ALLOWED, Error::new(ErrorCode::Invalid, why))
+        Problem::new(StatusCode::METHOD_NOT_ALLOWED, Error::invalid("bad_method", why))
     };
     let router = api.into_router().fallback(no_path).method_not_allowed_fallback(no_method);
-    let router = router.with_state(site);
-    // Here, every program on this machine may send requests.
-    let is_open = address.is_loopback && !gateway.needs_tokens();
-    if is_open { router.layer(from_fn(web_page::refuse)) } else { router }
+    router.with_state(site).layer(map_response(keep_private))
+}
+
+/// No cache keeps a response by a guess. No page of another origin embeds one, if its browser has not named the page.
+async fn keep_private(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+    response
 }

@@ -1,12 +1,17 @@
 //! Errors as problem details (RFC 9457).
 
-use aft_client::{Error, ErrorCode, SessionToken};
+use aft_api::ErrorCode;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::header::{CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 use serde::Serialize;
+use serde_json::{Map, Value};
 use utoipa::ToSchema;
+
+use super::once::mark_replay;
+use crate::error::Error;
+use crate::token;
 
 /// The content type of problem details.
 pub(super) const PROBLEM_TYPE: &str = "application/problem+json";
@@ -20,7 +25,7 @@ struct Parts {
     status: StatusCode,
     error: Error,
     url: Option<String>,
-    id: Option<String>,
+    members: Map<String, Value>,
 }
 
 /// Why a request has failed, as RFC 9457 describes errors.
@@ -40,6 +45,8 @@ pub(super) struct Details {
     /// The error code. `docs/errors.md` lists all codes.
     #[schema(example = "CONFLICT")]
     code: &'static str,
+    /// Tells the causes of one code apart.
+    reason: String,
     /// What the caller should do.
     advice: &'static str,
     /// Only with the code `WRONG_NODE`: the URL of this request at the node that runs the transaction.
@@ -50,61 +57,72 @@ pub(super) struct Details {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     session_token: Option<String>,
-    /// Only with the code `ALREADY_COMMITTED` at a start: the transaction id that has taken effect.
+    /// With the code `ALREADY_COMMITTED` at a start: the transaction id that has taken effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     id: Option<String>,
 }
 
+/// A problem with what else its route tells.
+#[derive(Serialize)]
+struct Extended {
+    #[serde(flatten)]
+    details: Details,
+    #[serde(flatten)]
+    members: Map<String, Value>,
+}
+
 impl Problem {
     /// An error with another status than that of its code.
     pub(super) fn new(status: StatusCode, error: Error) -> Self {
-        Self(Box::new(Parts { status, error, url: None, id: None }))
+        Self(Box::new(Parts { status, error, url: None, members: Map::new() }))
     }
 
-    /// The request is invalid.
-    pub(super) fn invalid(why: impl Into<String>) -> Self {
-        Error::new(ErrorCode::Invalid, why).into()
+    /// The body has a type or an encoding that the port does not take.
+    pub(crate) fn unsupported_type(why: &str) -> Self {
+        Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, Error::invalid("bad_type", why))
     }
 
     /// The transaction runs on another node, which serves the request at this URL.
     pub(super) fn wrong_node(url: String) -> Self {
-        let mut problem = Self::from(Error::new(ErrorCode::WrongNode, ""));
+        let mut problem = Self::from(Error::new(ErrorCode::WrongNode, "wrong_node", ""));
         problem.0.url = Some(url);
         problem
     }
 
-    /// The transaction id has taken effect before.
-    pub(super) fn already_committed(id: String, token: Option<SessionToken>) -> Self {
-        let mut problem = Self::from(Error::already_committed(token));
-        problem.0.id = Some(id);
-        problem
+    pub(super) fn with_members(mut self, members: Map<String, Value>) -> Self {
+        self.0.members = members;
+        self
     }
 }
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
-        let status = StatusCode::from_u16(error.code.http_status());
+        let status = StatusCode::from_u16(error.code().http_status());
         Self::new(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), error)
     }
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Parts { status, error: Error { code, detail, session_token }, url, id } = *self.0;
+        let Parts { status, error, url, mut members } = *self.0;
+        let (code, failure, reply) = (error.code(), error.failure(), error.reply());
         let location = url.as_deref().and_then(|url| HeaderValue::from_str(url).ok());
+        members.remove("id");
         let details = Details {
             r#type: format!("urn:aft:error:{code}"),
             title: code.meaning(),
             status: status.as_u16(),
-            detail,
+            detail: failure.detail.clone(),
             code: code.name(),
+            reason: failure.reason.clone(),
             advice: code.advice(),
             url,
-            session_token: session_token.map(|token| token.to_string()),
-            id,
+            session_token: token::text(&reply.token),
+            id: Some(reply.id.clone()).filter(|id| !id.is_empty()),
         };
-        let mut response = (status, Json(details)).into_response();
+        let mut response = (status, Json(Extended { details, members })).into_response();
+        mark_replay(&mut response, reply.replayed && code != ErrorCode::IdReused);
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_TYPE));
         headers.extend(location.map(|url| (LOCATION, url)));

@@ -7,13 +7,22 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aft_client::Isolation;
+use aft_api::ids;
+use aft_api::v1::step::Step;
+use aft_api::v1::{Change, Put};
 use axum::extract::FromRequestParts;
+use http::StatusCode;
 use http::request::Parts;
 
-use super::key::path_part;
-use super::{Problem, Site};
+use super::once::Named;
+use super::transactions::Level;
+use super::{Problem, Site, path};
+use crate::caller::Caller;
+use crate::error::Error;
+use crate::single_steps::Place;
 
+/// How many successors of an id may be the id of a transaction.
+const SUCCESSORS_MAX: usize = 100;
 /// Stands between the parts of a name. Attempt ids and addresses do not contain it.
 const SEPARATOR: char = '@';
 
@@ -21,7 +30,7 @@ const SEPARATOR: char = '@';
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Running {
     pub(super) attempt: String,
-    pub(super) isolation: Isolation,
+    pub(super) isolation: Level,
     /// The HTTP address of the node.
     pub(super) node: SocketAddr,
 }
@@ -36,27 +45,58 @@ impl Running {
         }
     }
 
+    pub(super) fn place(self, reserved: bool) -> Place {
+        Place { attempt: self.attempt, reserved }
+    }
+
+    /// Changes keys in the transaction.
+    pub(super) async fn write(
+        self,
+        caller: &Caller,
+        named: Named,
+        changes: Vec<Change>,
+        reserved: bool,
+    ) -> Result<StatusCode, Problem> {
+        self.check_name(named)?;
+        caller.call(self.place(reserved).request([Step::Put(Put { changes })])).await?;
+        Ok(StatusCode::NO_CONTENT)
+    }
+
+    /// A request may repeat the `Idempotency-Key` of the transaction's start. Another one could not be obeyed.
+    pub(super) fn check_name(&self, Named { id, scope }: Named) -> Result<(), Error> {
+        if id.is_empty() && scope.is_empty() {
+            return Ok(());
+        }
+        let first = if scope.is_empty() { id } else { ids::scoped(&scope, &id) };
+        let chain = std::iter::successors(Some(first), |id| Some(ids::successor(id)));
+        let name = self.attempt.split('.').next().unwrap_or_default();
+        if chain.take(SUCCESSORS_MAX).any(|id| ids::escaped(&id) == name) {
+            return Ok(());
+        }
+        let why = "a transaction takes effect once as a whole: send Idempotency-Key with POST /v1/transactions";
+        Err(Error::invalid("header_not_obeyed", why))
+    }
+
     fn parse(name: &str, here: SocketAddr) -> Option<Self> {
         let mut parts = name.split(SEPARATOR);
         // A text without a dot is a transaction id. A commit of it would decide the id.
         let attempt = parts.next().filter(|attempt| attempt.contains('.'))?.to_owned();
         let node = parts.next().map_or(Ok(here), str::parse).ok()?;
         let isolation = match parts.next() {
-            None => Isolation::ReadAtomic,
+            None => Level::ReadAtomic,
             Some(name) => LEVELS.into_iter().find(|level| level_name(*level) == name)?,
         };
         parts.next().is_none().then_some(Self { attempt, isolation, node })
     }
 }
 
-const LEVELS: [Isolation; 3] =
-    [Isolation::ReadAtomic, Isolation::UpdateAtomic, Isolation::Serializable];
+const LEVELS: [Level; 3] = [Level::ReadAtomic, Level::UpdateAtomic, Level::Serializable];
 
-fn level_name(level: Isolation) -> &'static str {
+fn level_name(level: Level) -> &'static str {
     match level {
-        Isolation::ReadAtomic => "read-atomic",
-        Isolation::UpdateAtomic => "update-atomic",
-        Isolation::Serializable => "serializable",
+        Level::ReadAtomic => "read-atomic",
+        Level::UpdateAtomic => "update-atomic",
+        Level::Serializable => "serializable",
     }
 }
 
@@ -64,11 +104,11 @@ impl FromRequestParts<Arc<Site>> for Running {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Problem> {
-        let name = path_part(parts, site, "transaction").await?.unwrap_or_default();
+        let name = path::part(parts, site, "transaction").await?;
         let running = Self::parse(&name, site.address.address).ok_or_else(|| {
             let shown: String = name.chars().take(100).collect();
             let why = "use the URL from the response to POST /v1/transactions";
-            Problem::invalid(format!("{shown:?} is no transaction: {why}"))
+            Error::invalid("bad_path", format!("{shown:?} is no transaction: {why}"))
         })?;
         if running.node == site.address.address {
             return Ok(running);

@@ -2,20 +2,24 @@
 
 use std::sync::Arc;
 
-use aft_client::{Error, Isolation, Outcome, SessionToken, Started};
+use aft_api::v1::{self, Isolation, Once, TransactRequest, TransactResponse};
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::StatusCode;
 use http::header::LOCATION;
+use http::{HeaderMap, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::api::Api;
 use super::body::Json;
-use super::headers::Id;
+use super::json::counted;
+use super::once::Named;
 use super::running::Running;
 use super::{Problem, Site};
-use crate::Caller;
+use crate::caller::Caller;
+use crate::error::Error;
+use crate::single_steps::split;
+use crate::token;
 
 pub(super) fn add_to(api: Api) -> Api {
     api.route(__path_begin, begin)
@@ -33,15 +37,25 @@ struct Begin {
     #[serde(default)]
     #[schema(nullable = false, min_length = 1, max_length = 256)]
     id: Option<String>,
+    /// The same id takes effect once in each scope.
+    #[serde(default)]
+    scope: String,
+    /// How many milliseconds to wait for another attempt at the id on this node, before this attempt replaces it
+    #[serde(default)]
+    #[schema(maximum = 60000)]
+    wait_ms: u32,
     #[serde(default)]
     isolation: Level,
     /// Session tokens of commits that the transaction must see
-    #[serde(default)]
+    #[serde(default, deserialize_with = "counted")]
     after: Vec<String>,
 }
 
 /// What the commit guarantees.
-#[derive(Deserialize, Serialize, ToSchema, Default, Clone, Copy)]
+// The variants have the order of `Isolation`.
+#[derive(
+    Debug, Deserialize, Serialize, ToSchema, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord,
+)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Level {
     /// Other transactions see all writes of the transaction or none of them.
@@ -53,12 +67,12 @@ pub(super) enum Level {
     Serializable,
 }
 
-impl From<Level> for Isolation {
-    fn from(level: Level) -> Self {
+impl From<Isolation> for Level {
+    fn from(level: Isolation) -> Self {
         match level {
-            Level::ReadAtomic => Self::ReadAtomic,
-            Level::UpdateAtomic => Self::UpdateAtomic,
-            Level::Serializable => Self::Serializable,
+            Isolation::ReadAtomic => Self::ReadAtomic,
+            Isolation::UpdateAtomic => Self::UpdateAtomic,
+            Isolation::Serializable => Self::Serializable,
         }
     }
 }
@@ -83,7 +97,7 @@ struct Commit {
     #[serde(default)]
     isolation: Level,
     /// Other nodes on which functions of the transaction ran in parallel. The sidecar merges their writes.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "counted")]
     nodes: Vec<String>,
 }
 
@@ -93,6 +107,9 @@ struct Commit {
 struct Question {
     #[schema(min_length = 1, max_length = 256)]
     id: String,
+    /// The scope in which the id was used.
+    #[serde(default)]
+    scope: String,
     /// Whether an id without an outcome stays open, instead of becoming aborted.
     #[serde(default)]
     keep_open: bool,
@@ -112,7 +129,7 @@ struct IdOutcome {
 struct NewTransaction {
     /// The name of the transaction in the paths of its requests.
     transaction: String,
-    /// The URL of the transaction at the node where it runs. All requests of the transaction go there.
+    /// The URL of the transaction, at the host that the request names. All requests of the transaction go there.
     url: String,
     /// The attempt id, with which another node can continue the transaction.
     attempt: String,
@@ -134,7 +151,8 @@ struct Committed {
 
 /// Begin a transaction
 #[utoipa::path(post, path = "/v1/transactions", tag = "Transactions", request_body = Begin,
-    params(("Idempotency-Key" = Option<String>, Header, description = "The transaction id")),
+    params(("Idempotency-Key" = Option<String>, Header, description = "The transaction id"),
+        ("Aft-Scope" = Option<String>, Header, description = "The scope of the id")),
     responses(
         (status = 201, description = "The transaction runs", body = NewTransaction,
             headers(("Location" = String, description = "The URL of the transaction"))),
@@ -142,29 +160,22 @@ struct Committed {
     ))]
 async fn begin(
     State(site): State<Arc<Site>>,
+    (uri, headers): (Uri, HeaderMap),
     caller: Caller,
-    Id(header): Id,
-    Json(begin): Json<Begin>,
+    named: Named,
+    Json(Begin { id, scope, wait_ms, isolation, after }): Json<Begin>,
 ) -> Result<Response, Problem> {
-    let id = match (header, begin.id) {
-        (Some(header), Some(member)) if header != member => {
-            let why = "the header Idempotency-Key and the member \"id\" differ: send one of them";
-            return Err(Problem::invalid(why));
-        }
-        (header, member) => header.or(member),
-    };
-    let parse = |token: &String| token.parse::<SessionToken>();
-    let after: Result<Vec<_>, _> = begin.after.iter().map(parse).collect();
-    let after = after.map_err(|why| Problem::invalid(format!("the member \"after\": {why}")))?;
-    let isolation = begin.isolation.into();
-    site.check_isolation(&caller.client, isolation).await?;
-    match caller.client.start_next(id.as_deref(), &after).await? {
-        Started::Running { id, attempt, node } => {
-            Ok(created(&site, attempt, isolation, node, Some(id)))
-        }
-        Started::Committed { id, token } => Err(Problem::already_committed(id, token)),
-        Started::Aborted(why) => Err(why.into()),
+    if id.as_deref() == Some("") {
+        return Err(Error::invalid("no_id", "the transaction id is empty").into());
     }
+    let request = TransactRequest {
+        once: named.with(Once { id: id.unwrap_or_default(), scope, ..Once::default() })?,
+        after: token::parse_all(&after)?,
+        isolation: isolation as i32,
+        ..TransactRequest::default()
+    };
+    let reply = caller.start(v1::Begin { wait_ms }, request).await?;
+    Ok(created(&site, &site.address.as_asked(&uri, &headers), reply, isolation))
 }
 
 /// Continue a transaction on this node
@@ -173,29 +184,25 @@ async fn begin(
         headers(("Location" = String, description = "The URL of the transaction")))))]
 async fn migrate(
     State(site): State<Arc<Site>>,
+    (uri, headers): (Uri, HeaderMap),
     caller: Caller,
-    Json(migration): Json<Migration>,
+    Json(Migration { attempt, node, isolation }): Json<Migration>,
 ) -> Result<Response, Problem> {
-    let Migration { attempt, node, isolation } = migration;
-    site.check_isolation(&caller.client, isolation.into()).await?;
-    let node = caller.client.continue_from(&attempt, &node).await?;
-    Ok(created(&site, attempt, isolation.into(), node, None))
+    let reply = caller.migrate(split(&attempt).0, &node, isolation as i32).await?;
+    let reply = TransactResponse { id: String::new(), ..reply };
+    Ok(created(&site, &site.address.as_asked(&uri, &headers), reply, isolation))
 }
 
-fn created(
-    site: &Site,
-    attempt: String,
-    isolation: Isolation,
-    node: String,
-    id: Option<String>,
-) -> Response {
+fn created(site: &Site, origin: &str, reply: TransactResponse, isolation: Level) -> Response {
+    let attempt = split(&reply.attempt).0.to_owned();
     let running = Running { attempt, isolation, node: site.address.address };
     let (transaction, attempt) = (running.name(), running.attempt);
     // A path cannot contain the brackets of an IPv6 address.
     let encoded = transaction.replace('[', "%5B").replace(']', "%5D");
-    let url = format!("{}/v1/transactions/{encoded}", site.address);
+    let url = format!("{origin}/v1/transactions/{encoded}");
     let headers = [(LOCATION, url.clone())];
-    let body = NewTransaction { transaction, url, attempt, node, id };
+    let id = Some(reply.id).filter(|id| !id.is_empty());
+    let body = NewTransaction { transaction, url, attempt, node: reply.node, id };
     (StatusCode::CREATED, headers, axum::Json(body)).into_response()
 }
 
@@ -203,7 +210,6 @@ fn created(
 ///
 /// After the status 504, send the same request again.
 #[utoipa::path(post, path = "/v1/transactions/{transaction}/commit", tag = "Transactions", request_body = Option<Commit>,
-    params(("transaction" = String, Path, description = "The transaction, from the response to its start")),
     responses(
         (status = 200, description = "All writes of the transaction are durable", body = Committed),
         (status = 409, description = "The transaction has no effect", body = super::problem::Details, content_type = "application/problem+json"),
@@ -212,25 +218,26 @@ fn created(
 async fn commit(
     caller: Caller,
     running: Running,
+    named: Named,
     Json(commit): Json<Commit>,
 ) -> Result<axum::Json<Committed>, Problem> {
-    let isolation = running.isolation.max(commit.isolation.into());
-    let token = caller.client.commit(&running.attempt, &commit.nodes, isolation).await?;
-    Ok(axum::Json(Committed { session_token: token.map(|token| token.to_string()) }))
+    running.check_name(named)?;
+    let isolation = running.isolation.max(commit.isolation);
+    let token = caller.commit(running.attempt, commit.nodes, isolation as i32).await?;
+    Ok(axum::Json(Committed { session_token: token::text(&token) }))
 }
 
 /// Abort a transaction
 #[utoipa::path(post, path = "/v1/transactions/{transaction}/abort", tag = "Transactions",
-    params(("transaction" = String, Path, description = "The transaction, from the response to its start")),
     responses(
         (status = 204, description = "The transaction has no effect"),
         (status = 409, description = "The transaction has committed before", body = super::problem::Details, content_type = "application/problem+json"),
     ))]
 async fn abort(caller: Caller, running: Running) -> Result<StatusCode, Problem> {
-    match caller.client.abort(&running.attempt).await? {
-        Outcome::Aborted => Ok(StatusCode::NO_CONTENT),
-        Outcome::Committed(token) => Err(Error::already_committed(token).into()),
-    }
+    let Some(token) = caller.abort(running.attempt).await? else {
+        return Ok(StatusCode::NO_CONTENT);
+    };
+    Err(Error::already_committed(TransactResponse { token, ..TransactResponse::default() }).into())
 }
 
 /// Find the outcome of a transaction id
@@ -244,12 +251,9 @@ async fn abort(caller: Caller, running: Running) -> Result<StatusCode, Problem> 
     ))]
 async fn outcome(
     caller: Caller,
-    Json(question): Json<Question>,
+    Json(Question { id, scope, keep_open }): Json<Question>,
 ) -> Result<axum::Json<IdOutcome>, Problem> {
-    Ok(axum::Json(match caller.outcome(&question.id, question.keep_open).await? {
-        Outcome::Committed(token) => {
-            IdOutcome { committed: true, session_token: token.map(|token| token.to_string()) }
-        }
-        Outcome::Aborted => IdOutcome { committed: false, session_token: None },
-    }))
+    let commit = caller.outcome(Once { id, scope, ..Once::default() }, keep_open).await?;
+    let session_token = commit.as_deref().and_then(token::text);
+    Ok(axum::Json(IdOutcome { committed: commit.is_some(), session_token }))
 }

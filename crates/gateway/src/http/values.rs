@@ -1,31 +1,35 @@
 //! Reads, writes and deletes one key. Values are raw bytes.
 
-use std::sync::Arc;
-
-use aft_client::{Change, Error, ErrorCode, SessionToken};
-use axum::body::Body;
-use axum::extract::State;
+use aft_api::v1::step::Step;
+use aft_api::v1::{Change, Check, Entry, Get, Put};
 use axum::response::{IntoResponse, Response};
 use http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_SECURITY_POLICY, IF_RANGE, X_CONTENT_TYPE_OPTIONS,
 };
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 
+use super::Problem;
 use super::api::Api;
 use super::body::RawValue;
 use super::conditions::{Conditions, Fresh, etag};
-use super::headers::{SESSION_TOKEN, WriteHeaders};
-use super::key::Key;
+use super::headers::{Described, describe};
+use super::once::{Named, written};
+use super::path::Key;
+use super::range::Wanted;
 use super::running::Running;
-use super::{Problem, Site, commit, content_type};
-use crate::Caller;
+use crate::caller::Caller;
+use crate::error::Error;
+use crate::single_steps::Place;
 
 /// Caches ask again before each use, and a browser neither guesses the type of a value nor runs it.
-const VALUE_HEADERS: [(http::HeaderName, HeaderValue); 3] = [
+const VALUE_HEADERS: [(http::HeaderName, HeaderValue); 4] = [
     (CACHE_CONTROL, HeaderValue::from_static("no-cache")),
     (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
+    (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
 ];
+/// How much of a key names an operation. The door compares the whole key with the steps.
+const NAME_CHARACTERS_MAX: usize = 100;
 
 pub(super) fn add_to(api: Api) -> Api {
     api.route(__path_get_value, get_value)
@@ -44,10 +48,16 @@ pub(super) fn add_to(api: Api) -> Api {
         ("key" = String, Path, min_length = 1, description = "The key, percent-encoded. Slashes may stay as they are."),
         ("If-Match" = Option<String>, Header, description = "Read only one of these versions"),
         ("If-None-Match" = Option<String>, Header, description = "Versions that the client has already"),
+        ("If-Modified-Since" = Option<String>, Header, description = "The client has the value if it is older than this date"),
+        ("Range" = Option<String>, Header, description = "One range of bytes, such as `bytes=0-99`"),
+        ("If-Range" = Option<String>, Header, description = "The range counts only for the version with this ETag"),
     ),
     responses(
-        (status = 200, description = "The value", body = inline(RawValue), content_type = "*/*",
-            headers(("ETag" = String, description = "The version of the value"))),
+        (status = 200, description = "The value", body = inline(RawValue), content_type = "*/*", headers(
+            ("ETag" = String, description = "The version of the value"),
+            ("Aft-TTL" = String, description = "Only if the value ends: in how many seconds"),
+            ("Aft-Expires-Ms" = String, description = "Only if the value ends: when, in milliseconds since the Unix epoch"))),
+        (status = 206, description = "The range", body = inline(RawValue), content_type = "*/*"),
         (status = 304, description = "The client has the value already"),
         (status = 404, description = "The key has no value", body = super::problem::Details, content_type = "application/problem+json"),
     ))]
@@ -55,16 +65,28 @@ async fn get_value(
     caller: Caller,
     Key(key): Key,
     conditions: Conditions,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    caller.may_read(&key)?;
-    let (value, content_type) =
-        content_type::read(&caller.client, None, &key).await?.ok_or_else(|| missing(&key))?;
-    let etag = etag(value.timestamp);
-    let mut response = match conditions.check_read(value.timestamp)? {
-        Fresh::Wanted => value_response(value.bytes.into(), content_type),
-        Fresh::NotModified => StatusCode::NOT_MODIFIED.into_response(),
+    let range = Wanted::of(&headers)?;
+    let mut entry = read(&caller, Place::default(), &key, None).await?;
+    // The client may know a commit of another node that has not arrived here. A check makes the node ask the store.
+    if let Some(check) = conditions.newer_than(&key, &entry) {
+        entry = match read(&caller, Place::default(), &key, Some(check)).await {
+            Ok(entry) => entry,
+            Err(_) => read(&caller, Place::default(), &key, None).await?,
+        };
+    }
+    if entry.value.is_none() {
+        return Err(Error::no_value(&key).into());
+    }
+    let etag = etag(entry.timestamp_ns);
+    let is_same = |known| etag.as_ref().is_some_and(|(_, etag)| etag == known);
+    let range = range.filter(|_| headers.get(IF_RANGE).is_none_or(is_same));
+    let mut response = match conditions.check_read(entry.timestamp_ns)? {
+        Fresh::Wanted => value_response(&entry, range)?,
+        Fresh::NotModified => (StatusCode::NOT_MODIFIED, VALUE_HEADERS).into_response(),
     };
-    response.headers_mut().extend(etag.map(|etag| (ETAG, etag)));
+    response.headers_mut().extend(etag);
     Ok(response)
 }
 
@@ -77,28 +99,29 @@ async fn get_value(
         ("If-Match" = Option<String>, Header, description = "Write only if the key has one of these versions. `*` stands for any version."),
         ("If-None-Match" = Option<String>, Header, description = "Write only if the key has none of these versions. `*` stands for any version."),
         ("Idempotency-Key" = Option<String>, Header, description = "Requests with the same text take effect once"),
+        ("Aft-Scope" = Option<String>, Header, description = "An Idempotency-Key takes effect once in each scope"),
         ("Aft-TTL" = Option<f64>, Header, description = "How many seconds the key keeps the value"),
+        ("Aft-Expires-Ms" = Option<u64>, Header, description = "When the key loses the value, in milliseconds since the Unix epoch"),
+        ("Aft-Keep-TTL" = Option<bool>, Header, description = "If the key has a value, the new one ends when that one would have ended"),
     ),
     request_body(content = inline(RawValue), description = "The value. Its content type is kept.", content_type = "application/octet-stream"),
     responses(
         (status = 204, description = "The value is durable", headers(
             ("ETag" = String, description = "The version of the value"),
-            ("Aft-Session-Token" = String, description = "Names the commit. A transaction that starts with it sees the value on every node."))),
+            ("Aft-Session-Token" = String, description = "Names the commit. A request with this header sees the value on every node."),
+            ("Idempotent-Replayed" = String, description = "`true` if the Idempotency-Key had taken effect before"))),
         (status = 412, description = "The key has another version", body = super::problem::Details, content_type = "application/problem+json"),
+        (status = 422, description = "The Idempotency-Key has taken effect for another request", body = super::problem::Details, content_type = "application/problem+json"),
     ))]
 async fn put_value(
-    State(site): State<Arc<Site>>,
     caller: Caller,
     Key(key): Key,
-    headers: WriteHeaders,
+    named: Named,
+    conditions: Conditions,
+    Described(change): Described,
     RawValue(value): RawValue,
 ) -> Result<Response, Problem> {
-    caller.may_write(&key)?;
-    let changes =
-        content_type::changes(key, new_value(value, &headers), headers.content_type.as_ref())?;
-    let committed =
-        commit::commit(&site, &caller.client, headers.id, &headers.conditions, changes).await?;
-    Ok(written(committed, true))
+    write(&caller, named, &conditions, Change { key, value, ..change }).await
 }
 
 /// Delete a value
@@ -108,45 +131,44 @@ async fn put_value(
     params(
         ("key" = String, Path, min_length = 1, description = "The key, percent-encoded. Slashes may stay as they are."),
         ("If-Match" = Option<String>, Header, description = "Delete only if the key has one of these versions. `*` stands for any version."),
+        ("If-None-Match" = Option<String>, Header, description = "Delete only if the key has none of these versions"),
         ("Idempotency-Key" = Option<String>, Header, description = "Requests with the same text take effect once"),
+        ("Aft-Scope" = Option<String>, Header, description = "An Idempotency-Key takes effect once in each scope"),
     ),
     responses(
         (status = 204, description = "The key has no value", headers(
-            ("Aft-Session-Token" = String, description = "Names the commit"))),
+            ("Aft-Session-Token" = String, description = "Names the commit"),
+            ("Idempotent-Replayed" = String, description = "`true` if the Idempotency-Key had taken effect before"))),
         (status = 412, description = "The key has another version", body = super::problem::Details, content_type = "application/problem+json"),
     ))]
 async fn delete_value(
-    State(site): State<Arc<Site>>,
     caller: Caller,
     Key(key): Key,
-    headers: WriteHeaders,
+    named: Named,
+    conditions: Conditions,
 ) -> Result<Response, Problem> {
-    caller.may_write(&key)?;
-    let changes = content_type::changes(key, Change::Delete, None)?;
-    let committed =
-        commit::commit(&site, &caller.client, headers.id, &headers.conditions, changes).await?;
-    Ok(written(committed, false))
+    write(&caller, named, &conditions, Change { key, deletes: true, ..Change::default() }).await
 }
 
 /// Read a value in a transaction
 #[utoipa::path(get, path = "/v1/transactions/{transaction}/keys/{key}", tag = "Transactions",
     params(
-        ("transaction" = String, Path, description = "The transaction, from the response to its start"),
         ("key" = String, Path, min_length = 1, description = "The key, percent-encoded. Slashes may stay as they are."),
+        ("Range" = Option<String>, Header, description = "One range of bytes, such as `bytes=0-99`"),
     ),
     responses(
         (status = 200, description = "The value", body = inline(RawValue), content_type = "*/*"),
+        (status = 206, description = "The range", body = inline(RawValue), content_type = "*/*"),
         (status = 404, description = "The key has no value", body = super::problem::Details, content_type = "application/problem+json"),
     ))]
 async fn get_in_transaction(
     caller: Caller,
     running: Running,
     Key(key): Key,
+    headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    caller.may_read(&key)?;
-    let found = content_type::read(&caller.client, Some(&running.attempt), &key).await?;
-    let (value, content_type) = found.ok_or_else(|| missing(&key))?;
-    Ok(value_response(value.bytes.into(), content_type))
+    let range = Wanted::of(&headers)?;
+    Ok(value_response(&read(&caller, running.place(false), &key, None).await?, range)?)
 }
 
 /// Write a value in a transaction
@@ -154,9 +176,10 @@ async fn get_in_transaction(
 /// Other transactions see the value after the commit.
 #[utoipa::path(put, path = "/v1/transactions/{transaction}/keys/{key}", tag = "Transactions",
     params(
-        ("transaction" = String, Path, description = "The transaction, from the response to its start"),
         ("key" = String, Path, min_length = 1, description = "The key, percent-encoded. Slashes may stay as they are."),
         ("Aft-TTL" = Option<f64>, Header, description = "How many seconds the key keeps the value"),
+        ("Aft-Expires-Ms" = Option<u64>, Header, description = "When the key loses the value, in milliseconds since the Unix epoch"),
+        ("Aft-Keep-TTL" = Option<bool>, Header, description = "If the key has a value, the new one ends when that one would have ended"),
     ),
     request_body(content = inline(RawValue), description = "The value. Its content type is kept.", content_type = "application/octet-stream"),
     responses((status = 204, description = "The transaction has the value")))]
@@ -164,77 +187,59 @@ async fn put_in_transaction(
     caller: Caller,
     running: Running,
     Key(key): Key,
-    headers: WriteHeaders,
+    named: Named,
+    Described(change): Described,
     RawValue(value): RawValue,
 ) -> Result<StatusCode, Problem> {
-    let change = new_value(value, &headers);
-    change_in_transaction(&caller, &running, key, change, &headers).await
+    running.write(&caller, named, vec![Change { key, value, ..change }], false).await
 }
 
 /// Delete a value in a transaction
 #[utoipa::path(delete, path = "/v1/transactions/{transaction}/keys/{key}", tag = "Transactions",
-    params(
-        ("transaction" = String, Path, description = "The transaction, from the response to its start"),
-        ("key" = String, Path, min_length = 1, description = "The key, percent-encoded. Slashes may stay as they are."),
-    ),
+    params(("key" = String, Path, min_length = 1, description = "The key, percent-encoded. Slashes may stay as they are.")),
     responses((status = 204, description = "The key has no value in the transaction")))]
 async fn delete_in_transaction(
     caller: Caller,
     running: Running,
     Key(key): Key,
-    headers: WriteHeaders,
+    named: Named,
 ) -> Result<StatusCode, Problem> {
-    change_in_transaction(&caller, &running, key, Change::Delete, &headers).await
+    let change = Change { key, deletes: true, ..Change::default() };
+    running.write(&caller, named, vec![change], false).await
 }
 
-async fn change_in_transaction(
+async fn read(
     caller: &Caller,
-    running: &Running,
-    key: String,
+    place: Place,
+    key: &str,
+    check: Option<Check>,
+) -> Result<Entry, Error> {
+    let get = Step::Get(Get { keys: vec![key.to_owned()], content_types: true });
+    let request = place.request(check.map(Step::Check).into_iter().chain([get]));
+    Ok(caller.read(request).await?.entries.pop().unwrap_or_default())
+}
+
+async fn write(
+    caller: &Caller,
+    named: Named,
+    conditions: &Conditions,
     change: Change,
-    headers: &WriteHeaders,
-) -> Result<StatusCode, Problem> {
-    caller.may_write(&key)?;
-    if !headers.conditions.is_empty() {
-        let why = "a write in a transaction takes no If-Match or If-None-Match: read the key in the transaction, and \
-                   start the transaction with the isolation \"update-atomic\"";
-        return Err(Problem::invalid(why));
-    }
-    let changes = content_type::changes(key, change, headers.content_type.as_ref())?;
-    caller.client.put(Some(&running.attempt), changes).await?;
-    Ok(StatusCode::NO_CONTENT)
+) -> Result<Response, Problem> {
+    let has_value = !change.deletes;
+    let name: String = change.key.chars().take(NAME_CHARACTERS_MAX).collect();
+    let operation = format!("{} /v1/keys/{name}", if has_value { "PUT" } else { "DELETE" });
+    let check = conditions.of_write(&change.key).map(Step::Check);
+    let steps = check.into_iter().chain([Step::Put(Put { changes: vec![change] })]);
+    Ok(written(&named.write(caller, (operation, false), steps).await?, has_value))
 }
 
-fn new_value(value: bytes::Bytes, headers: &WriteHeaders) -> Change {
-    match headers.ttl {
-        Some(ttl) => Change::ValueFor(value, ttl),
-        None => Change::Value(value),
+fn value_response(entry: &Entry, range: Option<Wanted>) -> Result<Response, Error> {
+    let value = entry.value.as_ref().ok_or_else(|| Error::no_value(&entry.key))?;
+    let mut response =
+        range.map_or_else(|| value.clone().into_response(), |part| part.part_of(value));
+    if response.status().is_success() {
+        describe(entry, response.headers_mut());
+        response.headers_mut().extend(VALUE_HEADERS);
     }
-}
-
-fn missing(key: &str) -> Error {
-    let shown: String = key.chars().take(100).collect();
-    Error::new(ErrorCode::KeyNotFound, format!("the key {shown:?} has no value"))
-}
-
-fn value_response(value: Body, content_type: HeaderValue) -> Response {
-    let mut response = Response::new(value);
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, content_type);
-    headers.extend(VALUE_HEADERS);
-    response
-}
-
-/// The response to a write. A repeated write gets the same one.
-pub(super) fn written(committed: Option<SessionToken>, has_value: bool) -> Response {
-    let mut response = StatusCode::NO_CONTENT.into_response();
-    let Some(token) = committed else { return response };
-    let headers = response.headers_mut();
-    if has_value {
-        headers.extend(token.timestamp().and_then(etag).map(|etag| (ETAG, etag)));
-    }
-    if let Ok(token) = HeaderValue::from_str(&token.to_string()) {
-        headers.insert(SESSION_TOKEN, token);
-    }
-    response
+    Ok(response)
 }

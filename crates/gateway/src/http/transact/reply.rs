@@ -1,0 +1,200 @@
+//! `TransactResponse` in JSON.
+
+use aft_api::v1::{self, ResultFormat, TransactResponse};
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+use utoipa::ToSchema;
+
+use super::request::{Encoding, Format};
+use crate::http::json::{Base64, is_default};
+use crate::http::limits::Limits;
+use crate::http::transactions::Level;
+use crate::token;
+
+/// What a request has done. Members that are empty, 0 or false are left out. A problem has these members, too.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Reply<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Failure<'a>>,
+    state: State,
+    results: Vec<StepResult<'a>>,
+    #[serde(skip_serializing_if = "is_default")]
+    attempt: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    id: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    node: &'a str,
+    /// The session token of the commit
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timestamp_ns: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    replayed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<FirstResult<'a>>,
+    #[serde(skip_serializing_if = "is_default")]
+    isolation: Level,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limits: Option<Limits>,
+    #[serde(skip_serializing_if = "is_default")]
+    next_id: &'a str,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+enum State {
+    None,
+    Running,
+    Committed,
+    Aborted,
+    Unknown,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Failure<'a> {
+    code: &'a str,
+    reason: &'a str,
+    detail: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    key: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    node: &'a str,
+}
+
+#[derive(Serialize, ToSchema)]
+struct StepResult<'a> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    entries: Vec<Entry<'a>>,
+    #[serde(skip_serializing_if = "is_default")]
+    next: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    total: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    message_id: &'a str,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Entry<'a> {
+    key: &'a str,
+    #[serde(flatten)]
+    value: Content<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timestamp_ns: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    expires_ms: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    content_type: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    lattice: u32,
+}
+
+#[derive(Serialize, ToSchema)]
+struct FirstResult<'a> {
+    format: Format,
+    #[serde(flatten)]
+    value: Content<'a>,
+}
+
+/// A value in one of its forms. `value` is `null` if there is none.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Content<'a> {
+    Value(Option<Base64>),
+    Text(&'a str),
+    #[schema(value_type = Value)]
+    Json(&'a RawValue),
+}
+
+impl<'a> Reply<'a> {
+    pub(super) fn new(reply: &'a TransactResponse, encoding: Encoding) -> Self {
+        let failure = |v1::Failure { code, reason, detail, key, node }: &'a v1::Failure| Failure {
+            code,
+            reason,
+            detail,
+            key,
+            node,
+        };
+        Self {
+            error: reply.error.as_ref().map(failure),
+            state: match reply.state() {
+                v1::State::None => State::None,
+                v1::State::Running => State::Running,
+                v1::State::Committed => State::Committed,
+                v1::State::Aborted => State::Aborted,
+                v1::State::Unknown => State::Unknown,
+            },
+            results: reply.results.iter().map(|result| StepResult::new(result, encoding)).collect(),
+            attempt: &reply.attempt,
+            id: &reply.id,
+            node: &reply.node,
+            token: token::text(&reply.token),
+            timestamp_ns: version(reply.timestamp_ns),
+            replayed: reply.replayed,
+            result: reply.result.as_ref().map(|result| FirstResult::new(result, encoding)),
+            isolation: reply.isolation().into(),
+            limits: reply.limits.clone().map(Limits::from),
+            next_id: &reply.next_id,
+        }
+    }
+
+    /// The members of a reply without values.
+    pub(super) fn members(&self) -> Map<String, Value> {
+        match serde_json::to_value(self) {
+            Ok(Value::Object(members)) => members,
+            _ => Map::new(),
+        }
+    }
+}
+
+impl<'a> StepResult<'a> {
+    fn new(result: &'a v1::StepResult, encoding: Encoding) -> Self {
+        let entry = |entry: &'a v1::Entry| Entry {
+            key: &entry.key,
+            value: Content::new(entry.value.as_ref(), encoding),
+            timestamp_ns: version(entry.timestamp_ns),
+            expires_ms: entry.expires_ms,
+            content_type: &entry.content_type,
+            lattice: entry.lattice,
+        };
+        let v1::StepResult { entries, next, total, message_id } = result;
+        Self { entries: entries.iter().map(entry).collect(), next, total, message_id }
+    }
+}
+
+impl<'a> FirstResult<'a> {
+    fn new(result: &'a v1::StoredResult, encoding: Encoding) -> Self {
+        let value = Some(&result.value);
+        let (format, value, encoding) = match result.format() {
+            ResultFormat::Json => (Format::Json, value, Encoding::Json),
+            ResultFormat::TaggedJson => (Format::TaggedJson, value, Encoding::Json),
+            ResultFormat::Bytes => (Format::Bytes, value, encoding),
+            ResultFormat::Pickle => (Format::Pickle, value, Encoding::Base64),
+            ResultFormat::None => (Format::None, None, encoding),
+            ResultFormat::NotStored => (Format::NotStored, None, encoding),
+            ResultFormat::Pending => (Format::Pending, None, encoding),
+            ResultFormat::Gone => (Format::Gone, None, encoding),
+        };
+        Self { format, value: Content::new(value, encoding) }
+    }
+}
+
+impl<'a> Content<'a> {
+    fn new(value: Option<&'a Bytes>, encoding: Encoding) -> Self {
+        let is_binary = |byte: &u8| *byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r');
+        let readable = value.and_then(|value| match encoding {
+            Encoding::Base64 => None,
+            Encoding::Text if value.iter().any(is_binary) => None,
+            Encoding::Text => std::str::from_utf8(value).ok().map(Self::Text),
+            Encoding::Json => serde_json::from_slice(value).ok().map(Self::Json),
+        });
+        readable.unwrap_or_else(|| Self::Value(value.cloned().map(Base64)))
+    }
+}
+
+/// In a string, because many languages round large numbers of JSON.
+fn version(timestamp_ns: u64) -> Option<String> {
+    (timestamp_ns != 0).then(|| timestamp_ns.to_string())
+}

@@ -1,0 +1,458 @@
+//! `TransactRequest` in JSON.
+
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{self, ResultFormat, TransactRequest, step};
+use bytes::Bytes;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
+
+use crate::error::Error;
+use crate::http::json::{Base64, counted};
+use crate::http::transactions::Level;
+use crate::token;
+
+/// The most characters of a number. An amount may have 1,000 digits.
+const NUMBER_BYTES_MAX: usize = 1_024;
+
+/// A part of a transaction, or a whole one. It has at most one of `commit`, `abort`, `hand_on`, `outcome` and `late_result`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Transact {
+    #[serde(default)]
+    attempt: String,
+    begin: Option<Beginning>,
+    #[serde(default, deserialize_with = "counted")]
+    steps: Vec<Step>,
+    commit: Option<Ending>,
+    abort: Option<Mark>,
+    hand_on: Option<Mark>,
+    outcome: Option<Outcome>,
+    late_result: Option<StoredResult>,
+    once: Option<Once>,
+    #[serde(default)]
+    isolation: Level,
+    /// Session tokens
+    #[serde(default, deserialize_with = "counted")]
+    after: Vec<String>,
+    #[serde(default)]
+    from_node: String,
+    branch: Option<Number>,
+    #[serde(default)]
+    traceparent: String,
+    #[serde(default)]
+    wants_limits: bool,
+    #[serde(default)]
+    wants_id: bool,
+    #[serde(default)]
+    reserved: bool,
+    #[serde(default)]
+    pub(super) encoding: Encoding,
+}
+
+/// How the response has values. One that is no text or no JSON is in base64 all the same.
+#[derive(Default, Deserialize, ToSchema, Clone, Copy, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Encoding {
+    #[default]
+    Base64,
+    Text,
+    Json,
+}
+
+/// A whole number, also in a string: many languages round large numbers of JSON.
+#[derive(ToSchema)]
+#[schema(value_type = Value, example = "1")]
+struct Number(String);
+
+/// Any JSON. Its text is the value.
+#[derive(ToSchema)]
+#[schema(value_type = Value)]
+struct AnyJson(Box<RawValue>);
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Mark {}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Beginning {
+    #[serde(default)]
+    wait_ms: u32,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Ending {
+    result: Option<StoredResult>,
+    #[serde(default, deserialize_with = "counted")]
+    nodes: Vec<String>,
+    #[serde(default)]
+    is_repeated: bool,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Outcome {
+    #[serde(default)]
+    keep_open: bool,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Once {
+    #[serde(default)]
+    id: String,
+    #[serde(default)]
+    scope: String,
+    #[serde(default)]
+    operation: String,
+    #[serde(default)]
+    fingerprint: String,
+    #[serde(default)]
+    is_generated: bool,
+}
+
+/// What a replay answers. It has at most one of `value`, `text` and `json`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct StoredResult {
+    /// Without this member: `json` for the member `json`, else `bytes`
+    format: Option<Format>,
+    value: Option<Base64>,
+    text: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    json: Option<AnyJson>,
+    #[serde(default)]
+    is_optional: bool,
+}
+
+/// The variants have the order of `ResultFormat`.
+#[derive(Deserialize, Serialize, ToSchema, Clone, Copy)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Format {
+    None,
+    Json,
+    Bytes,
+    Pickle,
+    TaggedJson,
+    NotStored,
+    Pending,
+    Gone,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Step {
+    Get(Get),
+    Scan(Scan),
+    Put(Put),
+    Check(Check),
+    Add(Add),
+    Emit(Emit),
+    Receive(Receive),
+    Declare(Declare),
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Get {
+    #[serde(deserialize_with = "counted")]
+    keys: Vec<String>,
+    #[serde(default)]
+    content_types: bool,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Scan {
+    #[serde(default)]
+    prefix: String,
+    #[serde(default)]
+    start_after: String,
+    #[serde(default)]
+    limit: u32,
+    #[serde(default)]
+    values: bool,
+    #[serde(default)]
+    bytes_max: u64,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Put {
+    #[serde(deserialize_with = "counted")]
+    changes: Vec<Change>,
+}
+
+/// It has one of `value`, `text`, `json` and `deletes`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Change {
+    key: String,
+    value: Option<Base64>,
+    text: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    json: Option<AnyJson>,
+    #[serde(default)]
+    deletes: bool,
+    #[serde(default)]
+    ttl_ms: u64,
+    #[serde(default)]
+    expires_ms: u64,
+    #[serde(default)]
+    keep_ttl: bool,
+    #[serde(default)]
+    content_type: String,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Check {
+    key: String,
+    one_of: Option<Versions>,
+    none_of: Option<Versions>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Versions {
+    #[serde(default, deserialize_with = "counted")]
+    versions: Vec<Number>,
+    #[serde(default)]
+    any: bool,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Add {
+    key: String,
+    amount: Number,
+    #[serde(default)]
+    ttl_ms: u64,
+    #[serde(default)]
+    expires_ms: u64,
+    #[serde(default)]
+    keep_ttl: bool,
+}
+
+/// It has one of `payload`, `text` and `json`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Emit {
+    topic: String,
+    payload: Option<Base64>,
+    text: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    json: Option<AnyJson>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Receive {
+    topic: String,
+    group: String,
+    #[serde(default, deserialize_with = "counted")]
+    acknowledge: Vec<String>,
+    #[serde(default)]
+    limit: u32,
+    #[serde(default)]
+    start_after: String,
+    #[serde(default)]
+    wait_ms: u32,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Declare {
+    topic: String,
+    group: String,
+    #[serde(default)]
+    deliveries_max: u32,
+    #[serde(default)]
+    dead_letter_topic: String,
+    #[serde(default)]
+    removes: bool,
+}
+
+/// Deserializes `null` as a value, too.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<AnyJson>, D::Error> {
+    Box::deserialize(deserializer).map(|json| Some(AnyJson(json)))
+}
+
+impl<'de> Deserialize<'de> for Number {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = <&RawValue>::deserialize(deserializer)?.get().trim_matches('"');
+        let digits = text.strip_prefix('-').unwrap_or(text);
+        let has_length = (1..=NUMBER_BYTES_MAX).contains(&digits.len());
+        if !has_length || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+            return Err(D::Error::custom("expected a whole number of at most 1,000 digits"));
+        }
+        Ok(Self(text.to_owned()))
+    }
+}
+
+impl Number {
+    fn unsigned(self) -> Result<u64, Error> {
+        self.0.parse().map_err(|_| invalid("a version or a branch is a number from 0 to 2^64 - 1"))
+    }
+}
+
+impl TryFrom<Transact> for TransactRequest {
+    type Error = Error;
+
+    fn try_from(asked: Transact) -> Result<Self, Error> {
+        let ends = [
+            asked.commit.map(Ending::into_message).transpose()?.map(End::Commit),
+            asked.abort.map(|_| End::Abort(v1::Mark {})),
+            asked.hand_on.map(|_| End::HandOn(v1::Mark {})),
+            asked.outcome.map(|Outcome { keep_open }| End::Outcome(v1::Outcome { keep_open })),
+            asked.late_result.map(StoredResult::into_message).transpose()?.map(End::LateResult),
+        ];
+        let once = |Once { id, scope, operation, fingerprint, is_generated }| v1::Once {
+            id,
+            scope,
+            operation,
+            fingerprint: String::into(fingerprint),
+            is_generated,
+        };
+        Ok(Self {
+            attempt: asked.attempt,
+            begin: asked.begin.map(|Beginning { wait_ms }| v1::Begin { wait_ms }),
+            steps: asked.steps.into_iter().map(Step::into_message).collect::<Result<_, _>>()?,
+            end: at_most_one(ends, "commit, abort, hand_on, outcome and late_result")?,
+            once: asked.once.map(once),
+            isolation: asked.isolation as i32,
+            after: token::parse_all(&asked.after)?,
+            from_node: asked.from_node,
+            branch: asked.branch.map_or(Ok(0), Number::unsigned)?,
+            traceparent: asked.traceparent,
+            wants_limits: asked.wants_limits,
+            wants_id: asked.wants_id,
+            reserved: asked.reserved,
+        })
+    }
+}
+
+impl Ending {
+    fn into_message(self) -> Result<v1::Commit, Error> {
+        let result = self.result.map(StoredResult::into_message).transpose()?;
+        Ok(v1::Commit { result, nodes: self.nodes, is_repeated: self.is_repeated })
+    }
+}
+
+impl StoredResult {
+    fn into_message(self) -> Result<v1::StoredResult, Error> {
+        let is_json = self.json.is_some();
+        let value = bytes(self.value, self.text, self.json)?;
+        let format = match (self.format, &value) {
+            (Some(format), _) => format as i32,
+            (None, None) => ResultFormat::None.into(),
+            (None, Some(_)) if is_json => ResultFormat::Json.into(),
+            (None, Some(_)) => ResultFormat::Bytes.into(),
+        };
+        Ok(v1::StoredResult {
+            format,
+            value: value.unwrap_or_default(),
+            is_optional: self.is_optional,
+        })
+    }
+}
+
+impl Step {
+    fn into_message(self) -> Result<v1::Step, Error> {
+        let step = match self {
+            Self::Get(Get { keys, content_types }) => {
+                step::Step::Get(v1::Get { keys, content_types })
+            }
+            Self::Scan(Scan { prefix, start_after, limit, values, bytes_max }) => {
+                step::Step::Scan(v1::Scan { prefix, start_after, limit, values, bytes_max })
+            }
+            Self::Put(Put { changes }) => {
+                let changes = changes.into_iter().map(Change::into_message);
+                step::Step::Put(v1::Put { changes: changes.collect::<Result<_, _>>()? })
+            }
+            Self::Check(Check { key, one_of, none_of }) => {
+                let versions =
+                    |named: Option<Versions>| named.map(Versions::into_message).transpose();
+                let (one_of, none_of) = (versions(one_of)?, versions(none_of)?);
+                step::Step::Check(v1::Check { key, one_of, none_of })
+            }
+            Self::Add(Add { key, amount: Number(amount), ttl_ms, expires_ms, keep_ttl }) => {
+                step::Step::Add(v1::Add { key, amount, ttl_ms, expires_ms, keep_ttl })
+            }
+            Self::Emit(Emit { topic, payload, text, json }) => {
+                let missing = || invalid("a message needs one of payload, text and json");
+                let payload = bytes(payload, text, json)?.ok_or_else(missing)?;
+                step::Step::Emit(v1::Emit { topic, payload })
+            }
+            Self::Receive(Receive { topic, group, acknowledge, limit, start_after, wait_ms }) => {
+                step::Step::Receive(v1::Receive {
+                    topic,
+                    group,
+                    acknowledge,
+                    limit,
+                    start_after,
+                    wait_ms,
+                })
+            }
+            Self::Declare(Declare { topic, group, deliveries_max, dead_letter_topic, removes }) => {
+                step::Step::Declare(v1::Declare {
+                    topic,
+                    group,
+                    deliveries_max,
+                    dead_letter_topic,
+                    removes,
+                })
+            }
+        };
+        Ok(v1::Step { step: Some(step) })
+    }
+}
+
+impl Change {
+    fn into_message(self) -> Result<v1::Change, Error> {
+        let Self { key, value, text, json, deletes, ttl_ms, expires_ms, keep_ttl, content_type } =
+            self;
+        let value = bytes(value, text, json)?;
+        if value.is_some() == deletes {
+            return Err(invalid("a change needs one of value, text, json and deletes"));
+        }
+        let value = value.unwrap_or_default();
+        Ok(v1::Change { key, value, deletes, ttl_ms, expires_ms, keep_ttl, content_type })
+    }
+}
+
+impl Versions {
+    fn into_message(self) -> Result<v1::Versions, Error> {
+        let versions = self.versions.into_iter().map(Number::unsigned).collect::<Result<_, _>>()?;
+        Ok(v1::Versions { versions, any: self.any })
+    }
+}
+
+/// A value in one of its three forms.
+fn bytes(
+    base64: Option<Base64>,
+    text: Option<String>,
+    json: Option<AnyJson>,
+) -> Result<Option<Bytes>, Error> {
+    let json = json.map(|AnyJson(json)| Box::<str>::from(json).into_string().into());
+    let forms = [base64.map(|Base64(bytes)| bytes), text.map(Bytes::from), json];
+    at_most_one(forms, "base64, text and json for one value")
+}
+
+fn at_most_one<T>(
+    members: impl IntoIterator<Item = Option<T>>,
+    names: &str,
+) -> Result<Option<T>, Error> {
+    let mut present = members.into_iter().flatten();
+    match (present.next(), present.next()) {
+        (first, None) => Ok(first),
+        _ => Err(invalid(&format!("the request has more than one of {names}"))),
+    }
+}
+
+fn invalid(why: &str) -> Error {
+    Error::invalid("bad_body", why)
+}
