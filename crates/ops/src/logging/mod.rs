@@ -31,7 +31,7 @@ static FILTER: Mutex<Option<(String, reload::Handle<Targets, Registry>)>> = Mute
 /// filter does not name log warnings and errors. Messages of panics go to the log, too.
 pub fn init(filter: &str, format: LogFormat) -> Result<Log, ConfigError> {
     let (given, (filter, handle)) = (filter, reload::Layer::new(parse(filter)?));
-    let (writer, log) = LogWriter::start(std::io::stderr()).map_err(|error| {
+    let (writer, log) = LogWriter::start(std::io::stderr(), has_colours()).map_err(|error| {
         let why = format!("cannot start the thread that writes it: {error}");
         ConfigError::Value { name: "log".to_owned(), why }
     })?;

@@ -21,7 +21,10 @@ enum LogCommand {
 
 /// Sends lines to the thread.
 #[derive(Clone)]
-pub(super) struct LogWriter(Sender<LogCommand>);
+pub(super) struct LogWriter {
+    lines: Sender<LogCommand>,
+    has_colours: bool,
+}
 
 /// The log of this process. Dropping it waits until the last lines are written, for 2 seconds at most.
 #[must_use]
@@ -29,10 +32,10 @@ pub struct Log(LogWriter);
 
 impl LogWriter {
     /// Starts the thread that writes to `out`.
-    pub fn start(out: impl Write + Send + 'static) -> io::Result<(Self, Log)> {
+    pub fn start(out: impl Write + Send + 'static, has_colours: bool) -> io::Result<(Self, Log)> {
         let (lines, told) = channel::bounded(LINES_MAX);
         std::thread::Builder::new().name("aft-log".into()).spawn(|| write_all(told, out))?;
-        let writer = Self(lines);
+        let writer = Self { lines, has_colours };
         Ok((writer.clone(), Log(writer)))
     }
 }
@@ -49,10 +52,29 @@ fn write_all(told: Receiver<LogCommand>, mut out: impl Write) {
     }
 }
 
+/// Escapes what would begin a new line or steer a terminal, so that no key and no id can forge a line. JSON has the same
+/// escapes.
+fn one_line(line: &[u8], has_colours: bool) -> Vec<u8> {
+    let text = String::from_utf8_lossy(line);
+    let (text, end) = text.strip_suffix('\n').map_or((&*text, ""), |text| (text, "\n"));
+    let mut safe = String::with_capacity(line.len());
+    for character in text.chars() {
+        match character {
+            '\n' => safe.push_str("\\n"),
+            '\u{1b}' if has_colours => safe.push(character),
+            _ if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') => {
+                safe.push_str(&format!("\\u{:04x}", u32::from(character)));
+            }
+            _ => safe.push(character),
+        }
+    }
+    (safe + end).into_bytes()
+}
+
 /// Each call of `write` passes one whole line.
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let _ = self.0.try_send(LogCommand::Line(line.to_vec()));
+        let _ = self.lines.try_send(LogCommand::Line(one_line(line, self.has_colours)));
         Ok(line.len())
     }
 
@@ -64,7 +86,7 @@ impl Write for LogWriter {
 impl Drop for Log {
     fn drop(&mut self) {
         let (done, is_done) = channel::bounded::<()>(0);
-        if self.0.0.send_timeout(LogCommand::Flush(done), LAST_LINES).is_ok() {
+        if self.0.lines.send_timeout(LogCommand::Flush(done), LAST_LINES).is_ok() {
             let _ = is_done.recv_timeout(LAST_LINES);
         }
     }
@@ -90,10 +112,16 @@ mod tests {
     }
 
     #[test]
+    fn no_text_begins_a_line() {
+        let line = one_line("key a\nb\r\u{85}\u{2028}\u{1b}[2Ké\n".as_bytes(), false);
+        assert_eq!(line, "key a\\nb\\u000d\\u0085\\u2028\\u001b[2Ké\n".as_bytes());
+    }
+
+    #[test]
     fn who_logs_does_not_wait_for_who_reads() {
         let (go_on, may_go_on) = channel::unbounded();
         let (written, read) = channel::unbounded();
-        let (mut writer, log) = LogWriter::start(Slow(may_go_on, written)).unwrap();
+        let (mut writer, log) = LogWriter::start(Slow(may_go_on, written), false).unwrap();
         for number in 0..2 * LINES_MAX {
             writer.write_all(number.to_string().as_bytes()).unwrap();
         }
