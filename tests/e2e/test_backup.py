@@ -22,6 +22,7 @@ import aft
 import pytest
 
 from daemon import BINARY, Daemon, run, until
+from http_api import Http
 from test_export import FORGETFUL
 
 ACCOUNTS = [f"account/{number}" for number in range(200)]
@@ -87,6 +88,16 @@ def test_a_backup_under_load_shows_one_moment(start: Callable[..., Daemon], plac
             ids = ["transfer-0", f"transfer-{last}", f"transfer-{last + 1}", "given-up"]
             committed = [client.resolve(one) is aft.Outcome.COMMITTED for one in ids]
             assert committed == [True, True, False, False]
+
+
+def test_a_session_token_outlasts_a_restore(start: Callable[..., Daemon], place: Path) -> None:
+    daemon = start("--http=127.0.0.1:0")
+    Http(daemon)("PUT", "/v1/keys/cart", b"lamp")
+    backup(daemon, place / "copy")
+    token = Http(daemon)("PUT", "/v1/keys/cart", b"lamp, desk").headers["aft-session-token"]
+    restored = Http(start("--http=127.0.0.1:0", name="copy", data=place / "copy"))
+    assert restored("GET", "/v1/keys/cart", None, {"Aft-Session-Token": token}).body == b"lamp"
+    assert restored("GET", restored.begin(after=[token]) + "/keys/cart").body == b"lamp"
 
 
 def test_a_copy_does_not_call_a_forgotten_id_aborted(start: Callable[..., Daemon], place: Path) -> None:

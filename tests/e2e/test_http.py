@@ -285,3 +285,15 @@ def test_bodies_that_never_end_hinder_nobody(daemon: Daemon, call: Http) -> None
             send_a_gigabyte(begin())
         assert call("GET", path_of("b")).status == 404
     assert call("GET", path_of("a")).status == 404, "a part of a body is no value"
+
+
+def test_a_key_begins_no_line_of_the_log(start: Callable[..., Daemon]) -> None:
+    daemon = start(*PORT, "--log", "aft=debug")
+    call, key = Http(daemon), "/keys/" + quote("a\nforged\rforged\u2028forged")
+    path = call.begin(isolation="update-atomic")
+    call("GET", path + key)
+    call("PUT", "/v1" + key, b"1")
+    call("PUT", path + key, b"2")
+    assert call("POST", f"{path}/commit").code == "CONFLICT"
+    daemon.wait_for_log("forged")
+    assert not any(line.startswith("forged") for line in daemon.logged().splitlines())

@@ -174,3 +174,30 @@ def test_other_machines_see_only_probes_and_metrics_without_a_token(
             assert run(*inspect, AFT_TOKEN=token("operator")).returncode == 0
             (place / "tokens").write_text(f'[[token]]\nname = "new"\ntoken = "{token("new")}"')
             until(lambda: status_of(guarded, "/status", "operator") == 401, 60)
+
+
+def test_the_last_token_can_be_revoked(daemon: Daemon, place: Path) -> None:
+    bearer = {"authorization": f"Bearer {token('rival')}"}
+    assert Http(daemon)("GET", "/v1/keys", None, bearer).status == 200
+    (place / "tokens").write_text("# All tokens are revoked.\n")
+    until(lambda: Http(daemon)("GET", "/v1/keys", None, bearer).status == 401, 60)
+
+
+def test_a_reader_changes_no_outcome(start: Callable[..., Daemon], place: Path) -> None:
+    entry = '[[token]]\nname = "shop"\ntoken = "{}"\nread-only = {}\n'
+    (place / "both").write_text(entry.format(token("w"), "false") + entry.format(token("r"), "true"))
+    call = Http(start("--storage=memory", "--http=127.0.0.1:0", f"--tokens={place / 'both'}"))
+    writer, reader = ({"authorization": f"Bearer {token(name)}"} for name in "wr")
+
+    def begin(who: dict[str, str], id_: str) -> str:
+        return (
+            "/v1/transactions/" + call("POST", "/v1/transactions", {"id": id_}, who).json["transaction"]
+        )
+
+    assert call("POST", begin(reader, "event-1") + "/commit", None, reader).status == 200
+    running = begin(writer, "event-1")
+    assert call("PUT", f"{running}/keys/a", b"half", writer).status == 204
+    for end in ("commit", "abort"):
+        assert call("POST", f"{running}/{end}", None, reader).code == "FORBIDDEN"
+    assert call("GET", "/v1/keys/a", None, reader).status == 404
+    assert call("POST", f"{running}/commit", None, writer).status == 200
