@@ -43,10 +43,10 @@ nav:
       - Errors: docs/errors.md
       - Log events: docs/log-events.md
       - Python API: docs/python-api.md
+      - The batched request: docs/transact.md
       - Protocol of the socket: docs/calls.md
       - Compatibility: docs/compatibility.md
       - Formats and versions: docs/formats.md
-      - Compatibility: docs/compatibility.md
       - Glossary: docs/glossary.md
       - Changelog: CHANGELOG.md
   - Design:

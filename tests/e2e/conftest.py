@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import resource
 import shutil
@@ -17,8 +18,10 @@ import pytest
 from anna import Reader, Server, storage
 from cluster import Cluster, on_this_machine
 from daemon import Daemon
+from door import Door
 from loopback import confine
 from ports import free_offset
+from redis_server import Redis
 from tls import authority, certify
 from wire import Raw
 
@@ -96,6 +99,31 @@ def daemon(start: Callable[..., Daemon]) -> Daemon:
 def raw(daemon: Daemon) -> Iterator[Raw]:
     with Raw(daemon.ipc) as client:
         yield client
+
+
+@pytest.fixture
+def door_of() -> Iterator[Callable[[Daemon], Door]]:
+    """Open connections for batched requests. All of them are closed after the test."""
+    with contextlib.ExitStack() as stack:
+        yield lambda daemon: stack.enter_context(Door(daemon.ipc))
+
+
+@pytest.fixture
+def door(daemon: Daemon, door_of: Callable[[Daemon], Door]) -> Door:
+    return door_of(daemon)
+
+
+@pytest.fixture
+def strangers(
+    place: Path, start: Callable[..., Daemon], door_of: Callable[[Daemon], Door]
+) -> Iterator[list[Door]]:
+    """Two nodes on one Redis. They do not gossip, so each hears of the other's commits late."""
+    redis = Redis(place, "--appendonly", "yes").start()
+    store = ("--storage", "redis", "--redis-url", redis.url)
+    try:
+        yield [door_of(start(*store, "--port-offset", free_offset(), name=name)) for name in "ab"]
+    finally:
+        redis.kill()
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, counter, describe_counter, describe_gauge, describe_histogram};
 use metrics::{Unit, gauge, histogram};
 
-use aft_api::ErrorCode;
+use aft_api::v1::Failure;
 use aft_cluster::peer::{BadMessage, Traffic};
 use aft_compat::{BadRequest, RequestKind};
 use aft_node::{AttemptEnd, ReadCounts, Status};
@@ -62,12 +62,15 @@ impl Counters {
         }
     }
 
-    pub(super) fn responded(&self, error: Option<ErrorCode>) {
-        match error {
-            None => self.succeeded.increment(1),
-            Some(code) => {
-                counter!("aft_transact_requests_total", "code" => code.name()).increment(1)
-            }
+    /// Counts a response of the door. One that it refused on arrival also counts as a request of its usual kind.
+    pub(super) fn responded(&self, failure: Option<&Failure>) {
+        let Some(failure) = failure else { return self.succeeded.increment(1) };
+        counter!("aft_transact_requests_total", "code" => failure.error_code().name()).increment(1);
+        match failure.reason.as_str() {
+            "late" => self.late(RequestKind::Get),
+            "too_many_waiting" => self.refused(RequestKind::Get),
+            "too_many_of_client" => self.refused(RequestKind::Start),
+            _ => {}
         }
     }
 

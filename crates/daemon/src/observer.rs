@@ -9,7 +9,6 @@ use fastrand::Rng;
 
 use super::counters::Counters;
 use super::hot_keys::{KeyUse, Reservoir};
-use aft_api::ErrorCode;
 use aft_compat::RequestKind;
 use aft_core::{AttemptId, Map};
 use aft_node::{AttemptEnd, Effect, Event, Now, Refusal, StoreRequest};
@@ -121,11 +120,6 @@ impl Observer {
         let requests = &mut self.activity.sample.requests;
         requests.resize(requests.len().max(bucket + 1), 0);
         requests[bucket] += 1;
-    }
-
-    /// The door has answered a request, with this error or without one.
-    pub(super) fn responded(&self, error: Option<ErrorCode>) {
-        self.counters.responded(error);
     }
 
     /// Forgets commit requests that have reached neither the store nor the end of an attempt, such as repeated ones.

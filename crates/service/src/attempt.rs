@@ -76,6 +76,16 @@ impl Task {
         &self,
         after: &[SessionToken],
     ) -> Result<(String, Found), Failure> {
+        // The node's own ids hold whatever its clock does.
+        if self.caller.owner().is_none() && !self.caller.is_read_only() {
+            let found = self.start(None, false, after).await?;
+            let id = if let Found::Running(attempt) = &found {
+                attempt.name.to_string()
+            } else {
+                String::new()
+            };
+            return Ok((id, found));
+        }
         let prefix = if self.caller.is_read_only() { READER } else { "" };
         let id = format!("{prefix}{}", self.state().new_id());
         let found = self.start(Some(name_of(&id)?), true, after).await?;

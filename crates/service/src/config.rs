@@ -10,6 +10,8 @@ use aft_storage::GuardSupport;
 pub(crate) const RESULT_BYTES_MAX: usize = 1 << 20;
 /// The most bytes of values in one reply.
 pub(crate) const REPLY_BYTES_MAX: usize = 512 << 20;
+/// The most memory of all requests that wait in the door, unless one request may be larger.
+pub(crate) const WAITING_BYTES_MAX: usize = 512 << 20;
 /// The most bytes of one page of keys or messages, unless the request names another limit.
 pub(crate) const PAGE_BYTES: usize = 64 << 20;
 /// The most session tokens in a request, and the most nodes in a commit.

@@ -10,6 +10,7 @@ use fastrand::Rng;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
+use crate::config::WAITING_BYTES_MAX;
 use crate::failure::refused;
 use crate::outbox::{self, Topics};
 use crate::plan::{Once, Plan, Target};
@@ -61,6 +62,8 @@ struct Call {
     id: CallId,
     connection: u64,
     wants_limits: bool,
+    /// The memory of the steps.
+    bytes: usize,
 }
 
 struct Running {
@@ -95,6 +98,8 @@ pub struct Door {
     done: VecDeque<(Call, Done)>,
     attempts: Map<AttemptId, Remembered>,
     usage: Map<u64, Usage>,
+    /// The memory of all requests. The node counts their writes only when it gets them.
+    waiting_bytes: usize,
     /// Puts of other adapters to which the door has added writes, each with the number of its own writes.
     extended_puts: Map<RequestId, usize>,
 }
@@ -118,6 +123,7 @@ impl Door {
         Self {
             tasks: Map::with_hasher(hasher.clone()),
             last_task: 0,
+            waiting_bytes: 0,
             done: VecDeque::new(),
             attempts: Map::with_hasher(hasher.clone()),
             usage: Map::with_hasher(hasher.clone()),
@@ -140,13 +146,16 @@ impl Door {
         caller: Caller,
         request: TransactRequest,
     ) {
-        let call = Call { id, connection: caller.connection, wants_limits: request.wants_limits };
+        let (connection, wants_limits) = (caller.connection, request.wants_limits);
+        let mut call = Call { id, connection, wants_limits, bytes: 0 };
         let branch = (request.branch != 0).then_some(Branch(request.branch));
         let planned = Plan::of(request, &caller, &self.shared);
         let admitted = planned.and_then(|plan| self.admit(now, asked_at, call, plan));
         self.change_usage(call.connection, |usage| usage.requests += 1);
         match admitted {
             Ok(mut plan) => {
+                call.bytes = plan.bytes;
+                self.waiting_bytes += plan.bytes;
                 plan.is_caught_up = plan.after.iter().all(|token| node.can_read(token));
                 let task = Task { caller, branch, ..self.new_task(asked_at) };
                 self.spawn(task.id, Some(call), transaction::run(task, plan));
@@ -173,6 +182,15 @@ impl Door {
         let usage = self.usage.get(&call.connection).copied().unwrap_or_default();
         if usage.requests >= config.connection_requests_max {
             return Err(refused(&Refusal::TooManyWaiting { max: config.connection_requests_max }));
+        }
+        if plan.bytes > 0
+            && self.waiting_bytes > 0
+            && self.waiting_bytes + plan.bytes > WAITING_BYTES_MAX
+        {
+            let why = format!(
+                "the requests that wait here hold {WAITING_BYTES_MAX} bytes; try again later"
+            );
+            return Err(Failure::new(ErrorCode::Overloaded, "buffers_full", why));
         }
         let max = config.connection_transactions_max;
         if plan.leaves_new_attempt() && usage.transactions >= max {
@@ -331,6 +349,7 @@ impl Door {
     fn respond(&mut self, now: Now, node: &mut Node, call: Call, done: Done) -> Output {
         let Done { mut response, left, next_id } = done;
         self.change_usage(call.connection, |usage| usage.requests -= 1);
+        self.waiting_bytes -= call.bytes;
         if let Some(left) = left {
             let known = self.attempts.entry(left.attempt.clone()).or_default();
             known.once = left.once.or(known.once.take());

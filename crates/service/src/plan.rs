@@ -28,6 +28,8 @@ const FINGERPRINT_BYTES_MAX: usize = 255;
 pub(crate) struct Plan {
     pub(crate) target: Target,
     pub(crate) steps: Vec<Step>,
+    /// About the memory of the steps.
+    pub(crate) bytes: usize,
     pub(crate) end: End,
     pub(crate) once: Arc<Once>,
     pub(crate) isolation: Isolation,
@@ -139,7 +141,7 @@ impl Plan {
         };
         let is_whole = matches!((&target, &end), (Target::Lone | Target::New(_), End::Commit(_)));
         let digest = (is_whole && once.chosen_id().is_some()).then(|| once::digest(&request.steps));
-        let steps = Steps::new(caller, shared, request.reserved).check(request.steps)?;
+        let (steps, bytes) = Steps::new(caller, shared, request.reserved).check(request.steps)?;
         if let Some(first) = steps.first() {
             once.steps = digest.map(|digest| (digest, first.summary()));
         }
@@ -158,6 +160,7 @@ impl Plan {
             after: session(&request.after)?,
             target,
             steps,
+            bytes,
             end,
             once: Arc::new(once),
             is_caught_up: false,

@@ -20,6 +20,8 @@ use aft_node::{Isolation, Lifetime, NewValue, ReadValue, ValueSource};
 
 /// The keys of a page, unless the request names a limit.
 const PAGE_KEYS: usize = 1_000;
+/// About the memory of a key in a step, beside its text and value.
+const KEY_MEMORY_BYTES: usize = 200;
 /// The most bytes that an entry takes in a reply, beside its key and value.
 const ENTRY_BYTES: usize = 40;
 
@@ -130,7 +132,8 @@ impl<'a> Steps<'a> {
         Self { caller, keys_max: shared.config.keys_max, reserved, bytes: 0 }
     }
 
-    pub(crate) fn check(mut self, steps: Vec<v1::Step>) -> Result<Vec<Step>, Failure> {
+    /// Returns the steps, and about the memory that they take.
+    pub(crate) fn check(mut self, steps: Vec<v1::Step>) -> Result<(Vec<Step>, usize), Failure> {
         let mut keys = 0;
         for step in steps.iter().map(|step| step.step.as_ref()) {
             keys += match step {
@@ -148,7 +151,13 @@ impl<'a> Steps<'a> {
                 format!("the request names {keys} keys, at most {max} are allowed (keys-max)");
             return Err(too_large("too_many_keys", why));
         }
-        steps.into_iter().map(|step| self.step(step)).collect()
+        let steps: Vec<_> =
+            steps.into_iter().map(|step| self.step(step)).collect::<Result<_, _>>()?;
+        let pages = steps
+            .iter()
+            .map(|step| if let Step::Scan(scan) = step { scan.keys_max - 1 } else { 0 });
+        let bytes = self.bytes + (keys - pages.sum::<usize>()) * KEY_MEMORY_BYTES;
+        Ok((steps, bytes))
     }
 
     fn step(&self, step: v1::Step) -> Result<Step, Failure> {

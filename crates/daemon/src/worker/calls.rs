@@ -155,7 +155,7 @@ impl Worker {
 
     fn respond(&mut self, call: CallId, response: TransactResponse) {
         let Some(Open { route, .. }) = self.calls.open.remove(&call) else { return };
-        self.observer.responded(response.error.as_ref().map(|failure| failure.error_code()));
+        self.observer.counters.responded(response.error.as_ref());
         if let Some(failure) =
             response.error.as_ref().filter(|one| one.error_code() != ErrorCode::Conflict)
         {
