@@ -61,7 +61,7 @@ def test_a_node_deletes_no_message_of_a_group_that_it_has_not_heard_of(strangers
         token = emit(two, b"%d" % number).token
         assert consume(two, "early") == [b"%d" % number]
         assert b"%d" % number in consume(one, f"late {number}", after=[token])
-    until(lambda: not any([consume(one, f"late {number}") for number in range(3)]) and is_tidy(one))
+    until(lambda: not any(consume(one, f"late {number}") for number in range(3)) and is_tidy(one))
 
 
 def test_a_waiting_consumer_wakes_up_for_a_commit_of_any_node(strangers):

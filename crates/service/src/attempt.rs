@@ -76,7 +76,7 @@ impl Task {
         &self,
         after: &[SessionToken],
     ) -> Result<(String, Found), Failure> {
-        // The node's own ids hold whatever its clock does.
+        // The node's own ids are never too old, even if its clock is set back.
         if self.caller.owner().is_none() && !self.caller.is_read_only() {
             let found = self.start(None, false, after).await?;
             let id = if let Found::Running(attempt) = &found {
