@@ -589,7 +589,7 @@ mod tests {
 
     use super::*;
     use aft_compat::{RequestLimits, SocketDirectory, UNIX_SOCKET_NAME};
-    use aft_core::{Choice, Consistency, KnownVersions, ReadSet};
+    use aft_core::{Choice, Consistency, Key, KnownVersions, ReadSet};
     use aft_node::NodeConfig;
     use aft_storage::memory::MemoryStore;
     use aft_transport::{OutboxLimits, UnixClient};
