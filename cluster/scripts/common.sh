@@ -7,6 +7,7 @@
     readonly NODE_LABEL=aft/sidecar
     readonly SIDECAR_PODS=app.kubernetes.io/name=aft-sidecar
     readonly EXECUTOR_PODS=aft/executor=true
+    readonly PODS_WITH_OWN_SIDECAR="aft/role=sidecar,app.kubernetes.io/name!=aft-sidecar"
     # The kinds of objects that `create` makes in the namespace, without the optional service monitor.
     readonly KINDS=(serviceaccounts configmaps secrets services daemonsets.apps deployments.apps
         poddisruptionbudgets.policy networkpolicies.networking.k8s.io)
@@ -101,19 +102,39 @@ require_nodes() {
     done
 }
 
+# may VERB KIND[/SUBRESOURCE]
+may() {
+    local answer what=("${2%%/*}")
+    if [[ $2 == */* ]]; then what+=(--subresource "${2#*/}"); fi
+    # The status is 1 for "no" and for a failure, so only the text tells them apart.
+    answer=$(kube --request-timeout 30s auth can-i "$1" "${what[@]}" 2>&1) || true
+    if grep -qx yes <<<"$answer"; then return; fi
+    grep -qE '^no( |$)' <<<"$answer" || fail "cannot ask the cluster for your rights: $answer"
+    return 1
+}
+
 # needs VERB KIND...: the next change needs these rights.
 needs() {
-    local verb=$1 kind answer
+    local verb=$1 kind
     shift
     [ "$phase" = check ] || return 0
     for kind in "$@"; do
-        local what=("${kind%%/*}")
-        if [[ $kind == */* ]]; then what+=(--subresource "${kind#*/}"); fi
-        # The status is 1 for "no" and for a failure, so only the text tells them apart.
-        answer=$(kube --request-timeout 30s auth can-i "$verb" "${what[@]}" 2>&1) || true
-        if grep -qx yes <<<"$answer"; then continue; fi
-        grep -qE '^no( |$)' <<<"$answer" || fail "cannot ask the cluster for your rights: $answer"
-        fail "you may not $verb $kind (namespace $namespace), so nothing was changed; ask for this right"
+        may "$verb" "$kind" ||
+            fail "you may not $verb $kind (namespace $namespace), so nothing was changed; ask for this right"
+    done
+}
+
+# joined WORD...: with commas.
+joined() { (IFS=, && echo "$*"); }
+
+# await_end OPTION...: waits until no pod matches. `kubectl wait` fails if the pods are gone before it looks.
+await_end() {
+    local deadline=$((SECONDS + timeout_s)) pods
+    while true; do
+        pods=$(ask get pods "$@" --output name) || exit
+        if [ -z "$pods" ]; then return; fi
+        [ $SECONDS -lt $deadline ] || return 1
+        sleep 1
     done
 }
 

@@ -1,5 +1,6 @@
 """The scripts in `cluster/scripts`, against recorded answers of kubectl.
 
+If a directory of the PATH has the programs below, the tests run against a real control plane.
 After a change of the scripts, record the answers anew. The directory needs etcd, kube-apiserver,
 kube-controller-manager and kube-scheduler:
 
@@ -12,6 +13,7 @@ import base64
 import itertools
 import json
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -26,6 +28,7 @@ from manifests import CLUSTER, TREE, named, parse, pod_of, program
 
 RECORDINGS = Path(__file__).with_name("recordings")
 RECORD_WITH = os.environ.get("AFT_RECORD_WITH")
+API_SERVER = shutil.which("kube-apiserver", path=RECORD_WITH)
 IMAGE = "registry.example:5000/aft:1.2"
 SETTINGS = TREE / "overlays/redis/settings.env"
 CREATE = ("create", "--store", "redis", "--settings", str(SETTINGS), "--image", IMAGE)
@@ -71,9 +74,12 @@ class Scripts:
             self.calls.read_text().splitlines(True), lambda line: json.loads(line)[0]
         )
         lines = [list(poll)[-1] for _, poll in polls]
-        if self.config:
+        if RECORD_WITH:
             recording.write_text("".join(lines))
-        assert lines == recording.read_text().splitlines(True), "the calls are not the recorded ones"
+        is_live = self.config and name
+        assert is_live or lines == recording.read_text().splitlines(True), (
+            "these are not the recorded calls"
+        )
         calls = [json.loads(line)[0] for line in lines]
         own = [call.split("--namespace ")[1].split(" ", 1)[1] for call in calls]
         own = [call.removeprefix("--request-timeout 30s ") for call in own]
@@ -90,10 +96,13 @@ class Scripts:
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path | None]:
-    if not RECORD_WITH:
+    programs = Path(API_SERVER).parent if API_SERVER else None
+    others = ("etcd", "kube-controller-manager", "kube-scheduler")
+    if not programs or not all((programs / name).exists() for name in others):
+        assert not RECORD_WITH, "AFT_RECORD_WITH lacks a program"
         yield None
         return
-    with control_plane(Path(RECORD_WITH), tmp_path_factory.mktemp("kubernetes")) as config:
+    with control_plane(programs, tmp_path_factory.mktemp("kubernetes")) as config:
         yield config
 
 
@@ -107,6 +116,7 @@ def test_a_dry_run_changes_nothing(scripts: Scripts) -> None:
     assert (ended.status, ended.changes) == (0, []), ended.error
     assert ended.out.splitlines() == [
         "would create the namespace aft",
+        "would allow a hostPath in the namespace aft",
         f"would apply the secrets and the overlay redis with the image {IMAGE}",
         "would wait for the manager",
         "would start a sidecar on the node one",
@@ -135,6 +145,7 @@ def test_a_cluster_is_created(scripts: Scripts, place: Path) -> None:
         (place / name).write_text(name)
     ended = scripts.run("create", *CREATE, "--clients", str(place), "one")
     assert ended.status == 0, ended.error
+    assert "label namespaces aft pod-security.kubernetes.io/enforce=privileged" in ended.changes
     assert ended.changes[-1] == "label nodes one --overwrite aft/sidecar=enabled"
     assert "PASSWORD" not in ended.out + ended.error + "".join(ended.changes)
     applied = parse(scripts.calls.with_suffix(".applied").read_text())
@@ -157,13 +168,27 @@ def test_a_second_run_restarts_the_sidecars_and_notices_prometheus(
     (place / "monitors.json").write_text(json.dumps(MONITORS))
     scripts.prepare("apply", "--filename", str(place / "monitors.json"))
     scripts.prepare("wait", "--for=condition=Established", "--filename", str(place / "monitors.json"))
+    scripts.prepare("create", "configmap", "of-the-operator")
+    anna = str(TREE / "overlays/anna/network-policy.yaml")
+    scripts.prepare("apply", "--server-side", "--field-manager=aft", "--filename", anna)
     ended = scripts.run("create-again", *CREATE)
     assert ended.status == 0, ended.error
+    deleted = {change.split()[1] for change in ended.changes if change.startswith("delete ")}
+    assert deleted == {"NetworkPolicy/aft-anna-replies"}
     assert "rollout restart daemonset/aft-sidecar" in ended.changes
     assert "servicemonitor.monitoring.coreos.com/aft serverside-applied" in ended.out
 
 
+def test_a_strict_namespace_stays_strict(scripts: Scripts) -> None:
+    scripts.prepare("create", "namespace", "strict")
+    scripts.prepare("label", "namespace", "strict", "pod-security.kubernetes.io/enforce=baseline")
+    ended = scripts.run("create-strict", *CREATE, "--namespace", "strict")
+    assert (ended.status, ended.changes) == (1, [])
+    assert "forbids the hostPath" in ended.error
+
+
 def test_nodes_are_added(scripts: Scripts) -> None:
+    scripts.prepare("taint", "nodes", "two", "gpu=only:NoSchedule")
     unknown = scripts.run("add-nodes-unknown", "add-nodes", "two", "tow")
     assert (unknown.status, unknown.changes) == (1, [])
     assert "no node 'tow'" in unknown.error
@@ -174,6 +199,18 @@ def test_nodes_are_added(scripts: Scripts) -> None:
     assert (ended.status, ended.changes) == (0, ["label nodes two --overwrite aft/sidecar=enabled"])
     status = scripts.run("status", "status")
     assert (status.status, status.out.count("aft-sidecar-")) == (0, 2)
+    scripts.prepare("taint", "nodes", "two", "gpu-")
+
+
+def test_a_node_without_its_sidecar_is_named(scripts: Scripts, place: Path) -> None:
+    metadata = {"name": "full", "labels": {"aft/sidecar": "enabled"}}
+    (place / "node").write_text(json.dumps({"apiVersion": "v1", "kind": "Node", "metadata": metadata}))
+    scripts.prepare("create", "--filename", str(place / "node"))
+    ended = scripts.run("status-missing", "status")
+    scripts.prepare("delete", "node", "full")
+    scripts.prepare("delete", "pods", "--field-selector=spec.nodeName=")
+    assert ended.status == 1
+    assert "full: the node has no sidecar" in ended.out
 
 
 def test_a_sidecar_that_is_not_ready_is_named(scripts: Scripts) -> None:
@@ -189,6 +226,8 @@ def test_a_sidecar_that_is_not_ready_is_named(scripts: Scripts) -> None:
 
 def test_executors_leave_a_node_before_its_sidecar(scripts: Scripts) -> None:
     scripts.prepare("apply", "--filename", str(TREE / "executors/on-node.yaml"))
+    scratch = {"spec": {"template": {"spec": {"volumes": [{"name": "scratch", "emptyDir": {}}]}}}}
+    scripts.prepare("patch", "deployment/executor", "--patch", json.dumps(scratch))
     scripts.prepare("scale", "deployment/executor", "--replicas", "6")
     scripts.prepare("rollout", "status", "deployment/executor")
     ended = scripts.run("remove-node", "remove-node", "two")
@@ -202,16 +241,22 @@ def test_executors_leave_a_node_before_its_sidecar(scripts: Scripts) -> None:
 
 
 def test_a_cluster_is_deleted_after_its_executors(scripts: Scripts) -> None:
+    scripts.prepare("run", "own-sidecar", "--image=executor", "--labels=aft/role=sidecar")
+    elsewhere = ("elsewhere", "--namespace=default")
+    scripts.prepare("run", *elsewhere, "--image=executor", "--labels=aft/executor=true")
     refused = scripts.run("delete-refused", "delete")
     assert (refused.status, refused.changes) == (1, [])
-    assert "pod/executor-" in refused.error
+    assert all(pod in refused.error for pod in ("aft/executor-", "aft/own-sidecar", "default/elsewhere"))
+    scripts.prepare("delete", "pod", "own-sidecar")
+    scripts.prepare("delete", "pod", *elsewhere)
     scripts.prepare("delete", "deployment/executor", "--cascade=foreground")
     dry = scripts.run("delete-dry", "delete", "--dry-run")
-    assert (dry.status, dry.changes, dry.out.count("would ")) == (0, [], 3)
+    assert (dry.status, dry.changes, dry.out.count("would ")) == (0, [], 5)
     ended = scripts.run("delete", "delete")
     assert ended.status == 0, ended.error
     created = (RECORDINGS / "create.jsonl").read_text().count("serverside-applied")
     assert ended.out.count(" deleted") == created + 1, "the second run has added the service monitor"
+    assert ended.out.index("the daemons have ended") < ended.out.index("networkpolicy")
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,8 @@ spec:
         aft/role: sidecar
     spec:
       nodeSelector: {aft/sidecar: enabled}
+      # The label alone decides. Executors that tolerate a taint need their sidecar on such a node, too.
+      tolerations: [{operator: Exists}]
       priorityClassName: aft-sidecar
       serviceAccountName: aft
       enableServiceLinks: true
