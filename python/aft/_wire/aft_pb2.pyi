@@ -199,7 +199,7 @@ class KeyValuePair(_message.Message):
     def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., cowrittenKeys: _Optional[_Iterable[str]] = ..., tid: _Optional[str] = ..., timestamp: _Optional[int] = ..., mark: _Optional[int] = ...) -> None: ...
 
 class LoadReply(_message.Message):
-    __slots__ = ["drained", "ending", "grpc", "http", "node", "number", "transactions"]
+    __slots__ = ["drained", "ending", "grpc", "http", "node", "number", "transactions", "unready"]
     DRAINED_FIELD_NUMBER: _ClassVar[int]
     ENDING_FIELD_NUMBER: _ClassVar[int]
     GRPC_FIELD_NUMBER: _ClassVar[int]
@@ -207,6 +207,7 @@ class LoadReply(_message.Message):
     NODE_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    UNREADY_FIELD_NUMBER: _ClassVar[int]
     drained: bool
     ending: bool
     grpc: str
@@ -214,7 +215,8 @@ class LoadReply(_message.Message):
     node: str
     number: int
     transactions: int
-    def __init__(self, node: _Optional[str] = ..., number: _Optional[int] = ..., transactions: _Optional[int] = ..., drained: bool = ..., ending: bool = ..., grpc: _Optional[str] = ..., http: _Optional[str] = ...) -> None: ...
+    unready: bool
+    def __init__(self, node: _Optional[str] = ..., number: _Optional[int] = ..., transactions: _Optional[int] = ..., drained: bool = ..., ending: bool = ..., grpc: _Optional[str] = ..., http: _Optional[str] = ..., unready: bool = ...) -> None: ...
 
 class LoadRequest(_message.Message):
     __slots__ = ["drain", "number", "responseAddress"]
@@ -542,8 +544,8 @@ class TransactionStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []
 
-class CommitStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+class LogState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []
 
-class LogState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+class CommitStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

@@ -44,6 +44,161 @@ pub struct CommitToken {
     #[prost(uint64, tag = "5")]
     pub timestamp: u64,
 }
+/// Asks a sidecar to continue a transaction that ran on another node. The reply is text: `<node>`, the address of the
+/// sidecar that answers, or `<node>~<number of an AnnaError>~<reason>`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MetadataRequest {
+    /// The attempt id.
+    #[prost(string, tag = "1")]
+    pub tid: ::prost::alloc::string::String,
+    /// The ZeroMQ endpoint for the reply. Empty on the socket `call`.
+    #[prost(string, tag = "2")]
+    pub response_address: ::prost::alloc::string::String,
+    /// The node on which the transaction ran before.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
+    #[prost(string, tag = "16")]
+    pub traceparent: ::prost::alloc::string::String,
+}
+/// Asks a sidecar to commit a transaction, or for the outcome of a transaction id.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitRequest {
+    /// One of these:
+    ///
+    /// - An attempt id. The sidecar commits the attempt.
+    /// - The name of a transaction id, which has no dot. The sidecar returns the outcome. If there is no outcome and no
+    ///    node works on the id, the sidecar makes the outcome ABORTED.
+    /// - `<name of a transaction id>.look`. The sidecar returns the outcome and changes nothing.
+    #[prost(string, tag = "1")]
+    pub tid: ::prost::alloc::string::String,
+    /// The ZeroMQ endpoint for the reply. Empty on the socket `call`.
+    #[prost(string, tag = "2")]
+    pub response_address: ::prost::alloc::string::String,
+    /// Other nodes on which functions of the transaction ran. Their branches are merged before the commit.
+    #[prost(string, repeated, tag = "3")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the commit must guarantee beyond read atomicity. Only for the commit of an attempt.
+    #[prost(enumeration = "Isolation", tag = "16")]
+    pub isolation: i32,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
+    #[prost(string, tag = "17")]
+    pub traceparent: ::prost::alloc::string::String,
+}
+/// Lists the keys that begin with a prefix and have a value, in the order of their bytes. Only on the socket `call`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanRequest {
+    /// The attempt id. Empty for a scan without a transaction.
+    #[prost(string, tag = "1")]
+    pub tid: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The page begins after this key. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub start_after: ::prost::alloc::string::String,
+    /// The most keys in the reply, at least 1. A page may have fewer keys, and even none, without being the last one.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// Whether the reply contains the values, too.
+    #[prost(bool, tag = "5")]
+    pub values: bool,
+    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
+    #[prost(string, tag = "6")]
+    pub traceparent: ::prost::alloc::string::String,
+    /// The function that sends the request, as a random number of its choice. Tells parallel branches of a transaction
+    /// apart. 0 if the client names no branch.
+    #[prost(fixed64, tag = "7")]
+    pub branch: u64,
+}
+/// The reply to a ScanRequest: one page of keys.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<ScannedKey>,
+    /// The next page begins after this key. Empty if this is the last page.
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
+    /// Why the request failed. NO_ERROR if it succeeded.
+    #[prost(enumeration = "anna::AnnaError", tag = "3")]
+    pub error: i32,
+    /// What went wrong and what to do about it, in words. Empty if the request succeeded.
+    #[prost(string, tag = "4")]
+    pub detail: ::prost::alloc::string::String,
+}
+/// A key of a page, with its value if the request asked for values.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScannedKey {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// The state of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TransactionStatus {
+    /// The transaction runs, or its outcome is not known yet. In the second case, ask again.
+    Running = 0,
+    Committed = 1,
+    Aborted = 2,
+}
+impl TransactionStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Running => "RUNNING",
+            Self::Committed => "COMMITTED",
+            Self::Aborted => "ABORTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RUNNING" => Some(Self::Running),
+            "COMMITTED" => Some(Self::Committed),
+            "ABORTED" => Some(Self::Aborted),
+            _ => None,
+        }
+    }
+}
+/// Isolation levels. Each one includes those above it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Isolation {
+    /// Other transactions see all writes of the transaction or none of them.
+    ReadAtomic = 0,
+    /// No lost updates: of each key that the transaction read and wrote, no other transaction has written a newer version than
+    /// the one that was read.
+    UpdateAtomic = 1,
+    /// No other transaction has written a newer version of any key that the transaction read, or a new key in a range that it
+    /// listed.
+    Serializable = 2,
+}
+impl Isolation {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::ReadAtomic => "ISOLATION_READ_ATOMIC",
+            Self::UpdateAtomic => "ISOLATION_UPDATE_ATOMIC",
+            Self::Serializable => "ISOLATION_SERIALIZABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ISOLATION_READ_ATOMIC" => Some(Self::ReadAtomic),
+            "ISOLATION_UPDATE_ATOMIC" => Some(Self::UpdateAtomic),
+            "ISOLATION_SERIALIZABLE" => Some(Self::Serializable),
+            _ => None,
+        }
+    }
+}
 /// What a transaction did on one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Visit {
@@ -210,91 +365,6 @@ pub struct ShownCommit {
     #[prost(message, optional, tag = "2")]
     pub record: ::core::option::Option<TransactionRecord>,
 }
-/// Gossip between nodes and managers: new commits, and requests about them.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TransactionList {
-    #[prost(message, repeated, tag = "1")]
-    pub records: ::prost::alloc::vec::Vec<TransactionRecord>,
-    /// The node that made these commits, and its incarnation. The node numbers its commits from 1. In a list of the
-    /// original AFT, both are empty.
-    #[prost(string, tag = "16")]
-    pub origin: ::prost::alloc::string::String,
-    #[prost(string, tag = "17")]
-    pub incarnation: ::prost::alloc::string::String,
-    /// The first and the last number that this list covers. If the list has no record for a number, later commits have
-    /// overwritten that commit.
-    #[prost(uint64, tag = "18")]
-    pub first: u64,
-    #[prost(uint64, tag = "19")]
-    pub last: u64,
-    /// The list is a request to send the commits `first` to `last` again. `origin` is the node that asks, and
-    /// `incarnation` is that of the receiver.
-    #[prost(bool, tag = "20")]
-    pub resend: bool,
-    /// The list is a grace request, and this is its number. The receiver answers when none of its transactions can need a
-    /// version that the sender now knows to be superseded.
-    #[prost(uint64, tag = "23")]
-    pub grace: u64,
-    /// The list answers the grace request with this number. `incarnation` is that of the node that asked.
-    #[prost(uint64, tag = "24")]
-    pub graced: u64,
-    /// The sender's wall clock, in nanoseconds since the Unix epoch. Every list of new commits has this field.
-    #[prost(fixed64, tag = "26")]
-    pub wall_ns: u64,
-    /// The list comes from the manager `origin`. The manager found these commits in the store's log, and their nodes have
-    /// not announced them. `first` and `last` are not used.
-    #[prost(bool, tag = "21")]
-    pub found: bool,
-    /// The lowest protocol version whose nodes understand this list. Absent for version 1. A node ignores a list that needs
-    /// a version above its own. docs/formats.md says when to raise the version.
-    #[prost(uint32, tag = "27")]
-    pub protocol: u32,
-    /// The list is a request of a load balancer. No other field is set, so older nodes ignore the list.
-    #[prost(message, optional, tag = "28")]
-    pub load: ::core::option::Option<LoadRequest>,
-}
-/// Asks a node for its load. The reply is a LoadReply.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LoadRequest {
-    /// The ZeroMQ endpoint for the reply.
-    #[prost(string, tag = "1")]
-    pub response_address: ::prost::alloc::string::String,
-    /// Identifies the request to its sender.
-    #[prost(uint64, tag = "2")]
-    pub number: u64,
-    /// Whether load balancers must send no clients to the node from now on. Absent if this does not change.
-    #[prost(bool, optional, tag = "3")]
-    pub drain: ::core::option::Option<bool>,
-}
-/// The reply to a LoadRequest.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LoadReply {
-    /// The node that answers: IP or IP:OFFSET.
-    #[prost(string, tag = "1")]
-    pub node: ::prost::alloc::string::String,
-    /// The number of the request.
-    #[prost(uint64, tag = "2")]
-    pub number: u64,
-    /// The number of transactions that run on the node.
-    #[prost(uint64, tag = "3")]
-    pub transactions: u64,
-    /// Whether an operator has drained the node. Load balancers then send no clients to the node.
-    #[prost(bool, tag = "4")]
-    pub drained: bool,
-    /// Whether the node is shutting down.
-    #[prost(bool, tag = "5")]
-    pub ending: bool,
-    /// Where the node serves clients over gRPC and HTTP, as ADDR:PORT. Empty if other machines cannot use the port.
-    #[prost(string, tag = "6")]
-    pub grpc: ::prost::alloc::string::String,
-    #[prost(string, tag = "7")]
-    pub http: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransactionIdList {
-    #[prost(string, repeated, tag = "1")]
-    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
 /// A version of a key, as a store keeps it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyValuePair {
@@ -315,195 +385,6 @@ pub struct KeyValuePair {
     /// valid message.
     #[prost(fixed32, tag = "16")]
     pub mark: u32,
-}
-/// Asks a sidecar to continue a transaction that ran on another node. The reply is text: `<node>`, the address of the
-/// sidecar that answers, or `<node>~<number of an AnnaError>~<reason>`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MetadataRequest {
-    /// The attempt id.
-    #[prost(string, tag = "1")]
-    pub tid: ::prost::alloc::string::String,
-    /// The ZeroMQ endpoint for the reply. Empty on the socket `call`.
-    #[prost(string, tag = "2")]
-    pub response_address: ::prost::alloc::string::String,
-    /// The node on which the transaction ran before.
-    #[prost(string, tag = "3")]
-    pub address: ::prost::alloc::string::String,
-    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
-    #[prost(string, tag = "16")]
-    pub traceparent: ::prost::alloc::string::String,
-}
-/// Asks a sidecar to commit a transaction, or for the outcome of a transaction id.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CommitRequest {
-    /// One of these:
-    ///
-    /// - An attempt id. The sidecar commits the attempt.
-    /// - The name of a transaction id, which has no dot. The sidecar returns the outcome. If there is no outcome and no
-    ///    node works on the id, the sidecar makes the outcome ABORTED.
-    /// - `<name of a transaction id>.look`. The sidecar returns the outcome and changes nothing.
-    #[prost(string, tag = "1")]
-    pub tid: ::prost::alloc::string::String,
-    /// The ZeroMQ endpoint for the reply. Empty on the socket `call`.
-    #[prost(string, tag = "2")]
-    pub response_address: ::prost::alloc::string::String,
-    /// Other nodes on which functions of the transaction ran. Their branches are merged before the commit.
-    #[prost(string, repeated, tag = "3")]
-    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What the commit must guarantee beyond read atomicity. Only for the commit of an attempt.
-    #[prost(enumeration = "Isolation", tag = "16")]
-    pub isolation: i32,
-    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
-    #[prost(string, tag = "17")]
-    pub traceparent: ::prost::alloc::string::String,
-}
-/// Lists the keys that begin with a prefix and have a value, in the order of their bytes. Only on the socket `call`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ScanRequest {
-    /// The attempt id. Empty for a scan without a transaction.
-    #[prost(string, tag = "1")]
-    pub tid: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub prefix: ::prost::alloc::string::String,
-    /// The page begins after this key. Empty for the first page.
-    #[prost(string, tag = "3")]
-    pub start_after: ::prost::alloc::string::String,
-    /// The most keys in the reply, at least 1. A page may have fewer keys, and even none, without being the last one.
-    #[prost(uint32, tag = "4")]
-    pub limit: u32,
-    /// Whether the reply contains the values, too.
-    #[prost(bool, tag = "5")]
-    pub values: bool,
-    /// The trace to which the sidecar's spans belong, as the W3C header `traceparent`. Empty if the client names none.
-    #[prost(string, tag = "6")]
-    pub traceparent: ::prost::alloc::string::String,
-    /// The function that sends the request, as a random number of its choice. Tells parallel branches of a transaction
-    /// apart. 0 if the client names no branch.
-    #[prost(fixed64, tag = "7")]
-    pub branch: u64,
-}
-/// The reply to a ScanRequest: one page of keys.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ScanResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub keys: ::prost::alloc::vec::Vec<ScannedKey>,
-    /// The next page begins after this key. Empty if this is the last page.
-    #[prost(string, tag = "2")]
-    pub next: ::prost::alloc::string::String,
-    /// Why the request failed. NO_ERROR if it succeeded.
-    #[prost(enumeration = "anna::AnnaError", tag = "3")]
-    pub error: i32,
-    /// What went wrong and what to do about it, in words. Empty if the request succeeded.
-    #[prost(string, tag = "4")]
-    pub detail: ::prost::alloc::string::String,
-}
-/// A key of a page, with its value if the request asked for values.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ScannedKey {
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub value: ::prost::bytes::Bytes,
-}
-/// Asks a node for a value that a running transaction wrote there.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AftQuery {
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub tid: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub response_address: ::prost::alloc::string::String,
-    /// Identifies the request to its sender.
-    #[prost(uint64, tag = "16")]
-    pub number: u64,
-    /// The incarnation of the node that must answer. Empty for any incarnation.
-    #[prost(string, tag = "17")]
-    pub incarnation: ::prost::alloc::string::String,
-    /// The number of writing requests of the transaction on that node that the sender knows of.
-    #[prost(uint64, tag = "18")]
-    pub puts: u64,
-}
-/// The reply to an AftQuery.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AftResponse {
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    /// Whether the node has the value.
-    #[prost(bool, tag = "2")]
-    pub found: bool,
-    /// The node that has the value, if the node that answers knows it.
-    #[prost(string, tag = "3")]
-    pub pointer: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub data: ::prost::bytes::Bytes,
-    /// The number of the request.
-    #[prost(uint64, tag = "16")]
-    pub number: u64,
-    #[prost(string, tag = "17")]
-    pub tid: ::prost::alloc::string::String,
-    /// Set if the value expires, or if the transaction deleted the key. `position` is 0.
-    #[prost(message, optional, tag = "18")]
-    pub expiry: ::core::option::Option<Expiry>,
-}
-/// A message about the commit of a transaction that ran on several nodes.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AftCommitRequest {
-    #[prost(message, optional, tag = "1")]
-    pub record: ::core::option::Option<TransactionRecord>,
-    #[prost(string, tag = "2")]
-    pub response_address: ::prost::alloc::string::String,
-    #[prost(enumeration = "CommitStep", tag = "16")]
-    pub step: i32,
-    /// Identifies the request to its sender.
-    #[prost(uint64, tag = "17")]
-    pub number: u64,
-    /// The node that asks, and its incarnation.
-    #[prost(string, tag = "18")]
-    pub node: ::prost::alloc::string::String,
-    #[prost(string, tag = "19")]
-    pub incarnation: ::prost::alloc::string::String,
-    /// What the sender knows about the transaction on the receiver.
-    #[prost(message, optional, tag = "20")]
-    pub visit: ::core::option::Option<Visit>,
-    /// The number of nodes that have forwarded the commit request.
-    #[prost(uint32, tag = "21")]
-    pub hops: u32,
-    /// Nodes whose branches must be merged before the commit.
-    #[prost(string, repeated, tag = "22")]
-    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The client has named the receiver in its commit request. The receiver then also refuses if the transaction has read
-    /// keys there that the sender does not know of.
-    #[prost(bool, tag = "23")]
-    pub named: bool,
-    /// The isolation of a forwarded commit.
-    #[prost(enumeration = "Isolation", tag = "24")]
-    pub isolation: i32,
-}
-/// The reply to an AftCommitRequest.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AftCommitResponse {
-    /// The number of the request.
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    /// Why the request failed. Empty if it succeeded.
-    #[prost(string, tag = "2")]
-    pub error: ::prost::alloc::string::String,
-    /// The requested values, in the order of the keys in the request.
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    pub values: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The outcome of a forwarded commit, or the reply to COMMIT_STEP_STANDING.
-    #[prost(enumeration = "TransactionStatus", tag = "4")]
-    pub status: i32,
-    /// The step of the request.
-    #[prost(enumeration = "CommitStep", tag = "5")]
-    pub step: i32,
-    /// The session token of a forwarded commit, if it committed and wrote keys.
-    #[prost(message, optional, tag = "6")]
-    pub token: ::core::option::Option<CommitToken>,
-    /// The requested values that expire, and the keys that the transaction deleted. `position` is the position in `values`.
-    #[prost(message, repeated, tag = "7")]
-    pub expiries: ::prost::alloc::vec::Vec<Expiry>,
 }
 /// The outcome of a transaction id, with the values that the commit wrote. One write makes both durable.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -676,71 +557,230 @@ pub struct GraveBucket {
     #[prost(bool, tag = "2")]
     pub closed: bool,
 }
-/// The state of a transaction.
+/// The state of a commit in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
-pub enum TransactionStatus {
-    /// The transaction runs, or its outcome is not known yet. In the second case, ask again.
-    Running = 0,
+pub enum LogState {
+    /// The commit was sent to the store. The stored outcome of its transaction id tells whether it took effect.
+    Open = 0,
+    /// The commit took effect.
     Committed = 1,
-    Aborted = 2,
+    /// The commit has not taken effect and never will.
+    Void = 2,
+    /// The commit took effect, and its values, or newer ones, are published under their plain keys.
+    Published = 3,
 }
-impl TransactionStatus {
+impl LogState {
     /// String value of the enum field names used in the ProtoBuf definition.
     ///
     /// The values are not transformed in any way and thus are considered stable
     /// (if the ProtoBuf definition does not change) and safe for programmatic use.
     pub fn as_str_name(&self) -> &'static str {
         match self {
-            Self::Running => "RUNNING",
-            Self::Committed => "COMMITTED",
-            Self::Aborted => "ABORTED",
+            Self::Open => "LOG_STATE_OPEN",
+            Self::Committed => "LOG_STATE_COMMITTED",
+            Self::Void => "LOG_STATE_VOID",
+            Self::Published => "LOG_STATE_PUBLISHED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
     pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
         match value {
-            "RUNNING" => Some(Self::Running),
-            "COMMITTED" => Some(Self::Committed),
-            "ABORTED" => Some(Self::Aborted),
+            "LOG_STATE_OPEN" => Some(Self::Open),
+            "LOG_STATE_COMMITTED" => Some(Self::Committed),
+            "LOG_STATE_VOID" => Some(Self::Void),
+            "LOG_STATE_PUBLISHED" => Some(Self::Published),
             _ => None,
         }
     }
 }
-/// Isolation levels. Each one includes those above it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum Isolation {
-    /// Other transactions see all writes of the transaction or none of them.
-    ReadAtomic = 0,
-    /// No lost updates: of each key that the transaction read and wrote, no other transaction has written a newer version than
-    /// the one that was read.
-    UpdateAtomic = 1,
-    /// No other transaction has written a newer version of any key that the transaction read, or a new key in a range that it
-    /// listed.
-    Serializable = 2,
+/// Gossip between nodes and managers: new commits, and requests about them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransactionList {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<TransactionRecord>,
+    /// The node that made these commits, and its incarnation. The node numbers its commits from 1. In a list of the
+    /// original AFT, both are empty.
+    #[prost(string, tag = "16")]
+    pub origin: ::prost::alloc::string::String,
+    #[prost(string, tag = "17")]
+    pub incarnation: ::prost::alloc::string::String,
+    /// The first and the last number that this list covers. If the list has no record for a number, later commits have
+    /// overwritten that commit.
+    #[prost(uint64, tag = "18")]
+    pub first: u64,
+    #[prost(uint64, tag = "19")]
+    pub last: u64,
+    /// The list is a request to send the commits `first` to `last` again. `origin` is the node that asks, and
+    /// `incarnation` is that of the receiver.
+    #[prost(bool, tag = "20")]
+    pub resend: bool,
+    /// The list is a grace request, and this is its number. The receiver answers when none of its transactions can need a
+    /// version that the sender now knows to be superseded.
+    #[prost(uint64, tag = "23")]
+    pub grace: u64,
+    /// The list answers the grace request with this number. `incarnation` is that of the node that asked.
+    #[prost(uint64, tag = "24")]
+    pub graced: u64,
+    /// The sender's wall clock, in nanoseconds since the Unix epoch. Every list of new commits has this field.
+    #[prost(fixed64, tag = "26")]
+    pub wall_ns: u64,
+    /// The list comes from the manager `origin`. The manager found these commits in the store's log, and their nodes have
+    /// not announced them. `first` and `last` are not used.
+    #[prost(bool, tag = "21")]
+    pub found: bool,
+    /// The lowest protocol version whose nodes understand this list. Absent for version 1. A node ignores a list that needs
+    /// a version above its own. docs/formats.md says when to raise the version.
+    #[prost(uint32, tag = "27")]
+    pub protocol: u32,
+    /// The list is a request of a load balancer. No other field is set, so older nodes ignore the list.
+    #[prost(message, optional, tag = "28")]
+    pub load: ::core::option::Option<LoadRequest>,
 }
-impl Isolation {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::ReadAtomic => "ISOLATION_READ_ATOMIC",
-            Self::UpdateAtomic => "ISOLATION_UPDATE_ATOMIC",
-            Self::Serializable => "ISOLATION_SERIALIZABLE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "ISOLATION_READ_ATOMIC" => Some(Self::ReadAtomic),
-            "ISOLATION_UPDATE_ATOMIC" => Some(Self::UpdateAtomic),
-            "ISOLATION_SERIALIZABLE" => Some(Self::Serializable),
-            _ => None,
-        }
-    }
+/// Asks a node for its load. The reply is a LoadReply.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadRequest {
+    /// The ZeroMQ endpoint for the reply.
+    #[prost(string, tag = "1")]
+    pub response_address: ::prost::alloc::string::String,
+    /// Identifies the request to its sender.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// Whether load balancers must send no clients to the node from now on. Absent if this does not change.
+    #[prost(bool, optional, tag = "3")]
+    pub drain: ::core::option::Option<bool>,
+}
+/// The reply to a LoadRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadReply {
+    /// The node that answers: IP or IP:OFFSET.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// The number of the request.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// The number of transactions that run on the node.
+    #[prost(uint64, tag = "3")]
+    pub transactions: u64,
+    /// Whether an operator has drained the node. Load balancers then send no clients to the node.
+    #[prost(bool, tag = "4")]
+    pub drained: bool,
+    /// Whether the node is shutting down.
+    #[prost(bool, tag = "5")]
+    pub ending: bool,
+    /// Where the node serves clients over gRPC and HTTP, as ADDR:PORT. Empty if other machines cannot use the port.
+    #[prost(string, tag = "6")]
+    pub grpc: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub http: ::prost::alloc::string::String,
+    /// Whether the node cannot take new work, for example because its store is away.
+    #[prost(bool, tag = "8")]
+    pub unready: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TransactionIdList {
+    #[prost(string, repeated, tag = "1")]
+    pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Asks a node for a value that a running transaction wrote there.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AftQuery {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub tid: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub response_address: ::prost::alloc::string::String,
+    /// Identifies the request to its sender.
+    #[prost(uint64, tag = "16")]
+    pub number: u64,
+    /// The incarnation of the node that must answer. Empty for any incarnation.
+    #[prost(string, tag = "17")]
+    pub incarnation: ::prost::alloc::string::String,
+    /// The number of writing requests of the transaction on that node that the sender knows of.
+    #[prost(uint64, tag = "18")]
+    pub puts: u64,
+}
+/// The reply to an AftQuery.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AftResponse {
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Whether the node has the value.
+    #[prost(bool, tag = "2")]
+    pub found: bool,
+    /// The node that has the value, if the node that answers knows it.
+    #[prost(string, tag = "3")]
+    pub pointer: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: ::prost::bytes::Bytes,
+    /// The number of the request.
+    #[prost(uint64, tag = "16")]
+    pub number: u64,
+    #[prost(string, tag = "17")]
+    pub tid: ::prost::alloc::string::String,
+    /// Set if the value expires, or if the transaction deleted the key. `position` is 0.
+    #[prost(message, optional, tag = "18")]
+    pub expiry: ::core::option::Option<Expiry>,
+}
+/// A message about the commit of a transaction that ran on several nodes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AftCommitRequest {
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<TransactionRecord>,
+    #[prost(string, tag = "2")]
+    pub response_address: ::prost::alloc::string::String,
+    #[prost(enumeration = "CommitStep", tag = "16")]
+    pub step: i32,
+    /// Identifies the request to its sender.
+    #[prost(uint64, tag = "17")]
+    pub number: u64,
+    /// The node that asks, and its incarnation.
+    #[prost(string, tag = "18")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "19")]
+    pub incarnation: ::prost::alloc::string::String,
+    /// What the sender knows about the transaction on the receiver.
+    #[prost(message, optional, tag = "20")]
+    pub visit: ::core::option::Option<Visit>,
+    /// The number of nodes that have forwarded the commit request.
+    #[prost(uint32, tag = "21")]
+    pub hops: u32,
+    /// Nodes whose branches must be merged before the commit.
+    #[prost(string, repeated, tag = "22")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The client has named the receiver in its commit request. The receiver then also refuses if the transaction has read
+    /// keys there that the sender does not know of.
+    #[prost(bool, tag = "23")]
+    pub named: bool,
+    /// The isolation of a forwarded commit.
+    #[prost(enumeration = "Isolation", tag = "24")]
+    pub isolation: i32,
+}
+/// The reply to an AftCommitRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AftCommitResponse {
+    /// The number of the request.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Why the request failed. Empty if it succeeded.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// The requested values, in the order of the keys in the request.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub values: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The outcome of a forwarded commit, or the reply to COMMIT_STEP_STANDING.
+    #[prost(enumeration = "TransactionStatus", tag = "4")]
+    pub status: i32,
+    /// The step of the request.
+    #[prost(enumeration = "CommitStep", tag = "5")]
+    pub step: i32,
+    /// The session token of a forwarded commit, if it committed and wrote keys.
+    #[prost(message, optional, tag = "6")]
+    pub token: ::core::option::Option<CommitToken>,
+    /// The requested values that expire, and the keys that the transaction deleted. `position` is the position in `values`.
+    #[prost(message, repeated, tag = "7")]
+    pub expiries: ::prost::alloc::vec::Vec<Expiry>,
 }
 /// What an AftCommitRequest asks or announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -780,43 +820,6 @@ impl CommitStep {
             "COMMIT_STEP_OVER" => Some(Self::Over),
             "COMMIT_STEP_FORWARD" => Some(Self::Forward),
             "COMMIT_STEP_STANDING" => Some(Self::Standing),
-            _ => None,
-        }
-    }
-}
-/// The state of a commit in a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum LogState {
-    /// The commit was sent to the store. The stored outcome of its transaction id tells whether it took effect.
-    Open = 0,
-    /// The commit took effect.
-    Committed = 1,
-    /// The commit has not taken effect and never will.
-    Void = 2,
-    /// The commit took effect, and its values, or newer ones, are published under their plain keys.
-    Published = 3,
-}
-impl LogState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Open => "LOG_STATE_OPEN",
-            Self::Committed => "LOG_STATE_COMMITTED",
-            Self::Void => "LOG_STATE_VOID",
-            Self::Published => "LOG_STATE_PUBLISHED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "LOG_STATE_OPEN" => Some(Self::Open),
-            "LOG_STATE_COMMITTED" => Some(Self::Committed),
-            "LOG_STATE_VOID" => Some(Self::Void),
-            "LOG_STATE_PUBLISHED" => Some(Self::Published),
             _ => None,
         }
     }
