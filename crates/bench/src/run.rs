@@ -223,3 +223,8 @@ fn send(pid: u32, signal: Signal) {
         let _ = kill_process(pid, signal);
     }
 }
+
+/// Differs from the names that other runs have left in a store.
+pub(crate) fn new_name() -> String {
+    format!("aft-bench-{:016x}", fastrand::u64(..))
+}

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::peer::{Address, PeerMessage, SessionToken};
-use super::replication::nanos;
 use aft_core::{AttemptId, Commit, Key, KeyRange, Outcome, Timestamp, TransactionId, Write};
 use aft_storage::{ClockReading, KeyPage, LatticeType, PlainValue, StorageError, Swept};
 
@@ -248,4 +247,8 @@ impl StoreResult {
             Self::Merged(_) => None,
         }
     }
+}
+
+pub(crate) fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }

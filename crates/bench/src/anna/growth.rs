@@ -14,7 +14,7 @@ use crate::clients::beside;
 use crate::figures::{Quantiles, quotient};
 use crate::measure::{COMMIT, Way};
 use crate::report::{Table, micros};
-use crate::storage::new_name;
+use crate::run::new_name;
 use crate::target::Target;
 use crate::{BenchError, cannot};
 

@@ -10,8 +10,8 @@ use crate::client::SidecarClient;
 use crate::figures::{Figures, Quantiles, quotient};
 use crate::measure::{COMMIT, Way};
 use crate::report::{Table, micros};
+use crate::run::new_name;
 use crate::sidecar::Sidecar;
-use crate::storage::new_name;
 use crate::target::Target;
 
 /// The largest good time of a commit, as a multiple of the time of a PUT of a new key.

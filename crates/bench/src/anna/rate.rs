@@ -12,8 +12,8 @@ use crate::client::SidecarClient;
 use crate::figures::quotient;
 use crate::measure::{COMMIT, Stopwatch, Way, Work};
 use crate::report::{Table, per_second};
+use crate::run::new_name;
 use crate::sidecar::{Sidecar, StoreArgs};
-use crate::storage::new_name;
 use crate::target::Target;
 
 /// The smallest good rate of the operations of transactions, as a share of the rate of plain PUTs.

@@ -17,8 +17,8 @@ use aws_sdk_dynamodb::types::{
 };
 use bytes::Bytes;
 
-use super::{Direct, Store, free_port, new_name};
-use crate::run::{Process, Run};
+use super::{Direct, Store, free_port};
+use crate::run::{Process, Run, new_name};
 use crate::sidecar::StoreArgs;
 use crate::{BenchError, cannot};
 

@@ -222,11 +222,6 @@ impl ServerOptions {
     }
 }
 
-/// Differs from the names that other runs have left in a store.
-pub(crate) fn new_name() -> String {
-    format!("aft-bench-{:016x}", fastrand::u64(..))
-}
-
 /// A port on which the benchmark can start a server.
 #[cfg(any(feature = "redis", feature = "postgres", feature = "dynamodb"))]
 fn free_port() -> Result<u16, BenchError> {

@@ -13,8 +13,8 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, NoTls, Statement};
 
-use super::{Direct, OwnTransactions, Store, free_port, new_name};
-use crate::run::{Process, Run};
+use super::{Direct, OwnTransactions, Store, free_port};
+use crate::run::{Process, Run, new_name};
 use crate::sidecar::StoreArgs;
 use crate::{BenchError, cannot};
 

@@ -12,8 +12,8 @@ use redis::aio::MultiplexedConnection;
 use redis::io::tcp::TcpSettings;
 use redis::{AsyncCommands, AsyncConnectionConfig, Client, IntoConnectionInfo};
 
-use super::{Direct, OwnTransactions, Store, free_port, new_name};
-use crate::run::{Process, Run};
+use super::{Direct, OwnTransactions, Store, free_port};
+use crate::run::{Process, Run, new_name};
 use crate::sidecar::StoreArgs;
 use crate::{BenchError, cannot};
 

@@ -10,7 +10,8 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 
-use super::{Direct, Store, new_name};
+use super::{Direct, Store};
+use crate::run::new_name;
 use crate::sidecar::StoreArgs;
 use crate::{BenchError, cannot};
 

@@ -124,7 +124,7 @@ impl<'a> Subject<'a> {
 
     /// The store without a sidecar. `None` if the store needs other environment variables than this process has.
     fn library(&self, run: &Run, store: &Store) -> Result<Option<Library>, BenchError> {
-        let own = || StoreArgs::embedded(run, &super::new_name());
+        let own = || StoreArgs::embedded(run, &crate::run::new_name());
         let args = if store.is_shared { store.args.clone() } else { own() };
         args.env.is_empty().then(|| Library::open(&self.direct.runtime, &args)).transpose()
     }

@@ -34,9 +34,9 @@ use self::value::Mark;
 use crate::client::SidecarClient;
 use crate::clients::beside;
 use crate::report::{Results, Table, micros, per_second, report};
-use crate::run::{Run, RunOptions};
+use crate::run::{Run, RunOptions, new_name};
 use crate::sidecar::Sidecar;
-use crate::storage::{ServerOptions, Store, StoreName, new_name};
+use crate::storage::{ServerOptions, Store, StoreName};
 use crate::{BenchError, cannot};
 
 /// How often the progress is shown.

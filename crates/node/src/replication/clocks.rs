@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Replication;
+use crate::event::nanos;
 use crate::peer::Address;
 use crate::{ClockSkew, Now};
 use aft_core::Timestamp;
@@ -235,10 +236,6 @@ impl Replication {
     pub(crate) fn clock_bound_ns(&self) -> u64 {
         nanos(self.config.clock_bound)
     }
-}
-
-pub(crate) fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// What a clock shows when the time `passed` has gone by since the clock showed `wall_ns`.

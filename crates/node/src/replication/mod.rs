@@ -25,9 +25,9 @@ use super::store_ops::StoreOps;
 use super::{NodeConfig, Now};
 use aft_core::{Commit, HybridClock, Key, Timestamp, VersionIndex};
 
+pub(crate) use crate::event::nanos;
 pub(crate) use absent::Absent;
 use clocks::Clocks;
-pub(crate) use clocks::nanos;
 use failovers::Failovers;
 use forgotten_keys::ForgottenKeys;
 pub(crate) use forgotten_keys::{CommitStanding, Forgotten, Unproven};
