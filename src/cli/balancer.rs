@@ -30,13 +30,13 @@ use clap::{ArgAction, ArgGroup, Args};
 #[command(after_long_help = EXAMPLES)]
 #[command(group = ArgGroup::new("members").args(["peer", "manager", "dns"]).required(true).multiple(true))]
 pub struct BalancerArgs {
-    /// Nodes of the cluster: IP or IP:OFFSET. Give several nodes with commas or by repeating the option
+    /// Nodes of the cluster: IP or IP:OFFSET. A host name can stand for the IP. Give several nodes with commas or by repeating the option
     #[arg(
         long,
         env = "AFT_PEER",
         value_name = "IP[:OFFSET],...",
         value_delimiter = ',',
-        value_parser = node_name,
+        value_parser = |text: &str| peer::peer_name(text.trim()),
         action = ArgAction::Append,
         help_heading = "Cluster"
     )]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import ssl
 import threading
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -71,8 +72,12 @@ class _Handler(BaseHTTPRequestHandler):
         self.server.is_answering.wait()
         self.server.bodies.append(body)
         self.server.spans += _spans(body)
-        self.send_response(200)
+        self.server.credentials.add(self.headers["Authorization"])
+        status, response = self.server.response
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(response)))
         self.end_headers()
+        self.wfile.write(response)
 
     def log_message(self, *_: object) -> None:
         pass
@@ -81,9 +86,14 @@ class _Handler(BaseHTTPRequestHandler):
 class Collector(ThreadingHTTPServer):
     """Serves on a free port until `close`."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+            self.url = self.url.replace("http", "https")
+        self.response = (200, b"")
+        self.credentials: set[str | None] = set()
         self.spans: list[Span] = []
         self.bodies: list[bytes] = []
         self.is_answering = threading.Event()

@@ -52,9 +52,9 @@ def test_a_node_that_was_away_hears_what_it_missed(cluster: Cluster) -> None:
 
 
 def test_wrong_peers_are_refused_by_name() -> None:
-    ended = run("sidecar", "--check-config", "--peer", "10.0.0.1,somewhere")
+    ended = run("sidecar", "--check-config", "--peer", "10.0.0.1,some/where")
     assert ended.returncode != 0
-    assert "somewhere" in ended.stderr
+    assert "some/where" in ended.stderr
     assert "IP:OFFSET" in ended.stderr
 
 

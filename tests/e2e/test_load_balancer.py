@@ -19,8 +19,10 @@ import pytest
 import zmq
 
 from cluster import Cluster, at, on_this_machine
-from daemon import Served, until
+from daemon import Daemon, Served, until
+from grpc_client import Grpc
 from languages import count
+from ports import free_offset
 from redis_server import Redis
 
 #: Seconds of silence after which a node gets no clients.
@@ -48,10 +50,10 @@ class Balancer(Served):
         assert self.socket.poll(10_000), "no answer"
         return self.socket.recv().decode()
 
-    def http(self, path: str, method: str = "GET") -> tuple[int, str]:
+    def http(self, path: str, method: str = "GET", **headers: str) -> tuple[int, str]:
         match = re.search(r"http=(\S+)", self.ready)
         assert match
-        request = urllib.request.Request(f"http://{match[1]}{path}", method=method)
+        request = urllib.request.Request(f"http://{match[1]}{path}", None, headers, method=method)
         try:
             with urllib.request.urlopen(request, timeout=20) as answer:
                 return answer.status, answer.read().decode()
@@ -226,3 +228,35 @@ def test_grpc_js_takes_the_list_of_nodes_as_its_target(
             until(lambda: local.get("visits") == b"1", 60)
     finally:
         redis.kill()
+
+
+def test_a_node_without_its_store_gets_no_clients(
+    place: Path,
+    start: Callable[..., Daemon],
+    balancer_of: Callable[..., Balancer],
+    request: pytest.FixtureRequest,
+) -> None:
+    store, offset = Redis(place).start(), free_offset()
+    request.addfinalizer(store.kill)
+    options = ("--port-offset", offset, "--peer=127.255.0.1", "--grpc=127.0.0.1:0")
+    node = start("--storage=redis", "--redis-url", store.url, *options)
+    balancer = balancer_of("--peer", f"localhost:{offset}")
+    with Grpc(node.ready.split("grpc=")[1].split()[0]) as client:
+
+        def seen() -> tuple[list[str], int, bool]:
+            is_serving = client.call("grpc.health.v1.Health", "Check").status == 1
+            return list(balancer.states().values()), balancer.http("/v1/node")[0], is_serving
+
+        until(lambda: seen() == (["live"], 200, True), 60)
+        store.kill()
+        until(lambda: seen() == (["unready"], 503, False), 60)
+        store.start()
+        until(lambda: seen() == (["live"], 200, True), 60)
+
+
+def test_web_pages_cannot_use_a_balancer_on_loopback(balancer_of: Callable[..., Balancer]) -> None:
+    balancer = balancer_of("--peer=127.255.0.1")
+    for path, method in (("/v1/nodes", "GET"), ("/v1/nodes/127.255.0.1/drain", "PUT")):
+        assert balancer.http(path, method, Host="site.example")[0] == 403
+    assert balancer.http("/v1/nodes", Host="localhost")[0] == 200
+    assert json.loads(balancer.http("/v2")[1])["status"] == 404

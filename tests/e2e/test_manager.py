@@ -386,7 +386,7 @@ def test_the_peers_are_read_again(node: Callable[..., Node], place: Path, names:
     until(lambda: members(one) == [first.name])
     one.raw.write({"k": b"v"})
     until_heard(first, one, 1)
-    for bad in ('peer = "somewhere"\n', "peer = \n", "pear = 7\n"):
+    for bad in ('peer = "some/where"\n', "peer = \n", "pear = 7\n"):
         reload(bad, "the peers stay as they were")
         assert members(one) == [first.name]
     reload(f'peer = "{first.name}"\n', "the same as before")

@@ -153,6 +153,7 @@ def test_the_page_says_what_is_wrong_and_recovers(
 def test_other_machines_need_a_token(page: Page, start: Callable[..., Daemon], place: Path) -> None:
     token = "operator-0123456789abcdef"
     (place / "tokens").write_text(f'[[token]]\nname = "operator"\ntoken = "{token}"\nadmin = true\n')
+    page.set_extra_http_headers({"X-Forwarded-For": "10.0.0.7"})
     show(page, start("--admin", "0.0.0.0:0", f"--tokens={place / 'tokens'}"), "Locked")
     for given, state in (("wrong-0123456789abcdef", "Locked"), (token, "Ready")):
         page.get_by_label("Token").fill(given)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,8 @@ from daemon import Daemon, Served, run, until
 from grpc_client import Grpc
 from http_api import Http
 
+#: An address for a network of loopback only, which a daemon takes for that of another machine.
+OWN_ADDRESS = "192.0.2.77"
 #: The name and the rights of each token.
 ENTRIES = {
     "shop": ("shop", 'prefixes = ["order/"]'),
@@ -130,12 +133,15 @@ def test_a_nested_call_does_not_borrow_the_rights_of_another_token(
         client_of("reader").run(lambda txn: txn.put("a", b""))
 
 
-def status_of(daemon: Served, path: str, name: str = "") -> int:
+def status_of(
+    daemon: Served, path: str, name: str = "", sender: str = "127.0.0.6", **headers: str
+) -> int:
+    """A service mesh forwards the requests of other machines from the default `sender`."""
     port = int(daemon.admin_address.rpartition(":")[2])
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
-        connection.request(
-            "GET", path, headers={"authorization": f"Bearer {token(name)}"} if name else {}
-        )
+    connection = http.client.HTTPConnection("127.0.0.1", port, 60, source_address=(sender, 0))
+    with contextlib.closing(connection):
+        headers |= {"authorization": f"Bearer {token(name)}"} if name else {}
+        connection.request("GET", path, headers=headers)
         return connection.getresponse().status
 
 
@@ -162,6 +168,9 @@ def test_other_machines_see_only_probes_and_metrics_without_a_token(
     with serving() as closed:
         assert {status_of(closed, path) for path in ("/livez", "/readyz", "/metrics")} <= {200, 503}
         assert [status_of(closed, path, "operator") for path in ("/status", "/inspect")] == [403, 403]
+        here = ({}, {"host": "site.example"}, {"forwarded": "for=10.0.0.7"})
+        assert [status_of(closed, "/status", "", "127.0.0.1", **one) for one in here] == [200, 403, 403]
+        assert run("log-level", "warn", AFT_ADMIN=closed.admin_address).returncode == 0
     with serving("--insecure-listen") as opened:
         assert status_of(opened, "/status") == 200
     with serving(tokens) as guarded:
@@ -170,6 +179,9 @@ def test_other_machines_see_only_probes_and_metrics_without_a_token(
         assert {name: status_of(guarded, "/status", name) for name in expected} == expected
         if kind == "sidecar":
             inspect = ("inspect", "--node", guarded.admin_address.replace("0.0.0.0", "127.0.0.1"))
+            assert run(*inspect).returncode == 0, "this machine needs no token"
+            subprocess.run(["ip", "address", "replace", f"{OWN_ADDRESS}/32", "dev", "lo"], check=True)
+            inspect = ("inspect", "--node", guarded.admin_address.replace("0.0.0.0", OWN_ADDRESS))
             assert "--token" in run(*inspect).stderr
             assert run(*inspect, AFT_TOKEN=token("operator")).returncode == 0
             (place / "tokens").write_text(f'[[token]]\nname = "new"\ntoken = "{token("new")}"')

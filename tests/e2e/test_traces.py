@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import ssl
 import subprocess
 import sys
 import textwrap
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import aft
 import pytest
@@ -183,7 +185,7 @@ def test_a_collector_that_hangs_or_is_gone_costs_only_spans(
     "option",
     [
         "--otlp-endpoint=collector:4318",
-        "--otlp-endpoint=https://c",
+        "--otlp-endpoint=ftp://c",
         "--otlp-sample=2",
         "--otlp-sample=nan",
     ],
@@ -191,3 +193,57 @@ def test_a_collector_that_hangs_or_is_gone_costs_only_spans(
 def test_a_wrong_option_is_refused_by_name(option: str) -> None:
     ended = run("sidecar", "--storage=memory", option)
     assert (ended.returncode, option[2:].partition("=")[0] in ended.stderr) == (64, True)
+
+
+@pytest.mark.parametrize(
+    ("response", "says", "sent"),
+    [
+        ((200, b'{"partialSuccess":{"rejectedSpans":"1","errorMessage":"quota"}}'), "quota", 0),
+        ((200, b'{"partialSuccess":{"rejectedSpans":7}}'), "rejected 7", 0),
+        ((200, b'{"partialSuccess":{"errorMessage":"only a warning"}}'), "", 1),
+        ((308, b""), "308", 0),
+    ],
+)
+def test_only_spans_that_the_collector_takes_count_as_sent(
+    daemon: Daemon, collector: Collector, response: tuple[int, bytes], says: str, sent: int
+) -> None:
+    collector.response = response
+    with Calling(daemon.ipc) as raw:
+        raw.get("k")
+    until(lambda: daemon.counter("aft_trace_spans_total") == 1, 60)
+    assert f'aft_trace_spans_total{{result="sent"}} {sent}' in daemon.admin("/metrics")
+    until(lambda: says in daemon.logged())
+
+
+def test_the_variables_of_opentelemetry_lead_to_a_collector_with_tls(
+    launch: Callable[..., Daemon], certificates: Path, request: pytest.FixtureRequest
+) -> None:
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(certificates / "server.pem", certificates / "server.key")
+    tls.load_verify_locations(certificates / "authority.pem")
+    tls.verify_mode = ssl.CERT_REQUIRED
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    collector = Collector(tls)
+    request.addfinalizer(collector.close)
+
+    def traced(authority: str) -> Daemon:
+        exporter = {
+            "ENDPOINT": collector.url,
+            "HEADERS": "authorization=Bearer%20secret",
+            "CERTIFICATE": certificates / f"{authority}.pem",
+            "CLIENT_CERTIFICATE": certificates / "client.pem",
+            "CLIENT_KEY": certificates / "client.key",
+        }
+        variables = {f"OTEL_EXPORTER_OTLP_{name}": str(value) for name, value in exporter.items()}
+        variables["OTEL_RESOURCE_ATTRIBUTES"] = "service.instance.id=pod-7"
+        daemon = launch("--storage=memory", environment=variables, name=authority).wait_until_ready()
+        with Calling(daemon.ipc) as raw:
+            raw.get("k")
+        return daemon
+
+    traced("missing").wait_for_log("traces.off")
+    traced("stranger").wait_for_log("cannot send traces")
+    assert collector.credentials == set()
+    traced("authority")
+    assert collector.named("aft.get")[0].node == "pod-7"
+    until(lambda: collector.credentials == {"Bearer secret"})

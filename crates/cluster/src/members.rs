@@ -3,19 +3,21 @@
 //! If a source does not answer, its last answer stays in effect, so the cluster goes on without the source.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::peer::{self, BadAddress, MEMBERS_PORT};
 use aft_node::Address;
 use aft_ops::clock::Clock;
 use aft_ops::logging::LogOnChange;
-use aft_transport::{ReqClient, ReqError};
+use aft_transport::{ReqClient, ReqError, address};
 use aft_wire::anna::StringSet;
 
 /// How often a manager is asked for its nodes.
@@ -27,6 +29,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const UNLISTED_MAX: Duration = Duration::from_secs(5);
 /// How often the DNS name is resolved.
 const RESOLVE_EACH: Duration = Duration::from_secs(5);
+/// The same for a host name of the configuration that has no address yet, as while its machine starts.
+const RESOLVE_AGAIN: Duration = Duration::from_secs(1);
 /// After the start, a node accepts that it is alone when this number of answers in a row list only the node itself.
 const TIMES_ALONE: u32 = 5;
 /// The most members that one source may name.
@@ -58,6 +62,8 @@ pub struct Members {
     own: Option<Address>,
     listener: Listener,
     sources: Arc<Mutex<Sources>>,
+    /// The peers that the configuration gives by host names.
+    hosts: watch::Sender<Vec<Address>>,
 }
 
 #[derive(Default)]
@@ -71,9 +77,11 @@ struct Sources {
 
 /// Where members come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum MemberSource {
-    /// The configuration.
+enum MemberSource {
+    /// The addresses in the configuration.
     Named,
+    /// The addresses of the host names in the configuration.
+    Hosts,
     /// The list of a manager.
     Manager,
     /// The addresses of a DNS name.
@@ -83,7 +91,7 @@ pub enum MemberSource {
 impl MemberSource {
     fn name(self) -> &'static str {
         match self {
-            Self::Named => "configuration",
+            Self::Named | Self::Hosts => "configuration",
             Self::Manager => "manager",
             Self::Dns => "DNS",
         }
@@ -102,11 +110,24 @@ impl Members {
         own: Option<Address>,
         listener: impl Fn(Vec<Address>) + Send + Sync + 'static,
     ) -> Self {
-        Self { own, listener: Arc::new(listener), sources: Arc::default() }
+        Self {
+            own,
+            listener: Arc::new(listener),
+            sources: Arc::default(),
+            hosts: watch::Sender::default(),
+        }
+    }
+
+    /// Replaces the peers of the configuration. Host names count when [`resolve_peers`] has found their addresses.
+    pub fn set_peers(&self, peers: impl IntoIterator<Item = Address>) {
+        let (hosts, addresses): (Vec<_>, Vec<_>) =
+            peers.into_iter().partition(|peer| address::host(peer).is_some());
+        self.set(MemberSource::Named, addresses);
+        self.hosts.send_replace(hosts);
     }
 
     /// Replaces the members from one source.
-    pub fn set(&self, source: MemberSource, members: impl IntoIterator<Item = Address>) {
+    fn set(&self, source: MemberSource, members: impl IntoIterator<Item = Address>) {
         let sources = &mut *self.sources.lock();
         sources.by_source.insert(source, members.into_iter().collect());
         let own = self.own.as_ref();
@@ -209,6 +230,50 @@ pub async fn resolve(name: String, port_offset: u16, members: Members) {
             members.set(MemberSource::Dns, nodes);
         }
     }
+}
+
+/// Resolves the host names of [`Members::set_peers`] again and again, until the runtime ends. `own` is the address of
+/// this process. A name that stops resolving keeps its addresses.
+pub async fn resolve_peers(own: IpAddr, members: Members) {
+    let mut error_log = LogOnChange::new("cannot get the address of a --peer");
+    let mut hosts = members.hosts.subscribe();
+    let mut found = BTreeMap::<Address, BTreeSet<Address>>::new();
+    loop {
+        let named = hosts.borrow_and_update().clone();
+        let before = found.clone();
+        found.retain(|host, _| named.contains(host));
+        let answers = join_all(named.iter().map(|host| nodes_of_host(host, own))).await;
+        let mut result = Ok(());
+        for (host, answer) in named.iter().zip(answers) {
+            match answer {
+                Ok(nodes) => drop(found.insert(host.clone(), nodes)),
+                Err(error) => result = Err(SourceError::Resolve(host.to_string(), error)),
+            }
+        }
+        error_log.note(result);
+        if found != before {
+            members.set(MemberSource::Hosts, found.values().flatten().cloned());
+        }
+        let is_complete = named.iter().all(|host| found.contains_key(host));
+        let _ =
+            timeout(if is_complete { RESOLVE_EACH } else { RESOLVE_AGAIN }, hosts.changed()).await;
+    }
+}
+
+/// The nodes behind `HOST` or `HOST:OFFSET`. A host with addresses of both families is one node, so only the family of
+/// `own` counts.
+async fn nodes_of_host(host: &str, own: IpAddr) -> std::io::Result<BTreeSet<Address>> {
+    let (name, offset) = address::host(host).unwrap_or((host, 0));
+    let found = timeout(RESOLVE_EACH, tokio::net::lookup_host((name, 0))).await??;
+    let usable = found.filter(|found| found.is_ipv4() == own.is_ipv4()).take(MEMBERS_MAX);
+    let nodes: BTreeSet<_> =
+        usable.map(|found| peer::node_name(found.ip(), offset).into()).collect();
+    if nodes.is_empty() {
+        return Err(std::io::Error::other(format!(
+            "it has no address of the same family as {own} (--ip)"
+        )));
+    }
+    Ok(nodes)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use aft_transport::address;
 pub struct Cluster {
     /// Other nodes, to which this node announces its commits: IP or IP:OFFSET
     ///
+    /// A host name can stand for the IP. It is resolved every 5 seconds, to addresses of the same family as --ip.
     /// Give several nodes with commas or by repeating the option. Each of them needs this node in its own list. SIGHUP
     /// reads this list, and nothing else, from the --config file again. --manager and --dns may add more nodes.
     #[arg(long, value_name = "IP[:OFFSET],...", value_delimiter = ',', action = ArgAction::Append)]
@@ -47,9 +48,9 @@ impl Cluster {
         self.peer_names().next().is_some() || self.manager.is_some() || self.dns.is_some()
     }
 
-    /// The nodes that `--peer` names.
+    /// The nodes that `--peer` names: addresses and host names.
     pub fn peers(&self) -> Vec<Arc<str>> {
-        self.peer_names().filter_map(|name| address::normalize(name).ok()).map(Arc::from).collect()
+        self.peer_names().filter_map(|name| address::peer(name).ok()).map(Arc::from).collect()
     }
 
     /// The manager.
@@ -72,7 +73,7 @@ impl Cluster {
     /// Checks all names. `own` is the name of this node.
     pub(super) fn check(&self, own: &str) -> Result<(), ConfigError> {
         for name in self.peer_names() {
-            address::check(name).map_err(|why| refused("peer", why))?;
+            address::peer(name).map_err(|why| refused("peer", why))?;
         }
         if let Some(name) = &self.manager {
             address::check(name).map_err(|why| refused("manager", why))?;

@@ -74,6 +74,11 @@ impl Running {
         self.serving.draining()
     }
 
+    /// Whether the sidecar can take new work: see [`Serving::ready`].
+    pub(super) fn ready(&self) -> watch::Sender<bool> {
+        self.serving.ready()
+    }
+
     /// Closes the ports after the last responses.
     pub(super) fn end(self) {
         self.runtime.block_on(self.serving.end());
@@ -84,5 +89,7 @@ impl Running {
 /// Where the gateway serves, for load balancers.
 pub(super) fn client_ports(gateway: Option<&Gateway>) -> ClientPorts {
     let addresses = gateway.map(Gateway::addresses);
-    addresses.map(|on| ClientPorts { grpc: on.grpc, http: on.http }).unwrap_or_default()
+    addresses
+        .map(|on| ClientPorts { grpc: on.grpc, http: on.http, is_unready: false })
+        .unwrap_or_default()
 }

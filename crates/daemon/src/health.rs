@@ -1,11 +1,13 @@
-//! The health of a sidecar, as the admin endpoint shows it.
+//! The health of a sidecar, as the admin endpoint, the health service of gRPC and load balancers show it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::counters::{self, SocketStatus};
 use super::peer_health;
@@ -25,6 +27,9 @@ use aft_tools::inspect::Inspection;
 const WORKER_ANSWER_MAX: Duration = Duration::from_secs(5);
 /// How long the store may take to name the latest version of a key.
 const STORE_ANSWER_MAX: Duration = Duration::from_secs(4);
+/// How often the readiness is passed on: of a sidecar that is ready, and of one that is not.
+const READINESS_EACH: Duration = Duration::from_secs(1);
+const UNREADINESS_EACH: Duration = Duration::from_millis(100);
 /// The most versions of one key in an explanation.
 const VERSIONS_MAX: usize = 20;
 
@@ -49,6 +54,18 @@ async fn answer<T>(asking: impl Future<Output = Option<T>>) -> Result<T, &'stati
 }
 
 impl SidecarHealth {
+    /// Tells `listeners` of each change of what `/readyz` says, until the runtime ends.
+    pub(super) async fn pass_readiness_on(self: Arc<Self>, listeners: Vec<watch::Sender<bool>>) {
+        let mut is_ready = true;
+        while !listeners.is_empty() {
+            sleep(if is_ready { READINESS_EACH } else { UNREADINESS_EACH }).await;
+            is_ready = self.readiness().await.is_ready();
+            for listener in &listeners {
+                listener.send_if_modified(|was| std::mem::replace(was, is_ready) != is_ready);
+            }
+        }
+    }
+
     async fn worker_status(&self) -> Result<(Status, SocketStatus), &'static str> {
         answer(self.worker.status()).await
     }

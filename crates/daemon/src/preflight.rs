@@ -53,7 +53,12 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
         findings.push(Finding { option: "history", result });
     }
     let cluster = config.cluster.dns.iter().map(|name| ("dns", name.clone()));
-    for (option, host) in cluster.chain(stores::hosts(&config.store)) {
+    let peers = config.cluster.peers();
+    let peers = peers
+        .iter()
+        .filter_map(|peer| Some(("peer", aft_transport::address::host(peer)?.0.to_owned())));
+    let peers: Vec<_> = peers.collect();
+    for (option, host) in cluster.chain(peers).chain(stores::hosts(&config.store)) {
         findings.push(Finding { option, result: resolve(&host).await });
     }
     if config.store.uses_tls() {

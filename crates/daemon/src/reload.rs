@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::signal::unix::Signal;
 
-use aft_cluster::members::{MemberSource, Members, names};
+use aft_cluster::members::{Members, names};
 use aft_config::{Config, ConfigError, Value};
 
 /// A configuration file that can be read again.
@@ -86,7 +86,7 @@ pub(super) async fn on_signal(
             peers = after.len(),
             "SIGHUP: the peers have changed"
         );
-        members.set(MemberSource::Named, after);
+        members.set_peers(after);
         loaded.config.cluster.peer = new.config.cluster.peer;
     }
 }

@@ -13,7 +13,7 @@ use super::history::HistoryWriter;
 use super::reload::{self, ConfigFile, Loaded};
 use super::store_tasks;
 use super::worker::{Command, Handle, Worker, WorkerError};
-use aft_cluster::members::{self, MemberSource, Members};
+use aft_cluster::members::{self, Members};
 use aft_cluster::peer::{PeerError, PeerSockets};
 use aft_compat::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
 use aft_config::{Config, ConsistencyKind, DEFAULT_ADMIN, guards, node_config};
@@ -192,40 +192,42 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     } else {
         None
     };
+    let ready_for_balancers = peers.as_ref().map(PeerSockets::ready);
     let monitored = MonitoredStore::new(store.clone());
     runtime.spawn(store_health::watch(monitored.clone()));
     if config.store.kind == StorageKind::Embedded {
         runtime.spawn(handout::serve(store.clone(), config.store.data_dir.clone()));
     }
-    let tracer = config
-        .traces
-        .url()
-        .map(|url| traces::start(url, config.node_address(), config.traces.share));
-    let recorders = (history, tracer.transpose().map_err(system("a thread for traces"))?);
+    let tracer = traces::start(
+        config.traces.endpoint.as_deref(),
+        config.traces.share,
+        config.node_address(),
+    );
+    let recorders = (history, tracer.map_err(system("a thread for traces"))?);
     let worker =
         Worker::new((node, door), frontend, peers, sockets, monitored.clone(), clock, recorders);
     let handle = worker.handle();
     runtime.spawn(feed_watchdog(handle.clone()));
     let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
+    let about = serde_json::json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "address": config.node_address(),
+        "ipc_dir": config.serving.ipc_dir,
+        "storage": config.store.kind,
+        "consistency": config.transactions.consistency,
+        "commits_loaded": commits,
+        "collects_garbage": config.garbage.collect_garbage && store.profile().collects_garbage,
+    });
+    let health = Arc::new(SidecarHealth {
+        worker: handle.clone(),
+        store: monitored.clone(),
+        about,
+        kind: config.store.kind,
+        counting: tokio::sync::Mutex::default(),
+        sampler: parking_lot::Mutex::default(),
+    });
     if let Some((listener, _)) = admin {
-        let about = serde_json::json!({
-            "version": env!("CARGO_PKG_VERSION"),
-            "address": config.node_address(),
-            "ipc_dir": config.serving.ipc_dir,
-            "storage": config.store.kind,
-            "consistency": config.transactions.consistency,
-            "commits_loaded": commits,
-            "collects_garbage": config.garbage.collect_garbage && store.profile().collects_garbage,
-        });
-        let health = SidecarHealth {
-            worker: handle.clone(),
-            store: monitored.clone(),
-            about,
-            kind: config.store.kind,
-            counting: tokio::sync::Mutex::default(),
-            sampler: parking_lot::Mutex::default(),
-        };
-        runtime.spawn(admin::serve(listener, Arc::new(health), prometheus, admin_access));
+        runtime.spawn(admin::serve(listener, health.clone(), prometheus, admin_access));
     }
     if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
@@ -239,6 +241,8 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     } else {
         announce(ready);
     }
+    let listeners = gateway.iter().map(gateway::Running::ready).chain(ready_for_balancers);
+    runtime.spawn(health.pass_readiness_on(listeners.collect()));
     let begins_to_end = gateway.as_ref().map(gateway::Running::draining);
     let mut second_signal = drain::on_signal(&runtime, signals, handle, begins_to_end);
     runtime.spawn(reload::on_signal(hangup, file, loaded.clone(), members));
@@ -279,7 +283,8 @@ fn follow_members(runtime: &tokio::runtime::Runtime, config: &Config, worker: &H
     let own = Some(config.node_address().into());
     let listener = worker.clone();
     let members = Members::new(own, move |nodes| listener.send(Command::Members(nodes)));
-    members.set(MemberSource::Named, config.cluster.peers());
+    members.set_peers(config.cluster.peers());
+    runtime.spawn(members::resolve_peers(config.serving.ip, members.clone()));
     if let Some(manager) = config.cluster.manager() {
         worker.send(Command::Listeners(vec![manager.clone()]));
         runtime.spawn(members::poll_manager(manager, members.clone()));

@@ -1,11 +1,11 @@
 //! Who may see more of a daemon than its probes and its metrics.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use aft_api::ErrorCode;
-use axum::extract::{FromRef, FromRequestParts};
+use axum::extract::{ConnectInfo, FromRef, FromRequestParts};
 use http::request::Parts;
 use tokio::time::interval;
 
@@ -27,7 +27,11 @@ pub struct AdminOptions {
     pub insecure_listen: bool,
 }
 
-/// The rule for the paths that are not open to all.
+/// Headers with which a proxy says that a request is not its own.
+const PROXY_HEADERS: [&str; 5] =
+    ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto", "x-real-ip"];
+
+/// The rule for the paths that are not open to all. Programs of this machine pass every rule.
 #[derive(Clone)]
 pub struct AdminAccess(Rule);
 
@@ -69,17 +73,32 @@ impl AdminAccess {
     fn check(&self, request: &Parts) -> Result<(), Error> {
         let headers = &request.headers;
         let why = match &self.0 {
+            _ if is_from_this_machine(request) => return Ok(()),
             Rule::Local => return web_page::check(&request.uri, headers),
             Rule::Open => return Ok(()),
             Rule::Tokens(tokens) if tokens.get().rights(headers)?.is_admin => return Ok(()),
             Rule::Tokens(_) => "the token does not have admin = true",
             Rule::Closed => {
                 "other machines can reach this port, so this path needs a token: start the daemon with --tokens, or with \
-                 --insecure-listen"
+                 --insecure-listen. Or ask on the daemon's own machine, at 127.0.0.1"
             }
         };
         Err(Error::new(ErrorCode::Forbidden, "not_admin", why))
     }
+}
+
+/// Whether a program of this machine has sent a request for itself: neither for a web page, nor as a proxy.
+fn is_from_this_machine(request: &Parts) -> bool {
+    let sender = request.extensions.get::<ConnectInfo<SocketAddr>>();
+    sender.is_some_and(|ConnectInfo(sender)| is_own(sender.ip()))
+        && web_page::check(&request.uri, &request.headers).is_ok()
+        && !PROXY_HEADERS.iter().any(|name| request.headers.contains_key(*name))
+}
+
+/// Other loopback addresses do not count: a service mesh forwards the requests of other machines from 127.0.0.6.
+fn is_own(sender: IpAddr) -> bool {
+    let sender = sender.to_canonical();
+    sender == Ipv4Addr::LOCALHOST || sender == Ipv6Addr::LOCALHOST
 }
 
 impl<S: Sync> FromRequestParts<S> for Operator

@@ -78,6 +78,8 @@ pub(crate) struct Shared {
     tokens: Option<FromFiles<Tokens>>,
     /// Becomes true when the sidecar begins to end. It then serves running transactions, and begins no new ones.
     pub(crate) draining: watch::Sender<bool>,
+    /// Whether the sidecar can take new work.
+    pub(crate) ready: watch::Sender<bool>,
     /// Becomes true when the sidecar has ended. Connections then end after their last response.
     pub(crate) ending: watch::Sender<bool>,
 }
@@ -135,12 +137,13 @@ impl Gateway {
     /// Reads the files and opens the ports.
     pub fn open(options: Options) -> Result<Self, GatewayError> {
         let (tls, tokens) = options.files()?;
+        let ready = watch::Sender::new(true);
         let (draining, ending) = (watch::Sender::new(false), watch::Sender::new(false));
         Ok(Self {
             grpc: listen("grpc", options.grpc)?,
             http: listen("http", options.http)?,
             connections: Connections::new(options.connections_max),
-            shared: Arc::new(Shared { options, tls, tokens, draining, ending }),
+            shared: Arc::new(Shared { options, tls, tokens, draining, ready, ending }),
         })
     }
 
@@ -182,6 +185,11 @@ impl Serving {
     /// Set this to true when the sidecar begins to end, so that clients learn it. Running transactions go on.
     pub fn draining(&self) -> watch::Sender<bool> {
         self.shared.draining.clone()
+    }
+
+    /// Set this to whether the sidecar can take new work, for the health service of gRPC.
+    pub fn ready(&self) -> watch::Sender<bool> {
+        self.shared.ready.clone()
     }
 
     /// Closes the ports, and waits a while for the last responses.

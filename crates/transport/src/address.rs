@@ -75,6 +75,32 @@ pub fn normalize(text: &str) -> Result<String, BadAddress> {
     NodeAddress::parse(text).map(|address| address.to_string())
 }
 
+/// A text is neither the address of a node nor the name of its host. Holds the beginning of the text.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0:?} is not the address of a node: it should be an IP, or IP:OFFSET, such as 10.0.0.7:100. A host name can stand for the IP"
+)]
+pub struct BadPeer(String);
+
+/// The host name and the port offset in `HOST` or `HOST:OFFSET`. `None` for an IP address, and for all other texts.
+pub fn host(text: &str) -> Option<(&str, u16)> {
+    let (name, offset) = text.split_once(':').unwrap_or((text, "0"));
+    let labels = || name.strip_suffix('.').unwrap_or(name).split('.');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.chars().all(is_allowed);
+    // The resolver would take a mistyped address such as 10.0.7 for 10.0.0.7.
+    let is_number = labels().next_back()?.chars().all(|c| c.is_ascii_digit());
+    (labels().all(is_label) && !is_number).then_some((name, offset.parse().ok()?))
+}
+
+/// A node as an operator names it: by its address, which is [normalized](normalize), or by its [`host`].
+pub fn peer(text: &str) -> Result<String, BadPeer> {
+    match normalize(text) {
+        Err(_) if host(text).is_some() => Ok(text.to_owned()),
+        address => address.map_err(|BadAddress(text)| BadPeer(text)),
+    }
+}
+
 /// The endpoint to which a node wants its reply, in this project's spelling.
 ///
 /// `None` unless the text is `tcp://`, an IP address and a port. The check matters because anybody who can reach this
@@ -117,6 +143,17 @@ mod tests {
             "10.0.0.7:9001",
         ] {
             assert_eq!(parse_endpoint(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn peers_are_addresses_or_host_names() {
+        assert_eq!(host("node-1.example."), Some(("node-1.example.", 0)));
+        assert_eq!(host("aft_1:100"), Some(("aft_1", 100)));
+        assert_eq!(peer("10.0.0.7:0").as_deref(), Ok("10.0.0.7"));
+        assert_eq!((host("10.0.0.7"), host("fe80::1")), (None, None));
+        for text in ["", "10.0.7", "10.0.0.256", "a..b", "a b", "a:", "a:70000", "tcp://a:1"] {
+            assert!(peer(text).is_err(), "{text}");
         }
     }
 

@@ -5,11 +5,13 @@
 //! however many connections others hold open.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use axum::extract::ConnectInfo;
 use axum::http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -74,12 +76,12 @@ impl Connection {
     }
 }
 
-/// Accepts and serves connections until the runtime ends.
+/// Accepts and serves connections until the runtime ends. Each request has its sender as `ConnectInfo<SocketAddr>`.
 pub async fn serve(listener: TcpListener, router: Router) {
     let mut connections = VecDeque::new();
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, sender) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "cannot accept an HTTP connection");
                 sleep(ACCEPT_PAUSE).await;
@@ -90,7 +92,7 @@ pub async fn serve(listener: TcpListener, router: Router) {
             sleep(ROOM_PAUSE).await;
         }
         let usage = Usage::new(0, Instant::now());
-        let task = tokio::spawn(serve_one(stream, router.clone(), usage.clone()));
+        let task = tokio::spawn(serve_one(stream, sender, router.clone(), usage.clone()));
         connections.push_back(Connection { task: task.abort_handle(), usage });
     }
 }
@@ -113,9 +115,15 @@ fn has_room(connections: &mut VecDeque<Connection>) -> bool {
     true
 }
 
-async fn serve_one(stream: TcpStream, router: Router, usage: Arc<Mutex<Usage>>) {
+async fn serve_one(
+    stream: TcpStream,
+    sender: SocketAddr,
+    router: Router,
+    usage: Arc<Mutex<Usage>>,
+) {
     let router = TowerToHyperService::new(router);
-    let answer = service_fn(move |request: Request<Incoming>| {
+    let answer = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(ConnectInfo(sender));
         let is_counted = request.uri().path() == INSPECT_PATH;
         let is_stream = request.uri().path() == EVENTS_PATH;
         let within = if is_counted { INSPECT_TIMEOUT } else { RESPONSE_TIMEOUT };

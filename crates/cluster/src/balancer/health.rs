@@ -11,10 +11,11 @@ use super::server::Balancer;
 use aft_ops::admin::overview::{NodeRow, Overview};
 use aft_ops::admin::{Check, HealthSource, Readiness};
 
-const STATES: [(&str, NodeState); 4] = [
+const STATES: [(&str, NodeState); 5] = [
     ("live", NodeState::Live),
     ("drained", NodeState::Drained),
     ("ending", NodeState::Ending),
+    ("unready", NodeState::Unready),
     ("silent", NodeState::Silent),
 ];
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
@@ -26,14 +27,21 @@ struct Http {
 }
 
 /// The router for a server on `address`. Only a server on a loopback address drains nodes, because clients have no
-/// passwords.
+/// passwords. Such a server refuses web pages, as that of a sidecar does.
 pub(super) fn router(balancer: Arc<Balancer>, address: SocketAddr) -> Router {
-    let may_drain = address.ip().is_loopback();
-    Router::new()
+    let may_drain = address.ip().to_canonical().is_loopback();
+    let router = Router::new()
         .route("/v1/node", get(choose))
         .route("/v1/nodes", get(list))
         .route("/v1/nodes/{node}/drain", put(drain).delete(take_back))
-        .with_state(Http { balancer, may_drain })
+        .fallback(async || {
+            problem(StatusCode::NOT_FOUND, "no such path; GET /v1/node names a node")
+        })
+        .method_not_allowed_fallback(async || {
+            problem(StatusCode::METHOD_NOT_ALLOWED, "the path does not have this method")
+        })
+        .with_state(Http { balancer, may_drain });
+    if may_drain { router.layer(from_fn(aft_gateway::refuse_web_pages)) } else { router }
 }
 
 #[derive(serde::Deserialize)]

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use crate::members::{self, MemberSource, Members};
+use crate::members::{self, Members};
 use crate::peer::BadAddress;
 use aft_node::Address;
 use aft_ops::admin;
@@ -159,7 +159,8 @@ async fn listen(
 fn follow_members(options: &Options, balancer: &Arc<Balancer>) {
     let balancer = balancer.clone();
     let members = Members::new(None, move |nodes| balancer.set_members(nodes));
-    members.set(MemberSource::Named, options.peers.iter().map(|name| Address::from(name.as_str())));
+    members.set_peers(options.peers.iter().map(|name| Address::from(name.as_str())));
+    tokio::spawn(members::resolve_peers(options.ip, members.clone()));
     if let Some(manager) = &options.manager {
         tokio::spawn(members::poll_manager(manager.as_str().into(), members.clone()));
     }

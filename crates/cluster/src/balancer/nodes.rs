@@ -24,6 +24,8 @@ pub(super) enum NodeState {
     Drained,
     /// The node is shutting down.
     Ending,
+    /// The node cannot take new work. Its `/readyz` says why.
+    Unready,
     /// The node did not answer within the timeout.
     Silent,
 }
@@ -54,6 +56,7 @@ impl Member {
             Some(report) if now < report.alive_at + timeout => match report {
                 Report { is_ending: true, .. } => NodeState::Ending,
                 Report { is_drained: true, .. } => NodeState::Drained,
+                Report { ports, .. } if ports.is_unready => NodeState::Unready,
                 _ => NodeState::Live,
             },
             _ => NodeState::Silent,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use super::load_codec;
 use aft_core::Commit;
 use aft_node::{
     Address, GossipBatch, GraceReply, GraceRequest, Origin, PeerMessage, RecoveredCommits,
@@ -228,7 +227,7 @@ pub fn decode_list(message: Bytes) -> Result<PeerMessage, BadMessage> {
     }
     let list: TransactionList = decode_as("TransactionList", message, list_limits())?;
     if let Some(asked) = &list.load {
-        return load_codec::decode_load_request(asked).map(PeerMessage::LoadRequest);
+        return decode_load_request(asked).map(PeerMessage::LoadRequest);
     }
     if list.origin.is_empty() {
         return Err(BadMessage::Anonymous);
@@ -270,6 +269,19 @@ fn decode_records(records: &[TransactionRecord]) -> Result<Vec<Arc<Commit>>, Bad
     at_most("keys", records.iter().map(|record| record.write_set.len()).sum(), KEYS_MAX)?;
     let commits = records.iter().map(commit_of).collect::<Result<_, _>>();
     commits.map_err(|error| BadMessage::BadCommit(error.to_string()))
+}
+
+/// The endpoint that a request names for its reply.
+pub(super) fn reply_to(text: &str) -> Result<Address, BadMessage> {
+    let endpoint = address::parse_endpoint(text).map(Address::from);
+    endpoint.ok_or_else(|| {
+        BadMessage::Invalid(format!("the reply address {:?}", aft_core::abbreviated(text)))
+    })
+}
+
+fn decode_load_request(asked: &aft_wire::LoadRequest) -> Result<aft_node::LoadRequest, BadMessage> {
+    let reply_to = reply_to(&asked.response_address)?;
+    Ok(aft_node::LoadRequest { reply_to, number: asked.number, drain: asked.drain })
 }
 
 #[cfg(test)]

@@ -6,17 +6,18 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::codec::{BadMessage, decode_as, node};
-use super::txn_codec::reply_to;
 use aft_node::{LoadReply, LoadRequest};
 use aft_wire::TransactionList;
 
-/// Where a node serves clients over the network.
+/// Where a node serves clients over the network, and whether it can.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClientPorts {
     /// The address for gRPC.
     pub grpc: Option<SocketAddr>,
     /// The address for HTTP.
     pub http: Option<SocketAddr>,
+    /// Whether the node cannot take new work.
+    pub is_unready: bool,
 }
 
 impl ClientPorts {
@@ -27,7 +28,7 @@ impl ClientPorts {
             ip if ip.is_loopback() && !own.is_loopback() => None,
             _ => Some(listener),
         };
-        Self { grpc: self.grpc.and_then(seen), http: self.http.and_then(seen) }
+        Self { grpc: self.grpc.and_then(seen), http: self.http.and_then(seen), ..self }
     }
 }
 
@@ -41,13 +42,6 @@ pub fn encode_load_request(asked: &LoadRequest) -> Vec<u8> {
     TransactionList { load: Some(load), ..TransactionList::default() }.encode_to_vec()
 }
 
-pub(super) fn decode_load_request(
-    asked: &aft_wire::LoadRequest,
-) -> Result<LoadRequest, BadMessage> {
-    let reply_to = reply_to(&asked.response_address)?;
-    Ok(LoadRequest { reply_to, number: asked.number, drain: asked.drain })
-}
-
 pub(super) fn encode_load_reply(answer: &LoadReply, ports: ClientPorts) -> Vec<u8> {
     let text = |address: Option<SocketAddr>| address.map(|a| a.to_string()).unwrap_or_default();
     aft_wire::LoadReply {
@@ -58,6 +52,7 @@ pub(super) fn encode_load_reply(answer: &LoadReply, ports: ClientPorts) -> Vec<u
         ending: answer.is_ending,
         grpc: text(ports.grpc),
         http: text(ports.http),
+        unready: ports.is_unready,
     }
     .encode_to_vec()
 }
@@ -66,7 +61,11 @@ pub(super) fn encode_load_reply(answer: &LoadReply, ports: ClientPorts) -> Vec<u
 pub fn decode_load_reply(message: Bytes) -> Result<(LoadReply, ClientPorts), BadMessage> {
     let answer: aft_wire::LoadReply = decode_as("LoadReply", message, Vec::new())?;
     // An address that cannot be read counts as missing, so that the node stays in use for other clients.
-    let ports = ClientPorts { grpc: answer.grpc.parse().ok(), http: answer.http.parse().ok() };
+    let ports = ClientPorts {
+        grpc: answer.grpc.parse().ok(),
+        http: answer.http.parse().ok(),
+        is_unready: answer.unready,
+    };
     let reply = LoadReply {
         node: node(&answer.node)?,
         number: answer.number,
@@ -97,7 +96,7 @@ mod tests {
             is_drained: true,
             is_ending: false,
         };
-        let ports = ClientPorts { grpc: "[::1]:7654".parse().ok(), http: None };
+        let ports = ClientPorts { grpc: "[::1]:7654".parse().ok(), http: None, is_unready: true };
         let bytes = encode_load_reply(&answer, ports);
         assert_eq!(decode_load_reply(bytes.into()), Ok((answer, ports)));
     }
@@ -105,7 +104,7 @@ mod tests {
     #[test]
     fn clients_get_addresses_that_they_can_reach() {
         let seen = |listener: &str, own: &str| {
-            let ports = ClientPorts { grpc: listener.parse().ok(), http: None };
+            let ports = ClientPorts { grpc: listener.parse().ok(), ..ClientPorts::default() };
             ports.seen_from_outside(own.parse().unwrap()).grpc.map(|grpc| grpc.to_string())
         };
         assert_eq!(seen("0.0.0.0:7654", "10.0.0.7").as_deref(), Some("10.0.0.7:7654"));

@@ -5,16 +5,19 @@
 
 mod bad_message_log;
 mod codec;
+mod known;
 mod load_codec;
 mod txn_codec;
 
 use std::net::IpAddr;
 
-use aft_node::PeerMessage;
+use aft_node::{Address, PeerMessage};
 use aft_transport::{Sockets, TransportError};
+use known::KnownNodes;
+use tokio::sync::watch;
 
 use aft_transport::address::{self, NodeAddress};
-pub use aft_transport::address::{BadAddress, node_name, normalize};
+pub use aft_transport::address::{BadAddress, node_name, normalize, peer as peer_name};
 pub use bad_message_log::BadMessageLog;
 pub use codec::BadMessage;
 pub use codec::{decode_anonymous, decode_list, encode_commits, encode_recovered_commits};
@@ -107,6 +110,8 @@ pub struct PeerSockets {
     traffic: Traffic,
     /// What load balancers tell clients.
     client_ports: ClientPorts,
+    ready: watch::Sender<bool>,
+    known: KnownNodes,
 }
 
 /// Messages and bytes between this node and others since the start, without the overhead of TCP and ZeroMQ.
@@ -135,13 +140,29 @@ impl PeerSockets {
             let endpoint = own.endpoint(socket.port()).ok_or(PeerError::PortOffset(offset))?;
             sockets.bind(&endpoint, MESSAGE_BYTES_MAX)?;
         }
-        let client_ports = ClientPorts::default();
-        Ok(Self { own, first: bound, traffic: Traffic::default(), client_ports })
+        Ok(Self {
+            own,
+            first: bound,
+            traffic: Traffic::default(),
+            client_ports: ClientPorts::default(),
+            ready: watch::Sender::new(true),
+            known: KnownNodes::default(),
+        })
     }
 
     /// Sets where this node serves clients over the network.
     pub fn set_client_ports(&mut self, ports: ClientPorts) {
         self.client_ports = ports.seen_from_outside(self.own.ip());
+    }
+
+    /// Set this to whether the node can take new work, for load balancers.
+    pub fn ready(&self) -> watch::Sender<bool> {
+        self.ready.clone()
+    }
+
+    /// Replaces the list of the other nodes.
+    pub fn set_members(&mut self, members: &[Address]) {
+        self.known.set_members(members);
     }
 
     /// Takes one message from the socket with this index, if there is one.
@@ -154,12 +175,20 @@ impl PeerSockets {
         let message = sockets.inbox(number)?.receive()?;
         self.traffic.messages_received += 1;
         self.traffic.bytes_received += message.len() as u64;
-        Some(socket.decode(message))
+        Some(socket.decode(message).inspect(|message| self.known.receive(message)))
     }
 
     /// Sends a message to a node, or to the endpoint that a request named for its reply. Returns the size of the
-    /// message in bytes. If `to` is not a valid address, nothing is sent.
+    /// message in bytes. If `to` is not a valid address, or a request is for an unknown node, nothing is sent.
     pub fn send(&mut self, sockets: &mut Sockets, to: &str, message: &PeerMessage) -> usize {
+        if !self.known.may_send(to, message) {
+            tracing::warn!(
+                event = "peer.not_member",
+                node = to,
+                "a request names a node that is no member, so it is not sent"
+            );
+            return 0;
+        }
         let (socket, bytes) = self.encode(message);
         let length = bytes.len();
         let of_node = || NodeAddress::parse(to).ok()?.endpoint(socket.port());
@@ -232,7 +261,8 @@ impl PeerSockets {
                 (Socket::Gossip, load_codec::encode_load_request(asked))
             }
             PeerMessage::LoadReply(answer) => {
-                (Socket::Gossip, load_codec::encode_load_reply(answer, self.client_ports))
+                let ports = ClientPorts { is_unready: !*self.ready.borrow(), ..self.client_ports };
+                (Socket::Gossip, load_codec::encode_load_reply(answer, ports))
             }
         }
     }

@@ -383,6 +383,7 @@ impl Worker {
                     self.handle_event(self.clock.now(), Event::LogScanFinished)
                 }
                 Command::Members(members) => {
+                    self.peers.iter_mut().for_each(|peers| peers.set_members(&members));
                     self.handle_event(self.clock.now(), Event::Members(members));
                 }
                 Command::Listeners(listeners) => {

@@ -78,13 +78,21 @@ pub(crate) fn router(shared: &Arc<Shared>, health: HealthReporter) -> Router {
     routes.routes().into_axum_router().layer(from_fn_with_state(shared.clone(), call::serve))
 }
 
-/// Reports the sidecar as serving, until it begins to end. Open streams of health checks end with this task.
+/// Reports the sidecar as serving while it is ready, until it begins to end. Open streams of health checks end with this task.
 pub(crate) async fn report_health(shared: Arc<Shared>, mut health: HealthReporter) {
     let mut draining = shared.draining.subscribe();
-    for service in SERVICES {
-        health.set_service_status(service, ServingStatus::Serving).await;
+    let mut ready = shared.ready.subscribe();
+    while !*draining.borrow_and_update() {
+        let is_ready = *ready.borrow_and_update();
+        let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+        for service in SERVICES {
+            health.set_service_status(service, status).await;
+        }
+        tokio::select! {
+            _ = ready.changed() => {}
+            _ = draining.changed() => {}
+        }
     }
-    let _ = draining.wait_for(|draining| *draining).await;
     for service in SERVICES {
         health.set_service_status(service, ServingStatus::NotServing).await;
     }

@@ -8,7 +8,9 @@ use fastrand::Rng;
 use metrics::{Counter, counter, describe_counter};
 use serde_json::Value;
 
+use super::collector::{Collector, Loss};
 use super::otlp::Encoder;
+use super::settings::Settings;
 use super::{Tracer, Visit};
 use crate::clock;
 use crate::logging::LogOnChange;
@@ -19,7 +21,6 @@ const QUEUE_MAX: usize = 4_096;
 const BATCH_SPANS: usize = 1_024;
 /// Pause after a request that had room for more spans. The thread sleeps meanwhile, so the worker need not wake it.
 const PAUSE: Duration = Duration::from_millis(200);
-const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 /// How long the end of the process waits for the last spans.
 const LAST_SPANS_WITHIN: Duration = Duration::from_secs(1);
 
@@ -48,43 +49,63 @@ impl Drop for Queue {
     }
 }
 
-/// Starts the thread, which sends `share` of the traces of the node with this address to the collector at `url`.
-pub fn start(url: String, node: String, share: f64) -> io::Result<Tracer> {
+/// Starts the thread for the node with this address. `endpoint` and `share` are the options. `None` if neither they nor
+/// the environment name a collector that can be used.
+pub fn start(endpoint: Option<&str>, share: f64, node: String) -> io::Result<Option<Tracer>> {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let random = Rng::with_seed(clock::random_seed()?);
+    let opened = Settings::of(endpoint, share, &variable).transpose().map(|settings| {
+        let settings = settings?;
+        Ok::<_, String>((Encoder::new(node, &settings, random), Collector::new(settings)?))
+    });
+    let (encoder, collector) = match opened {
+        None => return Ok(None),
+        Some(Ok(opened)) => opened,
+        Some(Err(why)) => {
+            tracing::warn!(event = "traces.off", "no traces are recorded: {why}");
+            return Ok(None);
+        }
+    };
     describe_counter!(
         "aft_trace_spans_total",
         "Number of spans for the collector of traces, by result: sent, failed, or dropped from a full queue"
     );
-    let random = Rng::with_seed(clock::random_seed()?);
-    let encoder = Encoder { node, share, random };
     let (visits, waiting) = channel::bounded(QUEUE_MAX);
     let ((running, is_running), (end, ended)) = (channel::bounded(0), channel::bounded(0));
     std::thread::Builder::new().name("aft-traces".into()).spawn(move || {
-        export(&url, encoder, &waiting, &is_running);
+        export(&collector, encoder, &waiting, &is_running);
         drop(end);
     })?;
     let dropped = spans_with("dropped");
-    Ok(Tracer::new(Queue { visits, dropped, running: Some(running), ended }))
+    Ok(Some(Tracer::new(Queue { visits, dropped, running: Some(running), ended })))
 }
 
 fn spans_with(result: &'static str) -> Counter {
     counter!("aft_trace_spans_total", "result" => result)
 }
 
-fn export(url: &str, mut encoder: Encoder, waiting: &Receiver<Visit>, is_running: &Receiver<()>) {
-    let config = ureq::Agent::config_builder().timeout_global(Some(REQUEST_WITHIN));
-    let agent = ureq::Agent::new_with_config(config.max_redirects(0).proxy(None).build());
+fn export(
+    collector: &Collector,
+    mut encoder: Encoder,
+    waiting: &Receiver<Visit>,
+    is_running: &Receiver<()>,
+) {
     let mut error_log = LogOnChange::new("cannot send traces to --otlp-endpoint");
     let (sent, failed) = (spans_with("sent"), spans_with("failed"));
     loop {
         let is_last = is_running.recv_timeout(PAUSE) == Err(RecvTimeoutError::Disconnected);
         while let Some(spans) = batch(&mut encoder, waiting) {
-            let count = spans.len();
-            let request = agent.post(url).content_type("application/json");
-            let answer = error_log.note(request.send(encoder.request(spans)));
-            // A connection is used again only if its response was read.
-            let is_sent = answer.map(|mut answer| drop(answer.body_mut().read_to_vec())).is_some();
-            if is_sent { &sent } else { &failed }.increment(count as u64);
-            if !is_sent || count < BATCH_SPANS {
+            let count = spans.len() as u64;
+            let answer = collector.send(encoder.request(spans));
+            let lost = match &answer {
+                Ok(()) => 0,
+                Err(Loss::Rejected { spans, .. }) => count.min(*spans),
+                Err(_) => count,
+            };
+            error_log.note(answer);
+            failed.increment(lost);
+            sent.increment(count - lost);
+            if lost == count || count < BATCH_SPANS as u64 {
                 break;
             }
         }

@@ -7,10 +7,14 @@
 //! - `parent`: the W3C header `traceparent`.
 //! - `otlp`: the spans as OTLP's JSON.
 //! - `exporter`: a thread that sends the spans. A full queue drops spans, so the collector never slows a request.
+//! - `settings`, `collector` and `tls`: where the spans go, and how.
 
+mod collector;
 mod exporter;
 mod otlp;
 mod parent;
+mod settings;
+mod tls;
 
 use std::time::Duration;
 
@@ -23,6 +27,7 @@ use aft_storage::clock::wall_ns;
 use exporter::Queue;
 pub use exporter::start;
 pub use parent::TraceParent;
+pub use settings::url_at;
 
 /// The most spans of requests in one visit. Further requests are only counted, except for the commit and the abort.
 const SPANS_MAX: usize = 64;

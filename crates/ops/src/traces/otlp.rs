@@ -2,10 +2,13 @@
 //!
 //! Spans hold transaction ids and numbers of keys, but no keys and no values.
 
+use std::collections::BTreeMap;
+
 use fastrand::Rng;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use super::settings::{Sampler, Settings};
 use super::{Arrival, Span, Visit};
 use aft_core::AttemptId;
 
@@ -17,20 +20,28 @@ const STATUS_ERROR: u8 = 2;
 
 /// Encodes the visits of one node.
 pub(super) struct Encoder {
-    pub(super) node: String,
-    /// The share of the traces that is recorded, if the client does not decide.
-    pub(super) share: f64,
-    pub(super) random: Rng,
+    /// The attributes of this process.
+    resource: Vec<Value>,
+    sampler: Sampler,
+    random: Rng,
 }
 
 impl Encoder {
+    pub(super) fn new(node: String, settings: &Settings, random: Rng) -> Self {
+        let mut resource = BTreeMap::from([
+            ("service.name", "aft"),
+            ("service.version", env!("CARGO_PKG_VERSION")),
+            ("service.instance.id", node.as_str()),
+        ]);
+        resource
+            .extend(settings.resource.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+        let resource = resource.into_iter().map(|(key, value)| text(key, value)).collect();
+        Self { resource, sampler: settings.sampler, random }
+    }
+
     /// The body of a request with these spans.
     pub(super) fn request(&self, spans: Vec<Value>) -> String {
-        let resource = [
-            text("service.name", "aft"),
-            text("service.version", env!("CARGO_PKG_VERSION")),
-            text("service.instance.id", &self.node),
-        ];
+        let resource = &self.resource;
         let scope = json!({ "scope": { "name": "aft" }, "spans": spans });
         json!({ "resourceSpans": [{ "resource": { "attributes": resource }, "scopeSpans": [scope] }] })
             .to_string()
@@ -42,8 +53,9 @@ impl Encoder {
         let trace = visit.parent.map(|parent| parent.trace).or(visit.attempt.as_ref().map(of_id));
         let trace = trace.unwrap_or_else(|| self.random.u128(1..));
         // All nodes decide alike for one trace.
-        let by_share = f64::from(trace as u32) < self.share * (f64::from(u32::MAX) + 1.0);
-        if !visit.parent.map_or(by_share, |parent| parent.is_sampled) {
+        let by_share = f64::from(trace as u32) < self.sampler.share * (f64::from(u32::MAX) + 1.0);
+        let decider = visit.parent.filter(|_| self.sampler.follows_parent);
+        if !decider.map_or(by_share, |parent| parent.is_sampled) {
             return;
         }
         let mut parent = visit.parent.map(|parent| parent.span);

@@ -16,10 +16,9 @@ mod tests;
 
 use bytes::Bytes;
 
-use super::codec::{BadMessage, count, origin, record_limits};
+use super::codec::{BadMessage, count, origin, record_limits, reply_to};
 use aft_core::{AttemptId, Key, Timestamp, Write, abbreviated};
-use aft_node::{Address, Hop, Isolation, JOINED_READS_MAX, NODES_MAX, SessionToken, TXN_KEYS_MAX};
-use aft_transport::address::parse_endpoint;
+use aft_node::{Hop, Isolation, JOINED_READS_MAX, NODES_MAX, SessionToken, TXN_KEYS_MAX};
 use aft_wire::scan::FieldLimit;
 use aft_wire::{CommitToken, Expiry};
 
@@ -61,12 +60,6 @@ fn attempt(text: &str) -> Result<AttemptId, BadMessage> {
 
 fn key(text: &str) -> Result<Key, BadMessage> {
     Key::parse(text).map_err(|error| invalid(format!("the key {:?}: {error}", abbreviated(text))))
-}
-
-/// The endpoint that a request names for its reply.
-pub(super) fn reply_to(text: &str) -> Result<Address, BadMessage> {
-    let endpoint = parse_endpoint(text).map(Address::from);
-    endpoint.ok_or_else(|| invalid(format!("the reply address {:?}", abbreviated(text))))
 }
 
 fn request_limits() -> Vec<FieldLimit> {

@@ -8,9 +8,9 @@ use super::migration::{read_view, write_shown};
 use super::*;
 use aft_core::{Commit, ForeignPin, KeyRange, Pinned, Version, WrittenKey};
 use aft_node::{
-    BufferedReadReply, BufferedReadRequest, Finished, ForwardReply, ForwardRequest, GatherReply,
-    GatherRequest, Holder, MigrationReply, MigrationRequest, Origin, PeerMessage, ProbeReply,
-    ProbeRequest, REQUIRED_COMMITS_MAX, RequiredCommit, TransactionView,
+    Address, BufferedReadReply, BufferedReadRequest, Finished, ForwardReply, ForwardRequest,
+    GatherReply, GatherRequest, Holder, MigrationReply, MigrationRequest, Origin, PeerMessage,
+    ProbeReply, ProbeRequest, REQUIRED_COMMITS_MAX, RequiredCommit, TransactionView,
 };
 use aft_wire::{AftCommitRequest, AftResponse, CommitStep, HeldWrite, TransactionRecord};
 

@@ -6,7 +6,7 @@ const conflicts = (sample) => sample.aborts.conflict ?? 0;
 const readsFrom = (source) => (sample) => sample.reads[source];
 const perSecond = (of) => (period) => period.rate(of);
 const largest = (name) => (period) => period.most(field(name));
-const STATE_TONES = { live: "good", drained: "warn", ending: "warn", silent: "bad", gone: "bad" };
+const STATE_TONES = { live: "good", drained: "warn", ending: "warn", unready: "bad", silent: "bad", gone: "bad" };
 
 const NODE = ["Node", "name", (row) => row.node];
 const STATE = ["State", "", (row) => element("b", { "data-tone": STATE_TONES[row.state] }, row.state)];

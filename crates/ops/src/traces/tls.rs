@@ -1,0 +1,110 @@
+//! TLS to the collector, with the same rustls and the same authorities as all other connections of the program.
+
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use ureq::unversioned::transport::{
+    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, Transport, TransportAdapter,
+};
+
+use super::settings::Settings;
+
+/// Puts TLS on the connections of an agent.
+#[derive(Debug)]
+pub(super) struct Tls(Arc<ClientConfig>);
+
+impl Tls {
+    /// Reads the certificates.
+    pub(super) fn new(settings: &Settings) -> Result<Self, String> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &settings.authorities {
+            Some(path) => certificates(path)?,
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        if roots.is_empty() {
+            return Err(
+                "no authority is trusted; name one in OTEL_EXPORTER_OTLP_CERTIFICATE".into()
+            );
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder.map_err(|why| why.to_string())?.with_root_certificates(roots);
+        let Some((certificate, path)) = &settings.identity else {
+            return Ok(Self(Arc::new(builder.with_no_client_auth())));
+        };
+        let key = PrivateKeyDer::from_pem_file(path).map_err(about(path))?;
+        let config = builder.with_client_auth_cert(certificates(certificate)?, key);
+        Ok(Self(Arc::new(config.map_err(about(path))?)))
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(about(path))
+}
+
+fn about<E: std::fmt::Display>(path: &Path) -> impl FnOnce(E) -> String {
+    move |why| format!("{}: {why}", path.display())
+}
+
+impl<Plain: Transport> Connector<Plain> for Tls {
+    type Out = Connection;
+
+    fn connect(
+        &self,
+        details: &ConnectionDetails<'_>,
+        plain: Option<Plain>,
+    ) -> Result<Option<Connection>, ureq::Error> {
+        let Some(plain) = plain else { return Ok(None) };
+        let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let tls = ClientConnection::new(self.0.clone(), name).map_err(io::Error::other)?;
+        let socket = TransportAdapter::new(plain.boxed(), details.current_time.clone());
+        let config = details.config;
+        let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
+        Ok(Some(Connection { buffers, stream: StreamOwned::new(tls, socket) }))
+    }
+}
+
+/// A connection with TLS. The handshake is a part of the first request.
+pub(super) struct Connection {
+    buffers: LazyBuffers,
+    stream: StreamOwned<ClientConnection, TransportAdapter>,
+}
+
+impl std::fmt::Debug for Connection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a connection with TLS")
+    }
+}
+
+impl Transport for Connection {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        self.stream.write_all(&self.buffers.output()[..amount])?;
+        Ok(self.stream.flush()?)
+    }
+
+    fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, ureq::Error> {
+        self.stream.sock.set_timeout(timeout);
+        let amount = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(amount);
+        Ok(amount > 0)
+    }
+
+    fn is_open(&mut self) -> bool {
+        self.stream.sock.get_mut().is_open()
+    }
+
+    fn is_tls(&self) -> bool {
+        true
+    }
+}
