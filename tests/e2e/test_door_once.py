@@ -78,6 +78,13 @@ def test_work_goes_on_under_the_successor_of_an_aborted_id(door):
     assert door.value("n") == b"1"
 
 
+def test_a_late_request_has_no_effect_after_its_client_was_told_so(door):
+    once = {"id": door.do(wants_id=True).next_id, "is_generated": True}
+    assert door.do(outcome={}, once=once).state == v1.STATE_ABORTED
+    assert door.refusal(put("k"), once=once) == ("ABORTED", "settled_aborted")
+    assert door.value("k") is None
+
+
 def test_an_attempt_that_loses_gets_the_result_of_the_winner(strangers):
     slow = strangers[0].do(begin={}, once={"id": "event"}).attempt
     run(strangers[1], b"1")

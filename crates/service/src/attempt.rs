@@ -1,7 +1,7 @@
 //! Begins and ends attempts, and finds the outcomes of ids.
 
 use crate::failure::{invalid, refused};
-use crate::plan::{Commit, Once, name_of};
+use crate::plan::{Commit, Plan, name_of};
 use crate::task::{Task, failure_in};
 use aft_api::v1::Failure;
 use aft_api::{ErrorCode, ids};
@@ -49,11 +49,8 @@ impl Attempt {
 
 impl Task {
     /// Begins an attempt, unless the id has taken effect. The text is the id in use.
-    pub(crate) async fn begin(
-        &self,
-        once: &Once,
-        after: &[SessionToken],
-    ) -> Result<(String, Found), Failure> {
+    pub(crate) async fn begin(&self, plan: &Plan) -> Result<(String, Found), Failure> {
+        let Plan { once, after, .. } = plan;
         let Some(mut id) = once.id.clone() else { return self.begin_new(after).await };
         if self.caller.is_read_only() {
             if let committed @ (_, Found::Committed(_)) = self.outcome(&id, true).await? {
@@ -63,6 +60,15 @@ impl Task {
         }
         for _ in 0..SUCCESSORS_MAX {
             match self.start(Some(name_of(&id)?), false, after).await? {
+                // The client has given this very request up, and may have been told that it has no effect.
+                Found::Aborted if once.is_generated && plan.is_whole() => {
+                    let why = "the id of this request was aborted, so the request has no effect; send it under a new id";
+                    return Err(Failure::new(
+                        ErrorCode::Aborted,
+                        Refusal::SettledAborted.label(),
+                        why,
+                    ));
+                }
                 Found::Aborted => id = ids::successor(&id),
                 found => return Ok((id, found)),
             }

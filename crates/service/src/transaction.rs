@@ -165,7 +165,7 @@ impl Request<'_> {
 
     async fn try_once(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
-        let (id, found) = self.task.begin(&plan.once, &plan.after).await?;
+        let (id, found) = self.task.begin(plan).await?;
         let attempt = match found {
             Found::Running(attempt) => attempt,
             // The first copy of this request has left nothing to repeat, and reading again does no harm.
