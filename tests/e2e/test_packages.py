@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
 from pathlib import Path
+
+import pytest
 
 from daemon import BINARY
 from manifests import ROOT, program
@@ -56,7 +59,7 @@ def check_archive(out: Path, prefix: Path) -> None:
 
 
 def check_wheels(out: Path, target: Path) -> None:
-    """Follow the quick start of the README with the installed wheel."""
+    """Follow the quick start of the manual with the installed wheel, and run the bank."""
     assert len(list(out.glob("aft_sidecar-*-py3-none-any.whl"))) == 1
     pip = (sys.executable, "-m", "pip", "install", "--no-index", "--no-deps", "--no-compile")
     # pip must prefer the wheel with the program.
@@ -64,8 +67,8 @@ def check_wheels(out: Path, target: Path) -> None:
     path = f"{target}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "PYTHONPATH": str(target), "TMPDIR": str(target)}
     environment |= {"AFT_ADMIN": "127.0.0.1:0", "AFT_IPC_DIR": ""}
-    readme = (ROOT / "README.md").read_text()
-    (lines,) = re.findall(r"```sh\n(pip install aft_sidecar.*?)```", readme, re.DOTALL)
+    manual = (ROOT / "docs/install.md").read_text()
+    (lines,) = re.findall(r"```sh\n(pip install aft_sidecar.*?)```", manual, re.DOTALL)
     _, start, use = lines.splitlines()
     command = ["sh", "-c", f"exec {start}"]
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as dev:
@@ -74,10 +77,14 @@ def check_wheels(out: Path, target: Path) -> None:
             export = dev.stdout.readline()
             assert dev.stdout.readline().startswith("ready")
             script = f"set -e; {export}{use}\npython -c 'import aft; print(aft.__file__)'"
+            script += "\npython bank.py --transfers 20 >&2"
+            shutil.copy(ROOT / "python/examples/bank.py", out)
             said = subprocess.check_output(["sh", "-c", script], env=environment, cwd=out, text=True)
         finally:
             dev.kill()
     assert said.split() == ["90", "110", str(target / "aft/__init__.py")]
+    assert (target / "aft_cloudburst/__main__.py").exists()
+    assert (target / "aft/py.typed").exists()
 
 
 def check_debian_package(out: Path, root: Path) -> None:
@@ -110,6 +117,19 @@ def check_sbom(out: Path) -> None:
     assert components["fjall"]["hashes"][0]["content"] in (ROOT / "Cargo.lock").read_text()
 
 
+def test_both_python_packages_describe_the_same_client() -> None:
+    tomllib = pytest.importorskip("tomllib", reason="Python 3.11 reads TOML")
+    whole, client = (
+        tomllib.loads((folder / "pyproject.toml").read_text())["project"]
+        for folder in (ROOT, ROOT / "python")
+    )
+    for field in ("name", "version", "requires-python", "dependencies", "entry-points"):
+        assert whole[field] == client[field], field
+    extras = client["optional-dependencies"]
+    for_users = extras.keys() - {"checks", "dev", "release"}
+    assert whole["optional-dependencies"] == {name: extras[name] for name in for_users}
+
+
 def test_another_program_is_not_packed(place: Path) -> None:
     command = [sys.executable, str(ROOT / "scripts/package"), sys.executable, str(place)]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -133,4 +153,5 @@ def test_a_program_that_needs_a_newer_glibc_is_not_packed(place: Path) -> None:
     command = [sys.executable, str(ROOT / "scripts/package"), "--glibc", "2.17", "aft", "out"]
     ended = subprocess.run(command, cwd=place, capture_output=True, text=True, check=False)
     assert (ended.returncode, list(place.glob("out/*manylinux*"))) == (1, [])
-    assert "must run on glibc 2.17, but it fits only manylinux_2_" in ended.stderr
+    assert "manylinux_2_17" in ended.stderr
+    assert "GLIBC_2." in ended.stderr
