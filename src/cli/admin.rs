@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use aft_config::Parsed;
 use aft_ops::units::seconds;
 use clap::{Arg, Args};
 use serde::de::DeserializeOwned;
@@ -13,14 +14,14 @@ use ureq::http::Response;
 use ureq::typestate::WithoutBody;
 use ureq::{Agent, Body, RequestBuilder};
 
-use super::output;
 use super::store::StoreArgs;
 use super::text::escaped;
+use super::{finding, output};
 
 /// A stream ends after this time, because a connection to a machine that has died would stay silent for ever.
 const STREAM_FOR: Duration = Duration::from_secs(60);
 
-/// How a command finds the daemon: as the daemon finds its own address.
+/// How a command finds the daemon: by its admin address, or as clients find a sidecar.
 #[derive(Args)]
 pub struct AdminArgs {
     /// Token with admin = true, if other machines can reach --admin. Prefer the environment variable: other users can read a
@@ -37,18 +38,28 @@ pub struct AdminArgs {
 /// The commands accept all options of a sidecar, so that they can read a sidecar's file. Only the address matters.
 pub(super) fn adapt_arg(arg: Arg) -> Arg {
     match (arg.get_long(), arg.get_help_heading()) {
-        (Some("admin"), _) => {
-            arg.help("Address of the daemon's admin endpoint").long_help(None::<&str>)
-        }
+        (Some("admin"), _) => arg
+            .help("The daemon's admin endpoint: HOST:PORT, a URL, or the socket directory of a sidecar")
+            .long_help(None::<&str>)
+            .value_name("ADDRESS")
+            .value_parser(finding::admin_address),
+        (Some("ipc-dir"), _) => arg
+            .help("Without --admin: the sidecar, as for aft get")
+            .long_help(None::<&str>)
+            .value_name("ADDRESS")
+            .hide_default_value(true),
         (_, None | Some("Configuration")) => arg,
         _ => arg.hide(true),
     }
 }
 
 impl AdminArgs {
-    /// The endpoint that --admin names.
-    pub(super) fn endpoint(&self) -> Endpoint {
-        self.endpoint_at(self.daemon.config.serving.admin)
+    /// The endpoint that --admin or --ipc-dir names.
+    pub(super) fn endpoint(&self, parsed: &Parsed) -> Result<Endpoint, String> {
+        let serving = &self.daemon.config.serving;
+        let status = |address| self.endpoint_at(address).get("/status", &[]).ok();
+        let address = finding::choose(parsed, serving.admin, &serving.ipc_dir, status)?;
+        Ok(self.endpoint_at(address))
     }
 
     /// Another endpoint, with the same token.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aft_anna::server::{
     self, ClusterOptions, Handle, Member, Misbehaviour, Options, PortOffset, ServerError, admin,
 };
-use aft_config::LogFormat;
+use aft_config::{LogFormat, socket_address};
 use aft_ops::announce::announce;
 use aft_ops::logging;
 use aft_ops::signals::{self, Signals};
@@ -57,7 +57,7 @@ pub struct AnnaServerArgs {
     #[arg(long, value_name = "R", default_value_t = 1, help_heading = "Network")]
     routing_threads: usize,
     /// Address for control over HTTP, see below. Port 0 chooses a free port
-    #[arg(long, value_name = "ADDR:PORT", help_heading = "Network")]
+    #[arg(long, value_name = "ADDR:PORT", value_parser = socket_address, help_heading = "Network")]
     admin: Option<SocketAddr>,
     /// Directory for the values. Acknowledged writes then survive a crash of the process. Without this option, values
     /// are only in memory, as in Anna's memory tier

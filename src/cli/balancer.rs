@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aft_cluster::balancer::{self, BalancerError, Options};
 use aft_cluster::peer;
-use aft_config::{AdminOptions, LogFormat, dns_name};
+use aft_config::{AdminOptions, LogFormat, Parsed, dns_name, ip_address, socket_address};
 use aft_ops::logging;
 use aft_ops::units::seconds;
 use clap::{ArgAction, ArgGroup, Args};
@@ -63,6 +63,7 @@ pub struct BalancerArgs {
         env = "AFT_IP",
         value_name = "IP",
         default_value = "127.0.0.1",
+        value_parser = ip_address,
         help_heading = "Serving"
     )]
     ip: IpAddr,
@@ -76,7 +77,7 @@ pub struct BalancerArgs {
     )]
     port_offset: u16,
     /// Address for clients that ask over HTTP, see below. Not served by default
-    #[arg(long, env = "AFT_HTTP", value_name = "ADDR:PORT", help_heading = "Serving")]
+    #[arg(long, env = "AFT_HTTP", value_name = "ADDR:PORT", value_parser = socket_address, help_heading = "Serving")]
     http: Option<SocketAddr>,
     /// Address of the HTTP endpoint with /metrics, /livez, /readyz and /status
     #[arg(
@@ -84,6 +85,7 @@ pub struct BalancerArgs {
         env = "AFT_ADMIN",
         value_name = "ADDR:PORT",
         default_value_t = balancer::DEFAULT_ADMIN,
+        value_parser = socket_address,
         help_heading = "Serving"
     )]
     admin: SocketAddr,
@@ -125,11 +127,12 @@ fn node_name(text: &str) -> Result<String, String> {
     peer::normalize(text.trim()).map_err(|error| error.to_string())
 }
 
-pub fn run(args: BalancerArgs) -> ExitCode {
+pub fn run(args: BalancerArgs, parsed: &Parsed) -> ExitCode {
     let _log = match logging::init(&args.log, args.log_format) {
         Ok(log) => log,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
+    parsed.doubts.log();
     let options = Options {
         ip: args.ip,
         port_offset: args.port_offset,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use aft_client::Address;
 use aft_config::{CommandLine, Parsed};
 
 use super::output;
@@ -20,7 +21,7 @@ pub fn with_defaults(command: clap::Command) -> clap::Command {
         Some("storage") => arg.default_value("memory"),
         // The directory stays the same, so the exported variable is still right after a restart.
         Some("ipc-dir") => arg
-            .default_value(directory_of_user("dev").into_os_string())
+            .default_value(Address::dev_directory().into_os_string())
             .hide_default_value(true)
             .help("Directory of the IPC sockets [default: aft-dev-UID in TMPDIR or /tmp]")
             .long_help(None::<&str>),
@@ -29,8 +30,10 @@ pub fn with_defaults(command: clap::Command) -> clap::Command {
 }
 
 pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
-    if args.serves() {
-        output::print_line(export_line(&args.config.serving.ipc_dir));
+    if let (true, Ok(directory)) =
+        (args.serves(), sidecar::socket_directory(&args.config.serving.ipc_dir))
+    {
+        output::print_line(export_line(&directory));
     }
     sidecar::run(args, parsed, line)
 }

@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
+use aft_config::Parsed;
 use aft_ops::admin::explanation::{Explanation, VersionFacts};
 use aft_storage::clock::wall_ns;
 use clap::Args;
 use serde::Serialize;
 
 use super::admin::{self, AdminArgs};
-use super::{output, text};
+use super::{finding, output, text};
 
 /// Show who wrote a key, when, with which other keys, and which nodes have the value.
 ///
-/// The command asks the sidecar at --admin and its store. It shows the newest version first, and then older versions that a
+/// The command asks the sidecar that aft get would use, or that at --admin, and its store. It shows the newest version first, and then older versions that a
 /// sidecar still keeps for running transactions. It shows no values: aft get does that. The exit status is 1 if a sidecar or
 /// the store has not answered.
 #[derive(Args)]
@@ -23,7 +24,7 @@ pub struct ExplainArgs {
     /// Key to explain
     key: String,
     /// Also ask the sidecars whose --admin has these addresses
-    #[arg(long, value_name = "ADDR:PORT", value_delimiter = ',')]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = finding::admin_address)]
     node: Vec<SocketAddr>,
     /// Print JSON instead of text
     #[arg(long)]
@@ -61,9 +62,9 @@ struct Version {
     cached_on: BTreeSet<String>,
 }
 
-pub fn run(args: &ExplainArgs) -> ExitCode {
+pub fn run(args: &ExplainArgs, parsed: &Parsed) -> ExitCode {
     let query = [("key", args.key.as_str())];
-    let first = match args.daemon.endpoint().get("/explain", &query) {
+    let first = match args.daemon.endpoint(parsed).and_then(|at| at.get("/explain", &query)) {
         Ok(first) => first,
         Err(why) => return admin::finish(Err(why)),
     };

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use aft_config::Parsed;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -12,7 +13,7 @@ use super::output;
 ///
 /// The exit status is 0 if the daemon is ready. Otherwise the status is 1, and the command prints the reason. The command
 /// finds the daemon as the daemon finds its own address: by --admin, AFT_ADMIN or the --config file. So a container's
-/// health check needs no options.
+/// health check needs no options. Without an admin address, the command asks the sidecar that aft get would use.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES, mut_args(admin::adapt_arg))]
 pub struct HealthArgs {
@@ -35,14 +36,15 @@ const EXAMPLES: &str = "Examples:
   aft health --admin 127.0.0.1:9466            # a manager
   aft health --status | jq .node.members";
 
-pub fn run(args: &HealthArgs) -> ExitCode {
-    let admin = args.daemon.endpoint();
+pub fn run(args: &HealthArgs, parsed: &Parsed) -> ExitCode {
+    let admin = args.daemon.endpoint(parsed);
     if args.status {
-        return print_status(&admin);
+        let status = admin.and_then(|admin| admin.get::<Value>("/status", &[]));
+        return admin::finish(status.map(|status| output::print_json(&status)));
     }
     let (word, report) = match args.live {
-        true => ("live", liveness(&admin)),
-        false => ("ready", readiness(&admin)),
+        true => ("live", admin.and_then(|admin| liveness(&admin))),
+        false => ("ready", admin.and_then(|admin| readiness(&admin))),
     };
     let report = report.unwrap_or_else(|why| json!({ word: false, "reason": why }));
     let is_healthy = report[word] == true;
@@ -69,8 +71,4 @@ fn readiness(admin: &Endpoint) -> Result<Value, String> {
     let (_, body) = admin.probe("/readyz")?;
     let report = serde_json::from_str::<Value>(&body).ok();
     report.filter(|report| report["ready"].is_boolean()).ok_or_else(|| admin.not_a_daemon())
-}
-
-fn print_status(admin: &Endpoint) -> ExitCode {
-    admin::finish(admin.get::<Value>("/status", &[]).map(|status| output::print_json(&status)))
 }

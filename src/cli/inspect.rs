@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use aft_tools::inspect;
 use clap::Args;
 
-use super::output;
 use super::store::{self, StoreArgs};
+use super::{finding, output};
 
 /// Count the contents of a store: live keys, versions, and garbage by kind.
 ///
@@ -21,9 +21,9 @@ use super::store::{self, StoreArgs};
 #[derive(Args)]
 #[command(after_long_help = MANUAL, mut_args(store::hide_unrelated))]
 pub struct InspectArgs {
-    /// Ask the running sidecar whose --admin has this address
-    #[arg(long, value_name = "ADDR:PORT")]
-    node: Option<SocketAddr>,
+    /// Ask the running sidecar with this admin address or socket directory
+    #[arg(long, value_name = "ADDRESS", value_parser = finding::admin_address)]
+    pub(super) node: Option<SocketAddr>,
     /// Token for --node, if other machines can reach its --admin. Prefer the environment variable: other users can read a
     /// command line
     #[arg(long, env = "AFT_TOKEN", value_name = "TOKEN", hide_env_values = true)]

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use aft_config::Parsed;
 use clap::Args;
 use serde_json::Value;
 
@@ -28,8 +29,11 @@ const EXAMPLES: &str = "Examples:
   aft log-level aft=debug     # also log each refused request, with its error code
   aft log-level warn          # back to the default";
 
-pub fn run(args: &LogLevelArgs) -> ExitCode {
-    let endpoint = args.daemon.endpoint();
+pub fn run(args: &LogLevelArgs, parsed: &Parsed) -> ExitCode {
+    let endpoint = match args.daemon.endpoint(parsed) {
+        Ok(endpoint) => endpoint,
+        Err(why) => return admin::finish(Err(why)),
+    };
     let answer = match &args.new_filter {
         Some(filter) => endpoint.put("/log-level", &[("log", filter)]),
         None => endpoint.get::<Value>("/log-level", &[]),

@@ -91,6 +91,7 @@ pub fn run(args: ManagerArgs, parsed: &Parsed) -> ExitCode {
         Ok(started) => started,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
+    parsed.doubts.log();
     let serving = &config.serving;
     let (ip, port_offset) = (serving.ip, serving.port_offset);
     let options = Options { ip, port_offset, node_timeout, gossip_bound };

@@ -10,8 +10,10 @@ mod bench;
 mod cluster;
 mod dev;
 mod explain;
+mod finding;
 mod gc;
 mod health;
+mod help;
 mod inspect;
 mod keys;
 mod log_level;
@@ -23,6 +25,7 @@ mod sidecar;
 mod sim;
 mod store;
 mod text;
+mod token;
 #[cfg(feature = "top")]
 mod top;
 mod transfer;
@@ -64,9 +67,9 @@ enum Command {
     Grpc(Box<sidecar::SidecarArgs>),
     /// Try aft: run a sidecar that keeps its data in memory
     ///
-    /// This is aft sidecar with --storage memory, and with a socket directory that needs no special rights. The command
-    /// prints the line that points the clients in another terminal to this sidecar. Ctrl-C ends the sidecar, and all data
-    /// is then gone. All options are those of aft sidecar.
+    /// This is aft sidecar with --storage memory, and with a socket directory that needs no special rights. Clients of
+    /// the same user find this sidecar by themselves, unless /requests exists. The command prints the line that points
+    /// other clients to it. Ctrl-C ends the sidecar, and all data is then gone. All options are those of aft sidecar.
     Dev(Box<sidecar::SidecarArgs>),
     Get(keys::GetArgs),
     Put(keys::PutArgs),
@@ -94,13 +97,25 @@ enum Command {
     Lb(Box<balancer::BalancerArgs>),
     #[cfg(feature = "anna")]
     Cluster(cluster::ClusterArgs),
+    Token(token::TokenArgs),
     Completions(manual::CompletionsArgs),
     Man(manual::ManArgs),
 }
 
+impl Command {
+    /// Whether the command works on a store by itself, and ends. The daemons write their warnings to their logs.
+    fn opens_store(&self) -> bool {
+        use Command::{Backup, Check, Export, Gc, Import, Inspect};
+        match self {
+            Inspect(args) => args.node.is_none(),
+            _ => matches!(self, Backup(_) | Check(_) | Export(_) | Import(_) | Gc(_)),
+        }
+    }
+}
+
 /// All subcommands with their options. Some subcommands are `aft sidecar` with other defaults.
 fn command() -> clap::Command {
-    Cli::command()
+    help::with_groups(Cli::command())
         .mut_subcommand("grpc", |grpc| grpc.mut_arg("grpc", |port| port.default_value(GRPC)))
         .mut_subcommand("dev", dev::with_defaults)
 }
@@ -122,6 +137,9 @@ pub fn run() -> ExitCode {
         output::print_error(why);
         return ExitCode::from(EXIT_USAGE);
     }
+    if cli.command.opens_store() {
+        parsed.doubts.warnings.iter().for_each(output::print_error);
+    }
     match cli.command {
         Command::Sidecar(args) | Command::Grpc(args) => sidecar::run(*args, parsed, line),
         Command::Dev(args) => dev::run(*args, parsed, line),
@@ -129,12 +147,12 @@ pub fn run() -> ExitCode {
         Command::Put(args) => keys::put(&args),
         Command::Delete(args) => keys::delete(&args),
         Command::Scan(args) => keys::scan(&args),
-        Command::Health(args) => health::run(&args),
+        Command::Health(args) => health::run(&args, &parsed),
         #[cfg(feature = "top")]
-        Command::Top(args) => top::run(&args),
-        Command::Txns(args) => txns::run(&args),
-        Command::Explain(args) => explain::run(&args),
-        Command::LogLevel(args) => log_level::run(&args),
+        Command::Top(args) => top::run(&args, &parsed),
+        Command::Txns(args) => txns::run(&args, &parsed),
+        Command::Explain(args) => explain::run(&args, &parsed),
+        Command::LogLevel(args) => log_level::run(&args, &parsed),
         Command::Backup(args) => transfer::backup(*args),
         Command::Check(args) => transfer::check(*args),
         Command::Export(args) => transfer::export(*args),
@@ -148,9 +166,10 @@ pub fn run() -> ExitCode {
         #[cfg(feature = "anna")]
         Command::AnnaServer(args) => anna_server::run(*args),
         Command::Manager(args) => manager::run(*args, &parsed),
-        Command::Lb(args) => balancer::run(*args),
+        Command::Lb(args) => balancer::run(*args, &parsed),
         #[cfg(feature = "anna")]
         Command::Cluster(args) => cluster::run(args),
+        Command::Token(args) => token::run(&args),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::man(&args),
     }

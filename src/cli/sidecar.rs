@@ -1,9 +1,10 @@
 //! `aft sidecar`: the daemon.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use aft_client::Address;
 use aft_config::{CommandLine, Config, ConfigError, Parsed};
 use aft_daemon::preflight;
 use aft_daemon::reload::{ConfigFile, Loaded};
@@ -69,7 +70,7 @@ enum Checks {
 }
 
 pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
-    let config = match args.config.checked() {
+    let config = match checked(args.config) {
         Ok(config) => config,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
@@ -80,11 +81,15 @@ pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
         Ok(log) => log,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
+    parsed.doubts.log();
     if args.print_config {
         output::print(parsed.to_toml());
         return ExitCode::SUCCESS;
     }
     if let Some(checks) = args.check_config {
+        for remark in &parsed.doubts.remarks {
+            output::print_line(format_args!("unused  {remark}"));
+        }
         return check(&config, checks);
     }
     let file = args.file.map(|path| ConfigFile { path, load: Arc::new(move || load(&line)) });
@@ -93,6 +98,27 @@ pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
         Err(error @ SidecarError::Descriptors(_)) => super::fail(&error, super::EXIT_USAGE),
         Err(error) => super::fail(&error, 1),
     }
+}
+
+/// Checks the configuration. Clients share the variable of `--ipc-dir`, and for them it may name a port.
+fn checked(config: Config) -> Result<Config, ConfigError> {
+    let mut config = config.checked()?;
+    config.serving.ipc_dir = socket_directory(&config.serving.ipc_dir)?;
+    Ok(config)
+}
+
+/// The directory that a value of `--ipc-dir` stands for.
+pub(super) fn socket_directory(given: &Path) -> Result<PathBuf, ConfigError> {
+    let Some(text) = given.to_str() else { return Ok(given.to_owned()) };
+    let why = match text.parse() {
+        Ok(Address::Directory(path)) => return Ok(path),
+        Ok(port) => format!(
+            "{port} is an address for clients, but a sidecar needs a directory for its sockets; unset AFT_IPC_DIR, or give \
+             --ipc-dir. --http and --grpc choose the ports"
+        ),
+        Err(why) => why.to_string(),
+    };
+    Err(ConfigError::Value { name: "ipc-dir".to_owned(), why })
 }
 
 /// Puts the configuration together again, with the present text of the file.
@@ -107,7 +133,7 @@ fn load(line: &CommandLine) -> Result<Loaded, ConfigError> {
     })?;
     match super::Cli::from_arg_matches(&parsed.matches).map_err(invalid)?.command {
         Command::Sidecar(args) | Command::Grpc(args) | Command::Dev(args) => {
-            Ok(Loaded { config: args.config.checked()?, values: parsed.values })
+            Ok(Loaded { config: checked(args.config)?, values: parsed.values })
         }
         _ => unreachable!("the same command line names the same subcommand"),
     }

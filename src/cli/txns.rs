@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use aft_config::Parsed;
 use aft_node::RunningTransaction;
 use aft_ops::admin::TRANSACTIONS_MAX;
 use clap::Args;
@@ -29,9 +30,10 @@ pub struct TxnsArgs {
 pub(super) const COLUMNS: [&str; 7] =
     ["attempt", "age", "idle", "reads", "writes", "size", "waits for"];
 
-pub fn run(args: &TxnsArgs) -> ExitCode {
+pub fn run(args: &TxnsArgs, parsed: &Parsed) -> ExitCode {
     let limit = args.limit.to_string();
-    let running = args.daemon.endpoint().get("/transactions", &[("limit", &limit)]);
+    let endpoint = args.daemon.endpoint(parsed);
+    let running = endpoint.and_then(|at| at.get("/transactions", &[("limit", &limit)]));
     admin::finish(running.map(|running: Vec<RunningTransaction>| match &running[..] {
         _ if args.json => output::print_json(&running),
         [] => output::print_line("no transaction runs"),

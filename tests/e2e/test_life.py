@@ -123,7 +123,7 @@ def test_too_few_threads_are_refused() -> None:
     assert "threads, and 32 are needed; raise the limit of processes" in refused.stderr
 
 
-@pytest.mark.parametrize("level", ["warning", "err", "all", "aft=warning"])
+@pytest.mark.parametrize("level", ["warnings", "err", "all", "aft=warnings"])
 def test_a_level_that_is_none_is_refused(level: str) -> None:
     for command in (("sidecar", "--check-config"), ("manager",), ("anna-server",), ("gc", "--once")):
         refused = run(*command, "--log", level)

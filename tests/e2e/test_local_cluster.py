@@ -11,9 +11,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import aft
 import pytest
 
 from daemon import BINARY, run, until
+from manifests import program
 from ports import free_offset
 
 ROOT = Path(__file__).parents[2]
@@ -101,6 +103,30 @@ def test_a_cluster_is_run(local: LocalCluster) -> None:
     assert local.nodes("down") == []
     assert local.processes() == []
     assert not local.directory.exists()
+
+
+def test_a_cluster_on_redis_supports_isolation_and_keeps_its_data(local: LocalCluster) -> None:
+    program("redis-server")
+    local.nodes("up", "1")
+    with aft.Client(local.directory / "1/ipc", deadline=WAIT_S) as client:
+        client.run(lambda txn: txn.put("alice", txn.get("alice") or b"1"), isolation="serializable")
+    local.nodes("restart", "1")
+    assert local.succeeds(1, "get", "alice")
+    assert "is up already" in local.refusal("up", "--store", "anna")
+
+
+def test_a_cluster_without_redis_warns_and_keeps_its_anna(local: LocalCluster) -> None:
+    path, local.environment["PATH"] = local.environment["PATH"], "/nonexistent"
+    assert "install Redis" in local.refusal("up", "1", "--store", "redis")
+    ended = local.run(BINARY, "cluster", "up", "1")
+    assert (ended.returncode, "no isolation level but read-atomic" in ended.stderr) == (0, True)
+    # A release writes no such field.
+    state = json.loads((local.directory / "cluster.json").read_text())
+    del state["redis"]
+    (local.directory / "cluster.json").write_text(json.dumps(state))
+    local.environment["PATH"] = path
+    local.nodes("restart", "1")
+    assert 'storage="anna' in (local.directory / "1/ready").read_text()
 
 
 def test_what_is_wrong_is_said(local: LocalCluster) -> None:

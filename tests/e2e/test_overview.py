@@ -275,6 +275,7 @@ def test_a_wrong_address_gets_a_clear_text(start: Callable[..., Daemon], command
 
 def test_a_web_site_cannot_read_or_change_a_daemon_on_loopback(daemon: Daemon) -> None:
     paths = ["/overview", "/events", "/status", "/transactions", "/explain?key=k", "/log-level"]
+    paths.append("/outcome?id=a")
     for method, path in [*(("GET", path) for path in paths), ("PUT", "/log-level?log=off")]:
         with request(daemon, path, method, Host="evil.example") as response:
             assert response.status == 403, path

@@ -40,7 +40,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def page(browser: Browser) -> Iterator[Page]:
-    """A page whose script must not fail, and which must ask for nothing but itself and its events."""
+    """A page whose script must not fail, and which must ask only for itself, its events and lookups."""
     page = browser.new_page(viewport={"width": 1300, "height": 900})
     page.set_default_timeout(PATIENCE_MS)
     faults: list[object] = []
@@ -49,7 +49,11 @@ def page(browser: Browser) -> Iterator[Page]:
     page.on("request", lambda asked: urls.append(asked.url))
     yield page
     assert faults == []
-    assert [url for url in urls if not re.fullmatch(r"http://127.0.0.1:\d+/(events)?", url)] == []
+    assert [
+        url
+        for url in urls
+        if not re.fullmatch(r"http://127.0.0.1:\d+/(events|(explain|outcome)\?.*)?", url)
+    ] == []
 
 
 @pytest.fixture
@@ -73,6 +77,26 @@ def check_accessibility(page: Page) -> None:
     page.evaluate(AXE.read_text())
     found = page.evaluate("axe.run().then(({violations}) => violations)")
     assert [(one["id"], one["nodes"][0]["html"]) for one in found] == []
+
+
+def test_the_page_looks_up_a_key_and_an_id(page: Page, daemon: Daemon) -> None:
+    key = "<img src=x> & more"
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.run(lambda txn: txn.put_many({key: b"hush", "bob": b"1"}), id="order-17")
+    show(page, daemon)
+    found = panel(page, "Result of the lookup")
+    for label, text, says in (
+        ("Key", key, "written .*order-17.*bob"),
+        ("Key", "carol", "No transaction has written"),
+        ("Transaction id", "order-18", "No outcome"),
+        ("Transaction id", "order-17", f"committed .*{key}"),
+    ):
+        field = page.get_by_role("textbox", name=label, exact=True)
+        field.fill(text)
+        field.press("Enter")
+        expect(found).to_contain_text(re.compile(says))
+        assert "hush" not in found.inner_text()
+    assert page.locator("img").count() == 0
 
 
 def test_the_page_follows_a_sidecar(page: Page, daemon: Daemon) -> None:

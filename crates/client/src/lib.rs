@@ -31,6 +31,7 @@
 //! - `way`: what carries a request. `socket` with `connection` is one way, and [`grpc`] is the other one.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod address;
 mod connection;
 mod errors;
 pub mod grpc;
@@ -53,6 +54,7 @@ pub use aft_api::ErrorCode;
 pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
+pub use address::{Address, BadAddress};
 pub use errors::Error;
 pub use owner::Owner;
 pub use requests::{Change, Outcome, Page, Scan, Started, Value};

@@ -93,6 +93,7 @@ impl Cluster {
 
 /// Parses a DNS name.
 pub fn dns_name(text: &str) -> Result<String, String> {
+    let text = text.trim_end_matches(['\r', '\n']);
     if text.contains(|c: char| c.is_whitespace() || ",:".contains(c)) {
         return Err(format!("{text:?} is not a DNS name"));
     }

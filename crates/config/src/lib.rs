@@ -6,6 +6,8 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod cluster;
+mod doubts;
+mod forms;
 mod garbage;
 mod limits;
 mod logs;
@@ -27,6 +29,8 @@ use aft_transport::address;
 pub use aft_gateway::AdminOptions;
 pub use aft_ops::options::{ConfigError, LogFormat};
 pub use cluster::{Cluster, dns_name};
+pub use doubts::Doubts;
+pub use forms::{ip_address, socket_address};
 pub use garbage::{GarbageCollection, SweepInterval};
 pub use limits::Limits;
 pub use logs::Logs;

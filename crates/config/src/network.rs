@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use aft_gateway::{AdminOptions, TlsFiles};
 use clap::{ArgAction, Args};
 
-use super::{Config, ConfigError, refused};
+use super::{Config, ConfigError, refused, socket_address};
 
 /// The ways into the sidecar over the network.
 #[derive(Debug, Clone, Args)]
@@ -15,12 +15,12 @@ pub struct Network {
     /// Address on which the sidecar serves gRPC, such as 127.0.0.1:7654
     ///
     /// Clients on other machines need TLS, and a certificate or a token: see --tls-cert, --tls-client-ca and --tokens.
-    #[arg(long, value_name = "ADDR:PORT")]
+    #[arg(long, value_name = "ADDR:PORT", value_parser = socket_address)]
     pub grpc: Option<SocketAddr>,
     /// Address on which the sidecar serves HTTP with JSON
     ///
     /// The rules for clients on other machines are those of --grpc.
-    #[arg(long, value_name = "ADDR:PORT")]
+    #[arg(long, value_name = "ADDR:PORT", value_parser = socket_address)]
     pub http: Option<SocketAddr>,
     /// Certificate of this sidecar for TLS on --grpc and --http, in PEM format
     ///
@@ -37,7 +37,7 @@ pub struct Network {
     /// TOML file of tokens. Each request over the network then needs one of them
     ///
     /// Each entry has a name, and the token or its sha256. It may limit the token to keys with certain prefixes, and to
-    /// reading (read-only = true). docs/grpc.md has an example.
+    /// reading (read-only = true). aft token makes a token and its entry.
     #[arg(long, value_name = "FILE")]
     pub tokens: Option<PathBuf>,
     /// Serve other machines on --grpc and --http without TLS, or without certificates and tokens

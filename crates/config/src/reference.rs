@@ -16,10 +16,15 @@ environment over the file, and the file over the default. `aft sidecar --print-c
 and `aft sidecar --check-config` checks the configuration on this machine.
 
 - Durations have a unit: `500ms`, `30s`, `10m`, `2h`. A bare number counts seconds, and for `gossip-interval` milliseconds.
+  `M` is refused, because it could mean minutes or months.
 - Sizes have a unit: `64MiB`, `1GiB`. A bare number counts bytes.
 - Lists take commas, and the option can be repeated. In the file a list may also be a TOML array.
-- An empty environment variable counts as not set.
-- Options of stores other than the chosen one have no effect and are not checked.
+- An address is `IP:PORT` or `HOST:PORT`. `:8080` is `127.0.0.1:8080`; write `0.0.0.0:8080` to serve other machines.
+- Choices and units take any letter case. `1`, `yes` and `on` are `true`.
+- An empty environment variable counts as not set. White space around a variable's value is removed, except from a directory,
+  a prefix or a schema. There, a line end is refused, and other stray characters cause a warning.
+- Options of stores other than the chosen one have no effect and are not checked. The sidecar warns of those that look like
+  a mistake, and `--check-config` names all of them.
 ";
 
 /// The text of the page.

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::{ip_address, socket_address};
+
 /// Default address of the HTTP endpoint. The sidecar starts without the endpoint if another process uses this address.
 pub const DEFAULT_ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9464);
 
@@ -19,7 +21,7 @@ pub struct Serving {
     #[arg(long, value_name = "DIR", default_value = "/requests")]
     pub ipc_dir: PathBuf,
     /// IP address of this node, as other nodes, clients and stores use it
-    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1", value_parser = ip_address)]
     pub ip: IpAddr,
     /// Offset of all TCP ports, so that several nodes can share one address
     ///
@@ -30,6 +32,6 @@ pub struct Serving {
     ///
     /// If another process uses the default address, the sidecar starts without this endpoint. On an address that
     /// other machines can reach, all but the probes and /metrics need a token of --tokens with admin = true.
-    #[arg(long, value_name = "ADDR:PORT", default_value_t = DEFAULT_ADMIN)]
+    #[arg(long, value_name = "ADDR:PORT", default_value_t = DEFAULT_ADMIN, value_parser = socket_address)]
     pub admin: SocketAddr,
 }

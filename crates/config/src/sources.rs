@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use clap::builder::ValueParser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, ValueEnum};
 
-use super::{ConfigError, refused};
+use super::{ConfigError, Doubts, doubts, forms, refused};
+use aft_gateway::text_file;
 use aft_stores::StorageKind;
 
 /// Largest file that is read. A file with all options has about 20 KB.
@@ -49,6 +50,8 @@ const SECRET: &[&str] = &["redis-url", "postgres-url"];
 pub struct CommandLine {
     command: Command,
     arguments: Vec<OsString>,
+    /// The values of variables without their white space, by the name of the option. They count as the file's values.
+    trimmed: BTreeMap<String, InFile>,
 }
 
 /// The result of parsing a command line.
@@ -57,6 +60,8 @@ pub struct Parsed {
     pub matches: ArgMatches,
     /// The effective value of each configuration option, in the order of the manual.
     pub values: Vec<Value>,
+    /// Options that probably do not do what their user means.
+    pub doubts: Doubts,
 }
 
 /// The effective value of one option, as text.
@@ -89,12 +94,14 @@ impl CommandLine {
     /// `command` is the program with its subcommands. Subcommands that have an option `--config` take all options from
     /// the environment and from that file, too.
     pub fn new(command: Command, arguments: impl IntoIterator<Item = OsString>) -> Self {
-        let command = command.mut_subcommands(|subcommand| {
-            let subcommand =
-                if has_file(&subcommand) { subcommand.mut_args(adapt) } else { subcommand };
-            subcommand.mut_args(unset_if_empty)
+        let mut trimmed = BTreeMap::new();
+        let command = forms::with_ordinary_forms(command).mut_subcommands(|subcommand| {
+            if !has_file(&subcommand) {
+                return with_trimmed_variables(subcommand, &mut BTreeMap::new());
+            }
+            with_trimmed_variables(subcommand.mut_args(adapt), &mut trimmed)
         });
-        Self { command, arguments: arguments.into_iter().collect() }
+        Self { command, arguments: arguments.into_iter().collect(), trimmed }
     }
 
     /// Reads the file, if one is given, and parses the command line.
@@ -105,25 +112,29 @@ impl CommandLine {
         });
         let first = unchecked.try_get_matches_from(&self.arguments).map_err(ParseError::Usage)?;
         let Some((name, given)) = first.subcommand() else {
-            return self.parse_with(&self.command, &BTreeMap::new());
+            return self.parse_with(&self.command, &BTreeMap::new(), &[]);
         };
         let Some(subcommand) = self.command.find_subcommand(name).filter(|found| has_file(found))
         else {
-            return self.parse_with(&self.command, &BTreeMap::new());
+            return self.parse_with(&self.command, &BTreeMap::new(), &[]);
         };
         let file = given.get_raw("config").and_then(|mut paths| paths.next()).map(PathBuf::from);
-        let in_file = file
+        let mut in_file = file
             .as_deref()
             .map(|path| read_file(path, subcommand))
             .transpose()?
             .unwrap_or_default();
+        in_file.extend(self.trimmed.clone());
         let store = chosen_store(given, &in_file);
+        let foreign = foreign_options(subcommand, given, &in_file, store);
         let command = self.command.clone().mut_subcommand(name, |subcommand| {
-            subcommand.mut_args(|arg| with_defaults(arg, &in_file, store.as_deref()))
+            subcommand.mut_args(|arg| with_defaults(arg, &in_file, store))
         });
-        self.parse_with(&command, &in_file).map_err(|error| match (error, &file) {
+        self.parse_with(&command, &in_file, &foreign).map_err(|error| match (error, &file) {
             (ParseError::Config(ConfigError::Value { name, why }), Some(path))
-                if in_file.contains_key(&name) && !is_explicit(given, &name) =>
+                if in_file.contains_key(&name)
+                    && !is_explicit(given, &name)
+                    && !self.trimmed.contains_key(&name) =>
             {
                 let line = in_file.get(&name).map_or(0, |found| found.line);
                 let why = format!("line {line} ({name}): {why}");
@@ -137,19 +148,20 @@ impl CommandLine {
         &self,
         command: &Command,
         in_file: &BTreeMap<String, InFile>,
+        foreign: &[String],
     ) -> Result<Parsed, ParseError> {
         let matches = command.clone().try_get_matches_from(&self.arguments);
         let matches = matches.map_err(|error| explain(error, command))?;
-        let values = match matches.subcommand() {
-            Some((name, given)) => {
-                let subcommand = command.find_subcommand(name).filter(|found| has_file(found));
-                subcommand
-                    .map(|subcommand| effective(subcommand, given, in_file))
-                    .unwrap_or_default()
+        let (mut values, mut doubts) = (Vec::new(), Doubts::default());
+        if let Some((name, given)) = matches.subcommand() {
+            if let Some(subcommand) = command.find_subcommand(name).filter(|found| has_file(found))
+            {
+                doubts::check_variables(subcommand, given)?;
+                values = effective(subcommand, given, in_file);
             }
-            None => Vec::new(),
-        };
-        Ok(Parsed { matches, values })
+            doubts = Doubts::of(given, &values, foreign);
+        }
+        Ok(Parsed { matches, values, doubts })
     }
 }
 
@@ -157,6 +169,12 @@ impl Parsed {
     /// Whether an option is given on the command line, in the environment or in the file.
     pub fn is_given(&self, name: &str) -> bool {
         self.values.iter().any(|value| value.name == name && value.is_given)
+    }
+
+    /// Whether an option is given on the command line.
+    pub fn is_flag(&self, name: &str) -> bool {
+        let source = self.matches.subcommand().and_then(|(_, given)| source_of(given, name));
+        source == Some(ValueSource::CommandLine)
     }
 
     /// The effective configuration as a file that gives the same configuration. Secrets are left out.
@@ -216,10 +234,27 @@ fn adapt(arg: Arg) -> Arg {
     arg.hide(is_hidden).hide_short_help(!COMMON.contains(&long.as_str()))
 }
 
-/// An environment variable that is empty counts as not set.
-fn unset_if_empty(arg: Arg) -> Arg {
-    let value = arg.get_env().and_then(std::env::var_os);
-    if value.is_some_and(|value| value.is_empty()) { arg.env(None::<&'static str>) } else { arg }
+/// Unsets empty variables, and puts a variable without its white space in the place of the default. Adds these to `trimmed`.
+fn with_trimmed_variables(command: Command, trimmed: &mut BTreeMap<String, InFile>) -> Command {
+    // A default does not satisfy a required group, so the parsers of such options trim by themselves.
+    let groups = command.get_groups().filter(|group| group.is_required_set());
+    let required: Vec<_> = groups.flat_map(|group| group.get_args().cloned()).collect();
+    let command = command.mut_args(|arg| {
+        let is_empty =
+            arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+        match forms::trimmed_variable(&arg) {
+            Some(text) if text.is_empty() => arg.env(None::<&'static str>),
+            Some(text) if !required.contains(arg.get_id()) => {
+                let name = arg.get_long().unwrap_or_default().to_owned();
+                trimmed.insert(name, InFile { texts: vec![text.clone()], line: 0 });
+                // The value may be a secret.
+                arg.env(None::<&'static str>).default_value(text).hide_default_value(true)
+            }
+            _ if is_empty => arg.env(None::<&'static str>),
+            _ => arg,
+        }
+    });
+    command.mut_subcommands(|inner| with_trimmed_variables(inner, &mut BTreeMap::new()))
 }
 
 fn accept_anything(arg: Arg) -> Arg {
@@ -227,9 +262,9 @@ fn accept_anything(arg: Arg) -> Arg {
 }
 
 /// Puts the file's value in the place of the default. Options of stores other than the chosen one keep their defaults.
-fn with_defaults(arg: Arg, in_file: &BTreeMap<String, InFile>, store: Option<&str>) -> Arg {
+fn with_defaults(arg: Arg, in_file: &BTreeMap<String, InFile>, store: Option<StorageKind>) -> Arg {
     let long = arg.get_long().unwrap_or_default().to_owned();
-    if StorageKind::of_option(&long).is_some_and(|kind| Some(kind.name()) != store) {
+    if StorageKind::of_option(&long).is_some_and(|kind| Some(kind) != store) {
         return arg.env(None::<&'static str>);
     }
     match in_file.get(&long) {
@@ -241,21 +276,42 @@ fn with_defaults(arg: Arg, in_file: &BTreeMap<String, InFile>, store: Option<&st
     }
 }
 
-/// The value of `--storage`, before it is checked.
-fn chosen_store(given: &ArgMatches, in_file: &BTreeMap<String, InFile>) -> Option<String> {
+/// The store that `--storage` names, before the values are checked.
+fn chosen_store(given: &ArgMatches, in_file: &BTreeMap<String, InFile>) -> Option<StorageKind> {
     let raw = || given.get_raw("storage")?.next()?.to_str().map(str::to_owned);
     let from_file = || in_file.get("storage")?.texts.first().cloned();
-    if is_explicit(given, "storage") { raw() } else { from_file().or_else(raw) }
+    let text = if is_explicit(given, "storage") { raw() } else { from_file().or_else(raw) };
+    StorageKind::from_str(&text?, true).ok()
+}
+
+/// The names of the given options that belong to another store than the chosen one.
+fn foreign_options(
+    command: &Command,
+    given: &ArgMatches,
+    in_file: &BTreeMap<String, InFile>,
+    store: Option<StorageKind>,
+) -> Vec<String> {
+    let names = command.get_arguments().filter_map(Arg::get_long);
+    let foreign =
+        names.filter(|name| StorageKind::of_option(name).is_some_and(|kind| Some(kind) != store));
+    let is_set = |name: &&str| {
+        is_explicit(given, name) || in_file.get(*name).is_some_and(|found| !found.texts.is_empty())
+    };
+    foreign.filter(is_set).map(str::to_owned).collect()
 }
 
 /// Whether the command line or the environment gives an option.
 fn is_explicit(given: &ArgMatches, name: &str) -> bool {
+    source_of(given, name).is_some_and(|source| source != ValueSource::DefaultValue)
+}
+
+/// Where the value of an option comes from. A value of the file counts as a default.
+pub(super) fn source_of(given: &ArgMatches, name: &str) -> Option<ValueSource> {
     let ids = [name.replace('-', "_"), name.to_owned()];
-    let source = ids.iter().find_map(|id| {
+    ids.iter().find_map(|id| {
         given.try_contains_id(id).ok()?;
         given.value_source(id)
-    });
-    source.is_some_and(|source| source != ValueSource::DefaultValue)
+    })
 }
 
 /// All configuration options of a subcommand with their values. Options of stores other than the chosen one are left out.
@@ -264,11 +320,10 @@ fn effective(
     given: &ArgMatches,
     in_file: &BTreeMap<String, InFile>,
 ) -> Vec<Value> {
-    let store =
-        given.get_raw("storage").and_then(|mut texts| texts.next()).and_then(|text| text.to_str());
+    let store = given.get_one::<StorageKind>("storage").copied();
     let has_effect = |arg: &&Arg| {
         let kind = arg.get_long().and_then(StorageKind::of_option);
-        kind.is_none_or(|kind| Some(kind.name()) == store)
+        kind.is_none_or(|kind| Some(kind) == store)
     };
     let options = command
         .get_arguments()
@@ -277,8 +332,12 @@ fn effective(
     let values = options.filter_map(|arg| {
         let (id, name) = (arg.get_id().as_str(), arg.get_long()?.to_owned());
         let raw = given.get_raw(id).into_iter().flatten();
+        let texts = match given.try_get_one::<bool>(id) {
+            Ok(Some(is_on)) => vec![is_on.to_string()],
+            _ => raw.map(|text| forms::usual_form(arg, &text.to_string_lossy())).collect(),
+        };
         Some(Value {
-            texts: raw.map(|text| text.to_string_lossy().into_owned()).collect(),
+            texts,
             is_given: is_explicit(given, &name) || in_file.contains_key(&name),
             is_secret: SECRET.contains(&name.as_str()),
             group: arg.get_help_heading().unwrap_or_default().to_owned(),
@@ -326,15 +385,16 @@ pub struct InFile {
 
 fn read_file(path: &Path, command: &Command) -> Result<BTreeMap<String, InFile>, ConfigError> {
     let read = |source| ConfigError::Read { path: path.to_owned(), source };
-    let mut text = String::new();
+    let mut content = Vec::new();
     let file = std::fs::File::open(path).map_err(read)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(read)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content).map_err(read)?;
+    if content.len() as u64 > FILE_BYTES_MAX {
         let why = format!("the file has more than {FILE_BYTES_MAX} bytes");
         return Err(ConfigError::Parse { path: path.to_owned(), why });
     }
     let known: Vec<_> = command.get_arguments().filter_map(|arg| arg.get_long()).collect();
-    parse_file(&text, path, &known)
+    // A comment may be in another encoding.
+    parse_file(&String::from_utf8_lossy(&text_file::normalized(&content)), path, &known)
 }
 
 /// Parses the text of a configuration file. `known` are the names of all options.
@@ -350,18 +410,24 @@ pub fn parse_file(
         invalid(format!("line {}: {}", before.matches('\n').count() + 1, error.message()))
     })?;
     let mut found = BTreeMap::new();
-    for (name, value) in table {
+    for (written, value) in table {
+        let name = written.to_ascii_lowercase().replace('_', "-");
         if !known.contains(&name.as_str()) {
             let nearest = nearest(&name, known);
-            return Err(ConfigError::Unknown { path: path.to_owned(), name, nearest });
+            return Err(ConfigError::Unknown { path: path.to_owned(), name: written, nearest });
         }
-        let line = line_of(text, &name);
+        let line = line_of(text, &written);
         let texts = texts_of(&value).ok_or_else(|| {
             invalid(format!(
                 "line {line} ({name}): use a text, a number, true, false, or a list of these"
             ))
         })?;
-        found.insert(name, InFile { texts, line });
+        if texts.iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
+            return Err(invalid(format!("line {line} ({name}): the text is not UTF-8")));
+        }
+        if found.insert(name.clone(), InFile { texts, line }).is_some() {
+            return Err(invalid(format!("line {line} ({name}): the file sets this option twice")));
+        }
     }
     Ok(found)
 }

@@ -16,7 +16,7 @@ use super::store_metrics;
 use super::worker::Handle;
 use aft_core::Key;
 use aft_node::{KnownVersion, RunningTransaction, Status};
-use aft_ops::admin::explanation::{Explanation, VersionFacts};
+use aft_ops::admin::explanation::{Explanation, IdFacts, VersionFacts};
 use aft_ops::admin::overview::Overview;
 use aft_ops::admin::{Check, HealthSource, Readiness};
 use aft_ops::store_health::MonitoredStore;
@@ -25,7 +25,7 @@ use aft_tools::inspect::Inspection;
 
 /// How long the worker may take to report its status. A worker that takes longer does not serve clients either.
 const WORKER_ANSWER_MAX: Duration = Duration::from_secs(5);
-/// How long the store may take to name the latest version of a key.
+/// How long the store may take to name the latest version of a key, or the outcome of an id.
 const STORE_ANSWER_MAX: Duration = Duration::from_secs(4);
 /// How often the readiness is passed on: of a sidecar that is ready, and of one that is not.
 const READINESS_EACH: Duration = Duration::from_secs(1);
@@ -165,6 +165,13 @@ impl HealthSource for SidecarHealth {
             store_error: in_store.as_ref().err().cloned(),
             in_store: in_store.ok().flatten(),
         })
+    }
+
+    async fn outcome(&self, id: String, owner: Option<String>) -> Option<IdFacts> {
+        let asking = IdFacts::find(&*self.store.storage, id, owner.as_deref());
+        let found = timeout(STORE_ANSWER_MAX, asking).await;
+        let found = found.unwrap_or_else(|_| Err("the store does not answer".to_owned()));
+        Some(found.unwrap_or_else(|why| IdFacts { store_error: Some(why), ..IdFacts::default() }))
     }
 
     async fn status(&self) -> Option<serde_json::Value> {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use aft_gateway::TlsFiles;
 use rustix::fs::{Access, access};
 
 use crate::gateway;
@@ -40,7 +41,10 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
         findings.extend(ports.iter().filter_map(|(name, port)| Some(address(name, (*port)?.ip()))));
         if options.tls.is_some() || options.tokens.is_some() {
             let result = options.check_files().map(|()| "the certificates and tokens are valid");
-            findings.push(finding("grpc", result.map(str::to_owned)));
+            findings.push(match options.tls.as_ref().and_then(TlsFiles::date_fault) {
+                Some(why) if result.is_ok() => Finding { option: "tls-cert", result: Err(why) },
+                _ => finding("grpc", result.map(str::to_owned)),
+            });
         }
     }
     if let Some(path) = &config.logs.history {

@@ -126,6 +126,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let admin =
         runtime.block_on(admin::open(config.serving.admin, DEFAULT_ADMIN)).map_err(refused)?;
     let admin_address = admin.as_ref().map(|(_, address)| *address);
+    crate::admin_note::write(&config.serving.ipc_dir, admin_address);
     let admin_access = aft_gateway::AdminAccess::open(&config.admin_options())?;
     let gateway = gateway::open(config)?;
     let store_config = config.store_config();
@@ -209,10 +210,13 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let handle = worker.handle();
     runtime.spawn(feed_watchdog(handle.clone()));
     let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
+    let ports = gateway::client_ports(gateway.as_ref());
+    let ports: Vec<_> = ports.grpc.iter().chain(&ports.http).map(SocketAddr::port).collect();
     let about = serde_json::json!({
         "version": env!("CARGO_PKG_VERSION"),
         "address": config.node_address(),
         "ipc_dir": config.serving.ipc_dir,
+        "client_ports": ports,
         "storage": config.store.kind,
         "consistency": config.transactions.consistency,
         "commits_loaded": commits,

@@ -86,7 +86,7 @@ fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, String> {
             let why = format!("it is not a file of at most {} MiB", FILE_BYTES_MAX >> 20);
             return Err(std::io::Error::other(why));
         }
-        std::fs::read(path)
+        std::fs::read(path).map(|content| crate::text_file::normalized(&content))
     };
     let named =
         |path: &PathBuf| read(path).map_err(|why| format!("cannot read {}: {why}", path.display()));

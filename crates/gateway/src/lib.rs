@@ -25,6 +25,7 @@ pub mod http;
 mod replies;
 mod server;
 mod single_steps;
+pub mod text_file;
 mod tls;
 mod token;
 mod transfer;

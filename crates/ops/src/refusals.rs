@@ -22,6 +22,8 @@ pub fn code(why: &Refusal) -> ErrorCode {
     match why.advice() {
         Advice::Retry => ErrorCode::Aborted,
         Advice::RetryAfterConflict => ErrorCode::Conflict,
+        // The request is a duplicate, and its user has nothing to correct.
+        _ if matches!(why, Refusal::AlreadyCommitted) => ErrorCode::AlreadyCommitted,
         Advice::Correct => ErrorCode::Invalid,
         Advice::Later => ErrorCode::StoreUnavailable,
         Advice::Repeat => ErrorCode::StoreTimeout,

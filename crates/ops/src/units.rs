@@ -22,9 +22,14 @@ pub fn milliseconds(
 }
 
 fn duration(text: &str, bare_unit: f64, range: &RangeInclusive<f64>) -> Result<Duration, String> {
-    let parsed = match text.trim().parse::<f64>() {
+    // The library reads `M` as months.
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("M could mean minutes or months: write m for minutes, or d for days".to_owned());
+    }
+    let text = text.trim().to_lowercase();
+    let parsed = match text.parse::<f64>() {
         Ok(number) => Some(number * bare_unit),
-        Err(_) => humantime::parse_duration(text).ok().map(|duration| duration.as_secs_f64()),
+        Err(_) => humantime::parse_duration(&text).ok().map(|duration| duration.as_secs_f64()),
     };
     match parsed {
         Some(seconds) if range.contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
@@ -77,6 +82,19 @@ mod tests {
         assert_eq!(milliseconds(0.001..=60.0)("100"), Ok(Duration::from_millis(100)));
         for wrong in ["", "0", "-1", "inf", "nan", "soon", "5 parsecs", "1e11"] {
             assert!(parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_an_ambiguous_unit_depends_on_its_letter_case() {
+        let parse = seconds(0.001..=1e10);
+        for (text, expected_ms) in
+            [("30S", 30_000), ("2H", 7_200_000), ("1 Min", 60_000), ("5MS", 5)]
+        {
+            assert_eq!(parse(text), Ok(Duration::from_millis(expected_ms)), "{text}");
+        }
+        for text in ["10M", "10 M", "1H30M", "1M5s"] {
+            assert!(parse(text).unwrap_err().contains("minutes or months"), "{text}");
         }
     }
 

@@ -102,13 +102,15 @@ pub enum StorageKind {
     Anna,
     /// Redis or Valkey: one server, a master with sentinels, or a cluster
     #[cfg_attr(not(feature = "redis"), value(hide = true))]
+    #[value(alias = "valkey")]
     Redis,
     /// Tables in a database of PostgreSQL
     #[cfg_attr(not(feature = "postgres"), value(hide = true))]
+    #[value(alias = "postgresql")]
     Postgres,
     /// A table of Amazon DynamoDB
     #[cfg_attr(not(feature = "dynamodb"), value(hide = true))]
-    #[value(name = "dynamodb")]
+    #[value(name = "dynamodb", alias = "dynamo")]
     DynamoDb,
     /// A bucket of Amazon S3, or of a service with the same protocol
     #[cfg_attr(not(feature = "s3"), value(hide = true))]

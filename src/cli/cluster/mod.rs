@@ -1,12 +1,13 @@
 //! `aft cluster`: several nodes and a store on this machine.
 //!
 //! The processes outlive the command. `state.rs` remembers them in a directory, `process.rs` starts and ends them,
-//! `network.rs` gives them addresses, and `status.rs` shows them.
+//! `network.rs` gives them addresses, `store.rs` chooses their store, and `status.rs` shows them.
 
 mod network;
 mod process;
 mod state;
 mod status;
+mod store;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,13 +17,14 @@ use clap::{Args, Subcommand};
 use super::{dev, output};
 use network::Network;
 use state::{Cluster, Directory, Member};
+use store::{Redis, StoreKind};
 
 /// The most nodes. `docs/scaling.md` has measurements up to this number.
 const NODES_MAX: i64 = 16;
 
 /// Run several nodes and a store on this machine, and let them fail.
 ///
-/// The cluster is for examples and experiments: its store is aft anna-server, which does not wait for the disk. The
+/// The cluster is for examples and experiments: its store does not wait for the disk. The
 /// processes run until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES)]
@@ -69,6 +71,9 @@ struct UpArgs {
     /// Give each node a network namespace of its own, so that aft cluster partition works. Needs root and iproute2
     #[arg(long)]
     namespaces: bool,
+    /// Store of a new cluster [default: redis if Redis or Valkey is installed, else anna]
+    #[arg(long, value_name = "STORE", value_enum)]
+    store: Option<StoreKind>,
     /// Offset of the TCP ports of the nodes. Each node has an IP address of its own
     #[arg(long, env = "AFT_CLUSTER_OFFSET", value_name = "N", default_value_t = 20_000)]
     port_offset: u16,
@@ -101,7 +106,10 @@ pub fn run(args: ClusterArgs) -> ExitCode {
         Ok(None) => output::print_line("nothing is up"),
         Ok(Some(cluster)) => {
             output::print(status::of(Some(&cluster)).render());
-            if matches!(args.action, Action::Up(_)) {
+            if let Action::Up(up) = &args.action {
+                if up.store.is_none() && cluster.store_kind() == StoreKind::Anna {
+                    output::print_error(store::anna_warning());
+                }
                 let export = dev::export_line(&cluster.ipc_dir(1));
                 output::print_line(format_args!("\nTo use node 1:\n{export}"));
             }
@@ -142,7 +150,8 @@ fn up(path: &Path, args: &UpArgs) -> Result<Cluster> {
 /// Starts a new cluster. If one process cannot start, nothing stays.
 fn create(directory: Directory, args: &UpArgs) -> Result<Cluster> {
     let network = Network::new(directory.path(), args.namespaces);
-    let mut cluster = Cluster::new(directory, network, args.nodes.unwrap_or(3), args.port_offset)?;
+    let (nodes, redis) = (args.nodes.unwrap_or(3), Redis::choose(args.store)?);
+    let mut cluster = Cluster::new(directory, network, nodes, args.port_offset, redis)?;
     let connected = cluster.state.network.create(cluster.state.nodes);
     match connected.and_then(|()| start_missing(&mut cluster)) {
         Ok(()) => Ok(cluster),
@@ -157,7 +166,8 @@ fn create(directory: Directory, args: &UpArgs) -> Result<Cluster> {
 fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
     let nodes = cluster.state.nodes;
     let lacks_namespaces = args.namespaces && !cluster.state.network.has_namespaces();
-    if args.nodes.is_some_and(|wanted| wanted != nodes) || lacks_namespaces {
+    let has_other_store = args.store.is_some_and(|wanted| wanted != cluster.store_kind());
+    if args.nodes.is_some_and(|wanted| wanted != nodes) || lacks_namespaces || has_other_store {
         let why = format!("another cluster of {nodes} is up already; run aft cluster down first");
         return Err(Failure(why));
     }

@@ -50,7 +50,12 @@ impl Network {
     pub(super) fn program(&self, member: Member) -> Result<Command> {
         let program = std::env::current_exe()
             .map_err(|why| Failure(format!("cannot find the file of this program: {why}")))?;
-        let mut command = Command::new(&program);
+        Ok(self.command(member, &program))
+    }
+
+    /// A command that runs a program in the network of a member.
+    pub(super) fn command(&self, member: Member, program: &Path) -> Command {
+        let mut command = Command::new(program);
         if self.has_namespaces {
             command = Command::new("ip");
             command.args(["netns", "exec", &self.namespace(member)]).arg(program);
@@ -61,7 +66,7 @@ impl Network {
                 command.env_remove(&name);
             }
         }
-        Ok(command)
+        command
     }
 
     /// Creates the namespaces, if the network has any.

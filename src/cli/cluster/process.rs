@@ -14,6 +14,8 @@ use super::{Failure, Result};
 
 /// The file for a daemon's standard output, which has the line "ready".
 const READY_FILE: &str = "ready";
+/// Redis has no such line, and writes its log to standard output.
+const REDIS_READY: &str = "Ready to accept connections";
 const LOG_FILE: &str = "log";
 /// How long a daemon may take to start. A sidecar itself waits up to 30 s for its store.
 const READY_WITHIN: Duration = Duration::from_secs(90);
@@ -101,7 +103,9 @@ pub(super) fn await_ready(
         (_, false) => "has ended before it was ready".to_owned(),
         (false, true) => format!("is not ready after {} s", READY_WITHIN.as_secs()),
     };
-    let log = fs::read_to_string(place.join(LOG_FILE)).unwrap_or_default();
+    let log = [LOG_FILE, READY_FILE]
+        .map(|name| fs::read_to_string(place.join(name)).unwrap_or_default())
+        .concat();
     let lines: Vec<&str> = log.lines().collect();
     let last = lines[lines.len().saturating_sub(QUOTED_LINES)..].join("\n");
     Err(Failure(format!("{member} {what}. The end of its log:\n{last}")))
@@ -109,7 +113,8 @@ pub(super) fn await_ready(
 
 fn ready_line(place: &Path) -> Option<String> {
     let text = fs::read_to_string(place.join(READY_FILE)).ok()?;
-    (text.starts_with("ready") && text.ends_with('\n')).then_some(text)
+    ((text.starts_with("ready") && text.ends_with('\n')) || text.contains(REDIS_READY))
+        .then_some(text)
 }
 
 /// The value of a word such as `admin=127.0.0.1:9464` in the line "ready" of the daemon in `place`.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::net::SocketAddrV4;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::network::Network;
 use super::process::{self, Process};
+use super::store::{REDIS_PORT, Redis, StoreKind};
 use super::{Failure, Result};
 
 const STATE_FILE: &str = "cluster.json";
@@ -56,7 +58,10 @@ pub(super) struct State {
     pub(super) partitioned: BTreeSet<u8>,
     /// Port offset of all nodes.
     port_offset: u16,
-    /// Port offset that the store has chosen at its first start. A restarted store must have the same ports.
+    /// `None` if the store is Anna.
+    #[serde(default)]
+    redis: Option<Redis>,
+    /// Port offset that Anna has chosen at its first start. A restarted store must have the same ports.
     store_offset: Option<String>,
     /// The latest process of each member, by the member's name. The process may have ended.
     processes: BTreeMap<String, Process>,
@@ -118,13 +123,15 @@ impl Cluster {
         network: Network,
         nodes: u8,
         port_offset: u16,
+        redis: Option<Redis>,
     ) -> Result<Self> {
         let path = directory.path();
         if fs::read_dir(path).map_err(Failure::of_file(path))?.next().is_some() {
             return Err(Failure(format!("{} is not empty; choose another --dir", path.display())));
         }
         let (partitioned, store_offset, processes) = Default::default();
-        let state = State { nodes, network, partitioned, port_offset, store_offset, processes };
+        let state =
+            State { nodes, network, partitioned, port_offset, redis, store_offset, processes };
         let cluster = Self { directory, state };
         cluster.save()?;
         Ok(cluster)
@@ -204,23 +211,57 @@ impl Cluster {
         self.save()
     }
 
+    pub(super) fn store_kind(&self) -> StoreKind {
+        if self.state.redis.is_some() { StoreKind::Redis } else { StoreKind::Anna }
+    }
+
     /// The command that starts a member. Nodes need a store that is ready.
     pub(super) fn command(&self, member: Member) -> Result<Command> {
+        let Member::Node(number) = member else { return self.store_command() };
         let mut command = self.state.network.program(member)?;
         let ip = self.state.network.ip(member).to_string();
-        let Member::Node(number) = member else {
-            let offset = self.state.store_offset.as_deref().unwrap_or("free");
-            command.args(["anna-server", "--ip", &ip, "--port-offset", offset, "--no-sync"]);
-            command.arg("--data-dir").arg(self.place(member).join("data"));
-            return Ok(command);
-        };
-        let routing = process::announced(&self.place(Member::Store), "routing").unwrap_or_default();
         let peers: Vec<_> = self.nodes().map(|node| self.address(node)).collect();
         command
             .args(["sidecar", "--ip", &ip, "--port-offset", &self.state.port_offset.to_string()])
-            .args(["--storage", "anna", "--anna-routing", routing.trim_start_matches("tcp://")])
             .args(["--peer", &peers.join(","), "--admin", "127.0.0.1:0", "--ipc-dir"])
             .arg(self.ipc_dir(number));
+        if let Some(redis) = &self.state.redis {
+            command
+                .args(["--storage", "redis"])
+                .env("AFT_REDIS_URL", redis.url(self.redis_address()?));
+        } else {
+            let routing =
+                process::announced(&self.place(Member::Store), "routing").unwrap_or_default();
+            command.args([
+                "--storage",
+                "anna",
+                "--anna-routing",
+                routing.trim_start_matches("tcp://"),
+            ]);
+        }
         Ok(command)
+    }
+
+    fn store_command(&self) -> Result<Command> {
+        let (network, place) = (&self.state.network, self.place(Member::Store));
+        if let Some(redis) = &self.state.redis {
+            let [program, file] = redis.prepare(&place, self.redis_address()?)?;
+            let mut command = network.command(Member::Store, &program);
+            command.arg(file).current_dir(place);
+            return Ok(command);
+        }
+        let mut command = network.program(Member::Store)?;
+        let ip = network.ip(Member::Store).to_string();
+        let offset = self.state.store_offset.as_deref().unwrap_or("free");
+        command.args(["anna-server", "--ip", &ip, "--port-offset", offset, "--no-sync"]);
+        command.arg("--data-dir").arg(place.join("data"));
+        Ok(command)
+    }
+
+    fn redis_address(&self) -> Result<SocketAddrV4> {
+        let too_large =
+            || Failure("the ports would be above 65535; choose a smaller --port-offset".to_owned());
+        let port = REDIS_PORT.checked_add(self.state.port_offset).ok_or_else(too_large)?;
+        Ok(SocketAddrV4::new(self.state.network.ip(Member::Store), port))
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use aft_config::Parsed;
 use aft_ops::admin::overview::Overview;
 use clap::Args;
 use ratatui::buffer::Buffer;
@@ -45,8 +46,11 @@ pub struct TopArgs {
     daemon: AdminArgs,
 }
 
-pub fn run(args: &TopArgs) -> ExitCode {
-    let endpoint = args.daemon.endpoint();
+pub fn run(args: &TopArgs, parsed: &Parsed) -> ExitCode {
+    let endpoint = match args.daemon.endpoint(parsed) {
+        Ok(endpoint) => endpoint,
+        Err(why) => return admin::finish(Err(why)),
+    };
     // This request has a time limit, and its error is printed on the normal screen.
     let first = endpoint.get::<Overview>("/overview", &[]);
     admin::finish(first.and_then(|first| match () {

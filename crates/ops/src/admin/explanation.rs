@@ -1,10 +1,14 @@
-//! What one sidecar and its store know of a key. `aft explain` shows it.
+//! What one sidecar and its store know of a key or of a transaction id. `aft explain` and the page show it.
 
-use aft_core::{Commit, Key, Timestamp};
+use aft_api::{Owner, ids};
+use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId};
+use aft_storage::Storage;
 use serde::{Deserialize, Serialize};
 
 /// The most keys that are named of a commit's write set.
 const WRITTEN_WITH_MAX: usize = 20;
+/// The most outcomes that one lookup of an id reads.
+const SUCCESSORS_MAX: usize = 100;
 
 /// What one sidecar and its store know of a key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -57,6 +61,71 @@ impl VersionFacts {
             written_with: named.map(|written| written.key.abbreviated().to_string()).collect(),
             other_keys: others.count(),
             cached,
+        }
+    }
+}
+
+/// What a store knows of a transaction id, and of the successors under which clients go on after an abort.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct IdFacts {
+    /// The commit with which the id has taken effect.
+    pub commit: Option<CommitFacts>,
+    /// Whether the id was aborted, and no successor has committed.
+    pub is_aborted: bool,
+    /// Why the store was not able to answer. `None` if the store has answered.
+    pub store_error: Option<String>,
+}
+
+/// One commit.
+#[derive(Debug, Clone, Serialize)]
+pub struct CommitFacts {
+    /// The commit timestamp, in nanoseconds since the Unix epoch.
+    pub timestamp_ns: u64,
+    /// The attempt that has committed.
+    pub attempt: String,
+    /// The address of the node that committed the attempt.
+    pub written_by: String,
+    /// The first ones of the keys that the commit wrote; long keys are cut.
+    pub keys: Vec<String>,
+    /// Number of all keys that the commit wrote.
+    pub key_count: usize,
+}
+
+impl IdFacts {
+    /// Asks a store, and changes nothing. `id` has its scope already. `owner` is the name of the client's token.
+    pub async fn find(
+        store: &dyn Storage,
+        mut id: String,
+        owner: Option<&str>,
+    ) -> Result<Self, String> {
+        let mut facts = Self::default();
+        for _ in 0..SUCCESSORS_MAX {
+            let mut stored = TransactionId::of(&id).map_err(|why| why.to_string())?;
+            if let Some(name) = owner {
+                let owned = TransactionId::of(&Owner::named(name).stored_id(&stored));
+                stored = owned.map_err(|why| why.to_string())?;
+            }
+            match store.outcome(&stored).await.map_err(|why| why.to_string())? {
+                Some(Outcome::Committed(commit)) => {
+                    return Ok(Self { commit: Some(CommitFacts::of(&commit)), ..Self::default() });
+                }
+                Some(Outcome::Aborted) => (facts.is_aborted, id) = (true, ids::successor(&id)),
+                None => return Ok(facts),
+            }
+        }
+        Err(format!("the id and its first {SUCCESSORS_MAX} successors were aborted"))
+    }
+}
+
+impl CommitFacts {
+    fn of(commit: &Commit) -> Self {
+        let named = commit.keys.iter().take(WRITTEN_WITH_MAX);
+        Self {
+            timestamp_ns: commit.version.timestamp.0,
+            attempt: commit.version.writer.to_string(),
+            written_by: commit.replica.to_string(),
+            keys: named.map(|written| written.key.abbreviated().to_string()).collect(),
+            key_count: commit.keys.len(),
         }
     }
 }

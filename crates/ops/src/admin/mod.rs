@@ -6,7 +6,7 @@
 //! | `/livez`, `/readyz` | for probes |
 //! | `/` | a page for people. The page itself holds no data |
 //! | `/overview`, `/events` | the data of the page and of `aft top`: once, and as a stream |
-//! | `/status`, `/inspect`, `/transactions`, `/explain`, `/log-level` | for the commands of operators |
+//! | `/status`, `/inspect`, `/transactions`, `/explain`, `/outcome`, `/log-level` | for the commands of operators |
 //!
 //! If other machines can reach the port, the paths of the last two rows need a token. No path shows a value.
 
@@ -38,7 +38,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use explanation::Explanation;
+use explanation::{Explanation, IdFacts};
 use live::Live;
 pub use operations::TRANSACTIONS_MAX;
 use overview::Overview;
@@ -67,6 +67,10 @@ pub trait HealthSource: Send + Sync + 'static {
     }
     /// What the daemon and its store know of a key. `None` if the daemon has no keys or has ended.
     async fn explain(&self, _key: Key) -> Option<Explanation> {
+        None
+    }
+    /// What the daemon's store knows of a transaction id, of a token's owner or of none. `None` if the daemon runs no transactions.
+    async fn outcome(&self, _id: String, _owner: Option<String>) -> Option<IdFacts> {
         None
     }
     /// Brings the metrics up to date. Returns further metrics in Prometheus's text format: those whose labels come and go.
@@ -132,6 +136,7 @@ pub async fn serve(
         .route(INSPECT_PATH, get(operations::inspect))
         .route("/transactions", get(operations::transactions))
         .route("/explain", get(operations::explain))
+        .route("/outcome", get(operations::outcome))
         .route("/log-level", get(operations::log_level).put(operations::set_log_level))
         .with_state(Admin { daemon, prometheus, inspections, questions, live, access });
     http::serve(listener, router).await;

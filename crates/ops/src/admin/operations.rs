@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use aft_core::Key;
+use aft_api::ids;
+use aft_core::{Key, TransactionId};
 use aft_gateway::Operator;
 use axum::Json;
 use axum::extract::{Query, State};
@@ -69,6 +70,25 @@ pub(super) async fn explain(
 ) -> Response {
     match Key::parse(&query.key) {
         Ok(key) => admin.questions.ask(admin.daemon.explain(key)).await,
+        Err(why) => (StatusCode::BAD_REQUEST, format!("{why}\n")).into_response(),
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct OutcomeQuery {
+    id: String,
+    scope: Option<String>,
+    owner: Option<String>,
+}
+
+pub(super) async fn outcome(
+    _: Operator,
+    State(admin): State<Admin>,
+    Query(OutcomeQuery { id, scope, owner }): Query<OutcomeQuery>,
+) -> Response {
+    let id = scope.map_or_else(|| id.clone(), |scope| ids::scoped(&scope, &id));
+    match TransactionId::of(&id) {
+        Ok(_) => admin.questions.ask(admin.daemon.outcome(id, owner)).await,
         Err(why) => (StatusCode::BAD_REQUEST, format!("{why}\n")).into_response(),
     }
 }

@@ -87,13 +87,20 @@ fn parse(filter: &str) -> Result<Targets, ConfigError> {
         ),
     };
     // The library takes an unknown level for the name of a module, and logs that module only.
-    let words = filter.split(',').map(str::trim);
+    let words: Vec<_> = filter.split(',').map(|word| with_usual_level(word.trim())).collect();
+    let words = words.iter().map(String::as_str);
     if let Some(word) = words.clone().find(|word| is_mistaken(word)) {
         return Err(refused(format!("{word:?} is not a level")));
     }
     let given = words.filter(|word| !word.is_empty());
     let all: Vec<&str> = std::iter::once(UNLESS_NAMED).chain(given).collect();
     all.join(",").parse::<Targets>().map_err(|error| refused(error.to_string()))
+}
+
+/// Replaces the name that other programs have for the level `warn`.
+fn with_usual_level(directive: &str) -> String {
+    let (module, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
+    format!("{module}{}", if level.eq_ignore_ascii_case("warning") { "warn" } else { level })
 }
 
 /// Whether a directive is one word that is neither a level nor a module of this program.
@@ -120,9 +127,8 @@ mod tests {
             let expected = filter.trim().parse::<LevelFilter>().unwrap().to_string();
             assert_eq!(shown, expected, "{filter:?}");
         }
-        for filter in
-            ["warning", "Warnings", "err", "none", "aft=debug,warning", "aft=warning", "=x="]
-        {
+        assert_eq!(shown("aft=Warning,WARNING").unwrap(), shown("aft=warn,warn").unwrap());
+        for filter in ["Warnings", "err", "none", "aft=debug,warnings", "aft=warnings", "=x="] {
             let error = shown(filter).unwrap_err().to_string();
             assert!(error.contains("use error, warn"), "{filter:?}: {error}");
         }

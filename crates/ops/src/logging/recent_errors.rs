@@ -48,11 +48,21 @@ pub fn note(name: &str, code: Option<ErrorCode>, detail: &str, count: u64) {
         name: name.to_owned(),
         code: code.map_or("", ErrorCode::name).to_owned(),
         detail: detail.chars().take(DETAIL_CHARS_MAX).collect(),
-        advice: code.map_or("", ErrorCode::advice).to_owned(),
+        advice: advice(name, code).to_owned(),
         at_ms: wall_ns() / 1_000_000,
         count: count + errors.get(name).map_or(0, |before| before.count),
     };
     errors.insert(name.to_owned(), error);
+}
+
+/// The usual advice of a code could make the sender of a duplicate do its work a second time.
+fn advice(name: &str, code: Option<ErrorCode>) -> &'static str {
+    match name {
+        "fenced" => {
+            "a duplicate of the request has taken over: repeat the request under the same id to get its result"
+        }
+        _ => code.map_or("", ErrorCode::advice),
+    }
 }
 
 /// The errors of the last hour, newest first.

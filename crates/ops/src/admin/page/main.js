@@ -38,6 +38,7 @@ function build(layout) {
     );
   byId("tiles").replaceChildren(...layout.tiles.map(tile));
   byId("panels").replaceChildren(...layout.panels.map(panel));
+  byId("lookup").hidden = layout !== SIDECAR;
   builtFor = layout;
 }
 
@@ -54,7 +55,7 @@ function draw() {
   fill(byId("name"), `${overview.role} ${overview.address}`);
   fill(byId("about"), `${overview.storage && `store: ${overview.storage} · `}version ${overview.version}`);
   document.querySelectorAll("#tiles dd").forEach((tile, index) => fill(tile, layout.tiles[index][1](view)));
-  document.querySelectorAll(".body").forEach((body, index) => fill(body, layout.panels[index].draw(view)));
+  document.querySelectorAll("#panels .body").forEach((body, index) => fill(body, layout.panels[index].draw(view)));
 }
 
 function receive(name, content) {
@@ -110,8 +111,7 @@ async function follow() {
     timer = setTimeout(() => abort.abort(), SILENT_MS);
   };
   stayAlive();
-  const token = sessionStorage.getItem("aft-token");
-  const response = await fetch("events", { headers: token ? { Authorization: `Bearer ${token}` } : {}, signal: abort.signal });
+  const response = await fetch("events", { headers: authorization(), signal: abort.signal });
   if (response.ok) return read(response, stayAlive).then(() => 200);
   document.body.classList.add("stale");
   if ([401, 403].includes(response.status)) return askForToken((await response.json()).detail).then(() => 0);

@@ -1,4 +1,4 @@
-//! The page at `/`: one response with its style and its script. The page loads nothing but `/events`.
+//! The page at `/`: one response with its style and its script. The page loads nothing but `/events`, and what its user looks up.
 
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY};
 use axum::response::{Html, IntoResponse};
@@ -11,6 +11,7 @@ const PAGE: &str = concat!(
     include_str!("format.js"),
     include_str!("charts.js"),
     include_str!("panels.js"),
+    include_str!("lookup.js"),
     include_str!("main.js"),
     "</script>\n",
 );

@@ -1,0 +1,81 @@
+//! The store of a local cluster: a Redis server, or `aft anna-server`.
+
+use std::fs;
+use std::net::SocketAddrV4;
+use std::path::{Path, PathBuf};
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+use super::{Failure, Result};
+use crate::cli::token;
+
+/// Programs that serve Redis's protocol. Debian's `redis-tools` has the server under the last name, without a service.
+const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "redis-check-rdb"];
+/// The port of Redis, before the cluster's offset is added.
+pub(super) const REDIS_PORT: u16 = 6450;
+const INSTALL: &str = "install Redis or Valkey, on Debian with: apt-get install redis-tools";
+
+/// A kind of store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum StoreKind {
+    /// The Redis or Valkey that is installed. It supports all isolation levels
+    Redis,
+    /// aft anna-server. It supports read-atomic transactions only
+    Anna,
+}
+
+/// The Redis server of a cluster.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Redis {
+    program: PathBuf,
+    /// Without a password, each user of the machine could make the server write files.
+    password: String,
+}
+
+impl Redis {
+    /// The server for a new cluster. `None` stands for Anna.
+    pub(super) fn choose(wanted: Option<StoreKind>) -> Result<Option<Self>> {
+        match (wanted, find_program()) {
+            (Some(StoreKind::Anna), _) | (None, None) => Ok(None),
+            (Some(StoreKind::Redis), None) => Err(Failure(format!("cannot use Redis; {INSTALL}"))),
+            (_, Some(program)) => {
+                Ok(Some(Self { program, password: token::random_text().map_err(Failure)? }))
+            }
+        }
+    }
+
+    /// Writes the server's files into `place`. Returns the program and its configuration file.
+    pub(super) fn prepare(&self, place: &Path, address: SocketAddrV4) -> Result<[PathBuf; 2]> {
+        // The program goes by the name that it is called by.
+        let (link, file) = (place.join("redis-server"), place.join("redis.conf"));
+        let (ip, port, password) = (address.ip(), address.port(), &self.password);
+        let text =
+            format!("bind {ip}\nport {port}\nrequirepass {password}\nsave \"\"\nappendonly yes\n");
+        let _ = fs::remove_file(&link);
+        let written = fs::create_dir_all(place)
+            .and_then(|()| std::os::unix::fs::symlink(&self.program, &link))
+            .and_then(|()| fs::write(&file, text));
+        written.map(|()| [link, file]).map_err(Failure::of_file(place))
+    }
+
+    pub(super) fn url(&self, address: SocketAddrV4) -> String {
+        format!("redis://:{}@{address}", self.password)
+    }
+}
+
+/// What a user who has not asked for Anna should know.
+pub(super) fn anna_warning() -> String {
+    format!(
+        "the store of this cluster is Anna, which supports no isolation level but read-atomic; for all levels, {INSTALL}, \
+         and run aft cluster down and aft cluster up"
+    )
+}
+
+fn find_program() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").filter(|_| cfg!(feature = "redis"))?;
+    let in_path = |name: &&str| {
+        std::env::split_paths(&path).map(|at| at.join(name)).find(|file| file.is_file())
+    };
+    std::path::absolute(PROGRAMS.iter().find_map(in_path)?).ok()
+}
