@@ -9,16 +9,12 @@ Other modules: `aft.aio` has the asyncio client, `aft.cloudburst` replaces Cloud
 `aft.testing` has an in-memory sidecar for your tests.
 """
 
-from aft._abilities import SidecarInfo
-from aft._any_decorator import transactional
-from aft._defaults import use
-from aft._isolation import Isolation
-from aft._map import Map
+from aft._collections import Map, Message
+from aft._functions import transactional, use
 from aft._nesting import Nested
-from aft._network.target import Credentials
-from aft._outbox import Message
-from aft._stored_results import Serializer
-from aft._version import VERSION as _VERSION
+from aft._protocol import VERSION as _VERSION
+from aft._protocol import SidecarInfo
+from aft._transports import Credentials
 from aft.client import Client
 from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
 from aft.decorator import Transactional, default_client
@@ -27,6 +23,7 @@ from aft.errors import (
     AftError,
     AlreadyCommitted,
     Conflict,
+    IdReused,
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
@@ -39,8 +36,8 @@ from aft.errors import (
     WrongType,
 )
 from aft.ids import base_of, new_id
-from aft.policy import Retry, RetryPolicy
-from aft.results import Outcome, Result, Uncommitted
+from aft.policy import Isolation, Retry, RetryPolicy
+from aft.results import Outcome, Result, Serializer, Uncommitted
 from aft.tokens import Token
 from aft.transaction import Transaction
 
@@ -60,6 +57,7 @@ __all__ = [
     "Codec",
     "Conflict",
     "Credentials",
+    "IdReused",
     "InvalidRequest",
     "Isolation",
     "Map",

@@ -1,23 +1,47 @@
-"""An attempt, as its client knows it: which operations are allowed when. No input or output here."""
+"""An attempt, as its client knows it: its operations, and which of them are allowed when."""
 
 from __future__ import annotations
 
-import enum
-from collections.abc import Iterable, Mapping
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from aft import _flows, _key_values, _outbox, _traceparent
-from aft._attempt_id import AttemptId
-from aft._effects import Flow
+from aft import _flows, _telemetry, results
 from aft._flows import Settings
-from aft._isolation import Level
-from aft._lifetime import DELETION, UNLIMITED, Lifetime
-from aft._requests import Tag, Value
-from aft._scans import Scanner
-from aft._stored_results import ResultStore
+from aft._protocol import (
+    CHECKED_BYTES_MIN,
+    DELETION,
+    Flow,
+    Lifetime,
+    Reply,
+    Request,
+    Sidecar,
+    add_step,
+    bytes_of,
+    check_sizes,
+    checked_key,
+    checked_name,
+    distinct_keys,
+    encoded_writes,
+    error_of,
+    shielded,
+    ttl_of,
+    values_of,
+)
+from aft._sender import BUFFER_BYTES_MAX, BUFFER_KEYS_MAX, WRITE_BYTES, Phase, Sender
+from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec, decoded, encoded
-from aft.errors import AftError, AlreadyCommitted, InvalidRequest, OutcomeUnknown, quoted
+from aft.errors import (
+    AftError,
+    AlreadyCommitted,
+    InvalidRequest,
+    OutcomeUnknown,
+    RetryableError,
+    quoted,
+)
 from aft.ids import id_of_attempt, nonce_of
+from aft.policy import Level
+from aft.results import Serializer
 from aft.tokens import (
     Token,
     Tokens,
@@ -30,18 +54,8 @@ from aft.tokens import (
 
 T = TypeVar("T")
 
-EMPTY_SESSION = Token()
-
-
-class Phase(enum.Enum):
-    """The state of an attempt, as its client knows it. The values complete "the transaction ..."."""
-
-    RUNNING = "is running"
-    COMMITTED = "has committed"
-    ABORTED = "was aborted"
-    ENDING = "is committing or aborting, or was interrupted while it did"
-    UNKNOWN = "has sent its commit, and the outcome is not known"
-    HANDED_ON = "was handed on"
+_warned_of: set[str] = set()
+"""The types of the values that this process could not store."""
 
 
 def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
@@ -49,134 +63,201 @@ def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
     return max([isolation, *(Level.parse(token.isolation) for token in tokens)])
 
 
-class Attempt:
+class Attempt(Sender):
     """An attempt and the flows of its operations."""
 
+    serializer: Serializer | None = None
+    """How the commit stores the function's value."""
+    stores_result = False
+    """Whether a replay may ask for the function's value."""
+    _session: tuple[Token, ...] = ()
+    """The sessions that the attempt reads."""
+    _commit: Request | None = None
+    """The commit, once it may have been sent."""
+    _commit_error: AftError | None = None
+    _commit_token = b""
+
     def __init__(
-        self,
-        settings: Settings,
-        tag: Tag,
-        session: Token = EMPTY_SESSION,
-        isolation: Level = Level.READ_ATOMIC,
+        self, settings: Settings, sidecar: Sidecar, isolation: Level, after: tuple[Token, ...] = ()
     ) -> None:
-        self.settings = settings
-        #: The isolation of the commit. Some operations need more than the caller chose at the start.
-        self._isolation = isolation
-        self.attempt_id = (
-            tag.id if isinstance(tag.id, AttemptId) else AttemptId(tag.id, id_of_attempt(tag.id))
-        )
-        self.attempt_id.traceparent = self.attempt_id.traceparent or _traceparent.current()
-        self.node = tag.address
-        self.phase = Phase.RUNNING
-        self._session = session
-        #: The tokens of further branches that the commit names; ``None`` until a commit is sent.
-        self._commit_branches: Tokens = None
-        #: The error of the commit, if the commit has failed.
-        self._commit_error: AftError | None = None
-        #: Writes that the sidecar may hold in part, with their errors. ``None`` while a write is in
-        #: progress.
-        self._doubtful_writes: dict[object, BaseException | None] = {}
-        #: The same for nested calls: those that run, and those that have failed after a write.
+        super().__init__(settings, sidecar, isolation)
+        if after:
+            self._session, self.after = (Token.merge(after),), commits_of(after)
+        #: Nested calls that run, with ``None``, and those that have failed after a write.
         self._doubtful_calls: dict[object, BaseException | None] = {}
-        #: Number of writes that have begun.
-        self._writes = 0
-        #: Keys whose last write here was a delete. A scan may have read them before.
-        self.deleted_keys: set[str] = set()
 
     @property
-    def is_running(self) -> bool:
-        """Whether the attempt takes reads and writes."""
-        return self.phase is Phase.RUNNING
+    def has_committed(self) -> bool:
+        """Whether the transaction id has taken effect."""
+        return self.phase is Phase.COMMITTED
 
-    @property
-    def id(self) -> str:
-        """The transaction id."""
-        return self.attempt_id.transaction_id or ""
+    def give_up(self) -> None:
+        """End the attempt of a function that has failed, so that a task of it begins nothing later."""
+        if self.phase is Phase.RUNNING and not self.name:
+            self.phase = Phase.ABORTED
 
     @property
     def token(self) -> Token:
         """The token for the next function, or the session after a commit."""
         if self.phase is Phase.HANDED_ON:
-            untold_id = self.id if id_of_attempt(self.attempt_id) is None else ""
-            return Token(
-                str(self.attempt_id),
-                self.node,
-                self._session.commits,
-                untold_id,
-                self._isolation.isolation,
-                self.attempt_id.traceparent,
-            )
+            untold_id = self.id if id_of_attempt(self.name) is None else ""
+            commits, level = commits_of(self._session), self._isolation.isolation
+            return Token(self.name, self.node, commits, untold_id, level, self.traceparent)
         if self.phase is Phase.COMMITTED:
-            return self._session
+            own = Token(commits=(self._commit_token,) if self._commit_token else ())
+            return Token.merge((*self._session, own)) if self._session else own
         if self.phase is Phase.RUNNING:
             why = "still runs here: take its token after the `with` block"
         else:
             why = f"{self.phase.value}, so there is nothing to hand on"
         raise InvalidRequest(f"the transaction {why}", self.id)
 
-    def get(self, keys: Iterable[str], codec: Codec[Any] = BYTES) -> Flow[dict[str, Any]]:
-        """Read keys."""
-        self._check_running()
-        return _key_values.read(self.settings, self.attempt_id, keys, self._isolation, codec)
+    def join(self, tokens: tuple[Token, ...]) -> Flow[None]:
+        """Continue the attempt of earlier functions, given one token for each of their branches."""
+        first = tokens[0]
+        self.name, self.id = first.attempt, first.id or id_of_attempt(first.attempt) or ""
+        self.traceparent = _telemetry.traceparent_after(first.traceparent)
+        # The system's random bytes differ in forked processes, too.
+        self.branch = int.from_bytes(os.urandom(8), "big") | 1 << 63
+        self._isolation = strongest(self._isolation, tokens)
+        self._session = tuple(Token(commits=token.commits) for token in tokens)
+        commits = commits_of(tokens)
+        after = _flows.session_for(self.settings, commits) if commits else ()
+        for node in dict.fromkeys(token.node for token in tokens):
+            request = self._addressed(Request(from_node=node, after=after))
+            self.node, after = (yield from _flows.continue_attempt(self.settings, request, self.id)), ()
+        self._note_request()
 
-    def scan(self, scanner: Scanner) -> Flow[list[Any]]:
-        """List the next page of keys."""
+    def get(self, keys: Sequence[str], codec: Codec[Any] = BYTES) -> Flow[dict[str, Any]]:
+        """Read distinct keys."""
         self._check_running()
-        return (yield from scanner.next_page(self.settings, self.attempt_id))
+        ahead, found = self._read_ahead, {}
+        if ahead:
+            found = {key: ahead[key] for key in keys if key in ahead and key not in self.written}
+            if codec is not BYTES:
+                found = {k: None if v is None else decoded(codec, k, v) for k, v in found.items()}
+        if len(found) == len(keys):
+            return found
+        request = Request()
+        request.steps.add().get.keys.extend([key for key in keys if key not in found] if found else keys)
+        reply = yield from self._send(request, not self.written.keys().isdisjoint(keys))
+        read = values_of(reply.results[-1], codec)
+        return {key: read[key] if key in read else found[key] for key in keys} if found else read
+
+    def ttl(self, key: str) -> Flow[float | None]:
+        """Read the rest of a key's lifetime."""
+        result = yield from self.step(v1.Step(get=v1.Get(keys=[checked_key(key)])))
+        return ttl_of(result.entries[0], self.settings.wall_clock())
+
+    def step(self, step: v1.Step) -> Flow[v1.StepResult]:
+        """Take a step that reads, behind all earlier writes."""
+        self._check_running()
+        return (yield from self._send(Request(steps=[step]), with_buffer=True)).results[-1]
+
+    def put(self, writes: Mapping[str, Any], lifetime: Lifetime, codec: Codec[Any]) -> Flow[None]:
+        """Write keys, all or none. Other transactions see the writes after the commit."""
+        self._check_running()
+        try:
+            given, size = encoded_writes(codec, writes)
+            if size >= CHECKED_BYTES_MIN:
+                yield from check_sizes(self._sidecar, given, size, self.settings.deadline_s)
+            # The caller may change its own buffers afterwards.
+            values = {key: bytes(value) for key, value in given.items()}
+        except BaseException as error:
+            self._note_failed_write(object(), error, len(writes))
+            raise
+        waiting = list(values.items())
+        while waiting and self.buffers(*waiting[-1], lifetime, BYTES):
+            waiting.pop()
+        if waiting:
+            step = v1.Step()
+            for key, value in waiting:
+                step.put.changes.add(key=key, value=value, **lifetime)
+            yield from self._write(step, len(values), sum(len(k) * 4 + len(v) for k, v in waiting))
+            self._written_bytes += WRITE_BYTES * len(waiting)
+            self.written.update(dict.fromkeys(values, lifetime is DELETION))
 
     def delete(self, keys: Iterable[str]) -> Flow[None]:
         """Delete keys."""
         # A text is refused here. Other wrong keys are failed writes.
-        listed = _key_values.distinct_keys(keys) if isinstance(keys, str) else keys
-        yield from self.put(dict.fromkeys(listed, b""), DELETION)
+        listed = distinct_keys(keys) if isinstance(keys, str) else keys
+        return self.put(dict.fromkeys(listed, b""), DELETION, BYTES)
 
     def put_if(
         self, key: str, value: Any, expected: Any, lifetime: Lifetime, codec: Codec[Any]
     ) -> Flow[bool]:
         """Write a key if it has the expected value. The commit checks that it still has that value."""
-        self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
         wanted = None if expected is None else bytes(encoded(codec, key, expected))
-        found = (yield from self.get([key]))[key]
+        found = yield from self._get_guarded(key)
         # Equal values can have different bytes, as a `dict` in another order has.
         is_expected = found == wanted or (
-            None not in (found, wanted) and (decoded(codec, key, found) == expected) is True
+            found is not None and wanted is not None and (decoded(codec, key, found) == expected) is True
         )
-        if not is_expected:
-            return False
-        yield from self.put({key: value}, lifetime, codec)
-        return True
+        if is_expected:
+            yield from self.put({key: value}, lifetime, codec)
+        return is_expected
 
-    def emit(self, topic: str, payload: Value) -> Flow[str]:
-        """Write a message, which consumers receive after the commit. Returns the message's id."""
-        emit = _outbox.emit(self.settings, self.attempt_id, topic, payload)
-        return (yield from self._write(emit, 1))
+    def update(
+        self, key: str, function: Callable[[Any], Any], lifetime: Lifetime, codec: Codec[Any]
+    ) -> Flow[bytes | None]:
+        """Replace a key's value by what a function makes of it. Returns the new bytes."""
+        old = yield from self._get_guarded(key)
+        new = shielded(lambda: function(None if old is None else decoded(codec, key, old)))
+        if new is None:
+            if old is not None:
+                yield from self.delete([key])
+            return None
+        data = bytes_of(codec, key, new)
+        yield from self.put({key: data}, lifetime, BYTES)
+        return data
 
-    def put(
-        self, writes: Mapping[str, Any], lifetime: Lifetime = UNLIMITED, codec: Codec[Any] = BYTES
-    ) -> Flow[None]:
-        """Write keys. Other transactions see the writes after the commit."""
-        write = _key_values.write(self.settings, self.attempt_id, writes, lifetime, codec)
-        yield from self._write(write, len(writes))
-        if lifetime.deletes:
-            self.deleted_keys.update(writes)
-        elif self.deleted_keys:
-            self.deleted_keys.difference_update(writes)
+    def _get_guarded(self, key: str) -> Flow[bytes | None]:
+        if self._isolation < Level.UPDATE_ATOMIC:
+            self._isolation = Level.UPDATE_ATOMIC
+        found: bytes | None = (yield from self.get([checked_key(key)]))[key]
+        return found
 
-    def _write(self, write: Flow[T], keys: int) -> Flow[T]:
+    def increment(self, key: str, by: int, lifetime: Lifetime) -> Flow[int]:
+        """Add to a counter. Returns the sum."""
         self._check_running()
+        step = add_step(key, by, lifetime)
+        self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
+        result = yield from self._write(step, 1, len(key) * 4 + WRITE_BYTES)
+        self.written[key] = False
+        return int(result.total)
+
+    def emit(self, topic: str, payload: Any) -> Flow[str]:
+        """Write a message, which consumers receive after the commit. Returns the message's id."""
+        self._check_running()
+        emit = v1.Emit(topic=checked_name(topic, "topic"), payload=bytes(encoded(BYTES, topic, payload)))
+        size = emit.ByteSize() + WRITE_BYTES
+        return (yield from self._write(v1.Step(emit=emit), 1, size)).message_id
+
+    def _write(self, step: v1.Step, keys: int, size: int) -> Flow[v1.StepResult]:
+        """Take a step that writes, behind all earlier writes."""
         this = object()
         self._writes += 1
         self._doubtful_writes[this] = None
         try:
-            result = yield from write
+            if (
+                size > BUFFER_BYTES_MAX
+                or keys > BUFFER_KEYS_MAX
+                or not self._fits_beside_buffer(keys, size)
+            ):
+                yield from self._send(Request(), with_buffer=True)
+            reply = yield from self._send(Request(steps=[step]), with_buffer=True)
         except BaseException as error:
-            self._doubtful_writes[this] = error
-            # The sidecar holds nothing of a refused write of one key. Of several keys, it may hold some.
-            if isinstance(error, (InvalidRequest, TypeError)) and keys == 1:
-                del self._doubtful_writes[this]
+            self._note_failed_write(this, error, keys)
             raise
         del self._doubtful_writes[this]
-        return result
+        self._written_bytes += size
+        return reply.results[-1]
+
+    def _note_failed_write(self, write: object, error: BaseException, keys: int) -> None:
+        self._doubtful_writes[write] = error
+        # The sidecar holds nothing of a refused write of one key. Of several keys, some may be held.
+        if isinstance(error, (InvalidRequest, TypeError)) and keys == 1:
+            del self._doubtful_writes[write]
 
     def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
         """Run a nested function as a part of this attempt.
@@ -188,8 +269,9 @@ class Attempt:
         this, writes_before = object(), self._writes
         self._doubtful_calls[this] = None
         try:
-            yield from _flows.catch_up(self.settings, commits_of(after))
-            self._session = Token.merge((self._session, *after))
+            if commits := commits_of(after):
+                yield from self._send(Request(after=commits))
+            self._session = (Token.merge((*self._session, *after)),)
             value = yield from call
         except BaseException as error:
             self._doubtful_calls[this] = error
@@ -202,74 +284,128 @@ class Attempt:
             raise InvalidRequest(f"{why}: let the outermost function end it", self.id)
         return value
 
-    def commit(self, also: Tokens = (), until: float | None = None) -> Flow[Token]:
-        """Commit, together with the branches that the tokens ``also`` name."""
+    def commit_early(self, also: Tokens) -> Flow[Token]:
+        """Commit before the function has returned, with the branches that the tokens ``also`` name."""
+        is_pending = self.stores_result and self.serializer is not None
+        pending = v1.StoredResult(format=v1.RESULT_FORMAT_PENDING, is_optional=True)
+        yield from self.commit(as_tuple(also), None, pending if is_pending else None)
+        return self.token
+
+    def commit(
+        self,
+        branches: tuple[Token, ...] = (),
+        until: float | None = None,
+        result: v1.StoredResult | None = None,
+    ) -> Flow[Reply]:
+        """Commit, and repeat the commit until its outcome is known or the time is over."""
         self._check_running()
-        branches = as_tuple(also)
+        if self._doubtful_writes or self._doubtful_calls:
+            self._check_writes()
+        if not self.name and self._commit is None and (self.id or branches):
+            # Somebody may have aborted the id that the function has learned.
+            yield from self.begin()
         if branches:
-            tokens_of_one_transaction((Token(str(self.attempt_id), self.node), *branches))
-        self._isolation = strongest(self._isolation, branches)
-        self._check_writes()
-        self.phase, self._commit_branches = Phase.ENDING, branches
+            tokens_of_one_transaction((Token(self.name, self.node), *branches))
+            self._isolation = strongest(self._isolation, branches)
+            self._session += tuple(Token(commits=branch.commits) for branch in branches)
+        if not self._sending.acquire(False):
+            yield from self._wait_for_sender()
         try:
-            addresses = list(dict.fromkeys(branch.node for branch in branches))
-            tag = yield from _flows.commit(
-                self.settings, self.attempt_id, addresses, until, self._isolation
-            )
-            self._check_winner(tag)
+            self.phase = Phase.ENDING
+            request = self._commit = self._commit or self._commit_request(branches, result)
+        finally:
+            self._sending.release()
+        try:
+            while True:
+                try:
+                    reply = yield from _flows.decide(self.settings, request, self.id, until)
+                    if reply.HasField("error") or reply.replayed:
+                        self._check_is_winner(reply)
+                    break
+                except RetryableError as error:
+                    wait_s = self._pause_for_restart(error)
+                yield wait_s
         except AftError as error:
             self.phase = Phase.UNKNOWN if isinstance(error, OutcomeUnknown) else Phase.ABORTED
             self._commit_error = error
             raise
-        self.phase = Phase.COMMITTED
-        own = Token(commits=(tag.token,) if tag.token else ())
-        self._session = Token.merge((self._session, *(Token(commits=b.commits) for b in branches), own))
-        return self._session
+        if not self.name:
+            self._sidecar.keep_id(reply.next_id)
+            self._note_reply(reply, 0)
+        self._commit_token, self.phase = reply.token, Phase.COMMITTED
+        if reply.replayed and session_of_commit(reply.token) is None:
+            self._commit_token = b""
+        self.settings.session.add(self._commit_token)
+        return reply
+
+    def _commit_request(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Request:
+        request = Request()
+        request.commit.SetInParent()
+        if not self.name:
+            # The client must know the id to ask for a lost reply.
+            self.tell_id()
+            request.wants_id = True
+        elif self.stores_result:
+            request.once.CopyFrom(self._once_in_use())
+        if branches:
+            request.commit.nodes.extend(dict.fromkeys(branch.node for branch in branches))
+        if result is not None:
+            request.commit.result.CopyFrom(result)
+        self._add_buffer(request)
+        return self._addressed(request)
+
+    def _check_is_winner(self, reply: Reply) -> None:
+        """Raise for a commit that has failed or is a replay, unless this attempt has taken effect."""
+        if reply.state != v1.STATE_COMMITTED or reply.error.code == "ID_REUSED":
+            raise error_of(reply, self.id, self.name or None)
+        # Only this client knows the id of a transaction in one request. Of attempt ids, the nonces
+        # count: a sidecar with tokens stores each owner's ids under other names.
+        if self.name and nonce_of(attempt_of_commit(reply.token)) != nonce_of(self.name):
+            self._failure_in(reply)
+            why = "another attempt at the transaction has taken effect, and this one has not"
+            raise AlreadyCommitted(why, self.id, session_of_commit(reply.token))
+
+    def _once_in_use(self) -> v1.Once:
+        once = self.once or v1.Once()
+        return v1.Once(id=self.id, operation=once.operation, fingerprint=once.fingerprint)
 
     def abort(self) -> Flow[None]:
         """Abort the attempt."""
         self._check_running()
         self.phase = Phase.ENDING
         try:
-            yield from _flows.abort(self.settings, self.attempt_id)
+            if self.name:
+                yield from _flows.abort(self.settings, self.name, self.id)
         except AftError as error:
-            is_committed = isinstance(error, AlreadyCommitted)
-            self.phase = Phase.COMMITTED if is_committed else Phase.ABORTED
+            self.phase = Phase.COMMITTED if isinstance(error, AlreadyCommitted) else Phase.ABORTED
             raise
         self.phase = Phase.ABORTED
 
     def leave(self, error: BaseException | None, hands_on: bool = False) -> Flow[None]:
         """End a ``with`` block: commit, hand on, or abort if the block has raised ``error``."""
         if self.phase is Phase.ENDING:
-            yield from _flows.abort_quietly(self.attempt_id, error)
+            yield from self._abort_quietly(error)
         if self.phase is not Phase.RUNNING:
             return
-        if not self.attempt_id.is_of_this_process:
-            # Only the process that began the attempt may end it.
-            if error is None:
-                self._check_running()
+        if error is not None:
+            yield from self._abort_quietly(error)
             return
         try:
-            if error is None and hands_on:
+            if hands_on:
+                self._check_running()
                 self._check_writes()
+                yield from self._send(Request(hand_on=v1.Mark()), with_buffer=True)
                 self.phase = Phase.HANDED_ON
-            elif error is None:
+            else:
                 yield from self.commit()
         except GeneratorExit:
             raise
         except BaseException as refused:
             yield from self._abort_quietly(refused)
             raise
-        if error is not None:
-            yield from self._abort_quietly(error)
 
-    def run(
-        self, call: Flow[object], until: float, results: ResultStore | None
-    ) -> Flow[tuple[object, Token | None]]:
-        """Run the user's function and commit, unless the function has ended the attempt itself.
-
-        ``results`` stores the function's value in the same transaction.
-        """
+    def run(self, call: Flow[object], until: float) -> Flow[object]:
+        """Run the user's function and commit with its value, unless it has ended the attempt."""
         try:
             value = yield from call
         except BaseException as error:
@@ -277,9 +413,10 @@ class Attempt:
             if _flows.is_retryable(error, begun=True):
                 self._check_not_committed(error)
             raise
-        if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit_branches is not None:
+        is_early = self._commit is not None
+        if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit is not None:
             # The function has ignored that the outcome of its commit is not known. Commit again.
-            self.phase = Phase.RUNNING
+            self.phase, self._commit.commit.is_repeated = Phase.RUNNING, bool(self.name)
         elif self._commit_error is not None:
             # The function has ignored that its commit failed. The caller must not take this for success.
             raise self._commit_error
@@ -288,13 +425,15 @@ class Attempt:
                 # The function has ignored that a write failed. A retry repeats all writes.
                 if failed is not None and _flows.is_retryable(failed, begun=True):
                     raise failed
-            yield from self._commit_with(value, until, results)
-        return value, self.token if self.phase is Phase.COMMITTED else None
+            yield from self._commit_with(None if is_early else value, until)
+        if is_early and self.stores_result and self.serializer is not None:
+            yield from self._store_late(value)
+        return value
 
-    def finish(self, value: object, until: float, results: ResultStore | None) -> Flow[Token]:
+    def finish(self, value: object, until: float) -> Flow[Token]:
         """Commit the value of a DAG with the transaction, or abort the transaction."""
         try:
-            yield from self._commit_with(value, until, results)
+            yield from self._commit_with(value, until)
         except GeneratorExit:
             raise
         except BaseException as error:
@@ -302,35 +441,42 @@ class Attempt:
             raise
         return self.token
 
-    def _commit_with(self, value: object, until: float, results: ResultStore | None) -> Flow[None]:
-        # A commit that was sent before is only repeated.
-        if self._commit_branches is None and results is not None:
-            yield from results.save(self.settings, self.attempt_id, self.id, value)
+    def _commit_with(self, value: object, until: float) -> Flow[None]:
+        result = self._result_of(value, is_late=False)
         until = max(until, self.settings.clock() + self.settings.commit_deadline_s)
-        yield from self.commit(self._commit_branches, until)
+        reply = yield from self.commit((), until, result)
+        if result is not None and reply.result.format == v1.RESULT_FORMAT_NOT_STORED:
+            _warn_once(value, "a limit of the sidecar refuses it")
+
+    def _result_of(self, value: object, is_late: bool) -> v1.StoredResult | None:
+        if value is None or self.serializer is None or not self.stores_result:
+            return None
+        try:
+            return results.stored(value, self.serializer)
+        except InvalidRequest as refused:
+            if self.serializer != "auto" and not is_late:
+                raise
+            _warn_once(value, refused.message)
+            return v1.StoredResult(format=v1.RESULT_FORMAT_NOT_STORED, is_optional=True)
+
+    def _store_late(self, value: object) -> Flow[None]:
+        """Store the value of a function that has committed by itself. The commit holds in any case."""
+        request = Request(once=self._once_in_use(), late_result=self._result_of(value, is_late=True))
+        request.late_result.SetInParent()
+        try:
+            yield from _flows.ask_patiently(self.settings, request)
+        except AftError as error:
+            _telemetry.logger().warning("a replay will have no value: %s", error)
 
     def _check_not_committed(self, failure: BaseException) -> None:
         """Raise if the function has sent a commit before its ``failure``."""
         if self.phase is Phase.COMMITTED:
             why = f"the function has committed, and failed then: {failure}"
             raise AlreadyCommitted(why, self.id, self.token) from failure
-        if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit_branches is not None:
+        if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit is not None:
             why = f"the function has sent its commit, and failed then: {failure}"
-            is_repeatable = not self._commit_branches and self._isolation is Level.READ_ATOMIC
-            raise OutcomeUnknown(why, self.id, str(self.attempt_id), is_repeatable) from failure
-
-    def _check_winner(self, tag: Tag) -> None:
-        """Raise if another attempt has committed: the writes of this attempt did not take effect."""
-        winner = attempt_of_commit(tag.token) if tag.token else ""
-        # Only the nonces count: a sidecar with tokens stores each owner's ids under other names.
-        if winner and nonce_of(winner) != nonce_of(self.attempt_id):
-            why = "another attempt at the transaction has taken effect, and this one has not"
-            raise AlreadyCommitted(why, self.id, session_of_commit(tag.token))
-
-    def _abort_quietly(self, error: BaseException) -> Flow[None]:
-        if self.phase is Phase.RUNNING:
-            self.phase = Phase.ABORTED
-        yield from _flows.abort_quietly(self.attempt_id, error)
+            is_repeatable = _flows.is_repeatable(self._commit)
+            raise OutcomeUnknown(why, self.id, self.name or None, is_repeatable) from failure
 
     def _check_writes(self) -> None:
         """Raise if a write or a nested call has failed or is still in progress."""
@@ -347,12 +493,10 @@ class Attempt:
             why = f"failed after a write ({quoted(error)})" if error else "still runs"
             raise InvalidRequest(f"a nested call {why}, so the transaction cannot commit", self.id)
 
-    def _check_running(self) -> None:
-        if self.phase is not Phase.RUNNING:
-            raise InvalidRequest(f"the transaction {self.phase.value}; it is over here", self.id)
-        if not self.attempt_id.is_of_this_process:
-            raise InvalidRequest(
-                "the transaction belongs to the process that began it, and this process was forked from "
-                "that one: begin a transaction here, or hand on a token at the end of a step",
-                self.id,
-            )
+
+def _warn_once(value: Any, why: str) -> None:
+    kind = type(value).__qualname__
+    if kind not in _warned_of:
+        _warned_of.add(kind)
+        # Not `warnings.warn`: a filter can turn that into an error, which would abort the transaction.
+        _telemetry.logger().warning("a replay will have no value: %s", why)

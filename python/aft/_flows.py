@@ -1,28 +1,23 @@
-"""The client's side of the protocol: begin, continue, commit, abort, resolve, and run with retries."""
+"""The requests that need more than one try: begin, commit, abort and resolve, and the pauses between."""
 
 from __future__ import annotations
 
 import builtins
 import contextlib
-import functools
+import os
 import random
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Literal, TypeVar
 
 from aft import _telemetry
-from aft._attempt_id import AttemptId, transaction_id_of
-from aft._effects import Flow, ask, pause
-from aft._error_codes import COMMITTED_ALREADY, exception_for
-from aft._isolation import Level
-from aft._nesting import Nested
-from aft._requests import Abort, Commit, Continue, LookUp, Start, Status, Tag
-from aft._restarts import is_restart, outlasting, poll_pause_s
-from aft._session import IdInSession, Session
-from aft._wire import anna_pb2 as anna
+from aft._protocol import Flow, Reply, Request, error_of
+from aft._session import Session
+from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec
 from aft.errors import (
+    AccessDenied,
     AftError,
     AlreadyCommitted,
     Conflict,
@@ -31,33 +26,37 @@ from aft.errors import (
     RetryableError,
     SidecarUnavailable,
     TransactionAborted,
+    Unsupported,
     UsedAfterCommit,
 )
-from aft.ids import has_check_bits, id_if_attempt, id_of_attempt, name_of_id, nonce_of, successor
-from aft.policy import Retry, RetryPolicy
+from aft.ids import AttemptId, created_ms, has_check_bits, id_if_attempt, nonce_of
+from aft.policy import Level, Retry, RetryPolicy
 from aft.results import Outcome
 from aft.tokens import START_COMMITS_MAX, Token, attempt_of_commit, session_of_commit
 
-SUCCESSORS_MAX = 1024
-"""How many successors of an aborted id are tried."""
+T = TypeVar("T")
 
 CONFLICT_PAUSE_TRIES = 8
 """The longest pause after a conflict, as a multiple of the duration of a try."""
 
+
 CONFLICT_PAUSE_MAX_S = 0.2
 """The longest pause after a conflict, however long the try took, in seconds."""
+
 
 QUIET_ABORT_S = 1.0
 """How long to wait for the answer to an abort whose outcome changes nothing, in seconds."""
 
-_DECIDE = "ask"
-"""A commit of the attempt ``<id>.ask`` returns the id's outcome. An open id becomes ABORTED."""
 
-_PEEK = "look"
-"""A commit of the attempt ``<id>.look`` returns the id's outcome. An open id stays open."""
+PAUSES_S = (0.05, 0.25)
+"""The shortest and the longest pause between two looks for the next sidecar, in seconds.
 
-_NOT_CONFIRMED = "the outcome is not known yet"
-"""The answer about an outcome that the store has not told begins with this text."""
+The pauses do not grow, so a client stalls hardly longer than its sidecar is away.
+"""
+
+
+_FINAL = ("INVALID", "TOO_LARGE", "UNSUPPORTED", "ID_REUSED", "PRECONDITION_FAILED")
+"""A commit that fails with one of these codes fails so each time that it is sent."""
 
 
 def _draw() -> float:
@@ -81,10 +80,12 @@ class Settings:
     #: The isolation of transactions that name none.
     isolation: Level = Level.READ_ATOMIC
     clock: Callable[[], float] = time.monotonic
+    #: Gives the seconds since the Unix epoch.
+    wall_clock: Callable[[], float] = time.time
     draw: Callable[[], float] = field(default=_draw)
     policy: RetryPolicy = field(default_factory=RetryPolicy)
     codec: Codec[Any] = BYTES
-    nested: Nested = "join"
+    nested: Literal["join", "refuse", "separate"] = "join"
     on_retry: Callable[[Retry], object] | None = None
     #: Copies of the settings, such as those for another codec, share the session.
     session: Session = field(default_factory=Session)
@@ -94,30 +95,63 @@ class Settings:
         return self.isolation if isolation is None else Level.parse(isolation)
 
 
-def begin(
-    settings: Settings,
-    id: str | None,  # noqa: A002
-    after: Sequence[bytes] = (),
-    isolation: Level = Level.READ_ATOMIC,
-) -> Flow[Tag]:
-    """Begin an attempt that reads the commits ``after``, and those of the client's session.
+def ask(request: Request, within_s: float, id: str | None = None) -> Flow[Reply]:  # noqa: A002
+    """Send a request once, and raise its failure."""
+    reply: Reply = yield request, within_s
+    if reply.HasField("error"):
+        raise error_of(reply, id, request.attempt or None)
+    return reply
 
-    If the id was aborted, its successor is used.
+
+def ask_patiently(settings: Settings, request: Request, wait_s: float = 0.0) -> Flow[Reply]:
+    """Send a request without a transaction, and wait for a sidecar that restarts."""
+    return outlasting(settings, lambda: ask(request, settings.deadline_s + wait_s))
+
+
+def poll_pause_s(draw: float) -> float:
+    """Give the pause before the next look, in seconds. ``draw`` is random, from 0 to 1."""
+    shortest_s, longest_s = PAUSES_S
+    return shortest_s + draw * (longest_s - shortest_s)
+
+
+def is_restart(error: BaseException | None) -> bool:
+    """Whether a drain or a restart of the sidecar has caused an error."""
+    return isinstance(error, AftError) and error.is_restart
+
+
+def outlasting(
+    settings: Settings, make: Callable[[], Flow[T]], until: float | None = None, has_waited: bool = False
+) -> Flow[T]:
+    """Run the flow that ``make`` gives, and a new one each time that a restart leaves it without effect.
+
+    The wait ends at ``until``; the default is the client's restart deadline from now.
     """
-    brought = id.commits if isinstance(id, IdInSession) else ()
-    after = tuple(dict.fromkeys((*settings.session.commits(), *brought, *after)))[-START_COMMITS_MAX:]
-    if id is not None:
-        id = yield from meant_id(settings, id)  # noqa: A001
-    for _ in range(SUCCESSORS_MAX):
-        tag = yield from ask(Start(id, after, isolation), settings.deadline_s)
-        if tag.status is Status.RUNNING and tag.id:
-            return tag
-        if tag.status is Status.COMMITTED:
-            raise _already_committed(settings, tag, id or id_of_attempt(tag.id))
-        if id is None or tag.status is Status.RUNNING or tag.error == anna.INVALID:
-            raise exception_for(tag.error, tag.detail, id)
-        id = successor(id)  # noqa: A001
-    raise InvalidRequest(f"this id and its next {SUCCESSORS_MAX} successors are aborted", id)
+    if until is None:
+        until = settings.clock() + settings.restart_deadline_s
+    while True:
+        try:
+            return (yield from make())
+        except RetryableError as error:
+            wait_s, has_waited = restart_pause_s(settings, error, until, has_waited), True
+        yield wait_s
+
+
+def restart_pause_s(settings: Settings, error: BaseException, until: float, has_waited: bool) -> float:
+    """Give the pause before the next look for a sidecar. Raises the error if no wait can help."""
+    left_s = until - settings.clock()
+    if not (isinstance(error, RetryableError) and error.is_restart and left_s > 0):
+        raise error
+    if not has_waited:
+        _telemetry.report_wait(error, left_s)
+    return min(poll_pause_s(settings.draw()), left_s)
+
+
+def session_for(settings: Settings, after: Sequence[bytes]) -> Sequence[bytes]:
+    """List the commits that a transaction must read: those of the client, and ``after``."""
+    commits = settings.session.commits()
+    if not after:
+        return commits
+    return tuple(dict.fromkeys((*commits, *after)))[-START_COMMITS_MAX:]
 
 
 def meant_id(settings: Settings, given: str) -> Flow[str]:
@@ -128,329 +162,241 @@ def meant_id(settings: Settings, given: str) -> Flow[str]:
     """
     if isinstance(given, AttemptId) and given.transaction_id:
         return given.transaction_id
-    found = id_if_attempt(given)
+    found = id_if_attempt(given) if "." in given else None
     if found is None or has_check_bits(given):
         return found or str(given)
-    tag = yield from _look_up(found, settings.outcome_s)
-    if tag.error == anna.UNDECIDED and tag.detail.startswith(_NOT_CONFIRMED):
-        raise OutcomeUnknown(tag.detail, str(given))
-    return found if nonce_of(attempt_of_commit(tag.token)) == nonce_of(given) else str(given)
+    reply: Reply = yield _look_up(found), settings.outcome_s
+    # An attempt that still runs is no obstacle, but a store that does not answer is.
+    if reply.error.code not in ("", "INVALID", "OUTCOME_UNKNOWN") or reply.error.reason == "undecided":
+        raise error_of(reply, str(given))
+    return found if nonce_of(attempt_of_commit(reply.token)) == nonce_of(given) else str(given)
 
 
-def _look_up(id: str, within_s: float) -> Flow[Tag]:  # noqa: A002
-    return ask(LookUp(AttemptId(f"{name_of_id(id)}.{_PEEK}", id)), within_s)
+def _look_up(id: str, scope: str = "") -> Request:  # noqa: A002
+    return Request(once=v1.Once(id=id, scope=scope), outcome=v1.Outcome(keep_open=True))
 
 
-def find_commit(settings: Settings, id: str, until: float) -> Flow[AlreadyCommitted | None]:  # noqa: A002
-    """Find the commit of an id whose work has ended. This fences the attempts that still run."""
+def already_committed(settings: Settings, reply: Reply, id: str | None) -> AlreadyCommitted:  # noqa: A002
+    """Make the error for a reply which says that an id has taken effect."""
+    why = "the transaction has taken effect before"
+    return AlreadyCommitted(why, reply.id or id, note_commit(settings, reply))
+
+
+def note_commit(settings: Settings, reply: Reply) -> Token | None:
+    """Add the commit of a reply to the client's session. Returns its token, unless it wrote nothing."""
+    token = session_of_commit(reply.token)
+    if token is not None:
+        settings.session.add(reply.token)
+    return token
+
+
+def find_replay(
+    settings: Settings,
+    once: v1.Once,
+    until: float,
+    committed: AlreadyCommitted | None = None,
+    needs_result: bool = True,
+) -> Flow[Reply | None]:
+    """Find the commit and the result of an id whose work has ended. This fences its running attempts.
+
+    ``committed`` is the error which has told the caller that the id has taken effect. Without
+    ``needs_result``, the reply may lack the result.
+    """
     failures = 0
+    request = Request(begin=v1.Begin(), once=once)
     while True:
         try:
-            tag = yield from begin(settings, id)
-        except AlreadyCommitted as done:
-            return done
+            reply: Reply = yield request, settings.deadline_s
+            if reply.state == v1.STATE_COMMITTED:
+                committed = already_committed(settings, reply, once.id)
+            if reply.HasField("error") and (
+                needs_result or not reply.replayed or reply.error.code in _FINAL
+            ):
+                raise error_of(reply, reply.id or once.id)
         except (RetryableError, SidecarUnavailable, OutcomeUnknown) as error:
             failures += 1
             wait_s = pause_s(settings, RetryPolicy(), failures, until, error=error)
+            if wait_s is None and committed is not None:
+                why = f"the transaction has taken effect, and its value cannot be read: {error.message}"
+                raise AlreadyCommitted(why, committed.id, committed.token) from error
             if wait_s is None:
-                raise OutcomeUnknown(f"the functions are done, but: {error.message}", id) from error
+                raise OutcomeUnknown(f"the functions are done, but: {error.message}", once.id) from error
         else:
-            yield from abort_quietly(tag.id, None)
+            if reply.state == v1.STATE_COMMITTED:
+                return reply
+            yield from abort_quietly(reply.attempt, reply.id, None)
             return None
-        yield from pause(wait_s)
+        yield wait_s
 
 
-def look_for_commit(settings: Settings, id: str) -> Flow[AlreadyCommitted | None]:  # noqa: A002
-    """Find the commit of an id or of its successor, if that is quick. Never raises ``AftError``."""
-    tried = id
-    with contextlib.suppress(AftError):
-        for _ in range(SUCCESSORS_MAX):
-            tag = yield from _look_up(tried, QUIET_ABORT_S)
-            if tag.status is Status.RUNNING:
-                break
-            if tag.status is Status.COMMITTED:
-                # Only a start tells which successor has committed. Earlier, it would fence a duplicate.
-                return (yield from find_commit(settings, id, settings.clock()))
-            tried = successor(tried)
+def look_for_replay(settings: Settings, once: v1.Once) -> Flow[Reply | None]:
+    """Find the commit of an id or of its successor, if that is quick."""
+    with contextlib.suppress(RetryableError, SidecarUnavailable, OutcomeUnknown):
+        reply: Reply = yield _look_up(once.id, once.scope), QUIET_ABORT_S
+        if reply.state == v1.STATE_COMMITTED:
+            # Only a beginning gives the result. Earlier, it would fence a duplicate.
+            return (yield from find_replay(settings, once, settings.clock()))
     return None
 
 
-def continue_attempt(
-    settings: Settings, attempt: str, upstream: str, isolation: Level = Level.READ_ATOMIC
-) -> Flow[Tag]:
-    """Continue on this node an attempt that ran on the node ``upstream``."""
-    tag = yield from ask(Continue(attempt, upstream, isolation), settings.deadline_s)
-    # The refusal may quote the node upstream. An abort finds out whether the id has committed.
-    if tag.error == anna.INVALID or COMMITTED_ALREADY in tag.detail:
-        try:
-            yield from abort(settings, attempt)
-        except AlreadyCommitted as done:
-            raise UsedAfterCommit(done.message, done.id, done.token) from None
-    if tag.error != anna.NO_ERROR:
-        raise exception_for(tag.error, tag.detail, transaction_id_of(attempt), attempt)
-    return tag
-
-
-def catch_up(settings: Settings, commits: Sequence[bytes]) -> Flow[None]:
-    """Make this node read commits, so that a transaction which continues here sees them."""
-    if commits:
-        # Only a start can name commits.
-        tag = yield from begin(settings, None, commits)
-        yield from ask(Abort(tag.id), settings.deadline_s)
-
-
-def commit(
-    settings: Settings,
-    attempt: str,
-    addresses: Sequence[str] = (),
-    until: float | None = None,
-    isolation: Level = Level.READ_ATOMIC,
-) -> Flow[Tag]:
-    """Commit, and repeat the commit until its outcome is known or the time is over.
+def decide(settings: Settings, request: Request, id: str | None, until: float | None) -> Flow[Reply]:  # noqa: A002
+    """Repeat a commit, an abort or a question until the reply has an outcome or a final failure.
 
     A repeated commit is safe: a transaction id has one outcome.
     """
-    tag = yield from _decide(settings, Commit(attempt, addresses, isolation), until)
-    if tag.status is Status.ABORTED:
-        error = tag.error if tag.error != anna.NO_ERROR else anna.RETRY
-        raise exception_for(error, tag.detail, transaction_id_of(attempt), attempt)
-    return tag
-
-
-def resolve(
-    settings: Settings, attempt: str, until: float | None = None, *, is_repeatable: bool = True
-) -> Flow[Outcome]:
-    """Find the outcome of an attempt whose commit was sent, by repeating the commit.
-
-    A commit that named branches or an isolation is not repeated: without them, it could commit a part of
-    the writes, or lose an update. An abort takes its place, which is answered COMMITTED if the commit
-    has taken effect.
-    """
-    request = Commit(attempt) if is_repeatable else Abort(attempt)
-    try:
-        tag = yield from _decide(settings, request, until)
-    except TransactionAborted:
-        # The sidecar does not know the attempt, so the attempt has not committed.
-        return Outcome.ABORTED
-    if tag.error == anna.INVALID:
-        raise exception_for(tag.error, tag.detail, transaction_id_of(attempt), attempt)
-    return Outcome.COMMITTED if tag.status is Status.COMMITTED else Outcome.ABORTED
-
-
-def resolve_id(settings: Settings, id: str, until: float | None = None) -> Flow[Outcome]:  # noqa: A002
-    """Find the outcome of a transaction id. This does not commit an attempt that still runs."""
-    try:
-        id = yield from meant_id(settings, id)  # noqa: A001
-        outcome = yield from resolve(settings, AttemptId(f"{name_of_id(id)}.{_DECIDE}", id), until)
-        if outcome is Outcome.ABORTED:
-            outcome = yield from resolve_successors(settings, id, until)
-    except OutcomeUnknown as unknown:
-        raise OutcomeUnknown(unknown.message, id) from None
-    return outcome
-
-
-def resolve_successors(settings: Settings, id: str, until: float | None = None) -> Flow[Outcome]:  # noqa: A002
-    """Find out whether an aborted id has taken effect under one of its successors."""
-    for _ in range(SUCCESSORS_MAX):
-        id = successor(id)  # noqa: A001
-        try:
-            peek = Commit(AttemptId(f"{name_of_id(id)}.{_PEEK}", id))
-            tag = yield from _decide(settings, peek, until)
-        except TransactionAborted:
-            # This successor has no outcome and no running attempt.
-            return Outcome.ABORTED
-        if tag.status is Status.COMMITTED:
-            return Outcome.COMMITTED
-    return Outcome.ABORTED
-
-
-def _decide(settings: Settings, request: Commit | Abort, until: float | None) -> Flow[Tag]:
-    """Repeat a commit or an abort until the answer is COMMITTED or ABORTED."""
     if until is None:
         until = settings.clock() + settings.commit_deadline_s
-    transaction_id = transaction_id_of(request.attempt)
     failures, is_sent, why, reason = 0, False, "the outcome is not known yet", ""
     while True:
         # A request or its answer can be lost, so one answer is not waited for until the end.
         within_s = max(min(settings.outcome_s, until - settings.clock()), 0.001)
-        is_away = False
         try:
-            tag = yield from ask(request, within_s)
+            reply: Reply = yield request, within_s
         except SidecarUnavailable as error:
-            is_sent = is_sent or error.sent
+            is_sent = is_sent or not isinstance(error, RetryableError)
             if not is_sent:
+                error.id = id
                 raise
             why, is_away = error.message, error.is_restart
         else:
-            is_sent, reason = True, tag.detail or reason
-            if tag.status is not Status.RUNNING:
-                _add_to_session(settings, tag)
-                return tag
-            # The sidecar refuses the request, or does not know the attempt: its writes take no effect.
-            if tag.error in (anna.INVALID, anna.RETRY):
-                raise exception_for(tag.error, tag.detail, transaction_id, request.attempt)
+            if not reply.HasField("error"):
+                return reply
+            if not is_sent and request.once.is_generated and _is_too_old(request, reply):
+                # The clocks of client and sidecar differ. An id without an age needs neither.
+                id = request.once.id = os.urandom(16).hex()  # noqa: A001
+                continue
+            if _is_decided(request, reply, is_sent):
+                return reply
+            is_sent, reason = True, reply.error.detail or reason
+            is_away = reply.error.code == "SIDECAR_UNAVAILABLE"
         failures += 1
         draw = settings.draw()
         wait_s = poll_pause_s(draw) if is_away else settings.policy.pause_s(failures, draw)
         if settings.clock() + wait_s >= until:
-            is_repeatable = isinstance(request, Commit) and request.is_repeatable
-            raise OutcomeUnknown(reason or why, transaction_id, str(request.attempt), is_repeatable)
-        _telemetry.report_repeated_commit(request.attempt, reason or why)
-        yield from pause(wait_s)
+            raise OutcomeUnknown(reason or why, id, request.attempt or None, is_repeatable(request))
+        _telemetry.report_repeated_commit(request.attempt or request.once.id, reason or why)
+        if request.attempt and request.HasField("commit"):
+            request.commit.is_repeated = True
+        yield wait_s
 
 
-def abort(settings: Settings, attempt: str) -> Flow[None]:
+def _is_too_old(request: Request, reply: Reply) -> bool:
+    return reply.error.reason == "too_old" and created_ms(request.once.id) is not None
+
+
+def _is_decided(request: Request, reply: Reply, is_sent: bool) -> bool:
+    """Whether a failure ends the repetition. ``is_sent``: an earlier copy may still take effect."""
+    code = reply.error.code
+    if reply.state == v1.STATE_COMMITTED or code in _FINAL or code == "ALREADY_COMMITTED":
+        return True
+    if reply.state == v1.STATE_UNKNOWN or code in ("OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED"):
+        return False
+    if request.HasField("outcome") and not is_sent:
+        return code in ("UNAUTHENTICATED", "FORBIDDEN")
+    if reply.error.reason == "settled_aborted":
+        return True
+    # Each copy of a request that begins is an attempt of its own.
+    return not is_sent or (
+        bool(request.attempt) and (reply.state == v1.STATE_ABORTED or code == "ABORTED")
+    )
+
+
+def is_repeatable(request: Request) -> bool:
+    """Whether a commit that names only the attempt does the same as a request."""
+    commit = request.commit
+    has_more = request.steps or request.isolation or commit.nodes or commit.HasField("result")
+    return request.HasField("commit") and not (
+        has_more or request.once.operation or request.once.fingerprint
+    )
+
+
+def resolve_attempt(settings: Settings, unknown: OutcomeUnknown, until: float | None) -> Flow[Outcome]:
+    """Find the outcome of an attempt whose commit was sent, by repeating the commit.
+
+    A commit that had writes, a result, branches or an isolation is not repeated: without them, it could
+    commit a part of the transaction, or lose an update. An abort takes its place, which is answered
+    COMMITTED if the commit has taken effect.
+    """
+    request = Request(attempt=unknown.attempt)
+    (request.commit if unknown.is_repeatable else request.abort).SetInParent()
+    outcome = _outcome_in(
+        settings, (yield from decide(settings, request, unknown.id, until)), unknown.id
+    )
+    if outcome is Outcome.ABORTED and unknown.id is not None:
+        # Somebody may have run the transaction again.
+        reply = yield from decide(settings, _look_up(unknown.id), unknown.id, until)
+        return _outcome_in(settings, reply, unknown.id)
+    return outcome
+
+
+def resolve_id(settings: Settings, once: v1.Once, until: float | None) -> Flow[Outcome]:
+    """Find the outcome of a transaction id. This does not commit an attempt that still runs."""
+    reply = yield from decide(settings, Request(once=once, outcome=v1.Outcome()), once.id, until)
+    return _outcome_in(settings, reply, once.id)
+
+
+def _outcome_in(settings: Settings, reply: Reply, id: str | None) -> Outcome:  # noqa: A002
+    if reply.state == v1.STATE_COMMITTED:
+        note_commit(settings, reply)
+        return Outcome.COMMITTED
+    code = reply.error.code
+    if code in _FINAL or (code not in ("", "ABORTED") and reply.state != v1.STATE_ABORTED):
+        raise error_of(reply, id)
+    return Outcome.ABORTED
+
+
+def continue_attempt(settings: Settings, request: Request, id: str | None) -> Flow[str]:  # noqa: A002
+    """Continue on this node an attempt that ran on another one. Returns the address of this node."""
+    try:
+        return (yield from ask(request, settings.deadline_s, id)).node
+    except SidecarUnavailable as error:
+        error.id = id
+        raise
+    except InvalidRequest as error:
+        if isinstance(error, (Unsupported, AccessDenied)) or getattr(error, "token", None) is not None:
+            raise
+        refused = error
+    # The refusal may come from the node upstream. An abort finds out whether the id has committed.
+    try:
+        yield from abort(settings, request.attempt, id)
+    except AlreadyCommitted as done:
+        raise UsedAfterCommit(done.message, done.id, done.token) from None
+    raise refused
+
+
+def abort(settings: Settings, attempt: str, id: str | None) -> Flow[None]:  # noqa: A002
     """Abort an attempt. Raises ``AlreadyCommitted`` if its transaction id has committed."""
-    tag = yield from ask(Abort(attempt), settings.outcome_s)
-    if tag.status is Status.COMMITTED:
-        raise _already_committed(settings, tag, transaction_id_of(attempt))
-    # RETRY means that the sidecar does not know the attempt: its writes take no effect.
-    if tag.status is Status.RUNNING and tag.error != anna.RETRY:
-        error = tag.error if tag.error != anna.NO_ERROR else anna.UNDECIDED
-        raise exception_for(error, tag.detail, transaction_id_of(attempt), attempt)
+    reply: Reply = yield Request(attempt=attempt, abort=v1.Mark()), settings.outcome_s
+    if reply.state == v1.STATE_COMMITTED:
+        raise already_committed(settings, reply, id)
+    # ABORTED means that the sidecar does not know the attempt: its writes take no effect.
+    if reply.HasField("error") and reply.state != v1.STATE_ABORTED and reply.error.code != "ABORTED":
+        raise error_of(reply, id, attempt)
 
 
-def _add_to_session(settings: Settings, tag: Tag) -> None:
-    if tag.token and session_of_commit(tag.token) is not None:
-        settings.session.add(tag.token)
-
-
-def _already_committed(settings: Settings, tag: Tag, id: str | None) -> AlreadyCommitted:  # noqa: A002
-    _add_to_session(settings, tag)
-    return AlreadyCommitted("the transaction has taken effect before", id, session_of_commit(tag.token))
-
-
-def abort_quietly(attempt: str, why: BaseException | None) -> Flow[None]:
+def abort_quietly(attempt: str, id: str | None, why: BaseException | None) -> Flow[None]:  # noqa: A002
     """Free what the sidecar holds for a failed attempt. Never raises an error of its own.
 
-    ``why`` is the error of the attempt. No abort is sent in these cases:
-
-    - The sidecar has ended the attempt itself, or does not answer.
-    - The outcome is not known, so the attempt may have committed.
-    - This process was forked from the process that began the attempt.
+    ``why`` is the error of the attempt. No abort is sent if the sidecar has ended the attempt itself or
+    does not answer, or if the outcome is not known.
     """
-    if isinstance(attempt, AttemptId) and not attempt.is_of_this_process:
-        return
     needs_none = (TransactionAborted, SidecarUnavailable, OutcomeUnknown, AlreadyCommitted)
     # An error of another transaction tells nothing about this attempt.
-    if isinstance(why, needs_none) and why.id is not None and why.id == transaction_id_of(attempt):
-        return
-    try:
-        yield from ask(Abort(attempt), QUIET_ABORT_S)
-    except AftError:
-        return
-
-
-@dataclass
-class RunResult:
-    """A run that has taken effect; the fields mean the same as those of `aft.Result`."""
-
-    id: str
-    value: Any
-    replayed: bool
-    attempts: int
-    token: Token | None
-    joined: bool = False
-    has_value: bool = True
-
-
-def run(
-    settings: Settings,
-    policy: RetryPolicy,
-    id: str | None,  # noqa: A002
-    after: Sequence[bytes],
-    until: float,
-    isolation: Level,
-    run_once: Callable[[Tag], Flow[tuple[Any, Token | None]]],
-    retried: Callable[[BaseException], bool] = lambda _: True,
-) -> Flow[RunResult]:
-    """Run a function in a transaction, and retry until the transaction has committed.
-
-    All attempts use the transaction id of the first. A new attempt fences the earlier one. If the
-    earlier one has committed, the sidecar says so, and the function does not run again.
-
-    ``retried`` chooses among the errors that allow a retry.
-    """
-    failures, may_have_duplicate = 0, id is not None
-    #: The last attempt that has begun, and its error.
-    last: tuple[str, BaseException] | None = None
-    while True:
-        tag = None
-        began = settings.clock()
-        try:
-            start = functools.partial(begin, settings, id, after, isolation)
-            tag = yield from outlasting(settings, start, until)
-            id, began = transaction_id_of(tag.id), settings.clock()  # noqa: A001
-            value, token = yield from run_once(tag)
-            return RunResult(id or "", value, False, failures + 1, token)
-        except GeneratorExit:
-            raise
-        except BaseException as error:
-            if tag is not None and isinstance(tag.id, AttemptId) and not tag.id.is_of_this_process:
-                raise
-            done = yield from _commit_told_by(settings, error, None if tag is None else id, until)
-            if done is not None:
-                return _replay(done, after, failures + (tag is not None))
-            failures += 1
-            last = last if tag is None else (tag.id, error)
-            took_s = settings.clock() - began
-            wait_s = pause_s(settings, policy, failures, until, took_s, error)
-            if wait_s is None or not (is_retryable(error, begun=tag is not None) and retried(error)):
-                count_tries(error, failures)
-                yield from _abort_last(last)
-                # A duplicate that has taken effect may have caused the failure. No retry finds that out.
-                if id is not None and may_have_duplicate and isinstance(error, TransactionAborted):
-                    done = yield from look_for_commit(settings, id)
-                    if done is not None:
-                        return _replay(done, after, failures)
-                raise
-            retry = Retry(id, failures, error, wait_s)
-        try:
-            yield from retry_after(settings, retry)
-        except GeneratorExit:
-            raise
-        except BaseException:
-            yield from _abort_last(last)
-            raise
-
-
-def _commit_told_by(
-    settings: Settings, error: BaseException, begun_id: str | None, until: float
-) -> Flow[AlreadyCommitted | None]:
-    """Find the error which says that the id of a run has taken effect, also in an exception group.
-
-    ``begun_id`` is the id of the attempt that has failed; ``None`` if the start has failed.
-    """
-    for one in single_errors(error):
-        if isinstance(one, AlreadyCommitted) and begun_id in (None, one.id):
-            # The refusal of a read or a write has no session token, and the store has not confirmed it.
-            if begun_id is not None and isinstance(one, UsedAfterCommit) and one.token is None:
-                return (yield from find_commit(settings, begun_id, until)) or one
-            return one
-    return None
-
-
-def _replay(done: AlreadyCommitted, after: Sequence[bytes], tries: int) -> RunResult:
-    session = Token.merge((Token(commits=tuple(after)), done.token or Token()))
-    return RunResult(done.id or "", None, True, tries, session)
+    if attempt and not (isinstance(why, needs_none) and why.id is not None and why.id == id):
+        with contextlib.suppress(AftError):
+            yield Request(attempt=attempt, abort=v1.Mark()), QUIET_ABORT_S
 
 
 def retry_after(settings: Settings, retry: Retry) -> Flow[None]:
     """Report a retry, and wait until it may begin."""
     _telemetry.report_retry(retry, settings.on_retry)
-    yield from pause(retry.pause_s)
+    yield retry.pause_s
 
 
 def count_tries(error: BaseException, tries: int) -> None:
     """Note the number of tries in the error that may end a run."""
     if isinstance(error, AftError):
         error.attempts = tries
-
-
-def _abort_last(last: tuple[str, BaseException] | None) -> Flow[None]:
-    """Free what the sidecar holds for the last attempt, since no new attempt fences it."""
-    if last is not None:
-        yield from abort_quietly(*last)
 
 
 def pause_s(

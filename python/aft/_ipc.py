@@ -1,16 +1,25 @@
-"""The sidecar's IPC directory: its sockets, the client's sockets, and the errors of both."""
+"""The sidecar's IPC directory, and the channels to its sockets. A channel carries one request at a time.
+
+A sidecar with the socket ``call`` takes all requests there, and answers on the same connection. The
+original AFT has a ZeroMQ socket for each kind of step, and sends the answer to a socket of the client.
+"""
 
 from __future__ import annotations
 
+import contextlib
+import io
 import itertools
 import os
 import socket
+import stat
+import struct
 import sys
+import threading
 import time
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
-from aft._effects import NeedsTransaction
-from aft._requests import ORIGINAL_KINDS, Kind, Request
+from aft._protocol import NeedsId, Reply
+from aft._steps import ORIGINAL_KINDS, Kind, SingleStep
 from aft.errors import InvalidRequest, SidecarUnavailable, quoted
 
 DEFAULT_DIR = "/requests"
@@ -21,6 +30,8 @@ _SOCKET_PATH_BYTES_MAX = 107
 
 _SOCKET_NAME_BYTES_MAX = 32
 _reply_numbers = itertools.count()
+_open_step_sockets: set[StepSockets] = set()
+"""Keeps ZeroMQ from the garbage collector, which could end a context before its sockets, and hang."""
 _NO_PERMISSION = "no permission"
 
 RESTART_S = 10.0
@@ -31,6 +42,69 @@ CALL = "call"
 
 _LOCK_FILE = ".aft.lock"
 """A sidecar makes this file before it opens its store, and leaves the file at its end."""
+
+
+ENDED = "connection_ended"
+"""The reason of an error whose sidecar has closed the connection."""
+
+NOT_INSTALLED = (
+    "the program aft is not installed: this package is only the client. Install both with "
+    "`pip install .` at the root of the repository (docs/install.md)"
+)
+
+TRANSACT = 8
+"""The kind of the batched request on the socket ``call``."""
+
+BUFFER_BYTES = 64 << 10
+"""A connection receives into a buffer of this size. A larger reply gets memory of its own."""
+
+CONNECT_RETRY_S = 0.002
+"""Pause before the next try to connect while the sidecar's queue of connections is full, in seconds."""
+
+CONNECT_GRACE_S = 0.05
+"""Time for a new ZeroMQ connection, in seconds. Then the client checks whether a sidecar listens."""
+
+
+LIVENESS_CHECK_S = 0.2
+"""Interval of the checks whether the sidecar still runs, while a request waits, in seconds."""
+
+
+_SOCKET_MODE = 0o660
+"""The sidecar may run as another user of the same group, and must be able to connect."""
+
+
+SOCKET_WAIT_MIN_S = 0.001
+"""A socket time-out of 0 would mean not to wait at all."""
+
+
+_REQUEST_HEAD = struct.Struct(">IIB")
+"""The length of the rest of the frame, the number of the request, and its kind."""
+_REPLY_HEAD = struct.Struct(">II")
+_VALUE_PATH = (3, 1, 2)
+"""The numbers of the fields from a reply to a value: results, entries, value."""
+
+
+def development_dir() -> str:
+    """Give the directory in which ``aft dev`` serves."""
+    return os.path.join(os.environ.get("TMPDIR") or "/tmp", f"aft-dev-{os.geteuid()}")
+
+
+def _default_dir() -> str:
+    development = development_dir()
+    with contextlib.suppress(OSError):
+        # Any user can make this name, so only a directory of our own counts.
+        found = os.lstat(development)
+        is_own = stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid()
+        if is_own and not os.path.exists(DEFAULT_DIR) and os.path.exists(f"{development}/{CALL}"):
+            return development
+    return DEFAULT_DIR
+
+
+def find_program(name: str) -> str | None:
+    """Find a program in the ``PATH``, or beside the interpreter."""
+    import shutil
+
+    return shutil.which(name) or shutil.which(name, path=os.path.dirname(sys.executable or "") or None)
 
 
 class Endpoint(NamedTuple):
@@ -49,7 +123,13 @@ class IpcDir:
     """The directory with the sidecar's sockets, and with the client's sockets for answers."""
 
     def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
-        chosen = os.fsdecode(path) if path is not None else os.environ.get(DIR_VARIABLE, DEFAULT_DIR)
+        given = os.fsdecode(path) if path is not None else os.environ.get(DIR_VARIABLE)
+        #: The program names no directory, and no sidecar was found yet.
+        self._is_open_choice = path is None and not given
+        chosen = _default_dir() if self._is_open_choice else given or ""
+        if chosen.endswith(("\r", "\n")) and not os.path.exists(chosen):
+            what = "a carriage return" if chosen.endswith(("\r", "\r\n")) else "a line feed"
+            raise InvalidRequest(f"the directory {quoted(chosen)} ends with {what}, and does not exist")
         try:
             # The sidecar accepts reply addresses below its --ipc-dir and below the real path of it.
             self.path = os.path.realpath(chosen)
@@ -93,15 +173,28 @@ class IpcDir:
             return f"{_NO_PERMISSION} to make sockets in {self.path}: join the sidecar's group"
         return None
 
-    def endpoint(self, request: Request[Any]) -> Endpoint:
-        """Find the socket for a request; raises ``SidecarUnavailable`` if there is none."""
+    def call(self) -> Endpoint | None:
+        """Find the socket ``call``, unless its sidecar is known to have ended."""
+        if self._is_open_choice:
+            self.path = os.path.realpath(_default_dir())
         found = self._find(CALL)
-        if found is not None and found != self._dead_call:
-            self._call_seen_s = time.monotonic()
-            if found != self._last_call:
-                # Somebody may remove the directory between two sidecars, so look for the lock now.
-                self._last_call = found
-                self._has_had_a_sidecar()
+        if found is None or found == self._dead_call:
+            return None
+        self._call_seen_s = time.monotonic()
+        if found != self._last_call:
+            # Somebody may remove the directory between two sidecars, so look for the lock now.
+            self._last_call = found
+            self._has_had_a_sidecar()
+        return found
+
+    def note_connection(self) -> None:
+        """Stay with this directory: a sidecar has taken a connection there."""
+        self._is_open_choice = False
+
+    def endpoint(self, request: SingleStep[Any]) -> Endpoint:
+        """Find the socket for a single step; raises ``SidecarUnavailable`` if there is none."""
+        found = self.call()
+        if found is not None:
             return found
         # The original AFT has no socket for scans. The limits of its other sockets refuse them.
         name = request.kind.value if request.kind in ORIGINAL_KINDS else Kind.GET.value
@@ -112,13 +205,20 @@ class IpcDir:
         if request.needs_limits and (why := self._why_not_original(name)):
             raise self.absent(why, None)
         if request.is_autocommit_write and self._has_had_a_sidecar():
-            raise NeedsTransaction
+            raise NeedsId
         return found
 
     def absent(self, why: str, transaction_id: str | None) -> SidecarUnavailable:
         """Make the error for a request that found no sidecar. Only a known sidecar is waited for."""
         error = not_sent(why, transaction_id)
         error.is_restart = self._has_had_a_sidecar() and not why.startswith(_NO_PERMISSION)
+        if self._is_open_choice:
+            error.hint = (
+                f"start `aft dev` for {development_dir()}, or `aft sidecar` for {DEFAULT_DIR}, "
+                f"or set {DIR_VARIABLE} to the --ipc-dir of a sidecar"
+            )
+        if not self._has_seen_lock and find_program("aft") is None:
+            error.hint = f"{error.hint}; {NOT_INSTALLED}"
         return error
 
     def _has_had_a_sidecar(self) -> bool:
@@ -190,6 +290,7 @@ class IpcDir:
     def ended(self, transaction_id: str | None, *, is_read: bool = True) -> SidecarUnavailable:
         """Make the error for a request whose sidecar ended, and has perhaps read the request."""
         error = SidecarUnavailable("the sidecar ended before it answered", transaction_id, sent=is_read)
+        error.reason = ENDED
         error.is_restart = self._has_had_a_sidecar()
         return error
 
@@ -229,3 +330,360 @@ def not_answered(within_s: float, transaction_id: str | None) -> SidecarUnavaila
     """Make the error for a request that was sent and not answered in time."""
     why = f"the sidecar did not answer within {within_s:.3g} s"
     return SidecarUnavailable(why, transaction_id, sent=True)
+
+
+class Frames:
+    """The frames of one connection to the socket ``call``. No input or output here.
+
+    The caller receives into `room`, and tells `take` how many bytes have come.
+    """
+
+    def __init__(self) -> None:
+        self.room = self._buffer = memoryview(bytearray(BUFFER_BYTES))
+        #: Number of bytes in the buffer.
+        self.filled = 0
+        self._number = 0
+        self._kind = 0
+        self._large: _LargeReply | None = None
+        #: A large value that the last message lacks. It was received into the memory of its ``bytes``.
+        self._value: bytes | None = None
+
+    def head(self, kind: int, message: bytes) -> bytes:
+        """Give the head of the next request."""
+        self._number, self._kind = (self._number + 1) & 0xFFFFFFFF, kind
+        return _REQUEST_HEAD.pack(len(message) + 5, self._number, kind)
+
+    def take(self, received: int) -> bytes | None:
+        """Give the next message for the last request; ``None`` if more bytes are needed."""
+        if self._large is not None:
+            return self._take_large(self._large, received)
+        buffer, filled, message = self._buffer, self.filled + received, None
+        while filled >= 8 and message is None:
+            length, number = _REPLY_HEAD.unpack_from(buffer)
+            size = max(length + 4, 8)
+            if size > filled:
+                if filled == BUFFER_BYTES:
+                    self._large = _LargeReply(buffer[8:], size - 8, number, self._kind == TRANSACT)
+                    return self._take_large(self._large, 0)
+                break
+            if number == self._number:
+                message = buffer[8:size].tobytes()
+            filled -= size
+            if filled:
+                buffer[:filled] = buffer[size : size + filled]
+        self.filled, self.room = filled, buffer[filled:] if filled else buffer
+        return message
+
+    def _take_large(self, large: _LargeReply, received: int) -> bytes | None:
+        self.room = large.room_after(received)
+        if self.room:
+            return None
+        self.room, self.filled, self._large = self._buffer, 0, None
+        if large.number != self._number:
+            return None
+        message, self._value = large.finish()
+        return message
+
+    def reply_in(self, message: bytes) -> Reply:
+        """Decode the message that `take` has given for a batched request."""
+        reply = Reply.FromString(message)
+        if self._value is None:
+            return reply
+        value, self._value = self._value, None
+        result = reply.results[0]
+        entries = [_Replaced(result.entries[0], value=value), *result.entries[1:]]
+        return cast(
+            Reply, _Replaced(reply, results=[_Replaced(result, entries=entries), *reply.results[1:]])
+        )
+
+
+class _Replaced:
+    """A message with other values in some fields. The message itself would copy a value twice."""
+
+    def __init__(self, message: object, **fields: object) -> None:
+        vars(self).update(fields, _message=message)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(vars(self)["_message"], name)
+
+
+class _LargeReply:
+    """A reply that does not fit into the buffer. A large first value is kept apart."""
+
+    def __init__(self, first: memoryview, size: int, number: int, is_batched: bool) -> None:
+        self.number = number
+        self._before, value_size = _cut_before_value(first) if is_batched else (b"", 0)
+        self._part = io.BytesIO(bytes(value_size or size))
+        self._after = bytearray(size - len(self._before) - value_size if value_size else 0)
+        self._rooms = [self._part.getbuffer(), memoryview(self._after)]
+        known = first[len(self._before) :]
+        self._rooms[0][: len(known)] = known
+        self.room_after(len(known))
+
+    def room_after(self, received: int) -> memoryview:
+        """Give the memory for the next bytes; empty if the reply is complete."""
+        self._rooms[0] = self._rooms[0][received:]
+        if not self._rooms[0] and len(self._rooms) > 1:
+            del self._rooms[0]
+        return self._rooms[0]
+
+    def finish(self) -> tuple[bytes, bytes | None]:
+        """Give the message, and the value that was kept apart."""
+        # Without views, `getvalue` gives the memory itself.
+        self._rooms.clear()
+        part = self._part.getvalue()
+        return (self._before + self._after, part) if self._before else (part, None)
+
+
+def _cut_before_value(first: memoryview) -> tuple[bytes, int]:
+    """Give the start of a reply as if its first value were empty, and the size of that value.
+
+    Gives no bytes unless the value reaches beyond ``first``.
+    """
+    at = 0
+    lengths: list[tuple[int, int, int]] = []
+    with contextlib.suppress(IndexError):
+        while len(lengths) < len(_VALUE_PATH):
+            tag, start = _varint(first, at)
+            number, at = _varint(first, start)
+            if tag == _VALUE_PATH[len(lengths)] << 3 | 2:
+                if at + number < len(first):
+                    return b"", 0
+                lengths.append((start, at, number))
+            elif tag & 7 == 2:
+                at += number
+            elif tag & 7 != 0:
+                return b"", 0
+        before, size = bytearray(first[:at]), lengths[-1][2]
+        for start, end, length in lengths:
+            # A number may have more digits than it needs, so nothing moves.
+            digits = [(length - size) >> 7 * place & 0x7F for place in range(end - start)]
+            before[start:end] = [*(digit | 0x80 for digit in digits[:-1]), digits[-1]]
+        return bytes(before), size
+    return b"", 0
+
+
+def _varint(data: memoryview, at: int) -> tuple[int, int]:
+    """Read a number of protobuf. Also gives the place behind the number."""
+    end = at
+    while data[end] & 0x80:
+        end += 1
+    return sum((byte & 0x7F) << 7 * place for place, byte in enumerate(data[at : end + 1])), end + 1
+
+
+class CallChannel:
+    """A connection to the socket ``call``. Its methods block; the asyncio client has its own."""
+
+    def __init__(self, directory: IpcDir, endpoint: Endpoint) -> None:
+        self.directory = directory
+        self.endpoint = endpoint
+        self.frames = Frames()
+        self._timeout_s = 0.0
+        self.connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self.connection.setblocking(False)
+        self.is_connected = False
+
+    def serves(self, endpoint: Endpoint) -> bool:
+        """Whether requests to this socket of the sidecar can use the channel."""
+        return endpoint == self.endpoint
+
+    def try_to_connect(self, until: float) -> bool:
+        """Connect; ``False`` if the sidecar's queue of new connections is full."""
+        try:
+            self.connection.connect(self.directory.path_of(CALL))
+        except BlockingIOError:
+            if time.monotonic() > until:
+                raise TimeoutError from None
+            return False
+        self.is_connected = True
+        self.directory.note_connection()
+        return True
+
+    def send(self, kind: int, message: bytes, within_s: float, until: float) -> None:
+        """Send a request. ``SidecarUnavailable`` means that the sidecar has not received the request."""
+        connection = self.connection
+        try:
+            while not (self.is_connected or self.try_to_connect(until)):
+                time.sleep(CONNECT_RETRY_S)
+            if within_s != self._timeout_s:
+                self._wait_at_most(within_s)
+            if len(message) < BUFFER_BYTES:
+                connection.sendall(self.frames.head(kind, message) + message)
+            else:
+                connection.sendall(self.frames.head(kind, message))
+                connection.sendall(message)
+                self._wait_at_most(until - time.monotonic())
+        except OSError as error:
+            if is_from_signal_handler(error, until):
+                raise
+            # The sidecar has received a part of the request at most, and ignores that part.
+            raise self.directory.send_error(error, None) from error
+
+    def send_step(self, request: SingleStep[Any], endpoint: Endpoint, until: float) -> None:
+        """Send a single step, as `send` does."""
+        self.send(request.kind.code, request.encode(""), until - time.monotonic(), until)
+
+    def receive(self, until: float) -> bytes | None:
+        """Wait for a message; ``None`` if none arrives in time. Raises if none can arrive any more."""
+        frames = self.frames
+        message = frames.take(0) if frames.filled else None
+        while message is None:
+            try:
+                received = self.connection.recv_into(frames.room)
+            except TimeoutError as error:
+                if is_from_signal_handler(error, until):
+                    raise
+                return None
+            except ConnectionError as error:
+                raise self.ended(error) from None
+            if not received:
+                raise self.ended(None)
+            message = frames.take(received)
+            if message is None:
+                if time.monotonic() >= until:
+                    return None
+                self._wait_at_most(until - time.monotonic())
+        return message
+
+    def ended(self, error: ConnectionError | None) -> Exception:
+        """Make the error for a connection that has ended during a request."""
+        if error is not None and is_raised_by_python(error):
+            return error
+        # Linux resets a connection only if the other side leaves bytes unread. Those are the end of this
+        # request, since the channel carries one request at a time.
+        is_unread = isinstance(error, ConnectionResetError) and sys.platform == "linux"
+        return self.directory.ended(None, is_read=not is_unread)
+
+    def wait_until(self, until: float) -> None:
+        """Let the next `receive` wait until another time than that of its request."""
+        self._wait_at_most(until - time.monotonic())
+
+    def _wait_at_most(self, seconds: float) -> None:
+        self._timeout_s = seconds
+        self.connection.settimeout(max(seconds, SOCKET_WAIT_MIN_S))
+
+    def close(self) -> None:
+        """Close the connection. In a forked process, the parent's connection stays open."""
+        self.connection.close()
+
+    release_after_fork = close
+
+    def __del__(self) -> None:
+        # An interruption can lose a channel.
+        if hasattr(self, "connection"):
+            self.connection.close()
+
+
+class ZmqChannel:
+    """A ZeroMQ socket for answers. All channels of a client share its sockets for steps."""
+
+    def __init__(self, directory: IpcDir, sockets: StepSockets) -> None:
+        self._directory, self._sockets, self._zmq = directory, sockets, sockets.zmq
+        self._path, self._pid = directory.new_reply_path(), os.getpid()
+        self._endpoint: Endpoint | None = None
+        self._socket = sockets.context.socket(self._zmq.PULL)
+        sockets.for_answers.add(self._socket)
+        self._socket.linger = 0
+        try:
+            self._socket.bind(f"ipc://{self._path}")
+            os.chmod(self._path, _SOCKET_MODE)
+        except (self._zmq.ZMQError, OSError) as error:
+            self.close()
+            why = directory.why_unusable() or f"no socket for answers can be made: {error}"
+            raise not_sent(why, None) from error
+
+    def serves(self, endpoint: Endpoint) -> bool:
+        """Whether steps can use the channel. Somebody may have emptied the directory."""
+        return endpoint.name != CALL and os.path.exists(self._path)
+
+    def send_step(self, request: SingleStep[Any], endpoint: Endpoint, until: float) -> None:
+        """Send a step. ``SidecarUnavailable`` means that the sidecar has not received the step."""
+        self._endpoint = endpoint
+        self._sockets.send(request.kind, request.encode(f"ipc://{self._path}"), until)
+
+    def wait_until(self, until: float) -> None:
+        """Do nothing: each `receive` sets its own wait."""
+
+    def receive(self, until: float) -> bytes | None:
+        """Wait for a message; ``None`` if none arrives in time. Raises if none can arrive any more."""
+        while (now := time.monotonic()) < until:
+            self._socket.rcvtimeo = _left_ms(min(until, now + LIVENESS_CHECK_S))
+            with contextlib.suppress(self._zmq.Again):
+                return bytes(self._socket.recv())
+            if self._endpoint is not None and self._directory.is_gone(self._endpoint):
+                raise self._directory.ended(None)
+        return None
+
+    def close(self) -> None:
+        """Close the socket and remove its file. Does nothing in a forked process."""
+        if self._pid == os.getpid():
+            self._socket.close()
+            self._sockets.for_answers.discard(self._socket)
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(self._path)
+
+    def release_after_fork(self) -> None:
+        """Do nothing: a forked process must not touch its parent's ZeroMQ sockets."""
+
+
+class StepSockets:
+    """One ZeroMQ socket for each kind of step."""
+
+    def __init__(self, directory: IpcDir) -> None:
+        # Only the original AFT needs ZeroMQ, whose import takes long.
+        import zmq
+
+        self.zmq: Any = zmq
+        self.context: Any = zmq.Context()
+        self.context.set(zmq.MAX_SOCKETS, self.context.get(zmq.SOCKET_LIMIT))
+        self._directory = directory
+        self._sockets: dict[Kind, Any] = {}
+        # A signal handler may use the client while the interrupted thread holds a lock.
+        self._locks = {kind: threading.RLock() for kind in ORIGINAL_KINDS}
+        self.for_answers: set[Any] = set()
+        _open_step_sockets.add(self)
+
+    def send(self, kind: Kind, message: bytes, until: float) -> None:
+        """Send a step, or raise ``SidecarUnavailable``."""
+        why: str | None = None
+        if not self._locks[kind].acquire(timeout=max(until - time.monotonic(), 0)):
+            raise not_sent("the sidecar takes no requests", None)
+        try:
+            push = self._sockets.get(kind) or self._sockets.setdefault(kind, self._open(kind))
+            if self._send(push, message, min(until, time.monotonic() + CONNECT_GRACE_S)):
+                return
+            why = self._directory.why_unreachable(kind.value)
+            if why is None and self._send(push, message, until):
+                return
+        except self.zmq.ZMQError as error:
+            why = f"the request cannot be sent: {error}"
+        finally:
+            self._locks[kind].release()
+        raise self._directory.absent(why or "the sidecar takes no requests", None)
+
+    def _open(self, kind: Kind) -> Any:
+        push = self.context.socket(self.zmq.PUSH)
+        # Steps must not wait in the socket: a sidecar that starts later would serve them unexpectedly.
+        push.linger, push.immediate, push.reconnect_ivl, push.reconnect_ivl_max = 0, 1, 20, 500
+        push.connect(f"ipc://{self._directory.path_of(kind.value)}")
+        return push
+
+    def _send(self, push: Any, message: bytes, until: float) -> bool:
+        while True:
+            with contextlib.suppress(self.zmq.Again):
+                push.send(message, self.zmq.NOBLOCK)
+                return True
+            if not push.poll(_left_ms(until), self.zmq.POLLOUT):
+                return False
+
+    def close(self) -> None:
+        """Close all sockets. No step may be in progress."""
+        for one in (*self._sockets.values(), *self.for_answers):
+            one.close()
+        self.context.term()
+        _open_step_sockets.discard(self)
+
+
+def _left_ms(until: float) -> int:
+    """Round the rest of a wait up to milliseconds, so that its end is not a busy loop."""
+    return max(0, int((until - time.monotonic()) * 1000 + 0.999))

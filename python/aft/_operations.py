@@ -2,49 +2,66 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
-from aft import _dag_runs, _flows, _nesting, _telemetry, _traceparent
-from aft._abilities import SidecarInfo
-from aft._attempt import Attempt, strongest
-from aft._attempt_id import AttemptId, new_branch
-from aft._effects import Flow, ask, call_function
-from aft._flows import RunResult, Settings
-from aft._isolation import Level
-from aft._limits import WITHOUT_CALL, AskInfo
+from aft import _flows, _nesting, _telemetry, results
+from aft._attempt import Attempt
+from aft._flows import Settings, count_tries, is_restart, is_retryable, pause_s, single_errors
 from aft._nesting import Block, Nested, checked_nested
-from aft._requests import Tag
-from aft._restarts import outlasting
-from aft._stored_results import ResultStore, Serializer
+from aft._protocol import (
+    Flow,
+    Lifetime,
+    NeedsId,
+    Reply,
+    Request,
+    Sidecar,
+    SidecarInfo,
+    add_step,
+    checked_key,
+    checked_name,
+    checked_operation,
+    distinct_keys,
+    error_of,
+    info_of,
+    ttl_of,
+)
+from aft._session import IdInSession, in_session
+from aft._wire import v1_pb2 as v1
 from aft.codecs import Codec, checked_codec
-from aft.errors import InvalidRequest, OutcomeUnknown, Unsupported, WrongType, quoted
-from aft.ids import checked_id, id_of_attempt, new_id
-from aft.policy import Retry, RetryPolicy
-from aft.results import Outcome, Uncommitted
-from aft.tokens import Token, Tokens, as_tuple, commits_of, tokens_of_one_transaction
+from aft.errors import (
+    AftError,
+    AlreadyCommitted,
+    InvalidRequest,
+    OutcomeUnknown,
+    RetryableError,
+    TransactionAborted,
+    UnexpectedValue,
+    UsedAfterCommit,
+    WrongType,
+    quoted,
+)
+from aft.ids import SUCCESSORS_MAX, checked_id, id_of_attempt, new_id, scoped, sha256, successor
+from aft.policy import (
+    COMMIT_DEADLINE_S,
+    DEADLINE_MAX_S,
+    DUPLICATE_WAIT_S,
+    OUTCOME_S,
+    RESTART_DEADLINE_S,
+    RUN_DEADLINE_S,
+    Level,
+    Retry,
+    RetryPolicy,
+)
+from aft.results import Outcome, Result, Serializer, Uncommitted
+from aft.tokens import Token, Tokens, as_tuple, commits_of, session_of_commit, tokens_of_one_transaction
 
-DEADLINE_S = 5.0
-"""Default wait for one answer, in seconds. The sidecar answers all but commits and aborts within 4 s."""
-
-OUTCOME_S = 10.5
-"""Shortest wait for the answer to a commit or an abort, in seconds. The sidecar answers within 10 s."""
-
-COMMIT_DEADLINE_S = 15.0
-"""How long a commit is repeated by default, in seconds. One answer may be lost, so this is longer than
-``OUTCOME_S``."""
-
-DEADLINE_MAX_S = 86_400.0
-"""Longest wait for one answer, in seconds. Sockets do not accept every number as a time-out."""
-
-RUN_DEADLINE_S = 30.0
-"""How long ``run`` retries by default, in seconds."""
-
-RESTART_DEADLINE_S = 30.0
-"""How long a read or write without a transaction waits for a sidecar that restarts, in seconds."""
+WAIT_MAX_S = 60.0
+"""The longest wait for a running attempt that a sidecar takes, in seconds."""
 
 
 def settings_for(
@@ -79,193 +96,6 @@ def settings_for(
     )
 
 
-def info(settings: Settings) -> Flow[SidecarInfo]:
-    """Ask the sidecar what it can do."""
-    try:
-        limits = yield from outlasting(settings, lambda: ask(AskInfo(), settings.deadline_s))
-    except Unsupported:
-        limits = WITHOUT_CALL
-    return limits.info()
-
-
-def begin(
-    settings: Settings,
-    id: str | None,  # noqa: A002
-    after: Tokens,
-    isolation: Level,
-) -> Flow[Attempt]:
-    """Begin a transaction that reads the commits of a session."""
-    after = as_tuple(after)
-    session = Token.merge(after)
-    tag = yield from _flows.begin(settings, _checked_id(id), commits_of(after), isolation)
-    return Attempt(settings, tag, session, isolation)
-
-
-def join(settings: Settings, tokens: Tokens, isolation: Level) -> Flow[Attempt]:
-    """Continue a transaction, given the token of one function or the tokens of several branches."""
-    given = tokens_of_one_transaction(tokens)
-    isolation = strongest(isolation, given)
-    session = Token.merge(Token(commits=token.commits) for token in given)
-    yield from _flows.catch_up(settings, commits_of(given))
-    attempt = AttemptId(given[0].attempt, given[0].id or id_of_attempt(given[0].attempt))
-    attempt.traceparent = _traceparent.after(given[0].traceparent)
-    attempt.branch = new_branch()
-    first, *others = dict.fromkeys(token.node for token in given)
-    tag = yield from _flows.continue_attempt(settings, attempt, first, isolation)
-    for node in others:
-        tag = yield from _flows.continue_attempt(settings, attempt, node, isolation)
-    return Attempt(settings, tag, session, isolation)
-
-
-def step(
-    settings: Settings,
-    tokens: Tokens | None,
-    id: str | None,  # noqa: A002
-    after: Tokens,
-    isolation: Level,
-) -> Flow[Attempt]:
-    """Begin a transaction, or continue one if there are tokens."""
-    if tokens is None:
-        return begin(settings, id, after, isolation)
-    if id is not None or as_tuple(after):
-        raise InvalidRequest("`id` and `after` belong to the first step; later ones take its token only")
-    return join(settings, tokens, isolation)
-
-
-def resolve(settings: Settings, what: str | OutcomeUnknown, deadline: float | None) -> Flow[Outcome]:
-    """Find the outcome of a transaction, given its id or its ``OutcomeUnknown``."""
-    until = None if deadline is None else settings.clock() + checked_deadline(deadline)
-    if isinstance(what, str):
-        return _flows.resolve_id(settings, checked_id(what), until)
-    if not isinstance(what, OutcomeUnknown):
-        raise WrongType(f"resolve takes an id or an OutcomeUnknown, not {quoted(what)}")
-    if what.attempt is not None:
-        attempt = AttemptId(what.attempt, what.id)
-        return _resolve_attempt(settings, attempt, until, what.is_repeatable)
-    if what.id is None:
-        raise InvalidRequest("this write was not part of a transaction with an id: read the key")
-    return _flows.resolve_id(settings, checked_id(what.id), until)
-
-
-def _resolve_attempt(
-    settings: Settings, attempt: AttemptId, until: float | None, is_repeatable: bool
-) -> Flow[Outcome]:
-    outcome = yield from _flows.resolve(settings, attempt, until, is_repeatable=is_repeatable)
-    if outcome is Outcome.ABORTED and attempt.transaction_id is not None:
-        # Somebody may have run the transaction again.
-        outcome = yield from _flows.resolve_successors(settings, attempt.transaction_id, until)
-    return outcome
-
-
-@dataclass(eq=False, repr=False)
-class RunOptions:
-    """The options of `run` and `run_dag`, which explain them."""
-
-    retries: int | RetryPolicy | None = None
-    id: str | None = None
-    after: Tokens = ()
-    deadline: float = RUN_DEADLINE_S
-    isolation: str | None = None
-    serializer: Serializer | None = "auto"
-    fingerprint: str | bytes | None = None
-    nested: Nested | None = "separate"
-
-    def policy(self, settings: Settings) -> RetryPolicy:
-        """Give the retry policy of the call or of the client."""
-        if self.retries is None:
-            return settings.policy
-        if isinstance(self.retries, RetryPolicy):
-            return self.retries
-        if not isinstance(self.retries, int):
-            raise WrongType(f"retries must be an int or a RetryPolicy, not {quoted(self.retries)}")
-        return RetryPolicy(self.retries)
-
-    def results(self) -> ResultStore | None:
-        """Give the store for the function's value. Without an id, no replay can ask for the value."""
-        if self.id is None and self.fingerprint is not None:
-            raise InvalidRequest(
-                "fingerprint needs an id: it tells whether the id was used for other work"
-            )
-        store = ResultStore(self.serializer, self.fingerprint)
-        return None if self.id is None else store
-
-
-def run(
-    settings: Settings, address: object, call: Callable[[Attempt], Any], options: RunOptions
-) -> Flow[RunResult]:
-    """Run a function in the enclosing transaction on the sidecar ``address``, or in a new one."""
-    nested = settings.nested if options.nested is None else checked_nested(options.nested)
-    # An id names a transaction, so a call with an id cannot be a part of another transaction.
-    is_separate = nested == "separate" or (nested == "join" and options.id is not None)
-    outer = None if is_separate else _nesting.enclosing(address)
-    if outer is None:
-        return _telemetry.traced("aft.run", _run_new(settings, address, call, options))
-    if nested == "refuse":
-        raise InvalidRequest("a transaction runs already, and this call has nested='refuse'", outer.id)
-    return _run_joined(settings, outer, call, options)
-
-
-def _run_joined(
-    settings: Settings, outer: Attempt, call: Callable[[Attempt], Any], options: RunOptions
-) -> Flow[RunResult]:
-    """Run a function once. Retries and the commit belong to the enclosing transaction."""
-    # Wrong options are errors here, too.
-    options.results()
-    level, after = settings.level(options.isolation), as_tuple(options.after)
-    value = yield from outer.nest(call_function(lambda: call(outer)), level, after)
-    return RunResult(outer.id, value, False, 1, None, joined=True)
-
-
-def _in_block(attempt: Attempt, address: object, call: Callable[[Attempt], Any]) -> Flow[Any]:
-    """Call a function so that the calls in it can join its attempt."""
-    block = Block(attempt, address)
-    try:
-        value = yield from call_function(lambda: call(attempt))
-    except BaseException:
-        block.close(has_failed=True)
-        raise
-    block.close(has_failed=False)
-    return value
-
-
-def _run_new(
-    settings: Settings, address: object, call: Callable[[Attempt], Any], options: RunOptions
-) -> Flow[RunResult]:
-    """Run a function in a transaction, and retry until the transaction has committed."""
-    until = settings.clock() + checked_deadline(options.deadline)
-    level, results = settings.level(options.isolation), options.results()
-    after = as_tuple(options.after)
-    session = Token.merge(after)
-
-    def run_once(tag: Tag) -> Flow[tuple[Any, Token | None]]:
-        attempt = Attempt(settings, tag, session, level)
-        return attempt.run(_in_block(attempt, address, call), until, results)
-
-    id, policy = _checked_id(options.id), options.policy(settings)  # noqa: A001
-    done = yield from _flows.run(settings, policy, id, commits_of(after), until, level, run_once)
-    return done if results is None else (yield from results.add_to(settings, done, until))
-
-
-def run_dag(settings: Settings, call: Callable[[str], Any], options: RunOptions) -> Flow[RunResult]:
-    """Run a DAG, and retry until its transaction has committed."""
-    return _telemetry.traced("aft.run_dag", _run_dag(settings, call, options))
-
-
-def _run_dag(settings: Settings, call: Callable[[str], Any], options: RunOptions) -> Flow[RunResult]:
-    until = settings.clock() + checked_deadline(options.deadline)
-    level, results = settings.level(options.isolation), options.results()
-
-    def commit_dag(dag: Uncommitted[Any]) -> Flow[RunResult]:
-        attempt = yield from join(settings, dag.tokens, level)
-        token = yield from attempt.finish(dag.value, until, results)
-        return RunResult(attempt.id, dag.value, False, 1, token)
-
-    id, policy = _checked_id(options.id) or new_id(), options.policy(settings)  # noqa: A001
-    must_commit = options.isolation is not None
-    done = yield from _dag_runs.run_dag(settings, policy, id, until, call, commit_dag, must_commit)
-    return done if results is None else (yield from results.add_to(settings, done, until))
-
-
 def checked_deadline(deadline: float) -> float:
     """Refuse NaN: such a deadline would never pass. A deadline in the past is allowed."""
     _check_is_number(deadline)
@@ -279,5 +109,520 @@ def _check_is_number(deadline: object) -> None:
         raise WrongType(f"a deadline must be a number of seconds, not {quoted(deadline)}")
 
 
-def _checked_id(id: str | None) -> str | None:  # noqa: A002
-    return None if id is None else checked_id(id)
+def checked_wait(wait: float) -> float:
+    """Return the longest wait for a duplicate, or raise."""
+    if not 0 <= checked_deadline(wait) <= WAIT_MAX_S:
+        raise InvalidRequest(f"wait is {wait:g} s, and must be from 0 to {WAIT_MAX_S:g} s")
+    return wait
+
+
+def info(settings: Settings) -> Flow[SidecarInfo]:
+    """Ask the sidecar what it can do."""
+    return info_of((yield from _flows.ask_patiently(settings, Request(wants_limits=True))).limits)
+
+
+@dataclass(eq=False, repr=False)
+class Options:
+    """The options of `transaction`, `run` and their relatives, which explain them."""
+
+    id: str | None = None
+    scope: str | None = None
+    after: Tokens = ()
+    isolation: str | None = None
+    keys: Iterable[str] = ()
+    wait: float = DUPLICATE_WAIT_S
+    retries: int | RetryPolicy | None = None
+    deadline: float = RUN_DEADLINE_S
+    serializer: Serializer | None = "auto"
+    fingerprint: str | bytes | None = None
+    name: str | None = None
+    nested: Nested | None = "separate"
+
+    def policy(self, settings: Settings) -> RetryPolicy:
+        """Give the retry policy of the call or of the client."""
+        if self.retries is None:
+            return settings.policy
+        if isinstance(self.retries, RetryPolicy):
+            return self.retries
+        if not isinstance(self.retries, int):
+            raise WrongType(f"retries must be an int or a RetryPolicy, not {quoted(self.retries)}")
+        return RetryPolicy(self.retries)
+
+    def once(self) -> v1.Once | None:
+        """Check what names the work, and give it. ``None`` if the caller has no id."""
+        results.checked_serializer(self.serializer)
+        if self.id is None:
+            if self.fingerprint is not None:
+                raise InvalidRequest(
+                    "fingerprint needs an id: it tells whether the id was used for other work"
+                )
+            if self.scope is not None:
+                raise InvalidRequest("scope needs an id: the same id takes effect once in each scope")
+            return None
+        once = v1.Once(id=checked_id(self.id))
+        if self.scope is not None:
+            once.scope = checked_name(self.scope, "scope")
+        if self.name is not None:
+            once.operation = checked_operation(self.name)
+        if self.fingerprint is not None:
+            once.fingerprint = _digest(self.fingerprint)
+        return once
+
+    def mend_id(self, settings: Settings, once: v1.Once | None) -> Flow[None]:
+        """Replace an attempt id by its transaction id. In a scope, each id is plain text."""
+        if once is not None and self.id is not None and "." in once.id and not once.scope:
+            once.id = yield from _flows.meant_id(settings, self.id)
+
+    @property
+    def needs_no_answer(self) -> bool:
+        """Whether a block may run before the sidecar has heard of its transaction."""
+        return self.id is None and self.scope is None and not self.keys
+
+    def session(self) -> tuple[Token, ...]:
+        """Give the sessions that the transaction reads."""
+        return as_tuple(self.after)
+
+    def brought(self) -> tuple[bytes, ...]:
+        """Give the commits that the id has brought from the caller of `run_dag`."""
+        return self.id.commits if isinstance(self.id, IdInSession) else ()
+
+
+def _digest(fingerprint: str | bytes) -> bytes:
+    if not isinstance(fingerprint, (str, bytes)):
+        raise WrongType(f"fingerprint must be str or bytes, not {type(fingerprint).__name__}")
+    text = fingerprint.encode() if isinstance(fingerprint, str) else fingerprint
+    return sha256(text)
+
+
+def begin(settings: Settings, sidecar: Sidecar, level: Level, options: Options) -> Flow[Attempt]:
+    """Begin a transaction now, so that the block does not run if its id has taken effect."""
+    attempt = Attempt(settings, sidecar, level, options.session())
+    attempt.once, attempt.after = options.once(), (*options.brought(), *attempt.after)
+    yield from options.mend_id(settings, attempt.once)
+    wait_s = checked_wait(options.wait)
+    yield from attempt.begin(distinct_keys(options.keys), 0.0 if options.id is None else wait_s)
+    return attempt
+
+
+def enter(
+    settings: Settings, sidecar: Sidecar, level: Level, options: Options | None, tokens: Tokens
+) -> Flow[Attempt]:
+    """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
+    if tokens is None:
+        return begin(settings, sidecar, level, options or Options())
+    if options is not None and (options.id is not None or options.scope is not None or options.after):
+        raise InvalidRequest("`id` and `after` belong to the first step; later ones take its token only")
+    return join(settings, sidecar, level, tokens)
+
+
+def join(settings: Settings, sidecar: Sidecar, level: Level, tokens: Tokens) -> Flow[Attempt]:
+    """Continue a transaction, given the token of one function or the tokens of several branches."""
+    attempt = Attempt(settings, sidecar, level)
+    yield from attempt.join(tokens_of_one_transaction(tokens))
+    return attempt
+
+
+def resolve(
+    settings: Settings, what: str | OutcomeUnknown, scope: str | None, deadline: float | None
+) -> Flow[Outcome]:
+    """Find the outcome of a transaction, given its id or its ``OutcomeUnknown``."""
+    until = None if deadline is None else settings.clock() + checked_deadline(deadline)
+    if not isinstance(what, (str, OutcomeUnknown)):
+        raise WrongType(f"resolve takes an id or an OutcomeUnknown, not {quoted(what)}")
+    if isinstance(what, OutcomeUnknown) and what.attempt is not None:
+        return (yield from _flows.resolve_attempt(settings, what, until))
+    # An error names the id in use, which is in no scope.
+    options = Options(what, scope) if isinstance(what, str) else Options(what.id)
+    once = options.once()
+    if once is None:
+        raise InvalidRequest("this write was not part of a transaction with an id: read the key")
+    yield from options.mend_id(settings, once)
+    return (yield from _flows.resolve_id(settings, once, until))
+
+
+def ttl(settings: Settings, key: str) -> Flow[float | None]:
+    """Read the rest of a key's lifetime without a transaction."""
+    request = Request(steps=[v1.Step(get=v1.Get(keys=[checked_key(key)]))])
+    reply = yield from _flows.ask_patiently(settings, request)
+    return ttl_of(reply.results[0].entries[0], settings.wall_clock())
+
+
+def read_again(settings: Settings, request: Request, error: AftError) -> Flow[Reply]:
+    """Repeat a read without a transaction that has met a restart. Raises any other error."""
+    until = settings.clock() + settings.restart_deadline_s
+    yield _flows.restart_pause_s(settings, error, until, False)
+    return (
+        yield from _flows.outlasting(
+            settings, lambda: _flows.ask(request, settings.deadline_s), until, True
+        )
+    )
+
+
+def write_again(settings: Settings, sidecar: Sidecar, request: Request, error: Exception) -> Flow[None]:
+    """Write under an id what has met a restart, or needs an id. Raises any other error."""
+    if not (isinstance(error, NeedsId) or (isinstance(error, RetryableError) and error.is_restart)):
+        raise error
+    options = Options(deadline=settings.restart_deadline_s, isolation="read-atomic")
+    yield from _at_once(settings, sidecar, request, options, TransactionAborted)
+
+
+def put_if_absent(
+    settings: Settings, sidecar: Sidecar, key: str, value: bytes, lifetime: Lifetime
+) -> Flow[bool]:
+    """Write a key if it is missing, in one request."""
+    change = v1.Change(key=key, value=value, **lifetime)
+    is_missing = v1.Check(key=key, none_of=v1.Versions(any=True))
+    request = Request(steps=[v1.Step(check=is_missing), v1.Step(put=v1.Put(changes=[change]))])
+    try:
+        yield from _at_once(settings, sidecar, request, Options(), RetryableError)
+    except UnexpectedValue:
+        return False
+    return True
+
+
+def increment(
+    settings: Settings, sidecar: Sidecar, key: str, by: int, lifetime: Lifetime, options: Options
+) -> Flow[int]:
+    """Add to a counter in one request. Returns the sum."""
+    request, options.name = Request(steps=[add_step(key, by, lifetime)]), f"increment {key}"
+    done = yield from _telemetry.traced(
+        "aft.run", _at_once(settings, sidecar, request, options, RetryableError)
+    )
+    reply = cast(Reply, done.value)
+    if reply.results and reply.results[0].total:
+        return int(reply.results[0].total)
+    _, total = results.loaded(reply.result, "auto", done.id)
+    if type(total) is not int:
+        raise AlreadyCommitted(
+            "the increment has taken effect, and its sum is not stored", done.id, done.token
+        )
+    return total
+
+
+def _at_once(
+    settings: Settings, sidecar: Sidecar, request: Request, options: Options, retried: type[AftError]
+) -> Flow[Result[Any]]:
+    """Commit the steps of a request under an id. The value of the result is the reply."""
+    until, once = settings.clock() + checked_deadline(options.deadline), options.once()
+    yield from _flows.outlasting(settings, lambda: options.mend_id(settings, once), until)
+    request.once.CopyFrom(once or v1.Once(id=sidecar.take_id(), is_generated=True))
+    request.begin.SetInParent()
+    request.commit.SetInParent()
+    request.after.extend(settings.session.commits())
+    request.isolation, request.wants_id = settings.level(options.isolation).number, once is None
+    request.traceparent, id = _telemetry.traceparent(), scoped(request.once.scope, request.once.id)  # noqa: A001
+
+    def send() -> Flow[Reply]:
+        commit_until = max(until, settings.clock() + settings.commit_deadline_s)
+        reply = yield from _flows.decide(settings, request, id, commit_until)
+        sidecar.keep_id(reply.next_id)
+        if not reply.HasField("error"):
+            return reply
+        error = error_of(reply, reply.id or id)
+        if reply.state == v1.STATE_COMMITTED and isinstance(error, RetryableError):
+            # Only the result is missing, so the error must not say that nothing took effect.
+            done = _flows.already_committed(settings, reply, id)
+            return (yield from _flows.find_replay(settings, request.once, until, done)) or reply
+        raise error
+
+    failures = 0
+    while True:
+        began = settings.clock()
+        try:
+            reply = yield from _flows.outlasting(settings, send, until)
+        except AftError as error:
+            failures += 1
+            wait_s = pause_s(settings, settings.policy, failures, until, settings.clock() - began, error)
+            if wait_s is None or not isinstance(error, retried):
+                count_tries(error, failures)
+                raise
+            retry = Retry(id, failures, error, wait_s)
+            if once is None and error.reason == "settled_aborted":
+                id = request.once.id = sidecar.take_id()  # noqa: A001
+        else:
+            token = _flows.note_commit(settings, reply)
+            return Result(reply.id, reply, reply.replayed, failures + 1, token)
+        yield from _flows.retry_after(settings, retry)
+
+
+def run(
+    settings: Settings, sidecar: Sidecar, call: Callable[[Attempt], Any], options: Options
+) -> Flow[Result[Any]]:
+    """Run a function in the enclosing transaction on the sidecar, or in a new one."""
+    nested = settings.nested if options.nested is None else checked_nested(options.nested)
+    # An id names a transaction, so a call with an id cannot be a part of another transaction.
+    is_separate = nested == "separate" or (nested == "join" and options.id is not None)
+    outer = None if is_separate else _nesting.enclosing(sidecar.address)
+    if outer is None:
+        return _telemetry.traced("aft.run", _Run(settings, sidecar, call, options).flow())
+    if nested == "refuse":
+        why = "a transaction runs already, and this call has nested='refuse'"
+        raise InvalidRequest(why, outer.tell_id())
+    return _run_joined(settings, outer, call, options)
+
+
+def _run_joined(
+    settings: Settings, outer: Attempt, call: Callable[[Attempt], Any], options: Options
+) -> Flow[Result[Any]]:
+    """Run a function once. Retries and the commit belong to the enclosing transaction."""
+
+    def call_once() -> Flow[Any]:
+        return (yield lambda: call(outer))
+
+    # Wrong options are errors here, too.
+    options.once()
+    value = yield from outer.nest(call_once(), settings.level(options.isolation), options.session())
+    return Result(outer.tell_id(), value, False, 1, None, joined=True)
+
+
+class _Run:
+    """Runs a function in a transaction, and retries until the transaction has committed.
+
+    All attempts use the transaction id of the first. A new attempt fences the earlier one. If the
+    earlier one has committed, the sidecar says so, and the function does not run again.
+    """
+
+    def __init__(
+        self, settings: Settings, sidecar: Sidecar, call: Callable[[Attempt], Any], options: Options
+    ) -> None:
+        self._settings, self._sidecar, self._call, self._options = settings, sidecar, call, options
+        self._until = settings.clock() + checked_deadline(options.deadline)
+        self._level, self._once = settings.level(options.isolation), options.once()
+        self._after, self._policy = options.session(), options.policy(settings)
+        self._keys = distinct_keys(options.keys) if options.keys else ()
+        #: How long the next beginning waits for a running attempt of the id, in seconds.
+        self._wait_s = 0.0 if self._once is None else checked_wait(options.wait)
+        self._failures = 0
+        #: The last attempt that has begun, and its error.
+        self._last: tuple[Attempt, BaseException] | None = None
+
+    def flow(self) -> Flow[Result[Any]]:
+        settings, options = self._settings, self._options
+        while True:
+            attempt, has_run, began = self._new_attempt(), False, settings.clock()
+            try:
+                if options.id is not None and "." in options.id:
+                    yield from _flows.outlasting(
+                        settings, lambda: options.mend_id(settings, self._once), self._until
+                    )
+                if self._once is not None or self._keys or not attempt.can_begin_later():
+                    yield from attempt.begin(
+                        self._keys, max(min(self._wait_s, (self._until - began) / 2), 0)
+                    )
+                has_run, began = True, settings.clock()
+                value = yield from attempt.run(self._in_block(attempt), self._until)
+                token = attempt.token if attempt.has_committed else None
+                return Result(attempt.tell_id(), value, False, self._failures + 1, token)
+            except GeneratorExit:
+                raise
+            except BaseException as error:
+                if not attempt.is_of_this_process:
+                    raise
+                next_step = yield from self._after_failure(
+                    attempt, error, has_run, settings.clock() - began
+                )
+            if isinstance(next_step, Result):
+                return next_step
+            try:
+                yield from _flows.retry_after(settings, next_step)
+            except GeneratorExit:
+                raise
+            except BaseException:
+                yield from self._abort_last()
+                raise
+
+    def _new_attempt(self) -> Attempt:
+        attempt = Attempt(self._settings, self._sidecar, self._level, self._after)
+        attempt.once, attempt.waits_until = self._once, self._until
+        if self._options.id is not None:
+            attempt.stores_result, attempt.serializer = True, self._options.serializer
+            attempt.after = (*self._options.brought(), *attempt.after)
+        return attempt
+
+    def _in_block(self, attempt: Attempt) -> Flow[Any]:
+        """Call the function so that the calls in it can join its attempt."""
+        block = Block(attempt, self._sidecar.address)
+        try:
+            value = yield lambda: self._call(attempt)
+        except BaseException:
+            block.close(has_failed=True)
+            raise
+        block.close(has_failed=False)
+        return value
+
+    def _after_failure(
+        self, attempt: Attempt, error: BaseException, has_run: bool, took_s: float
+    ) -> Flow[Result[Any] | Retry]:
+        """Decide on a replay or a retry, or raise the error."""
+        settings, has_own_id = self._settings, self._options.id is not None
+        if self._once is None and attempt.id:
+            self._once = v1.Once(id=attempt.id, is_generated=True)
+        for one in single_errors(error):
+            if isinstance(one, AlreadyCommitted) and (
+                not has_run or (attempt.id and attempt.id == one.id)
+            ):
+                return (yield from self._replay(one, attempt.replay, self._failures + has_run))
+        self._failures += 1
+        attempt.give_up()
+        self._last = (attempt, error) if attempt.name else self._last
+        wait_s = pause_s(settings, self._policy, self._failures, self._until, took_s, error)
+        if wait_s is not None and is_retryable(error, begun=has_run):
+            # A duplicate that fences an attempt is alive. Otherwise the running attempt may be ours.
+            is_fenced = isinstance(error, TransactionAborted) and error.reason == "fenced"
+            if is_fenced or attempt.name:
+                self._wait_s = WAIT_MAX_S if is_fenced and self._options.wait else 0.0
+            return Retry(attempt.id or self._options.id, self._failures, error, wait_s)
+        count_tries(error, self._failures)
+        yield from self._abort_last()
+        # A duplicate that has taken effect may have caused the failure. No retry finds that out.
+        if has_own_id and self._once is not None and isinstance(error, TransactionAborted):
+            reply = yield from _flows.look_for_replay(settings, self._once)
+            if reply is not None:
+                done = _flows.already_committed(settings, reply, None)
+                return (yield from self._replay(done, reply, self._failures))
+        raise error
+
+    def _replay(self, done: AlreadyCommitted, reply: Reply | None, tries: int) -> Flow[Result[Any]]:
+        once = self._once or v1.Once(id=done.id)
+        replay = yield from _replay(self._settings, self._options, once, done, reply, self._until)
+        session = Token.merge((Token(commits=commits_of(self._after)), replay.token or Token()))
+        return dataclasses.replace(replay, attempts=tries, token=session)
+
+    def _abort_last(self) -> Flow[None]:
+        """Free what the sidecar holds for the last attempt, since no new attempt fences it."""
+        if self._last is not None:
+            attempt, error = self._last
+            yield from _flows.abort_quietly(attempt.name, attempt.id, error)
+
+
+def _replay(
+    settings: Settings,
+    options: Options,
+    once: v1.Once,
+    done: AlreadyCommitted,
+    reply: Reply | None,
+    until: float,
+) -> Flow[Result[Any]]:
+    """Make the result for an id that has taken effect. ``reply`` has its stored value."""
+    # The refusal of a read or a write has no session token, and the store has not confirmed it.
+    is_confirmed = done.token is not None or not isinstance(done, UsedAfterCommit)
+    if reply is None and (options.id is not None or done.token is None):
+        reply = yield from _flows.find_replay(settings, once, until, done if is_confirmed else None)
+    id = (reply and reply.id) or done.id or once.id  # noqa: A001
+    token = (reply and session_of_commit(reply.token)) or done.token
+    # The client of a DAG's function may have found the commit.
+    for commit in commits_of(token):
+        settings.session.add(commit)
+    if options.id is None:
+        return Result(id, None, True, 0, token)
+    has_value, value = (
+        (False, None) if reply is None else results.loaded(reply.result, options.serializer, id)
+    )
+    return Result(id, value, True, 0, token, has_value=has_value)
+
+
+def run_dag(
+    settings: Settings, sidecar: Sidecar, call: Callable[[str], Any], options: Options
+) -> Flow[Result[Any]]:
+    """Call the function that runs a DAG, and retry until the transaction id has taken effect.
+
+    An unknown outcome is retried, too: the id takes effect at most once, and the next attempt learns the
+    outcome. A try that has met a restart does not count against the retries of the policy.
+    """
+    until, policy = settings.clock() + checked_deadline(options.deadline), options.policy(settings)
+    level, once = settings.level(options.isolation), options.once() or v1.Once(id=new_id())
+    yield from _flows.outlasting(settings, lambda: options.mend_id(settings, once), until)
+    # Another client may begin the transaction, and the id is all that it gets.
+    id = once.id = scoped(once.scope, once.id)  # noqa: A001
+    once.scope, failures, counted = "", 0, 0
+    #: An earlier try may have committed.
+    is_unknown = False
+    while True:
+        began = settings.clock()
+        try:
+            value = yield lambda: call(in_session(id, settings.session))
+            if isinstance(value, Uncommitted):
+                _check_is_of(value, id)
+                attempt = yield from join(settings, sidecar, level, value.tokens)
+                attempt.once, attempt.serializer = once, options.serializer
+                attempt.stores_result = options.id is not None
+                token = yield from attempt.finish(value.value, until)
+                return Result(attempt.id, value.value, False, failures + 1, token)
+            if options.isolation is not None:
+                raise InvalidRequest(
+                    "the functions have committed, and run_dag can guard only what it commits itself: "
+                    "return aft.Uncommitted, or give isolation to the first step, and not to run_dag",
+                    id,
+                )
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            failures += 1
+            if (done := _find_already_committed(error, id)) is not None:
+                replay = yield from _replay(settings, options, once, done, None, until)
+                return dataclasses.replace(replay, attempts=failures)
+            count_tries(error, failures)
+            if not is_retryable(error, begun=False):
+                if is_unknown and isinstance(error, Exception):
+                    raise _unknown_after(error, id) from error
+                raise
+            is_unknown = is_unknown or any(
+                isinstance(one, OutcomeUnknown) for one in single_errors(error)
+            )
+            counted += not all(map(is_restart, single_errors(error)))
+            wait_s = pause_s(settings, policy, counted, until, settings.clock() - began, error)
+            if wait_s is None:
+                replay = yield from _give_up_dag(settings, options, once, error, is_unknown)
+                return dataclasses.replace(replay, attempts=failures)
+            retry = Retry(id, failures, error, wait_s)
+        else:
+            reply = yield from _flows.find_replay(settings, once, until, needs_result=False)
+            if reply is None:
+                refused = InvalidRequest("the functions are done, and none of them has committed", id)
+                raise _unknown_after(refused, id) if is_unknown else refused
+            return Result(reply.id or id, value, False, failures + 1, session_of_commit(reply.token))
+        yield from _flows.retry_after(settings, retry)
+
+
+def _give_up_dag(
+    settings: Settings, options: Options, once: v1.Once, error: BaseException, is_unknown: bool
+) -> Flow[Result[Any]]:
+    """Raise the error of a DAG's last try, unless a duplicate has taken effect."""
+    if isinstance(error, TransactionAborted) and not is_unknown:
+        reply = yield from _flows.look_for_replay(settings, once)
+        if reply is not None:
+            done = _flows.already_committed(settings, reply, once.id)
+            return (yield from _replay(settings, options, once, done, reply, settings.clock()))
+    if is_unknown and not isinstance(error, OutcomeUnknown):
+        raise _unknown_after(error, once.id) from error
+    raise error
+
+
+def _check_is_of(dag: Uncommitted[Any], id: str) -> None:  # noqa: A002
+    """Refuse the tokens of another transaction: it would take effect again with each retry."""
+    for token in as_tuple(dag.tokens):
+        of = token.id or id_of_attempt(token.attempt)
+        if token.attempt and not _is_successor(of, id):
+            raise InvalidRequest(
+                "the functions began another transaction: begin it with step(id=id)", id
+            )
+
+
+def _unknown_after(error: BaseException, id: str) -> OutcomeUnknown:  # noqa: A002
+    """Make the error for a failed last try, if an earlier try may still take effect."""
+    return OutcomeUnknown(f"an earlier try may have committed, and the last one failed: {error}", id)
+
+
+def _is_successor(found: str | None, id: str) -> bool:  # noqa: A002
+    """Whether ``found`` is ``id`` or one of its successors."""
+    for _ in range(SUCCESSORS_MAX):
+        if found == id:
+            return True
+        id = successor(id)  # noqa: A001
+    return False
+
+
+def _find_already_committed(error: BaseException, id: str) -> AlreadyCommitted | None:  # noqa: A002
+    """Find the error which says that ``id`` has taken effect, also inside an exception group."""
+    found = (one for one in single_errors(error) if isinstance(one, AlreadyCommitted))
+    return next((done for done in found if _is_successor(done.id, id)), None)

@@ -15,7 +15,7 @@ from typing import Any
 
 from aft._wire import aft_pb2 as wire
 
-RECENT_MAX = 8
+RECENT_MAX = 12
 """The most commits that the session names one by one."""
 
 RECENT_S = 2.0
@@ -48,20 +48,22 @@ class Session:
         """Note a commit. An empty token names none."""
         if commit:
             self._recent.setdefault(commit, time.monotonic())
-            # Writes pay for several commits at once.
             if len(self._recent) > 4 * RECENT_MAX:
                 self._shorten()
 
     def commits(self) -> tuple[bytes, ...]:
         """Give the tokens for a start."""
-        self._shorten()
-        # In this order, a commit that another thread moves meanwhile is in at least one of both.
         recent = self._recent.copy()
+        if len(recent) > RECENT_MAX or (recent and min(recent.values()) < time.monotonic() - RECENT_S):
+            self._shorten()
+            recent = self._recent.copy()
+        # In this order, a commit that another thread moves meanwhile is in at least one of both.
         return (*self._earlier.copy().values(), *recent)
 
     def _shorten(self) -> None:
         recent, old_s = list(self._recent.copy().items()), time.monotonic() - RECENT_S
-        surplus = len(recent) - RECENT_MAX
+        # Several commits leave at once, so most transactions pay nothing here.
+        surplus = len(recent) - RECENT_MAX // 2
         leaving = [commit for at, (commit, at_s) in enumerate(recent) if at < surplus or at_s < old_s]
         if leaving:
             self._add_to_earlier(leaving)

@@ -5,22 +5,48 @@ The client never imports OpenTelemetry first. A program that has not imported it
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib
 import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from aft._traceparent import API as _API
-from aft._version import VERSION
+from aft._protocol import VERSION, Flow
 from aft.errors import AftError, Conflict, quoted
 from aft.policy import Retry
+from aft.results import Result
+
+API = "opentelemetry.trace"
+
+
+def traceparent(span: Any = None) -> str:
+    """Give the traceparent of a span, by default of the current one; empty if there is none."""
+    if API not in sys.modules:
+        return ""
+    headers: dict[str, str] = {}
+    propagator().inject(headers, None if span is None else _api().set_span_in_context(span))
+    return headers.get("traceparent", "")
+
+
+def traceparent_after(earlier: str) -> str:
+    """Give the traceparent for a function that continues a transaction.
+
+    The transaction stays in its trace ``earlier``, also if the current span belongs to another trace.
+    """
+    now = traceparent()
+    return now if not earlier or earlier.split("-")[1:2] == now.split("-")[1:2] else earlier
+
+
+@functools.cache
+def propagator() -> Any:
+    """Give W3C's propagator. The program's global propagator may write other headers."""
+    return importlib.import_module(f"{API}.propagation.tracecontext").TraceContextTextMapPropagator()
+
 
 if TYPE_CHECKING:
     import logging
 
-    from aft._effects import Flow
-    from aft._flows import RunResult
 
 T = TypeVar("T")
 
@@ -42,7 +68,7 @@ def report_retry(retry: Retry, hook: Callable[[Retry], object] | None) -> None:
         # Conflicts are a part of normal work.
         log = logger().debug if isinstance(retry.error, Conflict) else logger().info
         log(text, retry.failures, which, retry.pause_s, why)
-    if _API in sys.modules:
+    if API in sys.modules:
         facts = {"error.type": _code_of(retry.error), "aft.pause_s": retry.pause_s}
         _api().get_current_span().add_event("aft.retry", facts)
     if hook is not None:
@@ -65,12 +91,12 @@ def report_repeated_commit(attempt: str, why: str) -> None:
         logger().info("asking again for the outcome of %s: %s", attempt, why)
 
 
-def traced(name: str, run: Flow[RunResult]) -> Flow[RunResult]:
+def traced(name: str, run: Flow[Result[Any]]) -> Flow[Result[Any]]:
     """Give a run one span for all its tries. The span is the parent of the function's own spans."""
-    return _in_span(name, run) if _API in sys.modules else run
+    return _in_span(name, run) if API in sys.modules else run
 
 
-def _in_span(name: str, run: Flow[RunResult]) -> Flow[RunResult]:
+def _in_span(name: str, run: Flow[Result[Any]]) -> Flow[Result[Any]]:
     with _tracer().start_as_current_span(name) as span:
         try:
             done = yield from run
@@ -88,7 +114,7 @@ def begin_span(name: str) -> Any:
 
     The span does not become the current one: frameworks enter and leave blocks in different contexts.
     """
-    return _tracer().start_span(name) if _API in sys.modules else None
+    return _tracer().start_span(name) if API in sys.modules else None
 
 
 def below(span: Any, flow: Flow[T]) -> Flow[T]:
@@ -99,6 +125,16 @@ def below(span: Any, flow: Flow[T]) -> Flow[T]:
 def _below(span: Any, flow: Flow[T]) -> Flow[T]:
     with _api().use_span(span, record_exception=False, set_status_on_exception=False):
         return (yield from flow)
+
+
+def dag_span(name: str, parent: str) -> contextlib.AbstractContextManager[object]:
+    """Record a function's span below the traceparent ``parent``, or else below the current span."""
+    if API not in sys.modules:
+        return contextlib.nullcontext()
+    context = propagator().extract({"traceparent": parent}) if parent else None
+    tracer = _api().get_tracer("aft.dag")
+    scope: contextlib.AbstractContextManager[object] = tracer.start_as_current_span(name, context)
+    return scope
 
 
 def end_span(span: Any, transaction_id: str | None, error: BaseException | None) -> None:
@@ -116,7 +152,7 @@ def _code_of(error: BaseException) -> str:
 
 
 def _api() -> Any:
-    return importlib.import_module(_API)
+    return importlib.import_module(API)
 
 
 @functools.cache

@@ -19,22 +19,26 @@ The two clients differ when something fails:
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import logging
 import os
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from aft import _flows, _key_values
-from aft._driver import Driver
+from aft import _flows
+from aft._adapter import raise_if_failed
 from aft._ipc import IpcDir
-from aft._key_values import raise_if_failed
-from aft._operations import COMMIT_DEADLINE_S, DEADLINE_S, RESTART_DEADLINE_S, settings_for
-from aft._pool import Pool
-from aft._requests import Get, Items, Put, Status, Tag, last_writer_wins
-from aft._restarts import outlasting
+from aft._operations import settings_for
+from aft._protocol import NeedsId, Request, away, error_of
+from aft._steps import Get, Items, Put, Status, Tag, last_writer_wins
+from aft._transports import Driver, LocalTransport
 from aft._wire import anna_pb2 as anna
-from aft.errors import AftError, InvalidRequest, SidecarUnavailable
+from aft._wire import v1_pb2 as v1
+from aft.errors import AftError, InvalidRequest, RetryableError, SidecarUnavailable
+from aft.ids import id_of_attempt
 from aft.lattices import LWWPairLattice
+from aft.policy import COMMIT_DEADLINE_S, DEADLINE_S, RESTART_DEADLINE_S
 
 __all__ = ["AftIpcClient", "Lattice"]
 
@@ -81,19 +85,22 @@ class AftIpcClient:
         installed. The deadlines are those of `aft.Client`; `start` waits for a restart, too.
         """
         self._settings = settings_for(deadline, commit_deadline, restart_deadline=restart_deadline)
-        self._driver = Driver(Pool(IpcDir(ipc_dir)))
+        self._driver = Driver(LocalTransport(IpcDir(ipc_dir)))
         self._lattice = lattice or _installed_lattice()
         #: Attempts with a put that got no answer.
         self._with_failed_puts: set[str | None] = set()
 
     def start(self) -> Tag:
         """Begin a transaction. The other methods take the ``id`` of the result."""
-        return self._driver.drive(outlasting(self._settings, lambda: _flows.begin(self._settings, None)))
+        request = Request(begin=v1.Begin(), after=self._settings.session.commits())
+        reply = self._driver.drive(_flows.ask_patiently(self._settings, request))
+        return Tag(reply.attempt, Status.RUNNING, reply.node)
 
     def continue_txn(self, tid: str, address: str, my_ip: str) -> Tag:
         """Continue a transaction that ran on the node ``address``, unless that is this node."""
         if address != my_ip:
-            self._driver.drive(_flows.continue_attempt(self._settings, tid, address))
+            request = Request(attempt=tid, from_node=address)
+            self._driver.drive(_flows.continue_attempt(self._settings, request, id_of_attempt(tid)))
         return Tag(tid, Status.RUNNING, address)
 
     def commit(self, tag: Any, ip_address: str | None = None, schedule: Any = None) -> None:
@@ -104,13 +111,19 @@ class AftIpcClient:
                 self.abort(attempt)
             raise InvalidRequest("a put was not answered, so the others must not be committed", attempt)
         addresses = _nodes(schedule) - {ip_address}
-        flow = _flows.commit(self._settings, attempt, tuple(sorted(a for a in addresses if a)))
-        self._driver.drive(flow)
+        self._commit(attempt, sorted(address for address in addresses if address))
+
+    def _commit(self, attempt: str, nodes: list[str]) -> None:
+        request, id = Request(attempt=attempt, commit=v1.Commit(nodes=nodes)), id_of_attempt(attempt)  # noqa: A001
+        reply = self._driver.drive(_flows.decide(self._settings, request, id, None))
+        if reply.state != v1.STATE_COMMITTED:
+            raise error_of(reply, id, attempt)
+        _flows.note_commit(self._settings, reply)
 
     def abort(self, tag: Any) -> None:
         """Abort the transaction; raises unless the outcome is ABORTED."""
         attempt = _id_of(tag)
-        self._driver.drive(_flows.abort(self._settings, attempt))
+        self._driver.drive(_flows.abort(self._settings, attempt, id_of_attempt(attempt)))
         self._with_failed_puts.discard(attempt)
 
     def get(self, keys: str | Sequence[str], txn_id: str | None = None) -> dict[str, Lattice | None]:
@@ -121,9 +134,7 @@ class AftIpcClient:
         """
         wanted = _as_list(keys)
         try:
-            items = self._driver.drive(
-                _key_values.get(self._settings, Get(txn_id, list(dict.fromkeys(wanted))))
-            )
+            items = self._ask(Get(txn_id, list(dict.fromkeys(wanted))))
         except SidecarUnavailable as error:
             _log.error("Unexpected error while requesting keys %s: %s.", wanted, error)
             return dict.fromkeys(wanted)
@@ -142,7 +153,7 @@ class AftIpcClient:
         names = _as_list(keys)
         writes = {name: _serialized(value) for name, value in zip(names, _as_list(values), strict=True)}
         try:
-            self._driver.drive(_key_values.put(self._settings, Put(txn_id, writes)))
+            self._put(Put(txn_id, writes))
         except InvalidRequest:
             raise
         except BaseException as error:
@@ -162,7 +173,37 @@ class AftIpcClient:
 
     def close(self) -> None:
         """Close the sockets and remove their files."""
-        self._driver.exchange.close()
+        self._driver.close()
+
+    def _put(self, put: Put) -> None:
+        try:
+            self._settings.session.add(self._ask(put).token)
+        except NeedsId:
+            attempt = self.start().id
+            self._ask(dataclasses.replace(put, attempt=attempt))
+            self._commit(attempt, [])
+
+    def _ask(self, step: Get | Put) -> Items:
+        """Send a single step, which can hold lattice values. Without an attempt, wait for restarts."""
+        settings, has_waited = self._settings, False
+        until = settings.clock() + (settings.restart_deadline_s if step.attempt is None else 0)
+        while True:
+            try:
+                return self._ask_once(step)
+            except RetryableError as error:
+                time.sleep(_flows.restart_pause_s(settings, error, until, has_waited))
+                has_waited = True
+
+    def _ask_once(self, step: Get | Put) -> Items:
+        try:
+            items = self._driver.transport.ask(step, self._settings.deadline_s)
+        except SidecarUnavailable as error:
+            if error.sent and step.can_take_effect:
+                raise
+            raise away(error) from error.__cause__
+        if isinstance(step, Put):
+            raise_if_failed(items, step.writes, step.attempt)
+        return items
 
     def _value(self, items: Items, key: str, txn_id: str | None) -> Lattice | None:
         item = items.by_key.get(key)

@@ -5,20 +5,17 @@ from __future__ import annotations
 
 import functools
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from aft import _defaults, _user_functions
-from aft._decorated import Decorated, Options
-from aft._isolation import Isolation
+from aft import _functions
+from aft._functions import Decorated, Options
 from aft._nesting import Nested
-from aft._operations import RUN_DEADLINE_S
-from aft._stored_results import Serializer
 from aft.client import Client
 from aft.errors import AlreadyCommitted, WrongType
 from aft.ids import checked_id
-from aft.policy import RetryPolicy
-from aft.results import Result
+from aft.policy import DUPLICATE_WAIT_S, RUN_DEADLINE_S, Isolation, RetryPolicy
+from aft.results import Result, Serializer
 from aft.transaction import Transaction
 
 __all__ = ["Transactional", "transactional"]
@@ -29,11 +26,11 @@ T = TypeVar("T")
 
 def default_client() -> Client[Any]:
     """Give the client of `aft.use`, or else the process's client of the sidecar in ``AFT_IPC_DIR``."""
-    return _defaults.client_of(Client)
+    return _functions.client_of(Client)
 
 
 # Programs call this to make the default client read the environment again.
-vars(default_client)["cache_clear"] = _defaults.forget
+vars(default_client)["cache_clear"] = _functions.forget
 
 
 class Transactional(Decorated, Generic[P, T]):
@@ -52,7 +49,7 @@ class Transactional(Decorated, Generic[P, T]):
         if options is None:
             options = client if isinstance(client, Options) else Options(client, retries, deadline)
         super().__init__(function, options)
-        _user_functions.check_function(self._function)
+        _functions.check_function(self._function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function in a transaction, or in the one that runs already, and return its value."""
@@ -113,15 +110,15 @@ class Transactional(Decorated, Generic[P, T]):
         **kwargs: P.kwargs,
     ) -> Result[T]:
         options = self._options
-        fingerprint = None
-        if id is not None and options.fingerprint is not None:
-            fingerprint = options.fingerprint(*args, **kwargs)
-        return self._chosen_client().run(
-            lambda txn: self._call(txn, args, kwargs), id=id, **options.of_run(fingerprint)
-        )
+
+        def call(txn: Transaction[Any]) -> T:
+            return self._call(txn, args, kwargs)
+
+        setattr(call, _functions.OPERATION, options.name)
+        return self._chosen_client().run(call, id=id, **options.of_run(id is not None, args, kwargs))
 
     def _call(self, txn: Transaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
-        has_receiver = _user_functions.is_class_method_call(self, args) and self._is_method is not False
+        has_receiver = _functions.is_class_method_call(self, args) and self._is_method is not False
         args = (args[0], txn, *args[1:]) if has_receiver else (txn, *args)
         call: Callable[..., T] = self._function_for(args, kwargs)
         return call(*args, **kwargs)
@@ -131,7 +128,7 @@ class Transactional(Decorated, Generic[P, T]):
         if given is None:
             return default_client()
         client = given() if callable(given) and not isinstance(given, Client) else given
-        if not _defaults.is_of_kind(client, Client):
+        if not _functions.is_of_kind(client, Client):
             raise WrongType(f"{self!r} needs an aft.Client, not {type(client).__name__}")
         return cast("Client[Any]", client)
 
@@ -197,6 +194,10 @@ def transactional(
     serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
+    name: str | None = None,
+    scope: str | None = None,
+    keys: Callable[..., Iterable[str]] | None = None,
+    wait: float = DUPLICATE_WAIT_S,
 ) -> Decorator: ...
 
 
@@ -211,17 +212,21 @@ def transactional(
     serializer: Serializer | None = "auto",
     fingerprint: Callable[..., str | bytes] | None = None,
     nested: Nested | None = None,
+    name: str | None = None,
+    scope: str | None = None,
+    keys: Callable[..., Iterable[str]] | None = None,
+    wait: float = DUPLICATE_WAIT_S,
 ) -> Any:
     """Make a function run in a transaction at each call, as `Client.run` does.
 
     The function takes the transaction as its first argument; callers leave this argument out. ``client``
     is a client or a function that returns one. The default is `default_client`.
 
-    ``fingerprint`` makes a text of the arguments that callers pass to ``once``. If the id has taken
-    effect with another text, ``InvalidRequest`` is raised. The other options are those of
-    `Client.run`.
+    The other options are those of `aft.transactional`.
     """
-    options = Options(client, retries, deadline, isolation, serializer, fingerprint, nested)
+    options = Options(
+        client, retries, deadline, isolation, serializer, fingerprint, nested, name, scope, keys, wait
+    )
     if function is not None:
         return Transactional(function, options)
     return lambda wrapped: Transactional(wrapped, options)

@@ -12,6 +12,7 @@ __all__ = [
     "AftError",
     "AlreadyCommitted",
     "Conflict",
+    "IdReused",
     "InvalidRequest",
     "OutcomeUnknown",
     "RetryableError",
@@ -66,6 +67,8 @@ class AftError(RuntimeError):
     code: str = "INTERNAL"
     """Names the error for programs and metrics. gRPC and HTTP have the same codes."""
 
+    reason: str = ""
+    """Tells the causes of one code apart, such as ``"draining"``. Empty if the sidecar names none."""
     hint: str = "see the message and the sidecar's log"
     """What the caller should do."""
 
@@ -114,7 +117,8 @@ class Conflict(TransactionAborted):
 class StoreUnavailable(RetryableError):
     """The sidecar could not reach its store, or begins no transactions now.
 
-    The code is ``STORE_TIMEOUT`` if the store did not answer in time.
+    The code is ``STORE_TIMEOUT`` if the store did not answer in time, ``OVERLOADED`` if the sidecar is
+    full, and ``SIDECAR_UNAVAILABLE`` if it drains.
     """
 
     code = "STORE_UNAVAILABLE"
@@ -144,6 +148,16 @@ class AccessDenied(InvalidRequest):
 
     code = "FORBIDDEN"
     hint = "give the client a token with the right for this request: aft.Credentials(token=...)"
+
+
+class IdReused(InvalidRequest):
+    """The transaction id has taken effect as another operation, or with another fingerprint."""
+
+    code = "ID_REUSED"
+    hint = (
+        "the id has taken effect, and this call has not: give each handler of one event its own scope=, "
+        "or a renamed function its earlier name="
+    )
 
 
 class UnexpectedValue(AftError):

@@ -23,6 +23,8 @@ ID_BYTES_MAX = 256
 NAME_BYTES_MAX = 128
 """Longer names are cut and end in a hash."""
 
+SUCCESSORS_MAX = 1024
+"""How many successors of an aborted id are tried."""
 _READABLE_BYTES_MAX = 48
 _RANDOM_BYTES = 10
 _PLAIN = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_:-")
@@ -34,6 +36,29 @@ _UUID7 = re.compile(
 """Ids that tell their age. The sidecar has the same pattern, so both agree on the age of a successor."""
 _NONCE = re.compile("0|[0-9a-f]{16}")
 _HASHED = re.compile("=x[0-9a-f]{64}$")
+
+
+class AttemptId(str):
+    """An attempt id, with the facts that its text does not tell."""
+
+    transaction_id: str | None
+    """The transaction id. The text of an attempt id does not tell a long transaction id."""
+
+    traceparent: str = ""
+    """The span below which the sidecar's spans belong, as W3C's header. Empty without OpenTelemetry."""
+
+    branch: int = 0
+    """Tells the requests of this function from those of parallel functions. 0 in the first function."""
+
+    def __new__(cls, text: str, transaction_id: str | None) -> AttemptId:
+        """Note the transaction id."""
+        attempt = super().__new__(cls, text)
+        attempt.transaction_id = transaction_id
+        return attempt
+
+    def __reduce__(self) -> tuple[type[str], tuple[str]]:
+        """Pickle as plain text: the other facts hold in this process only."""
+        return str, (str(self),)
 
 
 def new_id() -> str:
@@ -153,6 +178,13 @@ def successor(id: str) -> str:  # noqa: A002
     if created is None:
         return f"next-{digest[:16].hex()}"
     return _uuid7(created, digest[:_RANDOM_BYTES])
+
+
+def scoped(scope: str | None, id: str) -> str:  # noqa: A002
+    """Give the id that stands for ``id`` in a scope, as all sidecars do. It has no age."""
+    if not scope:
+        return id
+    return f"scoped-{sha256(b'aft scope ' + sha256(scope.encode()) + id.encode())[:16].hex()}"
 
 
 def created_ms(id: str) -> int | None:  # noqa: A002

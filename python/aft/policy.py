@@ -1,10 +1,79 @@
-"""How often a transaction is retried, and after which pauses."""
+"""The options of a transaction: its isolation, its deadlines, and how it is retried."""
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
+from typing import Literal, TypeAlias
+
+from aft._wire import v1_pb2 as v1
+from aft.errors import InvalidRequest, quoted
 
 __all__ = ["Retry", "RetryPolicy"]
+
+DEADLINE_S = 5.0
+"""Default wait for one answer, in seconds. The sidecar answers all but commits and aborts within 4 s."""
+
+
+OUTCOME_S = 10.5
+"""Shortest wait for the answer to a commit or an abort, in seconds. The sidecar answers within 10 s."""
+
+
+COMMIT_DEADLINE_S = 15.0
+"""How long a commit is repeated by default, in seconds. One answer may be lost, so this is longer than
+``OUTCOME_S``."""
+
+
+DEADLINE_MAX_S = 86_400.0
+"""Longest wait for one answer, in seconds. Sockets do not accept every number as a time-out."""
+
+
+RUN_DEADLINE_S = 30.0
+"""How long ``run`` retries by default, in seconds."""
+
+
+RESTART_DEADLINE_S = 30.0
+"""How long a read or write without a transaction waits for a sidecar that restarts, in seconds."""
+
+
+DUPLICATE_WAIT_S = 1.0
+"""How long ``run`` waits by default for a running attempt of its id, in seconds."""
+
+Isolation: TypeAlias = Literal["read-atomic", "update-atomic", "serializable"]
+"""The isolation levels as texts. Each one includes those before it."""
+
+
+class Level(enum.IntEnum):
+    """An isolation level, with its number in the protocol. A greater level includes the smaller ones."""
+
+    READ_ATOMIC = v1.ISOLATION_READ_ATOMIC
+    UPDATE_ATOMIC = v1.ISOLATION_UPDATE_ATOMIC
+    SERIALIZABLE = v1.ISOLATION_SERIALIZABLE
+
+    @property
+    def isolation(self) -> Isolation:
+        """The level as a text."""
+        return _TEXTS[self]
+
+    @property
+    def number(self) -> v1.Isolation:
+        """The level as a request names it."""
+        number: v1.Isolation = self._value_
+        return number
+
+    def __str__(self) -> str:
+        return self.isolation
+
+    @classmethod
+    def parse(cls, isolation: str) -> Level:
+        """Find the level of a text; raises ``InvalidRequest`` if there is none."""
+        if isolation in _TEXTS:
+            return cls(_TEXTS.index(isolation))
+        names = ", ".join(repr(str(level)) for level in cls)
+        raise InvalidRequest(f"isolation is {quoted(isolation)}, and must be one of {names}")
+
+
+_TEXTS: tuple[Isolation, ...] = ("read-atomic", "update-atomic", "serializable")
 
 
 @dataclass(frozen=True)

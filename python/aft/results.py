@@ -1,16 +1,38 @@
-"""Outcomes and results of transactions."""
+"""Outcomes and results of transactions, and how the value of a function is stored for replays."""
 
 from __future__ import annotations
 
+import base64
 import enum
+import json
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
+from aft._wire import v1_pb2 as v1
+from aft.codecs import PICKLE
+from aft.errors import AlreadyCommitted, InvalidRequest, quoted, shortened
 from aft.tokens import Token, Tokens, as_tuple
 
 __all__ = ["Outcome", "Result", "Uncommitted"]
 
 T = TypeVar("T")
+
+Serializer: TypeAlias = Literal["auto", "json", "pickle", "bytes"]
+"""How a return value is stored. Only ``"auto"`` commits a function whose value it cannot store."""
+
+
+RESULT_BYTES_MAX = 1 << 20
+"""The largest serialized value."""
+
+
+_SCALARS = (type(None), bool, int, float, str)
+
+
+_BINARIES = {kind.__name__: kind for kind in (bytes, bytearray)}
+
+
+_COLLECTIONS = {kind.__name__: kind for kind in (list, tuple, set, frozenset, dict)}
 
 
 class Outcome(enum.Enum):
@@ -46,7 +68,8 @@ class Result(Generic[T]):
     """The call has joined a running transaction. Its writes take effect only if that one commits."""
 
     has_value: bool = field(default=True, compare=False)
-    """``False`` for a replay whose first run could not store its value, or with ``serializer=None``.
+    """``False`` for a replay whose value was not stored, has expired, or belongs to a function that has
+    committed and not returned yet. Also with ``serializer=None``.
     Then ``value`` is ``None``, even if the function returned a value."""
 
 
@@ -63,3 +86,117 @@ class Uncommitted(Generic[T]):
     def __post_init__(self) -> None:
         # An iterator could be read only once.
         object.__setattr__(self, "tokens", as_tuple(self.tokens))
+
+
+def checked_serializer(serializer: Serializer | None) -> Serializer | None:
+    """Return the option ``serializer``, or raise if it has no meaning."""
+    if serializer is not None and serializer not in tuple(_FORMATS):
+        names = ", ".join(map(repr, _FORMATS))
+        raise InvalidRequest(
+            f"serializer is {quoted(serializer)}, and must be one of {names}, or None to store nothing"
+        )
+    return serializer
+
+
+def stored(value: Any, serializer: Serializer) -> v1.StoredResult:
+    """Serialize a value so that a replay gets an equal one, or raise ``InvalidRequest``."""
+    if serializer != "auto":
+        return _serialized(value, serializer)
+    try:
+        # All clients read these two formats.
+        result = _serialized(value, "bytes" if type(value) is bytes else "json")
+    except InvalidRequest:
+        result = _serialized(value, "auto")
+    result.is_optional = True
+    return result
+
+
+def loaded(result: v1.StoredResult, serializer: Serializer | None, id: str) -> tuple[bool, Any]:  # noqa: A002
+    """Give whether a replay has the value of the first run, and that value."""
+    if serializer is None or result.format in _WITHOUT_VALUE:
+        return False, None
+    if result.format == v1.RESULT_FORMAT_NONE:
+        return True, None
+    name = next((name for name, one in _FORMATS.items() if one.number == result.format), "unknown")
+    # Loading a pickle runs code, so the caller has to ask for that.
+    if name != serializer and not (serializer == "auto" and name in ("json", "bytes")):
+        why = f"the first run stored its value with serializer={name!r}, not {serializer!r}"
+        raise InvalidRequest(why, id)
+    try:
+        return True, _FORMATS[name].load(result.value)
+    except Exception as error:
+        why = f"the transaction has taken effect, and its value cannot be loaded: {quoted(error)}"
+        raise AlreadyCommitted(why, id) from error
+
+
+def _serialized(value: Any, serializer: str) -> v1.StoredResult:
+    chosen = _FORMATS[serializer]
+    try:
+        body = chosen.dump(value)
+    except Exception as error:
+        raise InvalidRequest(
+            f"the function returned {type(value).__name__!r}, which serializer={serializer!r} "
+            f"cannot store for replays: {shortened(str(error))}. Choose another serializer, or None "
+            "to store nothing"
+        ) from error
+    if len(body) > RESULT_BYTES_MAX:
+        raise InvalidRequest(
+            f"the function returned a value of {len(body)} bytes, and at most {RESULT_BYTES_MAX} "
+            "can be stored for replays: write it to a key, or choose serializer=None"
+        )
+    return v1.StoredResult(format=chosen.number, value=body)
+
+
+def _json_of(value: Any) -> bytes:
+    text = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+    if json.loads(text) != value:
+        raise ValueError("JSON would change it: it has no tuples, and all keys of its objects are texts")
+    return text.encode()
+
+
+def _bytes_of(value: Any) -> bytes:
+    if not isinstance(value, (bytes, bytearray, memoryview)):
+        raise TypeError("it is not bytes")
+    return bytes(value)
+
+
+def _tagged_json_of(value: Any) -> bytes:
+    """Write each container as an array whose first item names the type, such as ``["tuple", 1, 2]``."""
+    return json.dumps(_tagged(value), ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def _tagged(value: Any) -> Any:
+    kind = type(value)
+    if kind in _SCALARS:
+        return value
+    if kind in _BINARIES.values():
+        return [kind.__name__, base64.b64encode(value).decode()]
+    if kind in _COLLECTIONS.values():
+        return [kind.__name__, *map(_tagged, value.items() if kind is dict else value)]
+    raise TypeError(f"it holds {kind.__name__!r}")
+
+
+def _restored(tagged: Any) -> Any:
+    if not isinstance(tagged, list):
+        return tagged
+    name, *items = tagged
+    if name in _BINARIES:
+        return _BINARIES[name](base64.b64decode(items[0]))
+    return _COLLECTIONS[name](map(_restored, items))
+
+
+class _Format(NamedTuple):
+    number: v1.ResultFormat
+    dump: Callable[[Any], bytes]
+    load: Callable[[bytes], Any]
+
+
+_FORMATS = {
+    "auto": _Format(
+        v1.RESULT_FORMAT_TAGGED_JSON, _tagged_json_of, lambda data: _restored(json.loads(data))
+    ),
+    "json": _Format(v1.RESULT_FORMAT_JSON, _json_of, json.loads),
+    "pickle": _Format(v1.RESULT_FORMAT_PICKLE, lambda value: bytes(PICKLE.encode(value)), PICKLE.decode),
+    "bytes": _Format(v1.RESULT_FORMAT_BYTES, _bytes_of, bytes),
+}
+_WITHOUT_VALUE = (v1.RESULT_FORMAT_NOT_STORED, v1.RESULT_FORMAT_PENDING, v1.RESULT_FORMAT_GONE)

@@ -13,9 +13,9 @@ from typing import TypeAlias
 from google.protobuf.message import DecodeError
 
 from aft import ids
-from aft._isolation import Isolation, Level
 from aft._wire import aft_pb2 as wire
 from aft.errors import InvalidRequest, WrongType, quoted
+from aft.policy import Isolation, Level
 
 __all__ = ["Token", "Tokens"]
 
@@ -138,9 +138,11 @@ Tokens: TypeAlias = Token | Iterable[Token] | None
 
 def as_tuple(tokens: Tokens) -> tuple[Token, ...]:
     """Turn one token, several or ``None`` into a tuple; raises ``TypeError`` for anything else."""
-    if not isinstance(tokens, (Token, Iterable, type(None))) or isinstance(tokens, (str, bytes)):
+    if tokens is None or tokens == ():
+        return ()
+    if not isinstance(tokens, (Token, Iterable)) or isinstance(tokens, (str, bytes)):
         raise WrongType(f"a token must be an aft.Token, not {type(tokens).__name__}: use Token.parse")
-    given = (tokens,) if isinstance(tokens, Token) else tuple(tokens or ())
+    given = (tokens,) if isinstance(tokens, Token) else tuple(tokens)
     for one in given:
         if not isinstance(one, Token):
             raise WrongType(f"a token must be an aft.Token, not {type(one).__name__}: use Token.parse")

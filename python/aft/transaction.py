@@ -11,18 +11,18 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
-from aft import _telemetry
+from aft import _operations, _telemetry
 from aft._attempt import Attempt
-from aft._call_stacks import EntryStack, entry_stack
-from aft._driver import Driver
-from aft._effects import Flow
-from aft._lifetime import lifetime_of
-from aft._nesting import Block
-from aft._requests import Value
-from aft._scans import Scanner
-from aft._subscripts import Subscripts
-from aft.codecs import Codec, V, checked_codec
+from aft._collections import Scanner
+from aft._flows import Settings
+from aft._nesting import Block, EntryStack, entry_stack
+from aft._operations import Options
+from aft._protocol import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
+from aft._transports import Driver
+from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
 from aft.errors import InvalidRequest, UnexpectedValue, about_key, quoted
+from aft.ids import AttemptId
+from aft.policy import Isolation
 from aft.tokens import Token, Tokens
 
 __all__ = ["ANY_VALUE", "AnyValue", "Transaction", "TransactionScope"]
@@ -40,7 +40,7 @@ ANY_VALUE = AnyValue.ANY_VALUE
 """The default of ``expected``: the key may have any value. ``None`` stands for a missing key."""
 
 
-class Transaction(Subscripts[V]):
+class Transaction(Generic[V]):
     """Reads and writes that take effect together or not at all.
 
     Reads are read-atomic: they show all writes of another transaction or none. This transaction sees its
@@ -56,7 +56,7 @@ class Transaction(Subscripts[V]):
         self._codec = codec
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {quoted(self.id)} {self._attempt.phase.value}>"
+        return f"<{type(self).__name__} {quoted(self._attempt.tell_id())} {self._attempt.phase.value}>"
 
     def with_codec(self, codec: Codec[W]) -> Transaction[W]:
         """Give the same transaction with another codec, for keys whose values have another form."""
@@ -65,17 +65,26 @@ class Transaction(Subscripts[V]):
     @property
     def id(self) -> str:
         """The transaction id. Use the same id to retry the transaction."""
-        return self._attempt.id
+        self._begun()
+        return self._attempt.tell_id()
 
     @property
     def attempt(self) -> str:
         """The attempt id."""
-        return self._attempt.attempt_id
+        attempt = self._begun()
+        return AttemptId(attempt.name or f"{attempt.tell_id()}.0", attempt.id)
 
     @property
     def node(self) -> str:
         """The address of the node where the transaction runs now."""
-        return self._attempt.node
+        return self._begun().node
+
+    def _begun(self) -> Attempt:
+        """Send the beginning, if it still waits for the first read."""
+        attempt = self._attempt
+        if not attempt.name and attempt.is_running and attempt.is_of_this_process:
+            self._driver.drive_now(attempt.begin())
+        return attempt
 
     @property
     def token(self) -> Token:
@@ -89,12 +98,22 @@ class Transaction(Subscripts[V]):
 
     def get(self, key: str) -> V | None:
         """Read one key; ``None`` if the key has no value."""
-        values = self.get_many([key])
-        return values[key]
+        attempt = self._attempt
+        request = attempt.plain_read(checked_key(key))
+        if request is None:
+            value: V | None = (self._driver.drive(attempt.get((key,), self._codec)))[key]
+        else:
+            reply = self._driver.transport.transact(request, attempt.settings.deadline_s)
+            value = attempt.value_in(reply, key, self._codec)
+        return value
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
         """Read several keys in one round trip."""
-        return self._driver.drive(self._attempt.get(keys, self._codec))
+        return self._driver.drive(self._attempt.get(distinct_keys(keys), self._codec))
+
+    def ttl(self, key: str) -> float | None:
+        """Give a key's time to live in seconds: ``math.inf`` if it has no end, ``None`` if missing."""
+        return self._driver.drive(self._attempt.ttl(key))
 
     def put(
         self,
@@ -104,22 +123,28 @@ class Transaction(Subscripts[V]):
         ttl: float | None = None,
         expires_at: datetime | None = None,
         expected: V | Value | AnyValue | None = ANY_VALUE,
+        keep_ttl: bool = False,
     ) -> None:
         """Write one key.
 
-        The key is missing again ``ttl`` seconds after the call, or at the time ``expires_at``.
+        The key is missing again ``ttl`` seconds after the call, or at the time ``expires_at``. With
+        ``keep_ttl``, a key that has a value keeps the end of its lifetime, and these two count only for
+        a missing key.
 
         With ``expected``, raises ``UnexpectedValue`` unless the key has this value; ``None`` stands for
         a missing key. The commit raises ``Conflict`` if the value has changed since.
         """
-        if isinstance(expected, AnyValue):
-            self.put_many({key: value}, ttl=ttl, expires_at=expires_at)
-            return
-        lifetime = lifetime_of(ttl, expires_at)
-        write = self._attempt.put_if(key, value, expected, lifetime, self._codec)
-        if not self._driver.drive(write):
+        is_plain = ttl is None and expires_at is None and not keep_ttl
+        lifetime = UNLIMITED if is_plain else lifetime_of(ttl, expires_at, keep_ttl)
+        if expected is not ANY_VALUE:
+            self._put_if(key, value, expected, lifetime)
+        elif not self._attempt.buffers(key, value, lifetime, self._codec):
+            self._driver.drive(self._attempt.put({key: value}, lifetime, self._codec))
+
+    def _put_if(self, key: str, value: object, expected: object, lifetime: Lifetime) -> None:
+        if not self._driver.drive(self._attempt.put_if(key, value, expected, lifetime, self._codec)):
             why = f"the key {quoted(key)} does not have the expected value"
-            raise about_key(UnexpectedValue(why, self.id), key)
+            raise about_key(UnexpectedValue(why, self._attempt.tell_id()), key)
 
     def put_if_absent(
         self,
@@ -142,21 +167,51 @@ class Transaction(Subscripts[V]):
         *,
         ttl: float | None = None,
         expires_at: datetime | None = None,
+        keep_ttl: bool = False,
     ) -> None:
-        """Write several keys in one round trip; ``ttl`` and ``expires_at`` are those of `put`.
+        """Write several keys; the options are those of `put`.
 
         If the call raises, the sidecar may hold some of the writes, and the transaction refuses to
         commit.
         """
-        self._driver.drive(self._attempt.put(writes, lifetime_of(ttl, expires_at), self._codec))
+        self._driver.drive(
+            self._attempt.put(writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec)
+        )
 
     def delete(self, key: str) -> None:
         """Delete one key. Afterwards it reads as if it never had a value."""
         self.delete_many([key])
 
     def delete_many(self, keys: Iterable[str]) -> None:
-        """Delete several keys in one round trip."""
+        """Delete several keys."""
         self._driver.drive(self._attempt.delete(keys))
+
+    def increment(
+        self, key: str, by: int = 1, *, ttl: float | None = None, keep_ttl: bool = False
+    ) -> int:
+        """Add to a number that is stored as decimal text, such as ``b"42"``. Returns the sum.
+
+        A missing key counts as 0. The transaction becomes at least update-atomic, so no other update is
+        lost. ``ttl`` and ``keep_ttl`` are those of `put`. The codec has no effect.
+        """
+        return self._driver.drive(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
+
+    def update(
+        self,
+        key: str,
+        function: Callable[[V | None], V | None],
+        *,
+        ttl: float | None = None,
+        keep_ttl: bool = False,
+    ) -> V | None:
+        """Replace a key's value by what a plain function makes of it. Returns the new value.
+
+        ``None`` stands for a missing key, also as the function's result. The transaction becomes at
+        least update-atomic, so no other update is lost. ``ttl`` and ``keep_ttl`` are those of `put`.
+        """
+        lifetime = lifetime_of(ttl, None, keep_ttl)
+        data = self._driver.drive(self._attempt.update(key, function, lifetime, self._codec))
+        return None if data is None else decoded(self._codec, key, data)
 
     @overload
     def scan(
@@ -203,8 +258,8 @@ class Transaction(Subscripts[V]):
 
     def _scan(self, scanner: Scanner) -> Iterator[Any]:
         while not scanner.is_done:
-            for found in self._driver.drive(self._attempt.scan(scanner)):
-                if (found if isinstance(found, str) else found[0]) not in self._attempt.deleted_keys:
+            for found in self._driver.drive(scanner.next_page(self._attempt.settings, self._attempt)):
+                if not self._attempt.written.get(found if isinstance(found, str) else found[0]):
                     yield found
 
     def emit(self, topic: str, payload: Value) -> str:
@@ -219,26 +274,63 @@ class Transaction(Subscripts[V]):
 
         ``also`` takes the tokens of parallel functions whose branches were not joined before. Writes of
         a branch that no token names are lost.
+
+        Under an ``id``, the value that the function returns afterwards is stored for replays, too.
         """
-        return self._driver.drive(self._attempt.commit(also))
+        return self._driver.drive(self._attempt.commit_early(also))
 
     def abort(self) -> None:
         """Abort the transaction: none of its writes takes effect."""
         self._driver.drive(self._attempt.abort())
 
+    def __getitem__(self, key: str) -> V:
+        """Read a key: ``txn[key]``. Raises ``KeyError`` if the key has no value."""
+        data = self.with_codec(BYTES).get(key)
+        if data is None:
+            raise KeyError(key)
+        return decoded(self._codec, key, data)
+
+    def __setitem__(self, key: str, value: V | Value) -> None:
+        """Write a key: ``txn[key] = value``."""
+        self.put(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        """Delete a key: ``del txn[key]``. Raises ``KeyError`` if the key has no value."""
+        if key not in self:
+            raise KeyError(key)
+        self.delete(key)
+
+    def __contains__(self, key: str) -> bool:
+        """Whether a key has a value: ``key in txn``. This reads the key."""
+        return self.with_codec(BYTES).get(key) is not None
+
+    # Without this, Python would iterate by `txn[0]`, `txn[1]`, ... Scans list keys.
+    __iter__ = None
+
 
 class TransactionScope(Generic[V]):
     """The context manager behind ``with client.transaction() as txn``."""
 
+    _block: Block | None = None
+    _entry: EntryStack | None = None
+    _span: Any = None
+
     def __init__(
-        self, driver: Driver, begin: Callable[[], Flow[Attempt]], *, hands_on: bool = False
+        self,
+        driver: Driver,
+        settings: Settings,
+        isolation: Isolation | None,
+        options: Options | None = None,
+        tokens: Tokens = None,
+        *,
+        hands_on: bool = False,
     ) -> None:
         self._driver = driver
-        self._begin = begin
+        self._settings = settings
+        self._level = settings.level(isolation)
+        self._options = options
+        self._tokens = tokens
         self._hands_on = hands_on
-        self._block: Block | None = None
-        self._entry: EntryStack | None = None
-        self._span: Any = None
         # Never waited for: it only tells whether the scope is open. Threads may share a blocking scope.
         self._is_open = threading.Lock()
 
@@ -248,20 +340,37 @@ class TransactionScope(Generic[V]):
                 "this transaction is open already: call `transaction`, `step` or `join` once for each "
                 "`with` block that runs at the same time"
             )
-        span = None
+        span, driver = None, self._driver
         try:
-            span = self._span = _telemetry.begin_span(
-                "aft.step" if self._hands_on else "aft.transaction"
-            )
-            attempt = self._driver.drive(_telemetry.below(span, self._begin()))
+            if _telemetry.API in sys.modules:
+                span = self._span = _telemetry.begin_span(
+                    "aft.step" if self._hands_on else "aft.transaction"
+                )
+            attempt = self._without_request(span)
+            if attempt is None:
+                enter = _operations.enter(
+                    self._settings, driver.transport, self._level, self._options, self._tokens
+                )
+                attempt = driver.drive(_telemetry.below(span, enter))
         except BaseException as error:
             self._is_open.release()
             if span is not None:
                 _telemetry.end_span(span, None, error)
             raise
         self._entry = entry_stack(sys._getframe(1))
-        self._block = Block(attempt, self._driver.address, self._entry)
-        return Transaction(self._driver, attempt, attempt.settings.codec)
+        self._block = Block(attempt, driver.transport.address, self._entry)
+        return Transaction(driver, attempt, attempt.settings.codec)
+
+    def _without_request(self, span: Any) -> Attempt | None:
+        """Make an attempt whose beginning waits for the first read, if nothing needs an answer now."""
+        options = self._options
+        if self._tokens is not None or (options is not None and not options.needs_no_answer):
+            return None
+        after = () if options is None else options.session()
+        attempt = Attempt(self._settings, self._driver.transport, self._level, after)
+        if span is not None:
+            attempt.traceparent = _telemetry.traceparent(span)
+        return attempt if attempt.can_begin_later() else None
 
     def __exit__(
         self,
@@ -281,10 +390,10 @@ class TransactionScope(Generic[V]):
             self._driver.drive(block.attempt.leave(error, self._hands_on))
         except BaseException as refused:
             if span is not None:
-                _telemetry.end_span(span, block.attempt.id, refused)
+                _telemetry.end_span(span, block.attempt.tell_id(), refused)
             raise
         if span is not None:
-            _telemetry.end_span(span, block.attempt.id, error)
+            _telemetry.end_span(span, block.attempt.tell_id(), error)
 
     def __del__(self) -> None:
         # The block was entered and can never end, so later calls must not join its transaction.

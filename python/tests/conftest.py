@@ -8,12 +8,8 @@ from pathlib import Path
 import pytest
 
 import aft
-
-# The client imports these at its first request to the original AFT. Some tests have short deadlines.
-import aft._zmq_channels
-import aft.aio._zmq_channels
 from aft.testing import FakeAft
-from tests.responder import Responder
+from tests.responder import BATCHED, Responder
 from tests.sidecar import BINARY, WAYS, Sidecar
 from tests.world import World
 
@@ -26,10 +22,13 @@ def ipc_dir() -> Iterator[Path]:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-@pytest.fixture(params=[True, False], ids=["called", "addressed"])
-def calls(request: pytest.FixtureRequest) -> bool:
-    """Whether the sidecar has the socket `call`, besides the sockets of the original AFT."""
-    return bool(request.param)
+@pytest.fixture(params=[BATCHED, True, False], ids=["batched", "called", "addressed"])
+def calls(request: pytest.FixtureRequest) -> bool | str:
+    """Whether the sidecar has the socket `call`, besides the sockets of the original AFT.
+
+    With `BATCHED`, that socket takes the batched request, too.
+    """
+    return request.param
 
 
 @pytest.fixture

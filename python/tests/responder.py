@@ -15,12 +15,20 @@ from typing import Any, TypeAlias
 
 import zmq
 
-from aft._ipc import CALL
-from aft._requests import ORIGINAL_KINDS, Kind
+from aft._adapter import spell_out
+from aft._ipc import CALL, TRANSACT
+from aft._protocol import Request
+from aft._steps import ORIGINAL_KINDS, Kind, Stepwise
+from aft._wire import v1_pb2 as v1
 from aft.testing._node import Node
 
 # Takes the reply address and the answer. Returns the messages to send instead, with their addresses.
 AnswerFault: TypeAlias = Callable[[str, bytes], list[tuple[str, bytes]]]
+
+BATCHED = "batched"
+
+# Without room in a transaction, the client buffers no write. So a fault for a put hits that put.
+LIMITS = v1.LimitsResponse(value_bytes_max=64 << 20, message_bytes_max=128 << 20, keys_max=65_536)
 
 
 def until(condition: Callable[[], object], seconds: float = 20.0) -> None:
@@ -55,7 +63,7 @@ class Caller:
         self.connection = connection
         self._received = b""
 
-    def requests(self) -> list[tuple[int, Kind, bytes]] | None:
+    def requests(self) -> list[tuple[int, int, bytes]] | None:
         """Receive requests; ``None`` at the end of the connection."""
         data = b""
         # A client that closes the connection before it has read all answers resets the connection.
@@ -69,7 +77,7 @@ class Caller:
             length, number, code = struct.unpack_from(">IIB", self._received)
             if len(self._received) < 4 + length:
                 break
-            found.append((number, list(Kind)[code - 1], self._received[9 : 4 + length]))
+            found.append((number, code, self._received[9 : 4 + length]))
             self._received = self._received[4 + length :]
         return found
 
@@ -79,16 +87,39 @@ class Caller:
             self.connection.sendall(struct.pack(">II", 4 + len(reply), number) + reply)
 
 
+class InProcess(Stepwise):
+    """Lets the adapter answer batched requests with a node."""
+
+    def __init__(self, node: Node) -> None:
+        super().__init__()
+        self._node = node
+
+    address = "responder"
+
+    def ask(self, request: Any, within_s: float) -> Any:
+        if request.needs_limits:
+            request.check_limits(self._node.told_limits())
+        return request.decode(self._node.answer(request.kind, request.encode(""))[1])
+
+
+def kind_of(request: Request) -> Kind:
+    """Name a batched request after its last part."""
+    last = request.WhichOneof("end") or "".join(step.WhichOneof("step") for step in request.steps[-1:])
+    kinds = {kind.value: kind for kind in Kind} | {"outcome": Kind.COMMIT}
+    return kinds.get(last, Kind.CONTINUE if request.from_node else Kind.START)
+
+
 class Responder:
     """Answers like a sidecar, unless a fault is planned for the next answer of a kind.
 
     Without ``calls`` it has only a socket for each kind of request, as the original AFT does.
     """
 
-    def __init__(self, directory: Path, calls: bool = True) -> None:
+    def __init__(self, directory: Path, calls: bool | str = True) -> None:
         self.directory = directory
         self._calls = calls
         self.node = Node()
+        self.limits = LIMITS
         self.held: list[tuple[str, bytes]] = []
         self.seen: dict[Kind, list[bytes]] = defaultdict(list)
         self._faults: dict[Kind, deque[AnswerFault]] = defaultdict(deque)
@@ -183,18 +214,33 @@ class Responder:
     def _serve_caller(self, descriptor: int, poller: Any) -> None:
         caller = self.callers[descriptor]
         requests = caller.requests()
-        if requests is None:
+        # An older sidecar closes the connection at a batched request.
+        if requests is None or (self._calls != BATCHED and TRANSACT in (one[1] for one in requests)):
             poller.unregister(caller.connection)
             self.callers.pop(descriptor).connection.close()
             return
-        for number, kind, message in requests:
-            self._answer(kind, message, f"call:{descriptor}:{number}")
+        for number, code, message in requests:
+            if code == TRANSACT:
+                self._answer_batched(message, f"call:{descriptor}:{number}")
+            else:
+                self._answer(list(Kind)[code - 1], message, f"call:{descriptor}:{number}")
+
+    def _answer_batched(self, frame: bytes, caller: str) -> None:
+        request = Request.FromString(frame)
+        if request.wants_limits:
+            self._send([(caller, v1.TransactResponse(limits=self.limits).SerializeToString())])
+            return
+        self.seen[kind_of(request)].append(frame)
+        reply = spell_out(InProcess(self.node), request, 0).SerializeToString()
+        self._send_or_fail(kind_of(request), caller, reply)
 
     def _answer(self, kind: Kind, frame: bytes, caller: str = "") -> None:
         self.seen[kind].append(frame)
         address, reply = self.node.answer(kind, frame)
         assert bool(caller) == (address == ""), "a request has one reply address"
-        address = address or caller
+        self._send_or_fail(kind, address or caller, reply)
+
+    def _send_or_fail(self, kind: Kind, address: str, reply: bytes) -> None:
         planned = self._faults[kind]
         self._send(planned.popleft()(address, reply) if planned else [(address, reply)])
 

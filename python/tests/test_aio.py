@@ -13,10 +13,10 @@ import pytest
 
 import aft
 import aft.aio
-from aft._requests import ORIGINAL_KINDS, Kind
-from aft.aio._pool import CHANNELS_MAX
+from aft._steps import ORIGINAL_KINDS, Kind
+from aft._transports import CHANNELS_MAX
 from aft.testing import FakeAft, Fault
-from tests.responder import Responder, forked, until
+from tests.responder import BATCHED, Responder, forked, until
 
 T = TypeVar("T")
 
@@ -96,7 +96,7 @@ def test_a_forked_process_uses_sockets_of_its_own(ipc_dir: Path, responder: Resp
     if child == 0:
         try:
             seen = go(client.get("a"))
-            client._driver.exchange.close()
+            client._driver.close()
             os._exit(0 if seen == b"parent" else 1)
         except BaseException:
             os._exit(2)
@@ -106,7 +106,7 @@ def test_a_forked_process_uses_sockets_of_its_own(ipc_dir: Path, responder: Resp
     go(client.aclose())
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_a_forked_process_keeps_no_connection_of_its_parent_open(
     ipc_dir: Path, responder: Responder
 ) -> None:
@@ -199,7 +199,7 @@ def test_a_late_answer_reaches_nobody(ipc_dir: Path, responder: Responder) -> No
             assert await client.get("a") == b"right"
             responder.next(Kind.START, responder.hold)
             with pytest.raises(aft.SidecarUnavailable, match="did not answer"):
-                await client.transaction().__aenter__()
+                await client.transaction("late").__aenter__()
             (late,) = responder.node.running
             responder.release()
             async with client.transaction() as txn:

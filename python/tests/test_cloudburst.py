@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 import aft
-from aft._requests import Kind
+from aft._steps import Kind
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.cloudburst import AftIpcClient
@@ -50,6 +50,7 @@ def test_requests_without_a_transaction(kvs: AftIpcClient) -> None:
     assert kvs.get(["error", "dag"])["dag"] is None
 
 
+@pytest.mark.parametrize("calls", [True, False], indirect=True)
 def test_a_dag_is_committed_on_all_its_nodes(kvs: AftIpcClient, responder: Responder) -> None:
     tag = kvs.start()
     locations = {"f": "10.0.0.1:0", "g": "10.0.0.2:1", "h": "10.0.0.2:3"}
@@ -59,6 +60,7 @@ def test_a_dag_is_committed_on_all_its_nodes(kvs: AftIpcClient, responder: Respo
     assert list(request.addresses) == ["10.0.0.2"]
 
 
+@pytest.mark.parametrize("calls", [True, False], indirect=True)
 def test_continuing_here_asks_nobody(kvs: AftIpcClient, responder: Responder) -> None:
     tag = kvs.start()
     assert kvs.continue_txn(tag.id, "10.0.0.1", my_ip="10.0.0.1").id == tag.id
@@ -173,7 +175,7 @@ def test_a_put_that_was_interrupted_holds_the_others_back(
     tag = kvs.start()
     kvs.put("index", b"1", txn_id=tag.id)
     with monkeypatch.context() as patched, pytest.raises(KeyError):
-        patched.setattr(kvs._driver.exchange, "ask", interrupted)
+        patched.setattr(kvs._driver.transport, "ask", interrupted)
         kvs.put("blob", b"1", txn_id=tag.id)
     with pytest.raises(aft.InvalidRequest, match="must not be committed"):
         kvs.commit(tag)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.responder import Responder, until
+from tests.responder import BATCHED, Responder, until
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 REDIS = shutil.which("redis-server", path=f"{EXAMPLES.parents[1]}/target/bin:{os.environ['PATH']}")
@@ -38,7 +38,7 @@ def test_example(name: str, says: str, ipc_dir: Path, responder: Responder) -> N
     assert says in done.stdout
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 @pytest.mark.parametrize(
     ("name", "says"),
     [
@@ -51,7 +51,7 @@ def test_example_for_the_socket_call(name: str, says: str, ipc_dir: Path, respon
 
 
 @pytest.mark.skipif(REDIS is None, reason="Redis is not installed")
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_messages_reach_redis(
     ipc_dir: Path, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:

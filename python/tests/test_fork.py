@@ -74,7 +74,7 @@ def test_nothing_else_of_it_works_in_a_child(client: aft.Client, responder: Resp
 
 
 def scope_of(txn: aft.Transaction) -> aft.transaction.TransactionScope:
-    scope = aft.transaction.TransactionScope(txn._driver, lambda: None, hands_on=True)  # type: ignore[arg-type, return-value]
+    scope = aft.transaction.TransactionScope(txn._driver, txn._attempt.settings, None, hands_on=True)
     scope._block = Block(txn._attempt, None)
     assert scope._is_open.acquire()
     return scope

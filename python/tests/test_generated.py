@@ -31,7 +31,7 @@ def test_the_protobuf_code_is_that_of_the_proto_files(tmp_path: Path) -> None:
         pytest.skip(f"{version.stdout.strip()} writes other code than 3.21, which is needed")
     subprocess.run([PYTHON / "tools/generate-protos", tmp_path], check=True)
     made = sorted((tmp_path / "aft/_wire").iterdir())
-    protos = ("aft", "anna", "grpc_errors", "v1")
+    protos = ("aft", "anna", "v1")
     names = [f"{name}_pb2.{end}" for name in protos for end in ("py", "pyi")]
     assert [path.name for path in made] == names
     assert_current(PYTHON / "aft/_wire", made, "tools/generate-protos")
@@ -41,17 +41,7 @@ def test_the_protobuf_code_is_that_of_the_proto_files(tmp_path: Path) -> None:
 def test_the_blocking_client_is_that_of_the_asyncio_client(tmp_path: Path) -> None:
     subprocess.run([sys.executable, PYTHON / "tools/generate_blocking.py", tmp_path], check=True)
     made = sorted(tmp_path.iterdir())
-    names = [
-        "_autocommit.py",
-        "_channels.py",
-        "_driver.py",
-        "_round_trip.py",
-        "_turns.py",
-        "_zmq_channels.py",
-        "client.py",
-        "decorator.py",
-        "transaction.py",
-    ]
+    names = ["client.py", "decorator.py", "transaction.py"]
     assert [path.name for path in made] == names
     assert_current(PYTHON / "aft", made, "tools/generate_blocking.py")
 

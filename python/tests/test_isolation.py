@@ -95,7 +95,7 @@ def test_a_counter_loses_nothing(world: World) -> None:
 
 
 def test_updates_of_one_process_take_turns(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("aft.aio._turns.TURN_WAIT_S", 600)
+    monkeypatch.setattr("aft.aio._transports.TURN_WAIT_S", 600)
     calls = []
 
     def append(old: bytes | None) -> bytes:
@@ -154,7 +154,7 @@ def test_increments(world: World) -> None:
     assert client.get("n") == b"-10"
     assert [client.increment("n", id="event") for _ in range(2)] == [-9, -9]
     client.put("text", b"1.5")
-    with pytest.raises(aft.InvalidRequest, match="the value of 'text' is no decimal number"):
+    with pytest.raises(aft.InvalidRequest, match=r"the value of .text. is no decimal number"):
         client.increment("text")
     with pytest.raises(TypeError, match="by must be an int"):
         client.increment("n", by=0.5)  # type: ignore[arg-type]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import aft
-from aft._scans import PAGE_KEYS
+from aft._collections import PAGE_KEYS
 from aft.testing import FakeAft, Fault
 from tests.responder import Responder
 from tests.world import World
@@ -48,6 +48,7 @@ def test_a_value_expires(world: World) -> None:
     client = world.client
     client.put("lease", b"1", ttl=0.3)
     with client.transaction() as txn:
+        assert txn.get("other") is None
         world.wait(0.3, lambda: client.get("lease") is None)
         assert txn.get("lease") == b"1", "the transaction began before the end"
         assert list(txn.scan("lease")) == ["lease"]

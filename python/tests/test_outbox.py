@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import itertools
+import math
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import aft
-from aft._outbox import PAGE_MESSAGES
+from aft._adapter import PAGE_MESSAGES
 from aft.testing import FakeAft, Fault
 from tests.world import World
 
@@ -142,3 +144,44 @@ def test_a_failed_emit_keeps_the_rest_from_committing() -> None:
         with pytest.raises(aft.SidecarUnavailable):
             txn.emit("orders", b"1")
     assert fake.values == {}
+
+
+def test_a_group_that_begins_during_a_backlog_gets_later_messages(world: World) -> None:
+    client = world.client
+    emit(client, b"old", b"old")
+    mail = client.consume("orders", "mail")
+    next(mail)
+    payloads(client, "audit")
+    emit(client, b"new")
+    assert [message.payload for message in mail] == [b"old", b"new"]
+    assert payloads(client, "audit") == [b"new"]
+
+
+def test_a_declared_group_gets_messages_until_it_is_removed(world: World) -> None:
+    client = world.client
+    client.declare_group("orders", "audit")
+    emit(client, b"1")
+    assert payloads(client, "mail") == payloads(client, "audit") == [b"1"]
+    client.remove_group("orders", "audit")
+    emit(client, b"2")
+    assert (payloads(client, "mail"), payloads(client, "audit")) == ([b"2"], [])
+
+
+def test_a_message_that_keeps_failing_becomes_a_dead_letter(world: World) -> None:
+    client = world.client
+    client.declare_group("orders", "mail", deliveries_max=2, dead_letter_topic="failed")
+    emit(client, b"bad", b"good")
+    assert [next(client.consume("orders", "mail")).payload for _ in range(2)] == [b"bad"] * 2
+    assert payloads(client) == [b"good"]
+    assert [message.payload for message in client.consume("failed", "people")] == [b"bad"]
+    with pytest.raises(aft.InvalidRequest, match="both deliveries_max and dead_letter_topic"):
+        client.declare_group("orders", "mail", deliveries_max=2)
+
+
+def test_a_consumer_waits_for_a_time(world: World) -> None:
+    client = world.client
+    assert list(client.consume("orders", "mail", wait=0.05)) == []
+    with ThreadPoolExecutor(1) as pool:
+        message = pool.submit(next, client.consume("orders", "mail", wait=math.inf))
+        emit(client, b"1")
+        assert message.result().payload == b"1"

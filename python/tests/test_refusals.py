@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import resource
@@ -16,10 +17,11 @@ import pytest
 
 import aft
 import aft.aio
-from aft._requests import Kind
+from aft._ipc import CallChannel, ZmqChannel
+from aft._steps import Kind
 from aft._wire import anna_pb2 as anna
 from aft.testing import FakeAft, Fault
-from tests.responder import Responder, until
+from tests.responder import BATCHED, Responder, until
 
 MIB = 1 << 20
 
@@ -116,7 +118,7 @@ def test_a_directory_without_permission(ipc_dir: Path) -> None:
         ipc_dir.chmod(0o700)
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_what_the_system_refuses_is_told_as_unavailable(
     ipc_dir: Path, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -306,9 +308,7 @@ class Interrupted(BaseException):
 def test_a_start_that_is_interrupted_leaves_nothing(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch, kind: type[BaseException]
 ) -> None:
-    from aft._channels import CallChannel
-    from aft._zmq_channels import ZmqChannel
-
+    client.get("a")
     for channel in (CallChannel, ZmqChannel):
 
         def interrupted(self: Any, *_: object, received: Any = channel.receive) -> None:
@@ -317,18 +317,19 @@ def test_a_start_that_is_interrupted_leaves_nothing(
 
         monkeypatch.setattr(channel, "receive", interrupted)
     with pytest.raises(kind):
-        client.transaction().__enter__()
+        client.transaction("x").__enter__()
     assert responder.node.running == {}
     assert len(responder.seen[Kind.ABORT]) == 1
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 @pytest.mark.parametrize("kind", [TimeoutError, ConnectionAbortedError])
-@pytest.mark.parametrize("names", [("send", "sendall"), ("recv",)])
+@pytest.mark.parametrize("names", [("send", "sendall"), ("recv_into",)])
 def test_an_alarm_is_not_taken_for_an_error_of_the_socket(
     ipc_dir: Path,
     responder: Responder,
     monkeypatch: pytest.MonkeyPatch,
+    calls: bool | str,
     names: tuple[str, ...],
     kind: type[OSError],
 ) -> None:
@@ -342,31 +343,43 @@ def test_an_alarm_is_not_taken_for_an_error_of_the_socket(
 
         return done
 
-    for use in ways(ipc_dir, lambda client: client.put("a", b"1")):
+    @contextlib.contextmanager
+    def alarm() -> Iterator[None]:
         with monkeypatch.context() as patched:
             for name in names:
                 patched.setattr(socket.socket, name, then_alarm(getattr(socket.socket, name)))
             # `SidecarUnavailable` would say that nothing was sent.
             with pytest.raises(kind, match="alarm"):
-                use()
-    until(lambda: len(responder.seen[Kind.PUT]) == 2)
+                yield
+
+    async def awaited() -> None:
+        async with aft.aio.AsyncClient(ipc_dir) as client:
+            await client.get("a")
+            with alarm():
+                await client.put("a", b"1")
+
+    with aft.Client(ipc_dir) as client:
+        client.get("a")
+        with alarm():
+            client.put("a", b"1")
+    # Threads speak to an older sidecar for the asyncio client.
+    if calls == BATCHED:
+        asyncio.run(awaited())
+    until(lambda: len(responder.seen[Kind.PUT]) == 1 + (calls == BATCHED))
 
 
 def test_a_signal_handler_may_use_the_client_that_it_interrupts(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from aft._channels import CallChannel
-    from aft._zmq_channels import ZmqChannel
-
     client.put("a", b"1")
     for channel in (CallChannel, ZmqChannel):
 
-        def interrupted(self: Any, *given: Any, serves: Any = channel.serves) -> Any:
-            monkeypatch.setattr(type(self), "serves", serves)
+        def interrupted(self: Any, *given: Any, receive: Any = channel.receive) -> Any:
+            monkeypatch.setattr(type(self), "receive", receive)
             handled.append(client.get("a"))
-            return serves(self, *given)
+            return receive(self, *given)
 
-        monkeypatch.setattr(channel, "serves", interrupted)
+        monkeypatch.setattr(channel, "receive", interrupted)
     handled: list[bytes | None] = []
     thread = threading.Thread(target=lambda: handled.append(client.get("a")), daemon=True)
     thread.start()

@@ -176,6 +176,7 @@ def test_the_sidecar_says_what_it_can_do(world: World) -> None:
     assert world.awaited(lambda client: client.info()) == info
 
 
+@pytest.mark.parametrize("calls", [True, False], indirect=True)
 def test_an_older_sidecar_works_and_says_what_is_missing(
     client: aft.Client, responder: Responder
 ) -> None:

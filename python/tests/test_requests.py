@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from google.protobuf import descriptor_pool
 
-from aft._error_codes import exception_for
-from aft._requests import (
-    TRANSACTION_ID,
+from aft._adapter import exception_for
+from aft._protocol import TRANSACTION_ID
+from aft._steps import (
     Abort,
     Commit,
     Continue,

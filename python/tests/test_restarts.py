@@ -16,7 +16,9 @@ from pathlib import Path
 import pytest
 
 import aft
+from aft._wire import v1_pb2 as v1
 from aft.testing import FakeAft, Fault
+from tests.responder import LIMITS
 from tests.sidecar import BINARY, Sidecar
 
 with_daemon = pytest.mark.skipif(BINARY is None, reason="the daemon is not built")
@@ -135,6 +137,10 @@ def test_a_put_is_repeated_only_if_the_sidecar_has_not_read_it(ipc_dir: Path, is
         put = pool.submit(client.put, "a", b"1")
         with listener.accept()[0] as connection:
             listener.close()
+            # The first request asks for the limits.
+            number = connection.recv(1000)[4:8]
+            limits = v1.TransactResponse(limits=LIMITS).SerializeToString()
+            connection.sendall((4 + len(limits)).to_bytes(4, "big") + number + limits)
             assert connection.recv(1000, 0 if is_read else socket.MSG_PEEK)
         error = put.exception(120)
     assert isinstance(error, aft.SidecarUnavailable)

@@ -10,16 +10,15 @@ import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import cast
 
 import pytest
 
 import aft
 from aft._ipc import IpcDir
-from aft._pool import CHANNELS_MAX, IDLE_CHANNELS_MAX, Pool
-from aft._requests import ORIGINAL_KINDS, Kind
+from aft._steps import ORIGINAL_KINDS, Kind
+from aft._transports import CHANNELS_MAX, IDLE_CHANNELS_MAX
 from aft._wire import anna_pb2 as anna
-from tests.responder import Responder, forked, until
+from tests.responder import BATCHED, Responder, forked, until
 
 SOON = 0.4
 
@@ -54,7 +53,7 @@ def test_reply_sockets_are_in_the_directory_and_go_away(ipc_dir: Path, responder
         client.get("a")
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_whoever_calls_leaves_no_files(ipc_dir: Path, responder: Responder) -> None:
     before = set(ipc_dir.iterdir())
     with aft.Client(ipc_dir) as client, client.transaction() as txn:
@@ -101,7 +100,7 @@ def test_the_late_answer_to_a_start_is_not_the_next_ones(ipc_dir: Path, responde
     with aft.Client(ipc_dir, deadline=SOON) as client:
         responder.next(Kind.START, responder.hold)
         with pytest.raises(aft.SidecarUnavailable):
-            client.transaction().__enter__()
+            client.transaction().__enter__().attempt  # noqa: B018
         (late,) = responder.node.running
         responder.release()
         with client.step() as txn:
@@ -122,7 +121,7 @@ def test_the_late_answer_to_a_continue_is_not_the_next_ones(ipc_dir: Path, respo
 
 def use(client: aft.Client, kind: Kind, attempt: str) -> None:
     if kind is Kind.START:
-        client.transaction().__enter__()
+        client.transaction().__enter__().attempt  # noqa: B018
     elif kind is Kind.GET:
         client.get("b")
     elif kind is Kind.PUT:
@@ -135,6 +134,7 @@ def use(client: aft.Client, kind: Kind, attempt: str) -> None:
         client.join(aft.Token(attempt, "127.0.0.1")).__enter__().abort()
 
 
+@pytest.mark.parametrize("calls", [True, False], indirect=True)
 def test_answers_to_other_requests_are_dropped_on_the_way(
     client: aft.Client, responder: Responder
 ) -> None:
@@ -190,7 +190,7 @@ def test_a_socket_that_a_dead_sidecar_left(client: aft.Client, ipc_dir: Path) ->
         left.bind(str(ipc_dir / "start"))
     began = time.monotonic()
     with pytest.raises(aft.SidecarUnavailable, match="no process listens at") as caught:
-        client.transaction().__enter__()
+        client.transaction().__enter__().attempt  # noqa: B018
     assert not caught.value.sent
     assert time.monotonic() - began < 4
 
@@ -208,7 +208,7 @@ def test_what_a_killed_sidecar_left_keeps_nobody_from_an_older_one(ipc_dir: Path
         older.close()
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_a_request_that_was_handed_over_in_part_is_no_part_of_the_next(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -330,7 +330,7 @@ def test_a_forked_process_uses_sockets_of_its_own(client: aft.Client, responder:
     assert client.get_many(["a", "b"]) == {"a": b"parent", "b": b"child"}
 
 
-@pytest.mark.parametrize("calls", [True], indirect=True)
+@pytest.mark.parametrize("calls", [BATCHED, True], indirect=True)
 def test_a_forked_process_keeps_no_connection_of_its_parent_open(
     client: aft.Client, responder: Responder
 ) -> None:
@@ -413,4 +413,4 @@ def test_connections_are_bounded_and_most_end_with_their_use(
             while thread.is_alive():
                 responder.release()
                 thread.join(0.01)
-        assert len(cast(Pool, client._driver.exchange)._channels.get()._idle) <= IDLE_CHANNELS_MAX
+        assert len(client._driver.transport._channels.get()._open) <= IDLE_CHANNELS_MAX

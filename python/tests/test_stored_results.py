@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 import pytest
 
 import aft
-from aft._abilities import Limits
-from aft._stored_results import RESULT_BYTES_MAX
+from aft._steps import Limits
+from aft.results import RESULT_BYTES_MAX
 from aft.testing import FakeAft, Fault
 from aft.testing._node import Node
 from tests.world import World

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import pickle
+import select
 import subprocess
 import sys
 
 import pytest
 
 import aft
+from aft import _ipc
+from aft._transports import pem_of, target_of
+from tests.responder import BATCHED, Responder
+from tests.sidecar import BINARY, Sidecar
 
 
 @pytest.mark.parametrize(
@@ -52,3 +59,54 @@ def test_the_token_of_the_environment_is_not_pickled(
     assert b"secret" not in pickle.dumps(client)
     assert repr(pickle.loads(pickle.dumps(client))) == repr(client)
     assert "secret" not in repr(client)
+
+
+@pytest.mark.parametrize(
+    ("given", "address"),
+    [
+        ("HTTP://Host:81/\r", "http://host:81"),
+        (" host:81", "http://host:81"),
+        (":81", "http://127.0.0.1:81"),
+        ("[::1]:81", "http://[::1]:81"),
+        ("UNIX:///nonexistent/aft\r\n", "/nonexistent/aft"),
+    ],
+)
+def test_usual_forms_of_an_address(given, address, monkeypatch):
+    monkeypatch.setenv("AFT_IPC_DIR", given)
+    assert repr(address) in repr(aft.Client(given))
+    assert repr(address) in repr(aft.Client())
+
+
+def test_line_ends_of_other_systems(monkeypatch, tmp_path):
+    monkeypatch.setenv("AFT_TOKEN", "secret\r")
+    assert target_of("http://host", None).credentials.token == "secret"
+    with pytest.raises(aft.InvalidRequest, match="ends with a carriage return"):
+        aft.Client("/nonexistent/aft\r")
+    key = tmp_path / "key.pem"
+    key.write_bytes(b"\xef\xbb\xbf-----BEGIN ENCRYPTED PRIVATE KEY-----\r\n")
+    assert pem_of(key) == b"-----BEGIN ENCRYPTED PRIVATE KEY-----\n"
+    with pytest.raises(aft.InvalidRequest, match="is encrypted"):
+        aft.Client("https://host", credentials=aft.Credentials(cert=key, key=key))
+
+
+def test_a_client_without_an_address_finds_the_sidecar_for_development(ipc_dir, monkeypatch):
+    monkeypatch.setenv("AFT_IPC_DIR", "")
+    monkeypatch.setenv("TMPDIR", str(ipc_dir))
+    monkeypatch.setattr(_ipc, "DEFAULT_DIR", str(ipc_dir / "requests"))
+    monkeypatch.setattr(_ipc, "find_program", lambda _: None)
+    with aft.Client() as client:
+        with pytest.raises(aft.SidecarUnavailable, match=r"aft dev.*aft-dev-.*requests.*not installed"):
+            client.get("a")
+        os.mkdir(_ipc.development_dir())
+        with contextlib.closing(Responder(_ipc.development_dir(), BATCHED)):
+            assert client.get("a") is None
+
+
+@pytest.mark.skipif(BINARY is None, reason="the daemon is not built")
+def test_http_works_without_poll_as_under_green_threads(ipc_dir, monkeypatch):
+    sidecar = Sidecar.over("http", ipc_dir)
+    with monkeypatch.context() as patched, aft.Client(sidecar.url) as client:
+        patched.delattr(select, "poll")
+        found = [client.get("a") for _ in range(3)]
+    sidecar.end()
+    assert found == [None] * 3

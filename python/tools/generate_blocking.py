@@ -4,8 +4,7 @@
 Change a module in aft/aio, run this program, and commit both files. An argument names another folder for
 the result; tests/test_generated.py uses it to compare the files.
 
-What differs between threads and tasks is written by hand in both packages: `_wait.py`, `_pool.py`,
-`_subscripts.py` and `_map.py`.
+What differs between threads and tasks is written by hand in both packages: `_transports.py`.
 """
 
 from __future__ import annotations
@@ -21,34 +20,27 @@ MODULES = {
     "_client": "client",
     "_transaction": "transaction",
     "_decorator": "decorator",
-    "_driver": "_driver",
-    "_round_trip": "_round_trip",
-    "_channels": "_channels",
-    "_zmq_channels": "_zmq_channels",
-    "_autocommit": "_autocommit",
-    "_turns": "_turns",
 }
 """Names of the modules in aft/aio, and in aft."""
 
 REPLACEMENTS = (
-    # Lines that only the blocking module has.
+    # Lines that only the asyncio module has, and lines that only the blocking module has.
+    (r"(?s)    # asyncio only\n.*?(?=    # blocking:)", ""),
     (r"# blocking: ?", ""),
     # Modules.
     *((rf"\baft\.aio\.{source}\b", f"aft.{target}") for source, target in MODULES.items()),
     (r"\baft\.aio\b", "aft"),
-    (r"\basyncio\.sleep\b", "time.sleep"),
-    (r"\bimport asyncio\n", "import time\n"),
     # Syntax and special methods.
     (r"\basync (?=def |for |with )", ""),
     (r"\bawait ", ""),
     (r"\b__a(enter|exit)__", r"__\1__"),
     # Names and types.
     (r"\bAsync(?=[A-Z])", ""),
-    (r"\basynccontextmanager\b", "contextmanager"),
+    (r"\b_driver\.transact\b", "_driver.transport.transact"),
     (r"\baclose\b", "close"),
     (r"_coroutine_function\b", "_function"),
     (r"\bAwaitable, ", ""),
-    (r"\bAwaitable\[(\w+(\[\w+\])?)\]", r"\1"),
+    (r"\bAwaitable\[([\w |]+(\[\w+\])?)\]", r"\1"),
     (r"\bfor found in (.*):\n +yield found\b", r"yield from \1"),
     # Texts.
     (r"\bcoroutine function", "function"),
@@ -66,7 +58,7 @@ def blocking(module: str) -> str:
     text = f"# Generated from aio/{module}.py by tools/generate_blocking.py. Do not edit.\n{text}"
     # Shorter names change the order of the imports and where lines break.
     name = f"--stdin-filename=aft/{MODULES[module]}.py"
-    text = _ruff(text, "check", "--quiet", "--fix-only", "--select=I", name, "-")
+    text = _ruff(text, "check", "--quiet", "--fix-only", "--select=I,F401", name, "-")
     return _ruff(text, "format", "--quiet", name, "-")
 
 

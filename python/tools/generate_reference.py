@@ -118,7 +118,7 @@ def _parameter(parameter: ast.arg, default: ast.expr | None) -> str:
 def _constant(default: ast.expr) -> str:
     """Write a default. A named deadline becomes its number."""
     text = ast.unparse(default)
-    found = definition("aft._operations", text.rpartition(".")[2]) if text.endswith("_S") else None
+    found = definition("aft.policy", text.rpartition(".")[2]) if text.endswith("_S") else None
     return ast.unparse(found[1].value) if found and isinstance(found[1], ast.Assign) else text
 
 

@@ -64,8 +64,8 @@ class Site:
 def _over(way: str, client: C) -> C:
     """A client takes the ZeroMQ sockets only if it finds no socket `call`, so hide that socket."""
     if way == "zeromq":
-        pool: Any = client._driver.exchange
-        directory = pool._directory
+        pool: Any = client._driver.transport
+        directory = pool.directory
         find = directory._find
         directory._find = lambda name: None if name == "call" else find(name)
     return client

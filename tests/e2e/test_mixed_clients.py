@@ -37,7 +37,7 @@ def clients_of() -> Iterator[Callable[[Daemon], list[aft.Client]]]:
 
         def clients_of(daemon: Daemon) -> list[aft.Client]:
             urls = (daemon.ipc, daemon.url("grpc"), daemon.url("http"))
-            with mock.patch("aft._network.target.IpcDir", WithoutCall):
+            with mock.patch("aft._transports.IpcDir", WithoutCall):
                 made: list[aft.Client] = [aft.Client(daemon.ipc, deadline=60)]
             made += [aft.Client(url, deadline=60) for url in urls]
             return [clients.enter_context(client) for client in made]

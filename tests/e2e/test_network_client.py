@@ -72,6 +72,8 @@ def test_a_commit_without_an_answer_is_not_reported_as_aborted(
     with aft.Client(daemon.url(way), commit_deadline=1) as client:
         with client.transaction() as txn:
             txn.put("a", b"1")
+            # The read sends the write, so the question can repeat the commit.
+            assert txn.get("a") == b"1"
             daemon.pause()
             with pytest.raises(aft.OutcomeUnknown) as unknown:
                 txn.commit()

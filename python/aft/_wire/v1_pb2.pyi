@@ -102,6 +102,14 @@ class CommitResponse(_message.Message):
     token: str
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
+class Declaration(_message.Message):
+    __slots__ = ["dead_letter_topic", "deliveries_max"]
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_MAX_FIELD_NUMBER: _ClassVar[int]
+    dead_letter_topic: str
+    deliveries_max: int
+    def __init__(self, deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ...) -> None: ...
+
 class Declare(_message.Message):
     __slots__ = ["dead_letter_topic", "deliveries_max", "group", "removes", "topic"]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -115,6 +123,14 @@ class Declare(_message.Message):
     removes: bool
     topic: str
     def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., removes: bool = ...) -> None: ...
+
+class Detail(_message.Message):
+    __slots__ = ["type_url", "value"]
+    TYPE_URL_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    type_url: str
+    value: bytes
+    def __init__(self, type_url: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class Emit(_message.Message):
     __slots__ = ["payload", "topic"]
@@ -139,6 +155,23 @@ class Entry(_message.Message):
     timestamp_ns: int
     value: bytes
     def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ..., timestamp_ns: _Optional[int] = ..., expires_ms: _Optional[int] = ..., content_type: _Optional[str] = ..., lattice: _Optional[int] = ...) -> None: ...
+
+class ErrorInfo(_message.Message):
+    __slots__ = ["domain", "metadata", "reason"]
+    class MetadataEntry(_message.Message):
+        __slots__ = ["key", "value"]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    DOMAIN_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    domain: str
+    metadata: _containers.ScalarMap[str, str]
+    reason: str
+    def __init__(self, reason: _Optional[str] = ..., domain: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Failure(_message.Message):
     __slots__ = ["code", "detail", "key", "node", "reason"]
@@ -175,6 +208,12 @@ class GetResponse(_message.Message):
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ...) -> None: ...
+
+class Identity(_message.Message):
+    __slots__ = ["operation"]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    operation: str
+    def __init__(self, operation: _Optional[str] = ...) -> None: ...
 
 class LimitsRequest(_message.Message):
     __slots__ = []
@@ -353,6 +392,12 @@ class StartResponse(_message.Message):
     id: str
     node: str
     def __init__(self, attempt: _Optional[str] = ..., node: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
+
+class Status(_message.Message):
+    __slots__ = ["details"]
+    DETAILS_FIELD_NUMBER: _ClassVar[int]
+    details: _containers.RepeatedCompositeFieldContainer[Detail]
+    def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
     __slots__ = ["add", "check", "declare", "emit", "get", "put", "receive", "scan"]

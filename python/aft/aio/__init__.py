@@ -6,9 +6,9 @@
 ...     await txn.put("greeting", b"hello")
 """
 
+from aft._collections import AsyncMap
 from aft.aio._client import AsyncClient
 from aft.aio._decorator import AsyncTransactional, default_client, transactional
-from aft.aio._map import AsyncMap
 from aft.aio._transaction import AsyncTransaction
 
 __all__ = [

@@ -4,29 +4,51 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from collections.abc import Awaitable, Callable
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from datetime import datetime
 from types import TracebackType
-from typing import Any, TypeVar, overload
+from typing import Any, Generic, Literal, TypeVar, overload
 
-from aft import _nesting, _operations, _user_functions
-from aft._abilities import SidecarInfo
+from aft import _functions, _nesting, _operations, _telemetry
 from aft._attempt import Attempt
-from aft._effects import Flow
+from aft._collections import AsyncMap, Consumer, Message, Scanner, declare, remove_group
 from aft._flows import Settings
-from aft._isolation import Isolation
+from aft._functions import given
 from aft._nesting import Nested
-from aft._network.target import Credentials
-from aft._operations import RunOptions
-from aft._stored_results import Serializer
-from aft.aio._autocommit import AsyncAutocommit
-from aft.aio._driver import AsyncDriver
-from aft.aio._exchanges import exchange_for
-from aft.aio._map import AsyncMap
-from aft.aio._transaction import AsyncTransaction, AsyncTransactionScope
-from aft.codecs import BYTES, Codec, V, checked_codec
-from aft.errors import OutcomeUnknown
-from aft.policy import Retry, RetryPolicy
-from aft.results import Outcome, Result, Uncommitted
+from aft._operations import Options
+from aft._protocol import (
+    CHECKED_BYTES_MIN,
+    DELETION,
+    Lifetime,
+    NeedsId,
+    Request,
+    SidecarInfo,
+    bytes_of,
+    check_sizes,
+    checked_key,
+    distinct_keys,
+    encoded_writes,
+    error_of,
+    lifetime_of,
+    values_of,
+)
+from aft._transports import Credentials, LocalTransport, Remote, Transport, target_of
+from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction, AsyncTransactionScope
+from aft.aio._transports import AsyncDriver, turn
+from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
+from aft.errors import AlreadyCommitted, OutcomeUnknown, RetryableError
+from aft.policy import (
+    DEADLINE_S,
+    DUPLICATE_WAIT_S,
+    RESTART_DEADLINE_S,
+    RUN_DEADLINE_S,
+    Isolation,
+    Level,
+    Retry,
+    RetryPolicy,
+)
+from aft.results import Outcome, Result, Serializer, Uncommitted
 from aft.tokens import Tokens, as_tuple
 
 __all__ = ["AsyncClient"]
@@ -36,22 +58,24 @@ W = TypeVar("W")
 # blocking: F = TypeVar("F", bound=Callable[..., Any])
 
 
-class AsyncClient(AsyncAutocommit[V]):
+class AsyncClient(Generic[V]):
     """Asyncio client of the sidecar on this machine.
 
     One client serves all tasks of an event loop, and keeps working in a forked process. The constructor
     opens no socket; the first request does.
 
     A client can be pickled: the copy has the same options, and sockets of its own.
+
+    `get`, `put` and their relatives commit at once. They never join a running transaction.
     """
 
     def __init__(
         self,
         ipc_dir: str | os.PathLike[str] | None = None,
         *,
-        deadline: float = _operations.DEADLINE_S,
+        deadline: float = DEADLINE_S,
         commit_deadline: float | None = None,
-        restart_deadline: float = _operations.RESTART_DEADLINE_S,
+        restart_deadline: float = RESTART_DEADLINE_S,
         isolation: Isolation = "read-atomic",
         codec: Codec[V] | None = None,
         nested: Nested = "join",
@@ -79,7 +103,7 @@ class AsyncClient(AsyncAutocommit[V]):
         self._settings = _operations.settings_for(
             deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
         )
-        self._driver = AsyncDriver(exchange_for(ipc_dir, credentials))
+        self._driver = AsyncDriver(_transport_for(ipc_dir, credentials))
 
     @classmethod
     def _with_driver(cls, driver: AsyncDriver, settings: Settings) -> AsyncClient[Any]:
@@ -93,7 +117,7 @@ class AsyncClient(AsyncAutocommit[V]):
         settings = self._settings
         codec = "" if settings.codec is BYTES else f", codec={settings.codec!r}"
         options = f"deadline={settings.deadline_s:g}, isolation={settings.isolation.isolation!r}{codec}"
-        return f"{type(self).__name__}({self._driver.address!r}, {options})"
+        return f"{type(self).__name__}({self._driver.transport.address!r}, {options})"
 
     def with_codec(self, codec: Codec[W]) -> AsyncClient[W]:
         """Give a client with another codec. Both clients share their sockets, and close together."""
@@ -112,8 +136,284 @@ class AsyncClient(AsyncAutocommit[V]):
 
     def _enclosing_or_self(self) -> AsyncTransaction[V] | AsyncClient[V]:
         """Give the transaction that runs in this context, or else this client."""
-        attempt = _nesting.enclosing(self._driver.address)
+        attempt = _nesting.enclosing(self._driver.transport.address)
         return self if attempt is None else AsyncTransaction(self._driver, attempt, self._settings.codec)
+
+    async def get(self, key: str) -> V | None:
+        """Read one key without a transaction; ``None`` if the key has no value."""
+        if type(self) is not AsyncClient:
+            # A subclass may have overridden only that method.
+            return (await self.get_many([key]))[key]
+        request = Request()
+        request.steps.add().get.keys.append(checked_key(key))
+        value: V | None = (await self._read(request))[key]
+        return value
+
+    async def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
+        """Read several keys without a transaction; the result is read-atomic."""
+        request, distinct = Request(), distinct_keys(keys)
+        request.steps.add().get.keys.extend(distinct)
+        return await self._read(request) if distinct else {}
+
+    async def _read(self, request: Request) -> dict[str, Any]:
+        settings = self._settings
+        if _telemetry.API in sys.modules:
+            request.traceparent = _telemetry.traceparent()
+        try:
+            reply = await self._driver.transact(request, settings.deadline_s)
+            if reply.HasField("error"):
+                raise error_of(reply, None)
+        except RetryableError as error:
+            reply = await self._driver.drive(_operations.read_again(settings, request, error))
+        return values_of(reply.results[0], settings.codec)
+
+    async def ttl(self, key: str) -> float | None:
+        """Give the rest of a key's lifetime, as `AsyncTransaction.ttl` does, without a transaction."""
+        return await self._driver.drive(_operations.ttl(self._settings, key))
+
+    async def put(
+        self,
+        key: str,
+        value: V | Value,
+        *,
+        ttl: float | None = None,
+        expires_at: datetime | None = None,
+        expected: V | Value | AnyValue | None = ANY_VALUE,
+        keep_ttl: bool = False,
+    ) -> None:
+        """Write one key and commit at once. The options are those of `AsyncTransaction.put`."""
+        if expected is not ANY_VALUE:
+            lifetime = lifetime_of(ttl, expires_at, keep_ttl)
+            await self._run(lambda txn: txn._put_if(key, value, expected, lifetime), Options())
+        elif ttl is None and expires_at is None and not keep_ttl:
+            await self.put_many({key: value})
+        else:
+            await self.put_many(
+                {key: value}, **given(ttl=ttl, expires_at=expires_at, keep_ttl=keep_ttl or None)
+            )
+
+    async def put_if_absent(
+        self, key: str, value: V | Value, *, ttl: float | None = None, expires_at: datetime | None = None
+    ) -> bool:
+        """Write a key if it is missing, and commit at once. Returns whether it was missing."""
+        lifetime, data = lifetime_of(ttl, expires_at), bytes_of(self._settings.codec, key, value)
+        write = _operations.put_if_absent(self._settings, self._driver.transport, key, data, lifetime)
+        return await self._driver.drive(write)
+
+    async def put_many(
+        self,
+        writes: Mapping[str, V | Value],
+        *,
+        ttl: float | None = None,
+        expires_at: datetime | None = None,
+        keep_ttl: bool = False,
+    ) -> None:
+        """Write several keys and commit them together, at once.
+
+        The call waits for a sidecar that drains or restarts. If the sidecar is killed before it answers,
+        it may be unknown whether the writes took effect. Use a transaction where that matters.
+        """
+        await self._write(writes, lifetime_of(ttl, expires_at, keep_ttl), self._settings.codec)
+
+    async def delete(self, key: str) -> None:
+        """Delete one key and commit at once."""
+        await self.delete_many([key])
+
+    async def delete_many(self, keys: Iterable[str]) -> None:
+        """Delete several keys together, and commit at once."""
+        await self._write(dict.fromkeys(distinct_keys(keys), b""), DELETION, BYTES)
+
+    async def _write(self, writes: Mapping[str, Any], lifetime: Lifetime, codec: Codec[Any]) -> None:
+        settings, request = self._settings, Request()
+        values, size = encoded_writes(codec, writes)
+        if not values:
+            return
+        if size >= CHECKED_BYTES_MIN:
+            await self._driver.drive(
+                check_sizes(self._driver.transport, values, size, settings.deadline_s)
+            )
+        changes = request.steps.add().put.changes
+        for key, value in values.items():
+            changes.add(key=key, value=bytes(value), **lifetime)
+        if _telemetry.API in sys.modules:
+            request.traceparent = _telemetry.traceparent()
+        try:
+            reply = await self._driver.transact(request, settings.deadline_s)
+            if reply.HasField("error"):
+                raise error_of(reply, None)
+            settings.session.add(reply.token)
+            return
+        except (RetryableError, NeedsId) as error:
+            again = _operations.write_again(settings, self._driver.transport, request, error)
+        await self._driver.drive(again)
+
+    async def update(
+        self,
+        key: str,
+        function: Callable[[V | None], V | None],
+        *,
+        ttl: float | None = None,
+        id: str | None = None,  # noqa: A002
+        deadline: float = RUN_DEADLINE_S,
+        scope: str | None = None,
+        keep_ttl: bool = False,
+    ) -> V | None:
+        """Do what `AsyncTransaction.update` does, and commit at once.
+
+        The function runs again if the value has changed meanwhile. ``id``, ``scope`` and ``deadline``
+        are those of `run`.
+        """
+        codec, lifetime = self._settings.codec, lifetime_of(ttl, None, keep_ttl)
+        options = Options(id, scope, (), self._guarded_isolation(), serializer="bytes")
+        options.name, options.keys = f"update {checked_key(key)}", (key,) if id is not None else ()
+
+        def change(txn: AsyncTransaction[V]) -> Awaitable[bytes | None]:
+            return self._driver.drive(txn._attempt.update(key, function, lifetime, codec))
+
+        async with turn(
+            self._driver.transport.address, key, _operations.checked_deadline(deadline)
+        ) as left_s:
+            options.deadline = left_s
+            done = await self._run(change, options)
+        if not done.has_value:
+            raise AlreadyCommitted(
+                "the update has taken effect, and its value is not stored", done.id, done.token
+            )
+        return None if done.value is None else decoded(codec, key, done.value)
+
+    async def increment(
+        self,
+        key: str,
+        by: int = 1,
+        *,
+        ttl: float | None = None,
+        id: str | None = None,  # noqa: A002
+        deadline: float = RUN_DEADLINE_S,
+        scope: str | None = None,
+        keep_ttl: bool = False,
+    ) -> int:
+        """Do what `AsyncTransaction.increment` does, and commit at once.
+
+        An increment with an ``id`` counts once, however often it is tried. The same id with another key
+        or amount raises ``IdReused``. ``id``, ``scope`` and ``deadline`` are those of `run`.
+        """
+        transport, options = (
+            self._driver.transport,
+            Options(id, scope, (), self._guarded_isolation(), deadline=deadline),
+        )
+        add = _operations.increment(
+            self._settings, transport, checked_key(key), by, lifetime_of(ttl, None, keep_ttl), options
+        )
+        if transport.limits is not None:
+            # This sidecar lets the increments of a key take turns.
+            return await self._driver.drive(add)
+        async with turn(transport.address, key, _operations.checked_deadline(deadline)) as left_s:
+            options.deadline = left_s
+            return await self._driver.drive(add)
+
+    def _guarded_isolation(self) -> Isolation:
+        return max(self._settings.isolation, Level.UPDATE_ATOMIC).isolation
+
+    @overload
+    def scan(
+        self,
+        prefix: str = "",
+        *,
+        start_after: str | None = None,
+        limit: int | None = None,
+        values: Literal[False] = False,
+    ) -> AsyncIterator[str]: ...
+
+    @overload
+    def scan(
+        self,
+        prefix: str = "",
+        *,
+        start_after: str | None = None,
+        limit: int | None = None,
+        values: Literal[True],
+    ) -> AsyncIterator[tuple[str, V]]: ...
+
+    def scan(
+        self,
+        prefix: str = "",
+        *,
+        start_after: str | None = None,
+        limit: int | None = None,
+        values: bool = False,
+    ) -> AsyncIterator[Any]:
+        """Iterate over keys as `AsyncTransaction.scan` does, without a transaction.
+
+        The scan reads up to 1,000 keys at once. Each of these pages is read-atomic, and later ones can
+        show newer commits.
+        """
+        return self._scan(Scanner(prefix, start_after, limit, values, self._settings.codec))
+
+    def items(self, prefix: str = "") -> AsyncIterator[tuple[str, V]]:
+        """Iterate over the keys that begin with ``prefix`` and their values, as `scan` does."""
+        return self.scan(prefix, values=True)
+
+    async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
+        while not scanner.is_done:
+            for found in await self._driver.drive(scanner.next_page(self._settings, None)):
+                yield found
+
+    def consume(
+        self, topic: str, group: str, *, poll: float | None = None, wait: float | None = None
+    ) -> AsyncIterator[Message]:
+        """Iterate over the messages that committed transactions have emitted to a topic.
+
+        A message is acknowledged when the loop asks for the next one. If the loop ends before that, the
+        group receives the message again. So each message arrives at least once. Its ``id`` lets the
+        receiver take it once.
+
+        Messages come in the order in which they were emitted. A message can come after later ones if its
+        transaction committed after theirs.
+
+        Each group receives all messages that commit while it exists. Without `declare_group`, a group
+        exists from its first request until 7 days after its last one. If several consumers of one group
+        run at once, they can receive the same messages.
+
+        The iteration ends when no message has come for ``wait`` seconds; by default at once. With
+        ``poll`` it never ends by default, and asks a sidecar that cannot wait after this number of
+        seconds.
+        """
+        return self._consume(Consumer(self._settings, topic, group, poll, wait))
+
+    async def _consume(self, consumer: Consumer) -> AsyncIterator[Message]:
+        while (message := await self._driver.drive(consumer.take())) is not None:
+            yield message
+
+    async def declare_group(
+        self,
+        topic: str,
+        group: str,
+        *,
+        deliveries_max: int | None = None,
+        dead_letter_topic: str | None = None,
+    ) -> None:
+        """Create or change a group, which receives each message that commits until `remove_group`.
+
+        After ``deliveries_max`` deliveries without an acknowledgement, a message goes to the topic
+        ``dead_letter_topic``.
+        """
+        await self._driver.drive(
+            declare(self._settings, topic, group, deliveries_max, dead_letter_topic)
+        )
+
+    async def remove_group(self, topic: str, group: str) -> None:
+        """Remove a group, so that no message waits for it."""
+        await self._driver.drive(remove_group(self._settings, topic, group))
+
+    async def _run(
+        self, function: Callable[[AsyncTransaction[V]], Awaitable[T]], options: Options
+    ) -> Result[T]:
+        driver, settings = self._driver, self._settings
+
+        def call(attempt: Attempt) -> Awaitable[T]:
+            return function(AsyncTransaction(driver, attempt, settings.codec))
+
+        return await driver.drive(_operations.run(settings, driver.transport, call, options))
 
     async def info(self) -> SidecarInfo:
         """Ask the sidecar for its version, and for what it and its store can do."""
@@ -125,6 +425,9 @@ class AsyncClient(AsyncAutocommit[V]):
         *,
         after: Tokens = (),
         isolation: Isolation | None = None,
+        scope: str | None = None,
+        keys: Iterable[str] = (),
+        wait: float = 0.0,
     ) -> AsyncTransactionScope[V]:
         """Begin a transaction: ``async with client.transaction() as txn``.
 
@@ -133,6 +436,10 @@ class AsyncClient(AsyncAutocommit[V]):
         ``id`` is the transaction id; the default is a new one. An id takes effect at most once, however
         often it is tried. If it has taken effect, entering the block raises ``AlreadyCommitted``. If its
         outcome is ABORTED, the transaction runs under the id's successor, which ``txn.id`` names.
+
+        The same id takes effect once in each ``scope``, such as the name of one handler of an event. If
+        an attempt at the id runs on this node, the transaction waits up to ``wait`` seconds for its end,
+        and then replaces it. ``keys`` are read with the beginning, which saves their round trip.
 
         ``after`` takes session tokens. The transaction reads the commits that these tokens name, or
         newer versions, also if the commits were made on another node. The earlier commits of this client
@@ -148,11 +455,11 @@ class AsyncClient(AsyncAutocommit[V]):
 
         If the guarantee cannot be kept, the commit raises ``Conflict``, and nothing has taken effect.
         """
-        # An iterator could be read only once, and a scope can be entered several times.
-        session, level = as_tuple(after), self._settings.level(isolation)
-        return AsyncTransactionScope(
-            self._driver, lambda: _operations.begin(self._settings, id, session, level)
-        )
+        options = None
+        if id is not None or after or scope is not None or keys:
+            # An iterator could be read only once, and a scope can be entered several times.
+            options = Options(id, scope, as_tuple(after), keys=distinct_keys(keys), wait=wait)
+        return AsyncTransactionScope(self._driver, self._settings, isolation, options)
 
     def step(
         self,
@@ -161,33 +468,30 @@ class AsyncClient(AsyncAutocommit[V]):
         id: str | None = None,  # noqa: A002
         after: Tokens = (),
         isolation: Isolation | None = None,
+        scope: str | None = None,
     ) -> AsyncTransactionScope[V]:
         """Run one function of a DAG: ``async with client.step(token) as txn``.
 
-        Without a token the step begins a transaction; ``id`` and ``after`` mean the same as for
-        `transaction`. With tokens it continues their transaction. Several tokens of parallel functions
-        join the branches. The transaction commits with the strongest ``isolation`` of all steps.
+        Without a token the step begins a transaction; ``id``, ``scope`` and ``after`` are those
+        of `transaction`. With tokens it continues their transaction. Several tokens of parallel
+        functions join the branches. The transaction commits with the strongest ``isolation`` of all
+        steps.
 
         The transaction does not commit at the end of the block. ``txn.token`` is then the token for the
         next functions. If the block raises, the transaction is aborted on all nodes.
         """
-        given, session = None if tokens is None else as_tuple(tokens), as_tuple(after)
-        level = self._settings.level(isolation)
-
-        def begin() -> Flow[Attempt]:
-            return _operations.step(self._settings, given, id, session, level)
-
-        return AsyncTransactionScope(self._driver, begin, hands_on=True)
+        options = Options(id, scope, as_tuple(after), wait=0.0)
+        earlier = None if tokens is None else as_tuple(tokens)
+        return AsyncTransactionScope(
+            self._driver, self._settings, isolation, options, earlier, hands_on=True
+        )
 
     def join(self, tokens: Tokens, *, isolation: Isolation | None = None) -> AsyncTransactionScope[V]:
         """Run the last function of a DAG: ``async with client.join(tokens) as txn``.
 
         The transaction continues as in `step`, and commits at the end of the block.
         """
-        given, level = as_tuple(tokens), self._settings.level(isolation)
-        return AsyncTransactionScope(
-            self._driver, lambda: _operations.join(self._settings, given, level)
-        )
+        return AsyncTransactionScope(self._driver, self._settings, isolation, None, as_tuple(tokens))
 
     async def run(
         self,
@@ -196,11 +500,15 @@ class AsyncClient(AsyncAutocommit[V]):
         retries: int | RetryPolicy | None = None,
         id: str | None = None,  # noqa: A002
         after: Tokens = (),
-        deadline: float = _operations.RUN_DEADLINE_S,
+        deadline: float = RUN_DEADLINE_S,
         isolation: Isolation | None = None,
         serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
         nested: Nested | None = None,
+        scope: str | None = None,
+        name: str | None = None,
+        keys: Iterable[str] = (),
+        wait: float = DUPLICATE_WAIT_S,
     ) -> Result[T]:
         """Run a coroutine function in a transaction, and retry until the transaction has committed.
 
@@ -213,7 +521,8 @@ class AsyncClient(AsyncAutocommit[V]):
         An ``id`` of your own takes effect once across calls and processes. If it has taken effect, the
         function does not run, and the result has ``replayed`` set.
 
-        ``isolation`` is that of `transaction`. A conflict is retried at once.
+        ``isolation``, ``scope``, ``keys`` and ``wait`` are those of `transaction`. A conflict is retried
+        at once. A run that a duplicate has replaced waits for that duplicate, unless ``wait`` is 0.
 
         If there is an ``id``, the transaction stores the function's value, and a replay returns that
         value. ``serializer`` says how. ``"auto"`` stores Python's built-in data types. With any other
@@ -221,8 +530,8 @@ class AsyncClient(AsyncAutocommit[V]):
         ``"json"``, ``"pickle"`` and ``"bytes"`` raise ``InvalidRequest`` before the commit if they
         cannot store the value. ``None`` stores nothing.
 
-        ``fingerprint`` stands for the function's arguments: if the id has taken effect with another
-        fingerprint, ``InvalidRequest`` is raised.
+        ``name`` stands for the function, and ``fingerprint`` for its arguments. If the id has taken
+        effect with another name or fingerprint, ``IdReused`` is raised.
 
         ``nested`` says what the call does inside a running transaction of the same sidecar:
 
@@ -233,8 +542,23 @@ class AsyncClient(AsyncAutocommit[V]):
 
         Raises ``OutcomeUnknown`` if the commit was sent and its outcome did not become known in time.
         """
-        _user_functions.check_coroutine_function(function)
-        options = RunOptions(retries, id, after, deadline, isolation, serializer, fingerprint, nested)
+        _functions.check_coroutine_function(function)
+        if name is None:
+            name = getattr(function, _functions.OPERATION, None)
+        options = Options(
+            id,
+            scope,
+            after,
+            isolation,
+            keys,
+            wait,
+            retries,
+            deadline,
+            serializer,
+            fingerprint,
+            name,
+            nested,
+        )
         return await self._run(function, options)
 
     @overload
@@ -244,10 +568,12 @@ class AsyncClient(AsyncAutocommit[V]):
         *,
         retries: int | RetryPolicy | None = None,
         id: str | None = None,
-        deadline: float = _operations.RUN_DEADLINE_S,
+        deadline: float = RUN_DEADLINE_S,
         isolation: Isolation | None = None,
         serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
+        scope: str | None = None,
+        name: str | None = None,
     ) -> Result[T]: ...
 
     @overload
@@ -257,10 +583,12 @@ class AsyncClient(AsyncAutocommit[V]):
         *,
         retries: int | RetryPolicy | None = None,
         id: str | None = None,
-        deadline: float = _operations.RUN_DEADLINE_S,
+        deadline: float = RUN_DEADLINE_S,
         isolation: None = None,
         serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
+        scope: str | None = None,
+        name: str | None = None,
     ) -> Result[T]: ...
 
     async def run_dag(
@@ -269,10 +597,12 @@ class AsyncClient(AsyncAutocommit[V]):
         *,
         retries: int | RetryPolicy | None = None,
         id: str | None = None,  # noqa: A002
-        deadline: float = _operations.RUN_DEADLINE_S,
+        deadline: float = RUN_DEADLINE_S,
         isolation: Isolation | None = None,
         serializer: Serializer | None = "auto",
         fingerprint: str | bytes | None = None,
+        scope: str | None = None,
+        name: str | None = None,
     ) -> Result[Any]:
         """Run a DAG of functions as one transaction, and retry all of them together.
 
@@ -287,12 +617,12 @@ class AsyncClient(AsyncAutocommit[V]):
         The id takes effect at most once. When a retry has committed, an earlier try can no longer
         commit.
         """
-        _user_functions.check_coroutine_function(dag)
-        options = RunOptions(retries, id, (), deadline, isolation, serializer, fingerprint)
-        done = await self._driver.drive(_operations.run_dag(self._settings, dag, options))
-        return Result(
-            done.id, done.value, done.replayed, done.attempts, done.token, False, done.has_value
+        _functions.check_coroutine_function(dag)
+        options = Options(
+            id, scope, (), isolation, (), 0.0, retries, deadline, serializer, fingerprint, name
         )
+        run = _operations.run_dag(self._settings, self._driver.transport, dag, options)
+        return await self._driver.drive(_telemetry.traced("aft.run_dag", run))
 
     # blocking: def function(self, body: F, /) -> F:
     # blocking:     """Let DAGs call a function, which then uses this client. See `aft.dag.function`."""
@@ -300,18 +630,20 @@ class AsyncClient(AsyncAutocommit[V]):
     # blocking:
     # blocking:     return dag.function(body, client=self)
 
-    async def resolve(self, what: str | OutcomeUnknown, *, deadline: float | None = None) -> Outcome:
-        """Find the outcome of a transaction, given its ``OutcomeUnknown`` or its id.
+    async def resolve(
+        self, what: str | OutcomeUnknown, *, deadline: float | None = None, scope: str | None = None
+    ) -> Outcome:
+        """Find the outcome of a transaction, given its ``OutcomeUnknown``, or its id and scope.
 
         The question itself decides an open id: if no attempt runs and there is no outcome, the outcome
         becomes ABORTED. While an attempt still runs there is no outcome; then ``OutcomeUnknown`` is
         raised when the deadline has passed.
         """
-        return await self._driver.drive(_operations.resolve(self._settings, what, deadline))
+        return await self._driver.drive(_operations.resolve(self._settings, what, scope, deadline))
 
     async def aclose(self) -> None:
         """Close the sockets and remove their files."""
-        self._driver.exchange.close()
+        self._driver.close()
 
     async def __aenter__(self) -> AsyncClient[V]:
         return self
@@ -323,3 +655,13 @@ class AsyncClient(AsyncAutocommit[V]):
         trace: TracebackType | None,
     ) -> None:
         await self.aclose()
+
+
+def _transport_for(where: str | os.PathLike[str] | None, credentials: Credentials | None) -> Transport:
+    target = target_of(where, credentials)
+    if not isinstance(target, Remote):
+        return LocalTransport(target)
+    # Most programs use local sockets, and should not wait for this import.
+    from aft._network import NetworkTransport
+
+    return NetworkTransport(target)

@@ -19,13 +19,9 @@ The modules `aft.dag.ray`, `aft.dag.dask`, `aft.dag.celery` and `aft.dag.http` r
 machines. ``python -m aft.dag.worker`` is a small server for functions.
 """
 
-from aft.dag._errors import FunctionFailed, FunctionLost, UnjoinedBranch
-from aft.dag._events import Handler, Invoker
-from aft.dag._functions import function
-from aft.dag._plans import Branch, call, gather
-from aft.dag._platforms import Local, Platform, Processes
-from aft.dag._run import run
-from aft.dag._tasks import Reply, Task
+from aft.dag._plans import Branch, call, gather, run
+from aft.dag._platforms import Handler, Invoker, Local, Platform, Processes
+from aft.dag._tasks import FunctionFailed, FunctionLost, Reply, Task, UnjoinedBranch, function
 
 __all__ = [
     "Branch",

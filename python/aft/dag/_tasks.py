@@ -4,21 +4,132 @@ from __future__ import annotations
 
 import contextvars
 import hashlib
+import importlib
 import pickle
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, NoReturn
+from types import FunctionType, ModuleType
+from typing import Any, NoReturn, TypeAlias, TypeVar
 
-from aft import _user_functions
+from aft import _functions, _telemetry
 from aft.client import Client
-from aft.dag import _tracing
-from aft.dag._errors import FunctionFailed
-from aft.dag._functions import AnyFunction, client_for, name_of
-from aft.errors import AlreadyCommitted, InvalidRequest, OutcomeUnknown, TransactionAborted
+from aft.decorator import default_client
+from aft.errors import (
+    AftError,
+    AlreadyCommitted,
+    InvalidRequest,
+    OutcomeUnknown,
+    TransactionAborted,
+    WrongType,
+)
 from aft.ids import id_of_attempt
 from aft.tokens import Token
 from aft.transaction import Transaction
+
+
+class UnjoinedBranch(InvalidRequest):
+    """The plan has called a function and has not used its branch. Nothing took effect."""
+
+    hint = "return the branch from the plan, or give it to gather or to another call"
+
+
+class FunctionLost(TransactionAborted):
+    """A function gave no reply: its worker died, could not be reached, or took too long."""
+
+    hint = "nothing took effect: run the DAG again, as aft.dag.run does"
+
+
+class FunctionFailed(AftError):
+    """A function has raised an exception that cannot travel to the plan as an object."""
+
+    code = "FUNCTION_FAILED"
+    hint = "nothing took effect"
+
+    def __init__(self, message: str, id: str | None = None, kind: str = "") -> None:  # noqa: A002
+        super().__init__(message, id)
+        self.args = (message, id, kind)
+        #: The name of the class of the function's exception, such as ``"KeyError"``.
+        self.kind = kind
+
+
+class RemoteTraceback(Exception):
+    """The cause of an exception from another process. Its text is the traceback in that process."""
+
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+AnyFunction: TypeAlias = Callable[..., Any]
+
+Source: TypeAlias = ModuleType | str | AnyFunction
+"""Functions to serve: one function, a module, or the name of a module."""
+
+_CLIENT = "_aft_dag_client"
+"""The attribute that marks a function. Its value is the function's client, or ``None``."""
+
+
+def function(body: F, /, *, client: Client[Any] | None = None) -> F:
+    """Let DAGs call a function. The function takes the transaction as its first argument.
+
+    The function uses ``client``, or else the default client of the process in which it runs. It stays a
+    plain function: it is pickled as one, and other code can call it with a transaction.
+    """
+    if not isinstance(body, FunctionType):
+        raise WrongType(f"a DAG calls plain functions, not {type(body).__name__!r}")
+    _functions.check_function(body)
+    setattr(body, _CLIENT, client)
+    return body
+
+
+def is_function(given: object) -> bool:
+    """Whether an object is marked as a function of DAGs."""
+    return isinstance(given, FunctionType) and _CLIENT in vars(given)
+
+
+def check_is_function(given: object) -> None:
+    """Refuse an object that is not marked as a function of DAGs."""
+    if not is_function(given):
+        name = getattr(given, "__qualname__", type(given).__name__)
+        raise WrongType(f"{name} is no function of DAGs: add @client.function or @aft.dag.function")
+
+
+def client_for(marked: AnyFunction, chosen: Client[Any] | None) -> Client[Any]:
+    """Give the client of a function. A platform can choose another sidecar, but not another codec."""
+    own: Client[Any] | None = getattr(marked, _CLIENT)
+    if chosen is None:
+        return own or default_client()
+    return chosen if own is None else chosen.with_codec(own._settings.codec)
+
+
+def name_of(marked: AnyFunction) -> str:
+    """Give the name of a function in events and errors."""
+    return f"{marked.__module__}.{marked.__qualname__}"
+
+
+def by_name(sources: Iterable[Source]) -> dict[str, AnyFunction]:
+    """List the marked functions of the sources."""
+    found: dict[str, AnyFunction] = {}
+    for one in (one for source in sources for one in _functions_in(source)):
+        if found.setdefault(name_of(one), one) is not one:
+            raise InvalidRequest(f"two functions have the name {name_of(one)}")
+    if not found:
+        raise InvalidRequest("there is no function to serve: name functions or their modules")
+    return found
+
+
+def _functions_in(source: Source) -> list[AnyFunction]:
+    if isinstance(source, str):
+        source = importlib.import_module(source)
+    if not isinstance(source, ModuleType):
+        check_is_function(source)
+        return [source]
+    functions = [one for one in vars(source).values() if is_function(one)]
+    if not functions:
+        raise InvalidRequest(
+            f"the module {source.__name__} has no function with @client.function or @aft.dag.function"
+        )
+    return functions
+
 
 TRACEBACK_LENGTH_MAX = 20_000
 """How many characters of a traceback travel to the plan. The end is kept."""
@@ -89,7 +200,7 @@ class Task:
         """
         first, outer = self.tokens[0], is_in_function.set(True)
         try:
-            with _tracing.span(self.name, first.traceparent):
+            with _telemetry.dag_span(self.name, first.traceparent):
                 client = client_for(self.function, client)
                 if may_repeat:
                     self._record_delivery(client)
@@ -120,7 +231,7 @@ class Task:
         failure: Exception | None = None
         try:
             with client.step(self.tokens) as txn:
-                attempt = txn._attempt.attempt_id
+                attempt = txn._attempt
                 attempt.branch = self.branch or attempt.branch
                 # The plan aborts, and not this block. Otherwise a parallel function could report the
                 # abort first, and the plan would retry in place of raising the real error.
@@ -141,7 +252,7 @@ class Task:
             raise InvalidRequest(f"{self.name} may not commit a part of its DAG: run commits", txn.id)
 
         txn.commit = refuse  # type: ignore[method-assign]
-        return _user_functions.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
+        return _functions.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
 
 
 def _picklable(error: Exception) -> Exception:

@@ -10,9 +10,8 @@ import celery.backends.base
 import celery.exceptions
 
 from aft.client import Client
-from aft.dag._events import CONCURRENCY, Handler, Json, ThreadedPlatform, reply_in
-from aft.dag._functions import Source
-from aft.dag._tasks import Reply, Task
+from aft.dag._platforms import CONCURRENCY, Handler, Json, ThreadedPlatform, reply_in
+from aft.dag._tasks import Reply, Source, Task
 from aft.errors import InvalidRequest
 
 __all__ = ["Celery", "serve"]
@@ -64,4 +63,5 @@ class Celery(ThreadedPlatform):
 
     def _send(self, task: Task, event: Json, options: dict[str, Any]) -> Reply:
         result = self._app.send_task(TASK, (event,), shadow=task.name, **options)
-        return reply_in(result.get(task.timeout_s, interval=0.02), task)
+        # Celery forbids a task to wait for another one. The plan's own time-out ends this wait.
+        return reply_in(result.get(task.timeout_s, interval=0.02, disable_sync_subtasks=False), task)

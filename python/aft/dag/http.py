@@ -18,7 +18,7 @@ import urllib.parse
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from aft.dag._events import CONCURRENCY, VALUE_BYTES_MAX, Handler, Json, ThreadedPlatform, reply_in
+from aft.dag._platforms import CONCURRENCY, VALUE_BYTES_MAX, Handler, Json, ThreadedPlatform, reply_in
 from aft.dag._tasks import Reply, Task
 from aft.errors import InvalidRequest, SidecarUnavailable, StoreUnavailable, quoted
 

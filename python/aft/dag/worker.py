@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import Any
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
 
-from aft.dag._events import Handler
+from aft.dag._platforms import Handler
 from aft.dag.http import Application, application
 from aft.errors import InvalidRequest
 

@@ -1,24 +1,80 @@
-"""A sidecar in memory, which speaks the real protocol."""
+"""A sidecar in memory, for single steps. tests/test_fake.py compares it with the real one."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Sequence
 
-from aft._error_codes import COMMITTED_ALREADY
-from aft._isolation import Level
-from aft._requests import TRANSACTION_ID, AskLimits, Kind, Limits, last_writer_wins
+from aft._adapter import COMMITTED_ALREADY
+from aft._protocol import TRANSACTION_ID
+from aft._steps import AskLimits, Kind, Limits, last_writer_wins
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.errors import InvalidRequest
-from aft.ids import checked_nonce, id_from_request, name_of_attempt, name_of_id, new_id
-from aft.testing import _refusals
-from aft.testing._branches import BranchReads
-from aft.testing._cluster import ClockEntry, Cluster, Conflict, View, Write
-from aft.testing._versions import NoFittingVersion, Range, Stored
+from aft.ids import checked_nonce, created_ms, id_from_request, name_of_attempt, name_of_id, new_id
+from aft.policy import Level
+from aft.testing._cluster import (
+    BranchReads,
+    ClockEntry,
+    Cluster,
+    Conflict,
+    NoFittingVersion,
+    Range,
+    Stored,
+    View,
+    Write,
+)
+
+KEY_BYTES_MAX = 32 << 10
+TRANSACTION_BYTES_MAX = 256 << 20
+RETRY_WINDOW_S = 2 * 3600
+
+
+def default_limits(isolation: Level = Level.SERIALIZABLE, scans: bool = True) -> anna.Limits:
+    """Make the limits of a sidecar whose store supports ``isolation``."""
+    return anna.Limits(
+        message_bytes=128 << 20,
+        value_bytes=64 << 20,
+        keys=65_536,
+        isolation=isolation,
+        isolation_detail="" if isolation is Level.SERIALIZABLE else "planned by the test",
+        scans=scans,
+        version="fake",
+    )
+
+
+def refusal_of_keys(keys: Sequence[str], limits: anna.Limits) -> str:
+    """Say why the keys of a request are refused; empty if they are not."""
+    if 0 < limits.keys < len(keys):
+        return f"the request names {len(keys)} keys, at most {limits.keys} are allowed"
+    longest = max((len(key.encode()) for key in keys), default=0)
+    if longest > KEY_BYTES_MAX:
+        return f"the key has {longest} bytes, at most {KEY_BYTES_MAX} are allowed"
+    return ""
+
+
+def refusal_of_bytes(size: int) -> str:
+    """Say why a transaction cannot hold writes of this size; empty if it can."""
+    if size <= TRANSACTION_BYTES_MAX:
+        return ""
+    return (
+        f"the transaction would hold {size} bytes of writes, at most {TRANSACTION_BYTES_MAX} are "
+        "allowed (txn-bytes-max)"
+    )
+
+
+def refusal_of_id(id: str) -> str:  # noqa: A002
+    """Say why an id cannot begin an attempt; empty if it can."""
+    made_ms = created_ms(id)
+    # The real clock, as in `new_id`. By an advanced clock, every new id would be too old.
+    if made_ms is not None and time.time() - made_ms / 1000 > RETRY_WINDOW_S:
+        return f"the transaction id was made more than {RETRY_WINDOW_S}s ago: give it with scope="
+    return ""
+
 
 ADDRESS = "127.0.0.1"
 
-LIMITS = _refusals.default_limits()
+LIMITS = default_limits()
 
 _COMMITTED = f"{COMMITTED_ALREADY}; its id has taken effect, so do not run it again"
 
@@ -80,7 +136,7 @@ class Node:
         except InvalidRequest as refused:
             return reply_to, self._tag("", wire.RUNNING, anna.INVALID, refused.message)
         name = name_of_id(transaction_id)
-        if why := _refusals.of_id(transaction_id):
+        if why := refusal_of_id(transaction_id):
             return reply_to, self._tag("", wire.RUNNING, anna.INVALID, why)
         if name in self.outcomes:
             return reply_to, self._tag(name, self.outcomes[name])
@@ -159,7 +215,7 @@ class Node:
             return _refused(request, anna.GET, tuples, anna.RETRY, "no such transaction runs here")
         if self._has_lost(attempt):
             return _refused(request, anna.GET, tuples, anna.INVALID, _COMMITTED)
-        if why := _refusals.of_keys([tuple_.key for tuple_ in tuples], self.limits):
+        if why := refusal_of_keys([tuple_.key for tuple_ in tuples], self.limits):
             return _refused(request, anna.GET, tuples, anna.INVALID, why)
         stored = [tuple_.key for tuple_ in tuples if tuple_.key not in view.writes]
         try:
@@ -178,7 +234,10 @@ class Node:
                 response.tuples.add(key=tuple_.key, error=anna.KEY_DNE)
             else:
                 lattice, payload = last_writer_wins(value, timestamp=1)
-                response.tuples.add(key=tuple_.key, lattice_type=lattice, payload=payload)
+                expires_ms = _stored_in(view, tuple_.key).expires_ms
+                response.tuples.add(
+                    key=tuple_.key, lattice_type=lattice, payload=payload, expires_ms=expires_ms
+                )
         return request.response_address, response.SerializeToString()
 
     def _put(self, frame: bytes) -> tuple[str, bytes]:
@@ -189,8 +248,10 @@ class Node:
             return _refused(request, anna.PUT, tuples, anna.RETRY, "no such transaction runs here")
         if self._has_lost(attempt):
             return _refused(request, anna.PUT, tuples, anna.INVALID, _COMMITTED)
-        why = _refusals.of_keys([tuple_.key for tuple_ in tuples], self.limits)
-        if why := why or _refusals.of_written_bytes(_bytes_after(view, tuples)):
+        why = refusal_of_keys([tuple_.key for tuple_ in tuples], self.limits)
+        if any(10**9 <= tuple_.expires_ms < 10**11 for tuple_ in tuples):
+            why = "expires_ms looks like seconds since the Unix epoch, and must be milliseconds"
+        if why := why or refusal_of_bytes(_bytes_after(view, tuples)):
             return _refused(request, anna.PUT, tuples, anna.INVALID, why)
         entry = self._clock_entry(view)
         entry.steps, entry.puts = entry.steps + 1, entry.puts + 1
@@ -304,6 +365,11 @@ def _split(request: anna.KeyRequest) -> tuple[str | None, list[anna.KeyTuple]]:
     ids = [tuple_ for tuple_ in request.tuples if tuple_.key == TRANSACTION_ID]
     tuples = [tuple_ for tuple_ in request.tuples if tuple_.key != TRANSACTION_ID]
     return (ids[0].payload.decode() if ids else None), tuples
+
+
+def _stored_in(view: View, key: str) -> Stored:
+    """Give what an attempt has written to a key, or else what it has read."""
+    return (view.writes.get(key) or view.reads.versions[key]).stored
 
 
 def _bytes_after(view: View, tuples: list[anna.KeyTuple]) -> int:

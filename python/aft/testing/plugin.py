@@ -3,23 +3,37 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import os
+from collections.abc import Collection, Iterator
+from typing import Any
 
 import pytest
 
-from aft._defaults import use
-from aft._ipc import DIR_VARIABLE, IpcDir
-from aft._pool import Pool
-from aft.aio._pool import AsyncPool
+from aft._functions import use
+from aft._ipc import DEFAULT_DIR, DIR_VARIABLE, IpcDir, development_dir
+from aft._transports import Driver, LocalTransport, Remote, Transport, target_of
+from aft.aio._transports import AsyncDriver
+from aft.errors import InvalidRequest
 from aft.testing import FakeAft, MemorySidecar
-from aft.testing._redirect import default_places, redirect
 
 _KINDS = {"fake": ["fake"], "sidecar": ["sidecar"], "both": ["fake", "sidecar"]}
 _HELP = "what the fixture aft is: fake (default), sidecar (the program in AFT_BIN or PATH), or both"
 _NO_SIDECAR = "/nonexistent/other-processes-need-pytest--aft=sidecar"
 """With the fake, ``AFT_IPC_DIR`` names a missing directory, whose name errors show."""
 
-_places = default_places()
+
+def _default_places() -> set[str]:
+    """Name the sidecars that ``aft.Client()`` can mean now: directories, or a URL."""
+    places = {os.path.realpath(DEFAULT_DIR), os.path.realpath(development_dir())}
+    try:
+        target = target_of(None, None)
+    except InvalidRequest:
+        # No client can be made with this environment.
+        return places
+    return places | {str(target) if isinstance(target, Remote) else target.path}
+
+
+_places = _default_places()
 """What ``aft.Client()`` has meant while modules were imported, and during earlier tests."""
 
 
@@ -31,7 +45,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_collection_finish() -> None:
     """Note the default sidecar again: a ``conftest.py`` may have changed the environment."""
-    _places.update(default_places())
+    _places.update(_default_places())
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -70,16 +84,14 @@ def aft_sidecar(_aft_kind: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fak
         else:
             sidecar = stack.enter_context(MemorySidecar())
             directory = str(sidecar.ipc_dir)
-        places = default_places()
+        places = _default_places()
         # For processes that the test starts.
         monkeypatch.setenv(DIR_VARIABLE, directory)
-        _places.update(default_places())
+        _places.update(_default_places())
         # Not the test's own `monkeypatch`, whose `undo` would end the protection.
         patch = stack.enter_context(monkeypatch.context())
-        # Clients of their own, since a test may close the default clients.
-        blocking, awaiting = sidecar.client()._driver, sidecar.async_client()._driver
-        redirect(patch, places | _places, blocking, lambda: Pool(IpcDir(directory)))
-        redirect(patch, places | _places, awaiting, lambda: AsyncPool(IpcDir(directory)))
+        # A client of its own, since a test may close the default clients.
+        _redirect(patch, places | _places, sidecar.client()._driver.transport, directory)
         with use(sidecar.client(), sidecar.async_client()):
             yield sidecar
 
@@ -88,3 +100,27 @@ def aft_sidecar(_aft_kind: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fak
 def aft(aft_sidecar: FakeAft | MemorySidecar) -> FakeAft | MemorySidecar:
     """Give the same as aft_sidecar. In the test, this name hides the module aft."""
     return aft_sidecar
+
+
+def _redirect(
+    patch: pytest.MonkeyPatch, places: Collection[str], stand_in: Transport, directory: str
+) -> None:
+    """Let ``stand_in`` carry the requests of all clients whose sidecar is one of ``places``.
+
+    A module can make its client at import, before any fixture runs. So this changes the classes of the
+    drivers, which all clients share. A pickled copy of a redirected client uses ``directory``.
+    """
+
+    def transport(driver: Any) -> Any:
+        own = vars(driver)["transport"]
+        # The address of a URL can end with a mark of the credentials.
+        return stand_in if own.address in places or own.address.rpartition(" as ")[0] in places else own
+
+    def copy(driver: Any) -> tuple[Any, ...]:
+        is_redirected = driver.transport is stand_in
+        return type(driver), (LocalTransport(IpcDir(directory)) if is_redirected else driver.transport,)
+
+    redirected = property(transport, lambda driver, own: vars(driver).update(transport=own))
+    for kind in (Driver, AsyncDriver):
+        patch.setattr(kind, "transport", redirected, raising=False)
+        patch.setattr(kind, "__reduce__", copy)

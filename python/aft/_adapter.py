@@ -1,0 +1,678 @@
+"""Spells a batched request out in single steps, for the original AFT and for older sidecars.
+
+The in-memory sidecar answers through this module, too. Nothing else in this package knows what a newer
+sidecar does with successors, results, counters and messages, or reads the words of a refusal. The keys
+and records are those of the sidecar, so they stay valid after an upgrade.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import re
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeVar
+
+from aft import _steps as steps
+from aft._protocol import (
+    DELETION,
+    PREFIXES,
+    RESERVED,
+    UNKNOWN_EXPIRY,
+    UNLIMITED,
+    VERSION,
+    Lifetime,
+    NeedsId,
+    Reply,
+    Request,
+    away,
+    is_reserved,
+)
+from aft._steps import Abort, Commit, Item, Items, Put, SingleStep, Status, Stepwise, transaction_id_of
+from aft._wire import anna_pb2 as anna
+from aft._wire import v1_pb2 as v1
+from aft.errors import (
+    AftError,
+    Conflict,
+    IdReused,
+    InvalidRequest,
+    OutcomeUnknown,
+    SidecarUnavailable,
+    StoreUnavailable,
+    TransactionAborted,
+    UnexpectedValue,
+    Unsupported,
+    UsedAfterCommit,
+    about_key,
+    quoted,
+)
+from aft.ids import (
+    SUCCESSORS_MAX,
+    AttemptId,
+    escaped,
+    id_of_attempt,
+    name_of_id,
+    nonce_of,
+    scoped,
+    sha256,
+    successor,
+)
+from aft.policy import Level
+from aft.tokens import attempt_of_commit, session_of_commit
+
+R = TypeVar("R")
+
+GROUP_LIFETIME: Lifetime = {"ttl_ms": 7 * 86_400_000}
+"""For so long, messages wait for a group that was not declared and does not consume."""
+
+RENEWAL_S = 3600.0
+"""How often a consumer that waits renews the lifetime of its group, in seconds."""
+
+PAGE_KEYS = 1000
+PAGE_MESSAGES = 20
+"""The most messages that one request looks at."""
+
+UNDO_S = 1.0
+"""How long an interrupted beginning may take to abort its attempt, in seconds."""
+
+_EXCEPTIONS: dict[int, type[AftError]] = {
+    anna.TIMEOUT: StoreUnavailable,
+    anna.LATTICE: InvalidRequest,
+    anna.NO_SERVERS: StoreUnavailable,
+    anna.RETRY: TransactionAborted,
+    anna.INVALID: InvalidRequest,
+    anna.UNDECIDED: OutcomeUnknown,
+    anna.CONFLICT: Conflict,
+}
+
+
+_MESSAGES: dict[int, str] = {
+    anna.TIMEOUT: "the store did not answer in time",
+    anna.LATTICE: "only last-writer-wins values can be written",
+    anna.NO_SERVERS: "the store cannot be reached",
+    anna.RETRY: "the transaction was aborted",
+    anna.INVALID: "the sidecar cannot serve this request",
+    anna.UNDECIDED: "the outcome is not known yet",
+    anna.CONFLICT: "another transaction has changed a key that this one has read",
+}
+
+
+_DRAINING = "this sidecar is shutting down"
+"""The refusal of a sidecar that drains begins with this text: see docs/calls.md."""
+
+
+COMMITTED_ALREADY = "the transaction has committed already"
+"""The refusal of a request whose id has taken effect begins with this text: see docs/calls.md."""
+
+
+_DECIDE = "ask"
+"""A commit of the attempt ``<id>.ask`` returns the id's outcome. An open id becomes ABORTED."""
+
+
+_PEEK = "look"
+"""A commit of the attempt ``<id>.look`` returns the id's outcome. An open id stays open."""
+
+
+_NOT_CONFIRMED = "the outcome is not known yet"
+"""The answer about an outcome that the store has not told begins with this text."""
+
+
+_NUMBER = re.compile(rb"-?[0-9]{1,1000}")
+
+
+_message_numbers = itertools.count()
+_renewed_s: dict[tuple[str, str], float] = {}
+
+
+def spell_out(sidecar: Stepwise, request: Request, within_s: float) -> Reply:
+    """Answer as a newer sidecar would. Raises ``SidecarUnavailable`` if a step gets no answer."""
+    spelling = _Spelling(sidecar, request, within_s)
+    reply = spelling.reply
+    try:
+        spelling.serve()
+    except AftError as error:
+        if isinstance(error, SidecarUnavailable) and not reply.replayed:
+            raise
+        del reply.results[:]
+        is_silent = isinstance(error, SidecarUnavailable) and not error.is_restart
+        code = "STORE_UNAVAILABLE" if is_silent else error.code
+        reply.error.CopyFrom(
+            v1.Failure(code=code, reason=error.reason, detail=error.message, key=error.key)
+        )
+        if isinstance(error, OutcomeUnknown):
+            reply.state = v1.STATE_UNKNOWN
+    return reply
+
+
+def exception_for(
+    error: int,
+    detail: str,
+    id: str | None,  # noqa: A002
+    attempt: str | None = None,
+) -> AftError:
+    """Make the exception for an error code. ``detail`` is the sidecar's own message, or empty."""
+    if error not in anna.AnnaError.values():
+        why = f"the sidecar answered with unknown error code {error}, so it is newer than this client"
+        return Unsupported(f"{why} ({VERSION}): update the client. {detail}".rstrip(), id)
+    if error == anna.INVALID and detail.startswith(COMMITTED_ALREADY):
+        return UsedAfterCommit(COMMITTED_ALREADY, id)
+    kind = _EXCEPTIONS.get(error, InvalidRequest)
+    message = detail or _MESSAGES.get(error) or f"the sidecar answered with the error code {error}"
+    made = OutcomeUnknown(message, id, attempt) if kind is OutcomeUnknown else kind(message, id)
+    if error == anna.TIMEOUT:
+        made.code = "STORE_TIMEOUT"
+    if error == anna.NO_SERVERS and detail.startswith(_DRAINING):
+        made.code, made.reason, made.is_restart = "SIDECAR_UNAVAILABLE", "draining", True
+    if error == anna.UNDECIDED and detail.startswith(_NOT_CONFIRMED):
+        made.reason = "undecided"
+    return made
+
+
+def raise_if_failed(items: Items, wanted: Iterable[str], attempt: str | None) -> None:
+    """Raise if the answer has an error for one of the wanted keys, or lacks the key."""
+    transaction_id = transaction_id_of(attempt)
+    for key in wanted:
+        item = items.by_key.get(key)
+        error = items.error if item is None or item.error == anna.NO_ERROR else item.error
+        if item is None and error == anna.NO_ERROR:
+            raise exception_for(
+                anna.TIMEOUT, f"the answer leaves out the key {quoted(key)}", transaction_id
+            )
+        if error != anna.NO_ERROR:
+            raise about_key(exception_for(error, items.detail, transaction_id, attempt), key)
+
+
+class _Keys:
+    """Reads, writes and lists keys in an attempt, or without a transaction."""
+
+    def __init__(self, sidecar: Stepwise, within_s: float) -> None:
+        self.sidecar = sidecar
+        self.attempt: AttemptId | None = None
+        self.level = Level.READ_ATOMIC
+        self.within_s = within_s
+
+    def ask(self, step: SingleStep[R]) -> R:
+        """Send a step. Raises ``SidecarAway`` if there is no answer, and nothing took effect."""
+        try:
+            return self.sidecar.ask(step, self.within_s)
+        except SidecarUnavailable as error:
+            if error.sent and step.can_take_effect:
+                raise
+            raise away(error) from error.__cause__
+
+    def get(self, keys: Sequence[str]) -> Mapping[str, Item]:
+        """Read keys."""
+        if not keys:
+            return {}
+        items = self.ask(steps.Get(self.attempt, keys, self.level))
+        raise_if_failed(items, keys, self.attempt)
+        return items.by_key
+
+    def value(self, key: str) -> bytes | None:
+        """Read one key."""
+        return self.get([key])[key].value
+
+    def put(self, writes: Mapping[str, bytes], lifetime: Lifetime, kind: type[Put] = Put) -> bytes:
+        """Write keys. Returns the token of the commit, if there is no attempt."""
+        items = self.ask(kind(self.attempt, writes, lifetime))
+        raise_if_failed(items, writes, self.attempt)
+        return items.token
+
+    def scan(self, prefix: str, after: str, limit: int, values: bool = False) -> steps.Page:
+        """List one page, also of reserved keys."""
+        page = self.ask(steps.Scan(self.attempt, prefix, after, limit, values))
+        if page.error != anna.NO_ERROR:
+            raise exception_for(page.error, page.detail, transaction_id_of(self.attempt), self.attempt)
+        return page
+
+
+class _Spelling(_Keys):
+    """One request, with the reply that it has so far."""
+
+    def __init__(self, sidecar: Stepwise, request: Request, within_s: float) -> None:
+        super().__init__(sidecar, within_s)
+        self._request = request
+        self._id = scoped(request.once.scope, request.once.id)
+        self.level = Level(request.isolation)
+        self.reply = Reply()
+
+    def serve(self) -> None:
+        request, end = self._request, self._request.WhichOneof("end")
+        if request.HasField("begin"):
+            self._begin_and_go_on()
+        elif request.attempt:
+            self._name_attempt(request.attempt, self._id or id_of_attempt(request.attempt))
+            self._catch_up(request.after)
+            self._go_on()
+        elif end == "outcome":
+            self._find_outcome()
+        elif end == "late_result":
+            self._store_late()
+        elif request.steps:
+            self._serve_alone(request.steps[0])
+        else:
+            self._tell_limits()
+
+    def _name_attempt(self, text: str, id: str | None) -> None:  # noqa: A002
+        self.attempt = AttemptId(text, id)
+        self.attempt.branch, self.attempt.traceparent = self._request.branch, self._request.traceparent
+
+    def _tell_limits(self) -> None:
+        try:
+            told = self.ask(steps.AskInfo())
+        except Unsupported:
+            told = steps.WITHOUT_CALL
+        limits = self.reply.limits
+        limits.value_bytes_max, limits.message_bytes_max, limits.keys_max = (
+            told.value_bytes,
+            told.message_bytes,
+            told.keys,
+        )
+        limits.isolation = Level(min(told.isolation, max(Level))).number
+        limits.scans, limits.version = told.scans, told.version
+
+    def _serve_alone(self, step: v1.Step) -> None:
+        if step.HasField("receive"):
+            _Group(self, step.receive.topic, step.receive.group).receive(
+                step.receive, self.reply.results.add()
+            )
+        elif step.HasField("declare"):
+            _Group(self, step.declare.topic, step.declare.group).declare(step.declare)
+        elif any(change.keep_ttl for change in step.put.changes):
+            raise NeedsId
+        else:
+            self._take(step)
+
+    def _begin_and_go_on(self) -> None:
+        tag = self._start(self._id or None, self._request.after)
+        self.reply.id = self._id
+        if tag.status is Status.COMMITTED:
+            self._replay(tag.token)
+            return
+        self._name_attempt(tag.id, self._id)
+        self.reply.attempt, self.reply.node = tag.id, tag.address
+        try:
+            self._go_on()
+        except BaseException as error:
+            # If a request with a beginning fails, no attempt runs.
+            if self.reply.state == v1.STATE_RUNNING and not isinstance(
+                error, (TransactionAborted, SidecarUnavailable)
+            ):
+                self._abort_quietly(tag.id)
+                self.reply.state = v1.STATE_NONE
+            raise
+
+    def _start(self, id: str | None, after: Sequence[bytes]) -> steps.Tag:  # noqa: A002
+        """Begin an attempt at an id, or at its first successor that is not aborted."""
+        for _ in range(SUCCESSORS_MAX):
+            tag = self.ask(steps.Start(id, after, self.level))
+            if tag.status is Status.COMMITTED or (tag.status is Status.RUNNING and tag.id):
+                self._id = (transaction_id_of(tag.id) if tag.id else None) or id or ""
+                return tag
+            if id is None or tag.status is Status.RUNNING or tag.error == anna.INVALID:
+                raise exception_for(tag.error, tag.detail, id)
+            id = successor(id)  # noqa: A001
+        raise InvalidRequest(f"this id and its next {SUCCESSORS_MAX} successors are aborted", id)
+
+    def _abort_quietly(self, attempt: str) -> None:
+        with contextlib.suppress(AftError):
+            self.sidecar.ask(Abort(attempt), UNDO_S)
+
+    def _catch_up(self, commits: Sequence[bytes]) -> None:
+        """Make this node read commits. Only a start can name them."""
+        if commits:
+            tag = self.ask(steps.Start(None, commits))
+            if not tag.id:
+                raise exception_for(tag.error, tag.detail, None)
+            self._abort_quietly(tag.id)
+
+    def _go_on(self) -> None:
+        request, attempt = self._request, self.attempt
+        assert attempt is not None
+        self.reply.state = v1.STATE_RUNNING
+        if request.from_node:
+            tag = self.ask(steps.Continue(attempt, request.from_node, self.level))
+            # The refusal may quote the node upstream.
+            if COMMITTED_ALREADY in tag.detail:
+                raise UsedAfterCommit(COMMITTED_ALREADY)
+            if tag.error != anna.NO_ERROR:
+                raise exception_for(tag.error, tag.detail, None, attempt)
+            self.reply.node = tag.address
+        try:
+            for step in request.steps:
+                self._take(step)
+            if request.HasField("commit"):
+                self._store_records()
+        except (TransactionAborted, UsedAfterCommit) as error:
+            if not (
+                request.commit.is_repeated
+                or (request.HasField("commit") and isinstance(error, UsedAfterCommit))
+            ):
+                raise
+            # The attempt has ended, so a commit only asks for the outcome.
+        if request.HasField("commit"):
+            self._decide(Commit(attempt, list(request.commit.nodes), self.level))
+        elif request.HasField("abort"):
+            self._decide(Abort(attempt))
+
+    def _decide(self, step: Commit | Abort) -> None:
+        self.reply.state = v1.STATE_UNKNOWN
+        try:
+            tag = self.ask(step)
+        except InvalidRequest:
+            self.reply.state = v1.STATE_RUNNING
+            raise
+        if tag.status is Status.COMMITTED:
+            winner = attempt_of_commit(tag.token)
+            if isinstance(step, Commit) and winner and nonce_of(winner) != nonce_of(step.attempt):
+                self.reply.id = self._id = transaction_id_of(step.attempt) or ""
+                self._replay(tag.token)
+            self._committed(tag.token)
+        elif tag.status is Status.ABORTED or tag.error == anna.RETRY:
+            self.reply.state = v1.STATE_ABORTED
+            if isinstance(step, Commit):
+                error = anna.RETRY if tag.error in (anna.NO_ERROR, anna.UNDECIDED) else tag.error
+                raise exception_for(error, tag.detail, None)
+        elif tag.error == anna.INVALID or (isinstance(step, Abort) and tag.error != anna.NO_ERROR):
+            self.reply.state = v1.STATE_RUNNING if tag.error == anna.INVALID else v1.STATE_UNKNOWN
+            raise exception_for(tag.error, tag.detail, None)
+        else:
+            raise exception_for(anna.UNDECIDED, tag.detail, None)
+
+    def _committed(self, token: bytes) -> None:
+        self.reply.state = v1.STATE_COMMITTED
+        self.reply.token = token if session_of_commit(token) is not None else b""
+
+    def _find_outcome(self) -> None:
+        keep_open, id = self._request.outcome.keep_open, self._id  # noqa: A001
+        for number in range(SUCCESSORS_MAX):
+            # A successor stays open, since a retry of the work would go on under it.
+            attempt = AttemptId(f"{name_of_id(id)}.{_PEEK if keep_open or number else _DECIDE}", id)
+            tag = self.ask((steps.LookUp if keep_open else Commit)(attempt))
+            if tag.status is Status.COMMITTED:
+                self.reply.id = id
+                self._committed(tag.token)
+                return
+            if tag.status is Status.RUNNING and tag.error == anna.RETRY:
+                break
+            if tag.status is Status.RUNNING or tag.error == anna.INVALID:
+                raise exception_for(
+                    anna.INVALID if tag.error == anna.INVALID else anna.UNDECIDED, tag.detail, id
+                )
+            id = successor(id)  # noqa: A001
+        self.reply.state = v1.STATE_NONE if keep_open and id == self._id else v1.STATE_ABORTED
+
+    def _take(self, step: v1.Step) -> None:
+        result = self.reply.results.add()
+        match step.WhichOneof("step"):
+            case "get":
+                self._read(step.get.keys, result)
+            case "scan":
+                self._list(step.scan, result)
+            case "put":
+                self._write(step.put.changes)
+            case "check":
+                self._check(step.check)
+            case "add":
+                result.total = self._add(step.add)
+            case "emit":
+                result.message_id = _emit(self, escaped(step.emit.topic), step.emit.payload)
+
+    def _read(self, keys: Sequence[str], result: v1.StepResult) -> None:
+        found = self.get(list(keys))
+        for key in keys:
+            item = found[key]
+            expires_ms = item.expires_ms if self.sidecar.tells_lifetimes else UNKNOWN_EXPIRY
+            result.entries.add(
+                key=key, value=item.value, timestamp_ns=item.timestamp, expires_ms=expires_ms
+            )
+
+    def _list(self, scan: v1.Scan, result: v1.StepResult) -> None:
+        page = self.scan(scan.prefix, scan.start_after, scan.limit or PAGE_KEYS, scan.values)
+        for key, value in page.items:
+            if not is_reserved(key):
+                result.entries.add(key=key, value=value)
+        # Skips the rest of a reserved prefix.
+        result.next = max(
+            (page.next, *(one + chr(0x10FFFF) for one in PREFIXES if page.next.startswith(one)))
+        )
+
+    def _write(self, changes: Iterable[v1.Change]) -> None:
+        for lifetime, same in itertools.groupby(changes, self._lifetime_of):
+            token = self.put({change.key: change.value for change in same}, lifetime)
+            if self.attempt is None:
+                self._committed(token)
+
+    def _lifetime_of(self, change: v1.Change | v1.Add) -> Lifetime:
+        if isinstance(change, v1.Change) and change.deletes:
+            return DELETION
+        if change.keep_ttl and not self.sidecar.tells_lifetimes:
+            raise Unsupported(f"the sidecar is too old to keep the lifetime of a key [client {VERSION}]")
+        if change.keep_ttl and (item := self.get([change.key])[change.key]).value is not None:
+            return {"expires_ms": item.expires_ms} if item.expires_ms else UNLIMITED
+        given = {"ttl_ms": change.ttl_ms, "expires_ms": change.expires_ms}
+        return {name: number for name, number in given.items() if number}
+
+    def _check(self, check: v1.Check) -> None:
+        """Fail if a key has a value. The client sends no other check."""
+        self.level = max(self.level, Level.UPDATE_ATOMIC)
+        if self.value(check.key) is not None:
+            raise about_key(UnexpectedValue("the key has a value"), check.key)
+
+    def _add(self, add: v1.Add) -> str:
+        self.level = max(self.level, Level.UPDATE_ATOMIC)
+        value = self.value(add.key)
+        if value is not None and not _NUMBER.fullmatch(value):
+            why = f"the value of {quoted(add.key)} is no decimal number: {quoted(value)}"
+            raise about_key(_because("not_a_number", InvalidRequest(why)), add.key)
+        total = str(int(value or 0) + int(add.amount))
+        self.put({add.key: total.encode()}, self._lifetime_of(add))
+        return total
+
+    @property
+    def _is_increment(self) -> bool:
+        request = self._request
+        is_whole = request.HasField("begin") and request.HasField("commit")
+        return is_whole and [step.WhichOneof("step") for step in request.steps] == ["add"]
+
+    @property
+    def _fingerprint(self) -> bytes:
+        if self._is_increment:
+            return sha256(self._request.steps[0].add.amount.encode())
+        return self._request.once.fingerprint
+
+    def _store_records(self) -> None:
+        """Write what a replay needs, in the attempt that is about to commit."""
+        result, once = self._request.commit.result, self._request.once
+        if self._is_increment:
+            result = v1.StoredResult(
+                format=v1.RESULT_FORMAT_JSON, value=self.reply.results[0].total.encode()
+            )
+        try:
+            self._put_records(result)
+        except Unsupported:
+            # The original AFT cannot forget a record, so a replay has no value there.
+            if once.fingerprint:
+                raise
+        except UsedAfterCommit:
+            raise
+        except InvalidRequest:
+            if not result.is_optional:
+                raise
+            self.reply.result.format = v1.RESULT_FORMAT_NOT_STORED
+            # The function's own writes may have filled the transaction.
+            with contextlib.suppress(*(() if once.fingerprint else (InvalidRequest,))):
+                self._put_records(self.reply.result)
+
+    def _put_records(self, result: v1.StoredResult) -> None:
+        key, records, operation = steps.result_key(self._id), {}, self._request.once.operation
+        # A missing record stands for a function that has returned nothing.
+        if result.format != v1.RESULT_FORMAT_NONE or self._fingerprint:
+            records[key] = steps.record_of(self._fingerprint, result)
+        if operation:
+            records[f"{key}.once"] = v1.Identity(operation=operation).SerializeToString()
+        if records:
+            self.put(records, {"ttl_ms": steps.RESULT_LIFETIME_MS}, steps.PutRecords)
+
+    def _replay(self, token: bytes) -> None:
+        """Answer with the records of a commit, which another node may have written."""
+        self._committed(token)
+        self.reply.replayed, self.reply.attempt, self.attempt, self.level = (
+            True,
+            "",
+            None,
+            Level.READ_ATOMIC,
+        )
+        del self.reply.results[:]
+        if not self._id or (self._request.once.is_generated and not self._is_increment):
+            return
+        self._catch_up([self.reply.token] if self.reply.token else [])
+        key, asked = steps.result_key(self._id), self._request.once.operation
+        found = self.get([key, f"{key}.once"])
+        fingerprint = steps.parse_record(found[key].value, self.reply.result)
+        operation = v1.Identity.FromString(found[f"{key}.once"].value or b"").operation
+        if asked and operation and asked != operation:
+            raise _because("operation", IdReused(f"the id has taken effect as {quoted(operation)}"))
+        if fingerprint and self._fingerprint and fingerprint != self._fingerprint:
+            raise _because("fingerprint", IdReused("the id has taken effect with another fingerprint"))
+
+    def _store_late(self) -> None:
+        key, earlier = steps.result_key(self._id), v1.StoredResult()
+        fingerprint = steps.parse_record(self.value(key), earlier)
+        if earlier.format == v1.RESULT_FORMAT_PENDING:
+            record = steps.record_of(fingerprint, self._request.late_result)
+            self.put_alone({key: record}, {"ttl_ms": steps.RESULT_LIFETIME_MS}, steps.PutRecords)
+
+    def put_alone(self, writes: Mapping[str, bytes], lifetime: Lifetime, kind: type[Put] = Put) -> None:
+        """Write keys that may be written twice. Some ways to a sidecar need a transaction for that."""
+        try:
+            self.put(writes, lifetime, kind)
+        except NeedsId:
+            own = _Spelling(self.sidecar, Request(), self.within_s)
+            attempt = own._start(None, ()).id
+            own._name_attempt(attempt, own._id)
+            own.put(writes, lifetime, kind)
+            own._decide(Commit(attempt))
+
+
+def _because(reason: str, error: AftError) -> AftError:
+    error.reason = reason
+    return error
+
+
+def _emit(keys: _Keys, topic: str, payload: bytes) -> str:
+    """Write a message of an escaped topic. Returns its id, which sorts by the time."""
+    # The number keeps the order of messages for which the clock shows the same time.
+    message_id = f"{time.time_ns():020d}-{next(_message_numbers) % 1_000_000:06d}-{os.urandom(4).hex()}"
+    keys.put({f"{RESERVED}messages/{topic}/{message_id}": payload}, UNLIMITED, steps.Emit)
+    return message_id
+
+
+class _Group:
+    """A group of a topic. Messages, groups and acknowledgements are keys.
+
+    The last group that acknowledges a message deletes the message and its acknowledgements.
+    """
+
+    def __init__(self, spelling: _Spelling, topic: str, name: str) -> None:
+        self._keys = spelling
+        self._topic, self._name = escaped(topic), escaped(name)
+        self._messages, self._groups = (
+            f"{RESERVED}messages/{self._topic}/",
+            f"{RESERVED}groups/{self._topic}/",
+        )
+        self._declaration_key = f"{RESERVED}groups/{self._topic}.declared/{self._name}"
+        self._declaration: v1.Declaration | None = None
+
+    def declare(self, declare: v1.Declare) -> None:
+        if declare.dead_letter_topic == declare.topic:
+            raise InvalidRequest("a topic is not its own dead-letter topic")
+        settings = v1.Declaration(
+            deliveries_max=declare.deliveries_max, dead_letter_topic=escaped(declare.dead_letter_topic)
+        )
+        writes = {self._groups + self._name: b"", self._declaration_key: settings.SerializeToString()}
+        self._keys.put_alone(writes, DELETION if declare.removes else UNLIMITED)
+
+    def receive(self, receive: v1.Receive, result: v1.StepResult) -> None:
+        self._join(is_new=not (receive.start_after or receive.wait_ms))
+        self._acknowledge(receive.acknowledge)
+        # After the last page, begin again: a transaction may commit after one with later messages.
+        for after in dict.fromkeys((receive.start_after, "")):
+            page = self._keys.scan(self._messages, after and self._messages + after, PAGE_MESSAGES)
+            for message_id in self._unhandled(
+                [key.removeprefix(self._messages) for key, _ in page.items]
+            ):
+                payload = self._keys.value(self._messages + message_id)
+                if payload is not None and self._may_deliver(message_id, payload):
+                    result.entries.add(key=message_id, value=payload)
+                    result.next = message_id
+                    return
+            if page.next:
+                result.next = page.next.removeprefix(self._messages)
+                return
+
+    def _join(self, is_new: bool) -> None:
+        own, now_s = self._groups + self._name, time.monotonic()
+        found = self._keys.get([own, self._declaration_key])
+        if (declared := found[self._declaration_key].value) is not None:
+            self._declaration = v1.Declaration.FromString(declared)
+        elif (
+            is_new
+            or found[own].value is None
+            or now_s > _renewed_s.get((self._keys.sidecar.address, own), -RENEWAL_S) + RENEWAL_S
+        ):
+            self._keys.put_alone({own: b""}, GROUP_LIFETIME)
+            _renewed_s[self._keys.sidecar.address, own] = now_s
+
+    def _unhandled(self, message_ids: list[str]) -> list[str]:
+        found = self._keys.get([self._acknowledgement(one, self._name) for one in message_ids])
+        handled = [
+            one for one in message_ids if found[self._acknowledgement(one, self._name)].value is not None
+        ]
+        # Groups that acknowledge at the same time do not see each other, and leave the message to later.
+        self._acknowledge(handled, is_noted=True)
+        return [one for one in message_ids if one not in handled]
+
+    def _acknowledge(self, message_ids: Sequence[str], is_noted: bool = False) -> None:
+        # These groups include all that existed at the commit of the messages.
+        others = [name for name in self._all_groups() if name != self._name] if message_ids else []
+        for one in message_ids:
+            own, theirs = (
+                self._acknowledgement(one, self._name),
+                [self._acknowledgement(one, name) for name in others],
+            )
+            if self._declaration is not None and self._declaration.deliveries_max and not is_noted:
+                self._keys.put_alone({f"{own}.deliveries": b""}, DELETION)
+            if all(item.value is not None for item in self._keys.get(theirs).values()):
+                self._keys.put_alone(dict.fromkeys((self._messages + one, own, *theirs), b""), DELETION)
+            elif not is_noted:
+                self._keys.put_alone(
+                    {own: b""}, GROUP_LIFETIME if self._declaration is None else UNLIMITED
+                )
+
+    def _all_groups(self) -> list[str]:
+        pages = [self._keys.scan(self._groups, "", PAGE_KEYS)]
+        while pages[-1].next:
+            pages.append(self._keys.scan(self._groups, pages[-1].next, PAGE_KEYS))
+        return [key.removeprefix(self._groups) for page in pages for key, _ in page.items]
+
+    def _may_deliver(self, message_id: str, payload: bytes) -> bool:
+        """Count a delivery, or move a message that has had all its deliveries to the dead letters."""
+        if self._declaration is None or not self._declaration.deliveries_max:
+            return True
+        key = f"{self._acknowledgement(message_id, self._name)}.deliveries"
+        deliveries = int(self._keys.value(key) or 0)
+        if deliveries < self._declaration.deliveries_max:
+            self._keys.put_alone({key: b"%d" % (deliveries + 1)}, GROUP_LIFETIME)
+            return True
+        self._keys.put_alone(
+            {f"{RESERVED}messages/{self._declaration.dead_letter_topic}/{message_id}": payload},
+            UNLIMITED,
+        )
+        self._acknowledge([message_id])
+        return False
+
+    def _acknowledgement(self, message_id: str, group: str) -> str:
+        return f"{RESERVED}acknowledged/{self._topic}/{message_id}/{group}"

@@ -1,0 +1,648 @@
+"""What carries the requests of a blocking client: the interface, the choice, and the local sockets.
+
+The sidecar limits the connections of all processes together. So a client bounds its channels, and closes
+most of them when they are idle.
+
+Some servers, such as uWSGI, fork without Python's fork hooks. So each use of a connection compares the
+process id. The hook only releases the parent's connections earlier.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import re
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
+from typing import Any, Generic, TypeAlias, TypeVar
+from urllib.parse import unquote, urlsplit
+
+from google.protobuf.message import DecodeError
+
+from aft import _ipc
+from aft._adapter import UNDO_S, spell_out
+from aft._functions import call_function
+from aft._ipc import CALL, DIR_VARIABLE, TRANSACT, CallChannel, Endpoint, IpcDir, StepSockets, ZmqChannel
+from aft._protocol import Flow, Reply, Request, ShieldedError, too_large, unanswered, undo
+from aft._steps import WITHOUT_CALL, AskLimits, Kind, Limits, SingleStep, Stepwise
+from aft.errors import AftError, InvalidRequest, SidecarUnavailable, quoted
+from aft.ids import sha256
+
+T = TypeVar("T")
+Channel: TypeAlias = CallChannel | ZmqChannel
+
+CHANNELS_MAX = 128
+"""How many requests may be in progress at once; each needs a channel. Other requests wait."""
+
+
+IDLE_CHANNELS_MAX = 16
+"""How many idle channels stay open."""
+
+
+POLL_PAUSES_S = (0.0005, 0.02)
+"""Pause between two looks for a free channel, in seconds: the first and the longest."""
+
+
+TURN_WAIT_S = 1.0
+"""Longest wait for a turn, in seconds. So one update that hangs does not hold up the others."""
+
+
+HELLO = Request(wants_limits=True, wants_id=True)
+"""The first request to a sidecar. It does no harm, and an older sidecar refuses it."""
+
+_last_in_queue: dict[object, Any] = {}
+_open_transports: weakref.WeakSet[LocalTransport] = weakref.WeakSet()
+_all: weakref.WeakSet[PerProcess[Any]] = weakref.WeakSet()
+
+
+_inherited: dict[int, object] = {}
+
+
+class Transport(Stepwise):
+    """Carries requests to a sidecar, and replies back, for any number of threads."""
+
+    is_in_memory = False
+    """Whether a request never waits, so that an event loop may send it."""
+
+    def transact(self, request: Request, within_s: float) -> Reply:
+        """Send a request and wait for the reply.
+
+        Raises ``SidecarAway`` if no reply comes and nothing took effect, else ``SidecarUnavailable``.
+        """
+        return spell_out(self, request, within_s)
+
+    def close(self) -> None:
+        """Accept no more requests. Close the connections when their requests have ended."""
+
+
+class Driver:
+    """Performs the effects of flows, one after the other."""
+
+    def __init__(self, transport: Transport, sleep: Callable[[float], None] = time.sleep) -> None:
+        # The plug-in of pytest redirects the first.
+        self.transport = self._own_transport = transport
+        self._sleep = sleep
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Driver, (self.transport,)
+
+    def drive(self, flow: Flow[T]) -> T:
+        """Run a flow to its end and return its result."""
+        answer: Any = None
+        error: BaseException | None = None
+        while True:
+            try:
+                effect = flow.send(answer) if error is None else flow.throw(error)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            except ShieldedError as shielded:
+                raise shielded.error from None
+            answer, error = None, None
+            try:
+                if isinstance(effect, tuple):
+                    answer = self.transport.transact(effect[0], effect[1])
+                elif callable(effect):
+                    answer = call_function(effect)
+                else:
+                    self._sleep(effect)
+            except BaseException as raised:
+                error = raised
+
+    drive_now = drive
+
+    def close(self) -> None:
+        """Close the transport."""
+        self._own_transport.close()
+
+
+@contextlib.contextmanager
+def turn(address: str, key: str, deadline_s: float) -> Iterator[float]:
+    """Wait for this process's earlier updates of a key. Gives what is left of the deadline.
+
+    Of several updates that run at once, only one commits, and the others have used the processor in
+    vain. The sidecar still guards each commit, so a lost turn loses no update.
+    """
+    queue, began, own = (os.getpid(), address, key), time.monotonic(), threading.RLock()
+    with own:
+        try:
+            previous = _last_in_queue.get(queue)
+            _last_in_queue[queue] = own
+            if previous is not None:
+                previous.acquire(timeout=max(min(TURN_WAIT_S, deadline_s), 0))
+            yield deadline_s - (time.monotonic() - began)
+        finally:
+            if _last_in_queue.get(queue) is own:
+                _last_in_queue.pop(queue, None)
+
+
+def keep_inherited(value: object) -> None:
+    """Keep an object of a parent process for ever: its destructor could end the parent's work."""
+    _inherited[id(value)] = value
+
+
+class PerProcess(Generic[T]):
+    """A value that each process makes for itself, at its first use."""
+
+    def __init__(self, make: Callable[[], T], release: Callable[[T], object] | None = None) -> None:
+        """``release`` runs in a forked process, and closes its copies of the parent's connections."""
+        self._make = make
+        self._release = release
+        self._by_pid: dict[int, T] = {}
+        _all.add(self)
+
+    def get(self) -> T:
+        """Give the value of this process."""
+        pid = os.getpid()
+        value = self._by_pid.get(pid)
+        if value is None:
+            self._leave_inherited()
+            # No lock: a thread of the parent could have held it. If threads race, all get one value.
+            value = self._by_pid.setdefault(pid, self._make())
+        return value
+
+    def existing(self) -> T | None:
+        """Give the value of this process; ``None`` if this process has made none."""
+        self._leave_inherited()
+        return self._by_pid.get(os.getpid())
+
+    def _leave_inherited(self) -> None:
+        for pid in list(self._by_pid):
+            if pid != os.getpid() and (value := self._by_pid.pop(pid, None)) is not None:
+                keep_inherited(value)
+                if self._release is not None:
+                    self._release(value)
+
+
+def _leave_all_inherited() -> None:
+    for one in list(_all):
+        one._leave_inherited()
+
+
+File: TypeAlias = str | os.PathLike[str]
+
+TOKEN_VARIABLE = "AFT_TOKEN"
+
+_DEFAULT_PORTS = {"grpc": 7654, "grpcs": 7654, "http": 80, "https": 443}
+_URL = re.compile("[A-Za-z][A-Za-z0-9+.-]*://")
+_ADDRESS = re.compile(r"([\w.-]*|\[[\w:.%]+\]):[0-9]+/?")
+_HOST = re.compile(rb"[\w.:%-]+")
+_TOKEN = re.compile("[!-~]([ -~]*[!-~])?")
+_FORMS = "grpc://HOST:PORT, grpcs://HOST:PORT, http://HOST:PORT, https://HOST:PORT or unix:///DIR"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Credentials:
+    """What a client needs for a sidecar that other machines can reach. The files are in PEM format."""
+
+    token: str | None = field(default=None, repr=False)
+    """A token from the sidecar's ``--tokens``. The default is the environment variable ``AFT_TOKEN``."""
+
+    ca: File | None = None
+    """The authorities that the client trusts. The default is the public ones."""
+
+    cert: File | None = None
+    """The client's certificate, for a sidecar with ``--tls-client-ca``."""
+
+    key: File | None = None
+    """The private key of ``cert``."""
+
+
+@dataclass(frozen=True)
+class Remote:
+    """A port of a sidecar."""
+
+    scheme: str
+    host: str
+    port: int
+    credentials: Credentials
+    given: Credentials
+    """The credentials without the token of the environment."""
+
+    @property
+    def name(self) -> str:
+        """The URL, with a mark of the credentials: only clients with equal ones share transactions."""
+        if self.credentials == Credentials():
+            return str(self)
+        digest = sha256(f"{self.credentials.token} {self.credentials}".encode())
+        return f"{self} as {digest[:8].hex()}"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the token of the environment: the receiver has its own."""
+        return _remote, (str(self), self.given)
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether the port needs TLS."""
+        return self.scheme in {"grpcs", "https"}
+
+    @property
+    def address(self) -> str:
+        """``HOST:PORT``."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def authorization(self) -> dict[str, str]:
+        """The header with the token, if there is a token."""
+        token = self.credentials.token
+        return {} if token is None else {"authorization": f"Bearer {token}"}
+
+    def __str__(self) -> str:
+        return f"{self.scheme}://{self.address}"
+
+
+def target_of(where: File | None, credentials: Credentials | None) -> IpcDir | Remote:
+    """Read a directory or a URL. ``None`` stands for the environment variable, or else the default."""
+    text = os.environ.get(DIR_VARIABLE) if where is None else where
+    url = text.strip() if isinstance(text, str) else ""
+    if url.lower().startswith("unix:///"):
+        where = unquote(url[len("unix://") :])
+    elif _URL.match(url):
+        return _remote(url, credentials or Credentials())
+    elif _ADDRESS.fullmatch(url) and not os.path.isdir(url):
+        return _remote(f"http://{'127.0.0.1' * url.startswith(':')}{url}", credentials or Credentials())
+    if credentials is not None:
+        raise InvalidRequest("credentials are for a URL of gRPC or HTTP: local sockets need none")
+    return IpcDir(where)
+
+
+def _remote(url: str, credentials: Credentials) -> Remote:
+    if "@" in url:
+        # The message must not repeat a password.
+        raise InvalidRequest("a URL cannot hold a user or a password: use aft.Credentials(token=...)")
+    try:
+        parts = urlsplit(url)
+        port = parts.port or _DEFAULT_PORTS[parts.scheme]
+        rest = parts.path.strip("/") or parts.query or parts.fragment
+        if rest or parts.scheme not in _DEFAULT_PORTS or not parts.hostname:
+            raise ValueError
+        if not _HOST.fullmatch(parts.hostname.encode("idna")):
+            raise ValueError
+    except (ValueError, KeyError):
+        raise InvalidRequest(f"{quoted(url)} is not one of {_FORMS}") from None
+    token = credentials.token or os.environ.get(TOKEN_VARIABLE, "").strip() or None
+    remote = Remote(parts.scheme, parts.hostname, port, replace(credentials, token=token), credentials)
+    _check(remote)
+    return remote
+
+
+def _check(remote: Remote) -> None:
+    given = remote.credentials
+    if given.token is not None and not _TOKEN.fullmatch(given.token):
+        raise InvalidRequest("a token consists of printable ASCII: remove line ends and outer spaces")
+    if (given.cert is None) != (given.key is None):
+        raise InvalidRequest("the credentials need both cert and key, or neither")
+    for name, path in (("ca", given.ca), ("cert", given.cert), ("key", given.key)):
+        if path is not None and not remote.has_tls:
+            raise InvalidRequest(f"{remote} has no TLS, so {name} is of no use: use {remote.scheme}s://")
+        if path is not None and not (os.path.isfile(path) and os.access(path, os.R_OK)):
+            raise InvalidRequest(f"{name} is {quoted(os.fspath(path))}, which is no readable file")
+    if given.key is not None and b"ENCRYPTED" in pem_of(given.key):
+        raise InvalidRequest(
+            f"the key {quoted(os.fspath(given.key))} is encrypted: give one without a password"
+        )
+
+
+def pem_of(path: File) -> bytes:
+    """Read a PEM file, also one that an editor of Windows has saved."""
+    with open(path, "rb") as file:
+        return file.read().removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n")
+
+
+class Channels:
+    """The channels of one client in one process."""
+
+    def __init__(self, directory: IpcDir) -> None:
+        #: Idle connections to a sidecar that takes batched requests. `pop` and `append` need no lock.
+        self.batching: list[CallChannel] = []
+        #: Idle channels for single steps.
+        self.stepwise: list[Channel] = []
+        self._directory = directory
+        # A signal handler may use the client while the interrupted thread holds the lock.
+        self._lock = threading.RLock()
+        #: Weak references: an interruption can lose a channel, which is then closed and not counted.
+        self._open: weakref.WeakSet[Channel] = weakref.WeakSet()
+        self._step_sockets: StepSockets | None = None
+
+    def acquire(self, idle: list[Any], endpoint: Endpoint, until: float) -> Any:
+        """Lend a channel for one request: one of ``idle``, or a new one."""
+        # Polls instead of waiting for a condition: a signal handler may use the client while the
+        # interrupted thread holds the condition's lock.
+        pause_s, longest_s = POLL_PAUSES_S
+        while True:
+            with contextlib.suppress(IndexError):
+                while not (channel := idle.pop()).serves(endpoint):
+                    self.discard(channel)
+                return channel
+            with self._lock:
+                if len(self._open) < CHANNELS_MAX:
+                    self._open.add(channel := self._new(endpoint))
+                    return channel
+            if time.monotonic() > until:
+                raise _ipc.not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
+            time.sleep(pause_s)
+            pause_s = min(pause_s * 2, longest_s)
+
+    def _new(self, endpoint: Endpoint) -> Channel:
+        if endpoint.name == CALL:
+            return CallChannel(self._directory, endpoint)
+        self._step_sockets = self._step_sockets or StepSockets(self._directory)
+        return ZmqChannel(self._directory, self._step_sockets)
+
+    def discard(self, channel: Channel) -> None:
+        """Close a channel."""
+        self._open.discard(channel)
+        channel.close()
+
+    def close_idle(self) -> None:
+        """Close all channels that no request uses."""
+        with self._lock:
+            for idle in (self.batching, self.stepwise):
+                with contextlib.suppress(IndexError):
+                    while True:
+                        self.discard(idle.pop())
+            if not self._open and self._step_sockets is not None:
+                self._step_sockets.close()
+                self._step_sockets = None
+
+    def release_after_fork(self) -> None:
+        """Release, in a forked process, what would keep the parent's connections open."""
+        # Holds the channels in use, whose threads do not exist in this process.
+        self.stepwise = list(self._open)
+        for channel in self.stepwise:
+            channel.release_after_fork()
+
+
+class LocalTransport(Transport):
+    """The sockets in the IPC directory. A forked process opens channels of its own."""
+
+    def __init__(self, directory: IpcDir) -> None:
+        super().__init__()
+        self.directory = directory
+        self.is_closed = False
+        #: The sidecar process that has answered `HELLO`, and the last one that has refused it.
+        self._batching: Endpoint | None = None
+        self._older: Endpoint | None = None
+        #: The limits that an older sidecar has told.
+        self._step_limits: dict[Endpoint, Limits] = {}
+        self._channels = PerProcess(lambda: Channels(directory), Channels.release_after_fork)
+        _open_transports.add(self)
+
+    @property
+    def address(self) -> str:
+        """The IPC directory."""
+        return self.directory.path
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle without the channels: the receiver opens its own."""
+        return type(self), (self.directory,)
+
+    def transact(self, request: Request, within_s: float) -> Reply:
+        channels, until = self._channels.get(), time.monotonic() + within_s
+        try:
+            channel, is_new = channels.batching.pop(), False
+        except IndexError:
+            connected, is_new = self._connect(channels, request, until), True
+            if connected is None:
+                return spell_out(self, request, within_s)
+            channel, within_s = connected, until - time.monotonic()
+        is_sent = False
+        try:
+            message, limits = request.SerializeToString(), self.limits
+            if limits is not None and len(message) > limits.message_bytes_max:
+                reply = too_large(len(message), limits)
+            else:
+                channel.send(TRANSACT, message, within_s, until)
+                is_sent = True
+                if (answer := channel.receive(until)) is None:
+                    raise _ipc.not_answered(within_s, None)
+                reply = channel.frames.reply_in(answer)
+        except BaseException as error:
+            if is_sent and not isinstance(error, AftError):
+                _undo(channel, request)
+            # A late reply must not reach another request.
+            self._release(channels, None, channel)
+            explained = explain(error, request, is_sent)
+            if is_new or not is_stale(explained):
+                raise explained from explained.__cause__
+            # The sidecar has ended since the last request on this connection. Another one may be there.
+            return self.transact(request, within_s)
+        if self.is_closed or len(channels.batching) >= IDLE_CHANNELS_MAX:
+            self._release(channels, None, channel)
+        else:
+            channels.batching.append(channel)
+        return reply
+
+    def batching_endpoint(self) -> Endpoint | None:
+        """Find the socket ``call``, unless its sidecar is known to take only single steps."""
+        if self.is_closed:
+            raise InvalidRequest("the client is closed")
+        endpoint = self.directory.call()
+        if endpoint is None or endpoint != self._batching:
+            self.limits = self._batching = None
+        return None if endpoint == self._older else endpoint
+
+    def learn(self, endpoint: Endpoint, answer: Reply | SidecarUnavailable) -> bool:
+        """Take the answer to `HELLO`. Returns whether the sidecar takes batched requests."""
+        if isinstance(answer, SidecarUnavailable):
+            if answer.reason != _ipc.ENDED:
+                # The caller's own request has not left.
+                answer.sent = False
+                raise answer
+            self._older = endpoint
+            return False
+        if answer.HasField("limits"):
+            self._batching, self.limits = endpoint, answer.limits
+            self.keep_id(answer.next_id)
+        return True
+
+    def _connect(self, channels: Channels, request: Request, until: float) -> CallChannel | None:
+        """Give a channel for batched requests; ``None`` if the adapter has to serve the request."""
+        channel, is_batching = None, False
+        try:
+            if (endpoint := self.batching_endpoint()) is not None:
+                channel = channels.acquire(channels.batching, endpoint, until)
+                is_batching = self.limits is not None or self.learn(endpoint, _greet(channel, until))
+        except BaseException as error:
+            explained = explain(error, request, is_sent=False)
+            raise explained from explained.__cause__
+        finally:
+            if channel is not None and not is_batching:
+                self._release(channels, None, channel)
+        return channel if is_batching else None
+
+    def _release(self, channels: Channels, idle: list[Any] | None, channel: Channel) -> None:
+        """Keep a channel in ``idle``, or close it."""
+        if channels is not self._channels.get():
+            # A signal handler has forked during the request.
+            return
+        if idle is not None and len(idle) < IDLE_CHANNELS_MAX:
+            idle.append(channel)
+        else:
+            channels.discard(channel)
+        if self.is_closed:
+            channels.close_idle()
+
+    def ask(self, request: SingleStep[T], within_s: float) -> T:
+        if self.is_closed:
+            raise InvalidRequest("the client is closed")
+        channels, trip = self._channels.get(), _Trip(time.monotonic() + within_s)
+        try:
+            endpoint = self.directory.endpoint(request)
+            channel = channels.acquire(channels.stepwise, endpoint, trip.until)
+            try:
+                if request.needs_limits:
+                    request.check_limits(self._limits_of(endpoint, channel, trip))
+                answer = trip.run(channel, endpoint, request)
+            finally:
+                # A late answer must not reach another request.
+                self._release(channels, channels.stepwise if trip.is_complete else None, channel)
+            if answer is None:
+                raise _ipc.not_answered(within_s, None)
+            return answer
+        except BaseException as error:
+            explained = _of_sidecar(error, trip.is_sent)
+            if isinstance(explained, SidecarUnavailable):
+                explained.id = request.transaction_id
+            raise explained from explained.__cause__
+
+    def _limits_of(self, endpoint: Endpoint, channel: Channel, trip: _Trip) -> Limits:
+        if endpoint.name != CALL:
+            return WITHOUT_CALL
+        limits = self._step_limits.get(endpoint)
+        if limits is None:
+            try:
+                limits = trip.run(channel, endpoint, AskLimits())
+                if limits is None:
+                    raise SidecarUnavailable("the sidecar did not answer in time")
+            except SidecarUnavailable as error:
+                # The caller's own request has not left.
+                error.sent = False
+                raise
+            self._step_limits, trip.is_sent = {endpoint: limits}, False
+        return limits
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.close_idle()
+
+    def close_idle(self) -> None:
+        """Close all channels of this process that no request uses."""
+        if (channels := self._channels.existing()) is not None:
+            channels.close_idle()
+
+    def __del__(self) -> None:
+        if hasattr(self, "_channels"):
+            self.close()
+
+
+class _Trip:
+    """Sends single steps and receives their answers. Tells what has happened if either fails."""
+
+    def __init__(self, until: float) -> None:
+        self.until = until
+        #: The sidecar may have received the step.
+        self.is_sent = False
+        #: No answer is outstanding, so another step may use the channel.
+        self.is_complete = True
+
+    def run(self, channel: Channel, endpoint: Endpoint, request: SingleStep[T]) -> T | None:
+        """Send a step and wait for the answer; ``None`` if none arrives in time."""
+        # Set before the step is sent: an interruption hides how much was sent.
+        self.is_sent, self.is_complete = True, False
+        try:
+            channel.send_step(request, endpoint, self.until)
+            return self._receive(channel, request)
+        except AftError:
+            raise
+        except BaseException:
+            if request.kind is Kind.START:
+                self._undo(channel, endpoint, request)
+            raise
+
+    def _receive(self, channel: Channel, request: SingleStep[T]) -> T | None:
+        while (message := channel.receive(self.until)) is not None:
+            if (answer := request.decode(message)) is not None:
+                self.is_complete = True
+                return answer
+            channel.wait_until(self.until)
+        return None
+
+    def _undo(self, channel: Channel, endpoint: Endpoint, request: SingleStep[Any]) -> None:
+        """Abort the transaction that an interrupted start has begun: the caller never learns its id."""
+        self.until = time.monotonic() + UNDO_S
+        with contextlib.suppress(AftError, *_ipc.socket_errors()):
+            channel.wait_until(self.until)
+            answer = self._receive(channel, request)
+            if answer is not None and (abort := request.undo(answer)) is not None:
+                self.run(channel, endpoint, abort)
+
+
+def _greet(channel: CallChannel, until: float) -> Reply | SidecarUnavailable:
+    try:
+        return _exchange(channel, HELLO, until)
+    except SidecarUnavailable as error:
+        return error
+
+
+def _exchange(channel: CallChannel, request: Request | None, until: float) -> Reply:
+    """Send a request, if there is one, and wait for the next reply."""
+    within_s = until - time.monotonic()
+    if request is None:
+        channel.wait_until(until)
+    else:
+        channel.send(TRANSACT, request.SerializeToString(), within_s, until)
+    if (message := channel.receive(until)) is None:
+        raise _ipc.not_answered(within_s, None)
+    return channel.frames.reply_in(message)
+
+
+def _undo(channel: CallChannel, request: Request) -> None:
+    """Abort the attempt that an interrupted request has begun: the caller never learns its name."""
+    if request.HasField("begin") and not request.HasField("commit"):
+        until = time.monotonic() + UNDO_S
+        with contextlib.suppress(AftError, OSError, DecodeError):
+            if (abort := undo(request, _exchange(channel, None, until))) is not None:
+                _exchange(channel, abort, until)
+
+
+def _of_sidecar(error: BaseException, is_sent: bool) -> BaseException:
+    """Make ``SidecarUnavailable`` of an error of the system, but not of one from a signal handler."""
+    # Channels handle the time-outs of their sockets.
+    is_of_system = isinstance(error, (DecodeError, *_ipc.socket_errors())) and not isinstance(
+        error, TimeoutError
+    )
+    if not (isinstance(error, Exception) and is_of_system) or _ipc.is_raised_by_python(error):
+        return error
+    made = _ipc.system_error(error, None, is_sent=is_sent)
+    made.__cause__ = error
+    return made
+
+
+def explain(error: BaseException, request: Request, is_sent: bool) -> BaseException:
+    """Give what the caller of a batched request gets for an error of its channel."""
+    error = _of_sidecar(error, is_sent)
+    return unanswered(error, request) if isinstance(error, SidecarUnavailable) else error
+
+
+def is_stale(error: BaseException) -> bool:
+    """Whether a request has found that its connection had ended before."""
+    return (
+        isinstance(error, SidecarUnavailable)
+        and isinstance(error.__cause__, ConnectionError)
+        and not error.sent
+    )
+
+
+def _close_idle_in_all() -> None:
+    # Not `close`: other exit handlers of the program may still use their clients.
+    for transport in list(_open_transports):
+        transport.close_idle()
+
+
+os.register_at_fork(after_in_child=_leave_all_inherited)
+atexit.register(_close_idle_in_all)
