@@ -206,6 +206,7 @@ WRONG: list[tuple[str, str, Any, dict[str, str], int, str]] = [
     ("PUT", "/v1/keys/a", b"12345678901", {}, 413, "TOO_LARGE"),
     ("GET", "/v1/keys?limit=0", None, {}, 400, "INVALID"),
     ("GET", "/v1/keys?limit=many", None, {}, 400, "INVALID"),
+    ("GET", "/v1/keys?prefix=%FF", None, {}, 400, "INVALID"),
     ("GET", "/v1/keys?perfix=a", None, {}, 400, "INVALID"),
     ("POST", "/v1/read", b"{}", {"Content-Type": "text/plain"}, 415, "INVALID"),
     ("POST", "/v1/read", b"{", {"Content-Type": "application/json"}, 400, "INVALID"),

@@ -128,6 +128,7 @@ def test_an_idempotency_key_names_one_request(call: Http) -> None:
         ("PUT", A, b"1", {"Aft-TTL": "5"}),
         ("DELETE", A, None, {}),
         ("POST", "/v1/write", WRITE, {}),
+        ("POST", "/v1/transactions", None, {}),
     ]
     for method, path, body, headers in others:
         refused = call(method, path, body, once | headers)
@@ -137,6 +138,15 @@ def test_an_idempotency_key_names_one_request(call: Http) -> None:
     for scope, committed in [("invoice", True), ("mail", False)]:
         asked = {"id": "event-7", "scope": scope, "keep_open": True}
         assert call("POST", "/v1/outcomes", asked).json["committed"] == committed
+
+
+def test_the_key_of_a_transaction_is_used_up_for_other_routes(call: Http) -> None:
+    once = {"Idempotency-Key": "event-7"}
+    running = "/v1/transactions/" + call("POST", "/v1/transactions", None, once).json["transaction"]
+    call("PUT", f"{running}/keys/b", b"1")
+    assert call("POST", f"{running}/commit").status == 200
+    assert call("POST", "/v1/transactions", None, once).code == "ALREADY_COMMITTED"
+    assert call("PUT", A, b"1", once).code == "ID_REUSED"
 
 
 def test_a_failed_condition_is_repeated(call: Http) -> None:

@@ -91,6 +91,24 @@ def test_lists_in_json_are_counted_while_they_are_decoded(daemon: Daemon) -> Non
         assert Http(daemon)("POST", path, body, JSON).json["reason"] == "too_many_keys", path
 
 
+def test_an_error_does_not_quote_a_long_string(daemon: Daemon) -> None:
+    long = b'"' + b"\x7f" * (127 * MIB) + b'"'
+    for body in (b'{"reserved":%s}', b'{"steps":[{"put":{"changes":[{"text":"","key":""},%s]}}]}'):
+        refused = Http(daemon)("POST", "/v1/transact", body % long, JSON)
+        assert (refused.code, len(refused.body) < 2_000) == ("INVALID", True)
+    long_value = {"steps": [{"put": {"changes": [{"json": {"a": [",", '"' * MIB]}, "key": "a"}]}}]}
+    assert Http(daemon)("POST", "/v1/transact", long_value).status == 200
+
+
+def test_unfinished_requests_end_before_the_memory_does(daemon: Daemon) -> None:
+    head = b"POST /v1/write HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % (128 * MIB)
+    unfinished = head + bytes(100 * MIB)
+    with ExitStack() as senders:
+        for _ in range(22):
+            senders.enter_context(connect(daemon.url("http").removeprefix("http://"))).sendall(unfinished)
+    daemon.wait_for_log("network.memory_full")
+
+
 def test_the_largest_requests_work(daemon: Daemon) -> None:
     call = Http(daemon)
     limits = call("GET", "/v1/limits").json

@@ -21,6 +21,10 @@ use crate::error::Error;
 const OTHER_ITEMS_MAX: usize = 2_048;
 /// The most bytes of names and numbers in one entry of a response.
 const ENTRY_BYTES: usize = 128;
+/// The longest string that is no value, in bytes: more than the longest key, with each of its bytes escaped.
+const STRING_BYTES_MAX: usize = 256 << 10;
+/// The members that hold values.
+const VALUE_NAMES: [&[u8]; 4] = [b"value", b"text", b"json", b"payload"];
 
 thread_local! {
     /// How many more items the document may have that this thread decodes. `None` after one too many.
@@ -29,6 +33,11 @@ thread_local! {
 
 /// Decodes a document. The door checks the exact limits; this one bounds the memory on the way there.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8], keys_max: usize) -> Result<T, Error> {
+    if body.len() > STRING_BYTES_MAX && has_long_string(body) {
+        let why =
+            format!("the body has a string of more than {STRING_BYTES_MAX} bytes that is no value");
+        return Err(Error::invalid("bad_body", why));
+    }
     // Each key may be in a step of its own.
     ITEMS_LEFT.set(Some(keys_max.saturating_mul(2).saturating_add(OTHER_ITEMS_MAX)));
     serde_json::from_slice(body).map_err(|why| match ITEMS_LEFT.get() {
@@ -38,6 +47,44 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8], keys_max: usize) -> Result
             Error::new(ErrorCode::TooLarge, "too_many_keys", why)
         }
     })
+}
+
+/// Whether a string outside of the values is too long. The JSON library quotes a string of the wrong type in its error, with up
+/// to six bytes for each byte.
+fn has_long_string(mut rest: &[u8]) -> bool {
+    let (mut depth, mut depth_of_value) = (0_usize, None);
+    while let Some((byte, after)) = rest.split_first() {
+        rest = after;
+        match byte {
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' | b',' => {
+                depth_of_value.take_if(|of_value| *of_value == depth);
+                depth = depth.saturating_sub(usize::from(*byte != b','));
+            }
+            b'"' => {
+                let (string, after) = split_string(rest);
+                rest = after;
+                if depth_of_value.is_none() {
+                    if string.len() > STRING_BYTES_MAX {
+                        return true;
+                    }
+                    let is_name = rest.trim_ascii_start().starts_with(b":");
+                    depth_of_value = (is_name && VALUE_NAMES.contains(&string)).then_some(depth);
+                }
+            }
+            _ => {}
+        }
+    }
+    false
+}
+
+/// What comes before and after the quote that ends a string.
+fn split_string(text: &[u8]) -> (&[u8], &[u8]) {
+    let mut end = 0;
+    while let Some(byte) = text.get(end).filter(|byte| **byte != b'"') {
+        end += if *byte == b'\\' { 2 } else { 1 };
+    }
+    (text.get(..end).unwrap_or(text), text.get(end + 1..).unwrap_or_default())
 }
 
 /// Deserializes a list. Each list of a request needs this function.
@@ -112,13 +159,34 @@ fn needs_escape(byte: &u8) -> bool {
     matches!(byte, ..b' ' | b'"' | b'\\')
 }
 
-/// A response of about so many bytes. A buffer that grew would take twice as many.
+/// A response of about `bytes` bytes. A buffer that grew would take twice as many.
 pub(super) fn response(document: &impl Serialize, bytes: usize) -> Response {
     let mut body = Vec::with_capacity(bytes);
     match serde_json::to_writer(&mut body, document) {
         Ok(()) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
         Err(why) => {
             super::Problem::from(Error::new(ErrorCode::Internal, "bad_reply", why)).into_response()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_values_may_be_long() {
+        let long = "\\\"".repeat(STRING_BYTES_MAX);
+        for (document, is_refused) in [
+            (r#"{"changes": [{"key": "a", "value" : "LONG"}, {"text": "LONG"}]}"#, false),
+            (r#"{"json": {"a": [1, "]"], "LONG": "LONG"}}"#, false),
+            (r#"{"json": {"a": 1}, "key": "LONG"}"#, true),
+            (r#"{"steps": [{"value": ""}, "LONG"]}"#, true),
+            (r#"{"keys": ["value", "LONG"]}"#, true),
+            (r#"{"reserved": "LONG"#, true),
+        ] {
+            let body = document.replace("LONG", &long);
+            assert_eq!(has_long_string(body.as_bytes()), is_refused, "{document}");
         }
     }
 }

@@ -18,8 +18,7 @@ use crate::token;
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const SCOPE: &str = "aft-scope";
 /// Says in a response that the request has been answered before, and has changed nothing this time.
-pub(super) const REPLAYED: (&str, HeaderValue) =
-    ("idempotent-replayed", HeaderValue::from_static("true"));
+const REPLAYED: (&str, HeaderValue) = ("idempotent-replayed", HeaderValue::from_static("true"));
 /// How long a duplicate waits for the attempt that runs under its id, in milliseconds.
 const DUPLICATE_WAIT_MS: u32 = 10_000;
 

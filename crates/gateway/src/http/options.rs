@@ -82,6 +82,14 @@ impl Obeyed {
 
     fn check_query(&self, query: &str) -> Result<(), Error> {
         let pairs: Vec<(String, String)> = serde_urlencoded::from_str(query).unwrap_or_default();
+        // The library replaces bytes that are not UTF-8, and so would name other keys.
+        let replaced =
+            pairs.iter().map(|(_, text)| text.matches('\u{fffd}').count()).sum::<usize>();
+        let sent =
+            query.to_uppercase().replace("%EF%BF%BD", "\u{fffd}").matches('\u{fffd}').count();
+        if replaced > sent {
+            return Err(Error::invalid("bad_query", "the query of the URL is not UTF-8"));
+        }
         match pairs.iter().find(|(name, _)| !self.query.contains(name)) {
             None => Ok(()),
             Some((name, _)) => Err(Error::invalid(

@@ -15,7 +15,7 @@ use crate::error::Error;
 pub(super) enum Wanted {
     /// The first and the last position.
     Between(usize, usize),
-    /// So many bytes at the end.
+    /// The number of bytes at the end.
     Last(usize),
 }
 

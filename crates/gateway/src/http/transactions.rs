@@ -168,8 +168,11 @@ async fn begin(
     if id.as_deref() == Some("") {
         return Err(Error::invalid("no_id", "the transaction id is empty").into());
     }
+    // The header names this request. The member may name a function of a client library, which has other ways in, too.
+    let operation = if named.id.is_empty() { "" } else { "POST /v1/transactions" }.to_owned();
+    let once = Once { id: id.unwrap_or_default(), scope, operation, ..Once::default() };
     let request = TransactRequest {
-        once: named.with(Once { id: id.unwrap_or_default(), scope, ..Once::default() })?,
+        once: named.with(once)?,
         after: token::parse_all(&after)?,
         isolation: isolation as i32,
         ..TransactRequest::default()
