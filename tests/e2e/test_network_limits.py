@@ -1,4 +1,4 @@
-"""The limits of the network ports hold in a sidecar with 2 GiB of memory, and with a gRPC client's defaults."""
+"""The limits of the network ports hold with 2 GiB of memory, and with a gRPC client's defaults."""
 
 from __future__ import annotations
 
@@ -105,7 +105,9 @@ def test_unfinished_requests_end_before_the_memory_does(daemon: Daemon) -> None:
     unfinished = head + bytes(100 * MIB)
     with ExitStack() as senders:
         for _ in range(22):
-            senders.enter_context(connect(daemon.url("http").removeprefix("http://"))).sendall(unfinished)
+            senders.enter_context(connect(daemon.url("http").removeprefix("http://"))).sendall(
+                unfinished
+            )
     daemon.wait_for_log("network.memory_full")
 
 
@@ -161,7 +163,7 @@ def test_responses_wait_for_memory_or_are_refused(daemon: Daemon) -> None:
             pass
         return response.status
 
-    # Nobody reads until all have asked. All responses together would have 4 GiB.
+    # No client reads until all have asked. All responses together would have 4 GiB.
     with ThreadPoolExecutor(20) as threads:
         statuses = list(threads.map(status, [ask() for _ in range(20)]))
     assert set(statuses) <= {200, 429}

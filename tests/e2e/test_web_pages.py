@@ -1,4 +1,4 @@
-"""A page in a browser cannot use the ports on loopback. The requests here have the headers that browsers send."""
+"""A page in a browser cannot use the ports on loopback. The requests have the headers of browsers."""
 
 from __future__ import annotations
 
