@@ -243,3 +243,12 @@ def test_a_task_that_is_cancelled_at_each_await_aborts(ipc_dir, way):
         assert asyncio.run(main()) is aft.Outcome.ABORTED
     finally:
         sidecar.end(signal.SIGKILL)
+
+
+def test_a_write_whose_new_id_was_aborted_takes_another_id(start):
+    client, aborted = start(), aft.new_id()
+    assert client.resolve(aborted) is aft.Outcome.ABORTED
+    client._driver.transport.keep_id(aborted)
+    assert client.increment("n") == 1
+    client._driver.transport.keep_id(aborted)
+    assert client.run(lambda txn: txn.put("a", b"1")).attempts == 2

@@ -106,7 +106,8 @@ def test_a_function_has_one_name_in_the_main_program_and_in_an_import(tmp_path):
     (tmp_path / "shop/__init__.py").touch()
     program = "import aft\n@aft.transactional\ndef bill(txn): ...\nprint(bill._options.name)"
     (tmp_path / "shop/bills.py").write_text(program)
-    environment = {**os.environ, "PYTHONPATH": os.path.dirname(aft.__path__[0])}
+    paths = os.path.dirname(aft.__path__[0]), os.environ.get("PYTHONPATH", "")
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
     for arguments in (["shop/bills.py"], ["-m", "shop.bills"], ["-c", "import shop.bills"]):
         said = subprocess.check_output([sys.executable, *arguments], cwd=tmp_path, env=environment)
         assert said == b"shop.bills.bill\n"

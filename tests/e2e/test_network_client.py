@@ -82,6 +82,22 @@ def test_a_commit_without_an_answer_is_not_reported_as_aborted(
         assert client.get("a") == b"1"
 
 
+def test_a_late_transaction_in_one_request_agrees_with_its_outcome(
+    way: str, start: Callable[..., Daemon]
+) -> None:
+    daemon = start("--storage=memory", f"--{way}=127.0.0.1:0")
+    with aft.Client(daemon.url(way), commit_deadline=1, deadline=120) as client:
+        client.info()
+        daemon.pause()
+        with pytest.raises(aft.OutcomeUnknown) as unknown, client.transaction() as txn:
+            txn.put("a", b"1")
+        daemon.resume()
+        # The question may overtake the request.
+        outcome = client.resolve(unknown.value, deadline=120)
+        assert client.get("a") == (b"1" if outcome is aft.Outcome.COMMITTED else None)
+        assert client.resolve(unknown.value, deadline=120) is outcome
+
+
 def test_a_request_above_a_limit_is_invalid(way: str, start: Callable[..., Daemon]) -> None:
     limits = ("--value-bytes-max=1000", "--message-bytes-max=100000")
     with aft.Client(start("--storage=memory", f"--{way}=127.0.0.1:0", *limits).url(way)) as client:
