@@ -46,6 +46,14 @@ def test_a_whole_request_is_compared_by_its_steps(door, other):
     assert (door.value("n"), door.value("m")) == (b"6", None)
 
 
+def test_a_write_is_no_replay_of_a_transaction_that_did_not_write_its_key(door):
+    door.do(put("older"))
+    door.do(put("k"), attempt=door.do(begin={}, once={"id": "event"}).attempt, commit={})
+    for key in ("older", "missing"):
+        assert door.refusal(put(key), once={"id": "event"}) == ("ID_REUSED", "operation")
+    assert door.do(put("k"), once={"id": "event"}).replayed
+
+
 def test_a_replay_repeats_the_results_of_the_steps(door):
     steps = (add("n"), get("n"), {"emit": {"topic": "t", "payload": b"p"}})
     first, again = (door.do(*steps, once={"id": "event"}) for _ in range(2))

@@ -311,6 +311,14 @@ pub(crate) async fn replay(
     if plan.once.steps.is_some() && !is_known && has_value && !wants_value && !is_increment(plan) {
         return Err(reused("operation", "as a function that returned a value"));
     }
+    if let Some(key) = plan.steps.iter().find_map(Step::put_key)
+        && plan.once.steps.is_some()
+        && !is_known
+        && has_not_written(task, token, key).await?
+    {
+        let key = abbreviated(key.as_str());
+        return Err(reused("operation", &format!("as work that did not write {key:?}")));
+    }
     if identity.results.len() == results.len() && identity.steps == Identity::new(&plan.once).steps
     {
         results = identity.results;
@@ -320,6 +328,22 @@ pub(crate) async fn replay(
         result = without_value(ResultFormat::NotStored);
     }
     Ok((result, results))
+}
+
+/// Whether the commit of `token` has certainly not written a key. This tells other work even without an identity.
+async fn has_not_written(
+    task: &Task,
+    token: Option<&SessionToken>,
+    key: &Key,
+) -> Result<bool, Failure> {
+    let Some(token) = token.filter(|token| token.at != SessionToken::NOTHING) else {
+        return Ok(true);
+    };
+    Ok(match task.get_one(None, key.clone()).await?.source {
+        ValueSource::Committed(version) => version.timestamp < token.at,
+        // A key that was deleted long ago has left the store.
+        _ => task.shared.node.superseded_before(task.now().wall_ns) < token.at,
+    })
 }
 
 /// The records that the commit of `token` or a later one wrote. Older ones belong to an earlier use of the id.

@@ -84,6 +84,12 @@ impl Step {
         }
     }
 
+    /// The first key that this step puts or deletes.
+    pub(crate) fn put_key(&self) -> Option<&Key> {
+        let Self::Put(changes) = self else { return None };
+        changes.first().map(|change| &change.key)
+    }
+
     fn changes(&self) -> &[Change] {
         match self {
             Self::Put(changes) => changes,
