@@ -12,8 +12,8 @@ use tokio::time::interval;
 use crate::access::Tokens;
 use crate::error::Error;
 use crate::files::FromFiles;
-use crate::gateway::REFRESH_EACH;
 use crate::http::Problem;
+use crate::options::REFRESH_EACH;
 use crate::{GatewayError, web_page};
 
 /// Where the admin endpoint of a daemon serves, and who may use it.

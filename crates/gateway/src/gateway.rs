@@ -2,99 +2,25 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_service::{Rights, Service};
-use http::HeaderMap;
-use rustls::ServerConfig;
+use aft_service::Service;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 use tonic_health::server::HealthReporter;
 
-use crate::access::Tokens;
 use crate::connections::Connections;
-use crate::error::Error;
 use crate::files::FromFiles;
+use crate::options::{GatewayError, Options, REFRESH_EACH};
 use crate::server::{Port, Protocol};
-use crate::{TlsFiles, grpc, http as http_api};
+use crate::shared::Shared;
+use crate::{grpc, http as http_api};
 
-/// How often the certificates and tokens are read again.
-pub(crate) const REFRESH_EACH: Duration = Duration::from_secs(1);
 /// How long the last responses may take when the sidecar ends.
 const END_MAX: Duration = Duration::from_secs(2);
-
-/// Where the gateway serves, and who may use it.
-#[derive(Debug, Clone)]
-pub struct Options {
-    /// The address of gRPC.
-    pub grpc: Option<SocketAddr>,
-    /// The address of HTTP.
-    pub http: Option<SocketAddr>,
-    /// Serve with TLS only.
-    pub tls: Option<TlsFiles>,
-    /// The file of tokens. If set, each request needs a token.
-    pub tokens: Option<PathBuf>,
-    /// The address of the sidecar among the nodes of its cluster.
-    pub node: String,
-    /// The largest request, in bytes.
-    pub message_bytes_max: usize,
-    /// The largest value, in bytes.
-    pub value_bytes_max: usize,
-    /// The most keys in one request.
-    pub keys_max: usize,
-    /// The most connections.
-    pub connections_max: usize,
-}
-
-/// Why the gateway did not open.
-#[derive(Debug, thiserror::Error)]
-pub enum GatewayError {
-    /// A file of certificates cannot be used.
-    #[error("--tls-cert, --tls-key or --tls-client-ca: {0}")]
-    Tls(String),
-    /// The file of tokens cannot be used.
-    #[error("--tokens: {0}")]
-    Tokens(String),
-    /// A port cannot be opened.
-    #[error("cannot listen on {address}: {source}; choose another --{option}")]
-    Listen {
-        /// The option with the address.
-        option: &'static str,
-        /// The address that was tried.
-        address: SocketAddr,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-}
-
-/// What all requests share.
-pub(crate) struct Shared {
-    pub(crate) options: Options,
-    pub(crate) tls: Option<FromFiles<Arc<ServerConfig>>>,
-    tokens: Option<FromFiles<Tokens>>,
-    /// Becomes true when the sidecar begins to end. It then serves running transactions, and begins no new ones.
-    pub(crate) draining: watch::Sender<bool>,
-    /// Whether the sidecar can take new work.
-    pub(crate) ready: watch::Sender<bool>,
-    /// Becomes true when the sidecar has ended. Connections then end after their last response.
-    pub(crate) ending: watch::Sender<bool>,
-}
-
-impl Shared {
-    /// The rights of the sender of a request. `None` for all rights.
-    pub(crate) fn rights(&self, headers: &HeaderMap) -> Result<Option<Arc<Rights>>, Error> {
-        self.tokens.as_ref().map(|tokens| tokens.get().rights(headers)).transpose()
-    }
-
-    /// Whether each request needs a token.
-    pub(crate) fn needs_tokens(&self) -> bool {
-        self.tokens.is_some()
-    }
-}
 
 /// The addresses on which the gateway serves. If an option asked for port 0, this is the port that the system chose.
 #[derive(Debug, Clone, Copy, Default)]
@@ -117,20 +43,6 @@ pub struct Gateway {
 pub struct Serving {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
-}
-
-type Files = (Option<FromFiles<Arc<ServerConfig>>>, Option<FromFiles<Tokens>>);
-
-impl Options {
-    /// Checks the files of certificates and tokens.
-    pub fn check_files(&self) -> Result<(), GatewayError> {
-        self.files().map(drop)
-    }
-
-    fn files(&self) -> Result<Files, GatewayError> {
-        let tls = self.tls.as_ref().map(TlsFiles::open).transpose().map_err(GatewayError::Tls)?;
-        Ok((tls, self.tokens.clone().map(Tokens::open).transpose()?))
-    }
 }
 
 impl Gateway {

@@ -26,8 +26,8 @@ use crate::caller::Caller;
 use crate::connections::{Connections, Usage};
 use crate::error::Error;
 use crate::framing::Checked;
-use crate::gateway::Shared;
 use crate::http::Problem;
+use crate::shared::Shared;
 use crate::transfer::{Received, Sent};
 use crate::{grpc, web_page};
 

@@ -12,10 +12,10 @@ use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::header::{HOST, ORIGIN};
-use http::uri::Authority;
 use http::{HeaderMap, Uri};
 
 use crate::error::Error;
+use crate::host::host;
 use crate::http::Problem;
 
 /// A layer for other servers on loopback: refuses the requests of web pages.
@@ -29,13 +29,6 @@ pub async fn refuse(request: Request, next: Next) -> Response {
 /// Both checks below.
 pub(crate) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Error> {
     check_origin(uri, headers).and_then(|()| check_host(uri, headers))
-}
-
-/// The host that a request names, with its port.
-pub(crate) fn host(uri: &Uri, headers: &HeaderMap) -> Option<Authority> {
-    // HTTP/2 has the host in the URI.
-    let host = uri.authority().cloned().or_else(|| headers.get(HOST)?.to_str().ok()?.parse().ok());
-    host.filter(|host| !host.as_str().contains('@'))
 }
 
 /// Refuses a request that a page of another origin has made. Such a page may link to this server.

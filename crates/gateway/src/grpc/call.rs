@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::caller::Caller;
 use crate::error::Error;
-use crate::gateway::{Options, Shared};
+use crate::options::Options;
+use crate::shared::Shared;
 use crate::transfer::read_whole;
 
 /// The header with the client's deadline.

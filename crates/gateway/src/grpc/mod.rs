@@ -24,7 +24,7 @@ pub(crate) use call::{is_call, needs_caller, refusal};
 
 use crate::caller::Caller;
 use crate::error::Error;
-use crate::gateway::Shared;
+use crate::shared::Shared;
 use crate::single_steps::Place;
 
 #[allow(missing_docs, clippy::all)]

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use http::{HeaderMap, Uri};
 
-use crate::web_page;
+use crate::host::host;
 
 /// The scheme and the address of the HTTP port.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ impl HttpAddress {
         let is_behind_tls =
             headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
         let scheme = if is_behind_tls { "https" } else { self.scheme };
-        match web_page::host(uri, headers) {
+        match host(uri, headers) {
             Some(host) => format!("{scheme}://{host}"),
             None => format!("{scheme}://{}", self.address),
         }

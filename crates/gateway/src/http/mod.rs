@@ -44,7 +44,8 @@ pub use problem::Problem;
 
 use crate::caller::Caller;
 use crate::error::Error;
-use crate::gateway::{Options, Shared};
+use crate::options::Options;
+use crate::shared::Shared;
 use address::HttpAddress;
 use api::Api;
 
