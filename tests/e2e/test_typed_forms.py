@@ -57,6 +57,7 @@ def test_a_sidecar_listens_on_a_name_and_on_a_bare_port(start):
         ("", {"AFT_POSTGRES_URL": "postgres://me:hush@127.0.0.1\r"}, "add --storage postgres"),
         ("--storage redis --s3-bucket shop", {}, "add --storage s3"),
         ("--storage redis --peer 127.0.0.2:7777", {}, "write --peer 127.0.0.2"),
+        ("--storage redis --peer localhost:7777", {}, "write --peer localhost"),
         ("--storage redis --redis-prefix shop:\r", {}, "carriage return"),
         ("--storage redis", {"AFT_REDIS_PREFIX": '"shop:"'}, "quotes"),
         ("--data-dir ~/data", {}, "no shell has replaced"),

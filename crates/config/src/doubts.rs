@@ -1,5 +1,7 @@
 //! Options that are valid, and that probably do not do what their user means.
 
+use std::net::Ipv6Addr;
+
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
@@ -109,8 +111,10 @@ fn stray_characters(value: &Value) -> Option<String> {
 fn ports_as_offsets(given: &ArgMatches, name: &str) -> Vec<String> {
     let own = given.try_get_one::<u16>("port_offset").ok().flatten().copied();
     let warning = |node: &str| {
-        let address: std::net::SocketAddr = node.trim().parse().ok()?;
-        let (ip, offset) = (address.ip(), address.port());
+        let address = node.trim();
+        let (host, offset) = address.rsplit_once(':')?;
+        let offset = offset.parse::<u16>().ok().filter(|_| address.parse::<Ipv6Addr>().is_err())?;
+        let ip = host.trim_matches(['[', ']']);
         (PORTS.contains(&offset) && own != Some(offset)).then(|| {
             format!(
                 "--{name} {address}: {offset} counts as the other's --port-offset, not as a port; for the usual ports, \
