@@ -1,4 +1,4 @@
-//! The Rust client with a real sidecar, over the socket `call` and over gRPC.
+//! The Rust client with a real sidecar, over the socket `call`, gRPC and HTTP.
 
 use std::process::Command;
 use std::sync::Arc;
@@ -16,11 +16,16 @@ use rustls::{ClientConfig, RootCertStore};
 use crate::common::sidecar::Sidecar;
 
 /// A client for each way, each with a sidecar of its own.
-fn both_ways() -> [(Sidecar, Client); 2] {
-    let (local, remote) = (Sidecar::start(&[]), Sidecar::start(&["--grpc", "127.0.0.1:0"]));
-    let over_call = Client::new(local.directory());
-    let over_grpc = Client::grpc(&remote.address("grpc"), Credentials::default()).unwrap();
-    [(local, over_call), (remote, over_grpc)]
+pub fn all_ways() -> [(Sidecar, Client); 3] {
+    ["call", "grpc", "http"].map(|way| {
+        let sidecar = Sidecar::start(&["--grpc", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
+        let client = match way {
+            "call" => Client::new(sidecar.directory()),
+            "grpc" => Client::grpc(&sidecar.address(way), Credentials::default()).unwrap(),
+            _ => Client::at(&sidecar.address(way).parse().unwrap()).unwrap(),
+        };
+        (sidecar, client)
+    })
 }
 
 fn with_id(id: &str) -> Options {
@@ -29,7 +34,7 @@ fn with_id(id: &str) -> Options {
 
 #[tokio::test]
 async fn a_transaction_is_seen_as_a_whole_after_its_commit() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let writing = client.begin(&Options::default()).await.unwrap();
         writing.put("order/1", "paid").await.unwrap();
         writing.put("order/2", Bytes::from(vec![7; 3 << 20])).await.unwrap();
@@ -51,7 +56,7 @@ async fn a_transaction_is_seen_as_a_whole_after_its_commit() {
 
 #[tokio::test]
 async fn a_dropped_transaction_has_no_effect() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let transaction = client.begin(&with_id("dropped")).await.unwrap();
         transaction.put("key", "value").await.unwrap();
         let attempt = transaction.attempt().to_owned();
@@ -65,7 +70,7 @@ async fn a_dropped_transaction_has_no_effect() {
 
 #[tokio::test]
 async fn work_under_one_id_takes_effect_once() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let id = "evt.1~=é/日本";
         let write = async |transaction: Transaction| transaction.put("key", "first").await;
         client.run(&with_id(id), write).await.unwrap();
@@ -83,7 +88,7 @@ async fn work_under_one_id_takes_effect_once() {
 
 #[tokio::test]
 async fn an_aborted_id_goes_on_under_its_successor() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         assert_eq!(client.outcome("late").await.unwrap(), Outcome::Aborted);
         let count = async |transaction: Transaction| transaction.put("count", "1").await;
         client.run(&with_id("late"), count).await.unwrap();
@@ -96,7 +101,7 @@ async fn an_aborted_id_goes_on_under_its_successor() {
 
 #[tokio::test]
 async fn conflicts_are_retried_until_no_update_is_lost() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let options = Options { isolation: Isolation::UpdateAtomic, ..Options::default() };
         let tries = AtomicUsize::new(0);
         let increment = async |transaction: Transaction| {
@@ -116,7 +121,7 @@ async fn conflicts_are_retried_until_no_update_is_lost() {
 
 #[tokio::test]
 async fn an_error_of_the_work_is_returned_at_once() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let tries = AtomicUsize::new(0);
         let fails = async |_| -> Result<(), Box<dyn std::error::Error>> {
             tries.fetch_add(1, Ordering::Relaxed);
@@ -142,7 +147,7 @@ async fn a_restarted_sidecar_is_found_again() {
 
 #[tokio::test]
 async fn a_fenced_attempt_learns_that_another_one_took_effect() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let slow = client.begin(&with_id("twice")).await.unwrap();
         slow.put("key", "slow").await.unwrap();
         let fast = client.begin(&with_id("twice")).await.unwrap();
@@ -156,7 +161,7 @@ async fn a_fenced_attempt_learns_that_another_one_took_effect() {
 
 #[tokio::test]
 async fn a_put_without_a_transaction_tells_its_commit() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let changes = vec![("key".to_owned(), Change::Value("value".into()))];
         let token = client.put_for_token(None, changes).await.unwrap().expect("a token");
         let found = client.get(None, &["key"]).await.unwrap().remove(0).unwrap();
@@ -166,7 +171,7 @@ async fn a_put_without_a_transaction_tells_its_commit() {
 
 #[tokio::test]
 async fn each_request_after_the_commit_says_that_the_id_has_taken_effect() {
-    for (_sidecar, client) in both_ways() {
+    for (_sidecar, client) in all_ways() {
         let transaction = client.begin(&with_id("once")).await.unwrap();
         transaction.put("key", "value").await.unwrap();
         let token = transaction.commit().await.unwrap();

@@ -8,6 +8,8 @@ mod anna_client;
 mod anna_server;
 mod atomic_read;
 mod client;
+mod client_once;
+mod client_scenarios;
 mod clocks;
 mod cluster;
 mod gateway;

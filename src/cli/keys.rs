@@ -1,20 +1,19 @@
-//! `aft get`, `aft put`, `aft delete` and `aft scan`: one transaction each, on the sidecar of this machine.
+//! `aft get`, `aft put`, `aft delete` and `aft scan`: one transaction each.
 
 use std::ffi::OsString;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use aft_api::reserved;
 use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan, SessionToken};
-use aft_gateway::reserved;
 use aft_ops::units::seconds;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
+use super::connect::{Common, invalid};
 use super::output;
 use super::text::escaped;
 
@@ -22,25 +21,6 @@ use super::text::escaped;
 const EXIT_MISSING: u8 = 3;
 /// Number of keys that one request of a scan asks for.
 const PAGE_KEYS: u32 = 1000;
-/// How long a command waits for a sidecar that drains or restarts.
-const RESTART_WITHIN: Duration = Duration::from_secs(30);
-/// Pause between two looks for the next sidecar.
-const RESTART_PAUSE: Duration = Duration::from_millis(150);
-/// The refusal of a sidecar that drains begins with this text.
-const DRAINING: &str = "this sidecar is shutting down";
-/// A directory has this file if a sidecar has run there.
-const LOCK_FILE: &str = ".aft.lock";
-
-/// The options that all four commands have.
-#[derive(Args)]
-struct Common {
-    /// Directory of the sidecar's sockets
-    #[arg(long, env = "AFT_IPC_DIR", value_name = "DIR", default_value = "/requests")]
-    ipc_dir: PathBuf,
-    /// Print one JSON object on each line, also for an error. A value that is not UTF-8 is in the member value_base64
-    #[arg(long)]
-    json: bool,
-}
 
 /// Read keys in one transaction.
 ///
@@ -143,6 +123,13 @@ pub fn get(args: &GetArgs) -> ExitCode {
 
 pub fn put(args: &PutArgs) -> ExitCode {
     args.common.run(async |client| {
+        // `alice=90` as the only word is a key if a value comes on standard input.
+        let assigned: Option<Vec<_>> = args.pairs.iter().map(assignment).collect();
+        if let Some(pairs) = &assigned
+            && (pairs.len() > 1 || std::io::stdin().is_terminal())
+        {
+            return Err(refuse_assignments(pairs));
+        }
         let mut changes = Vec::new();
         for pair in args.pairs.chunks(2) {
             let key = &pair[0];
@@ -153,6 +140,9 @@ pub fn put(args: &PutArgs) -> ExitCode {
                 }
                 None => return Err(invalid(format!("no value follows the key {key:?}"))),
             };
+            if let Some(pairs) = assigned.as_ref().filter(|_| value.is_empty()) {
+                return Err(refuse_assignments(pairs));
+            }
             let key =
                 key.to_str().ok_or_else(|| invalid(format!("the key {key:?} is not UTF-8")))?;
             let change = match args.ttl {
@@ -201,76 +191,19 @@ pub fn scan(args: &ScanArgs) -> ExitCode {
     })
 }
 
-impl Common {
-    /// Runs `work` with a client of the sidecar, and prints its error.
-    fn run(&self, work: impl AsyncFnOnce(&Client) -> Result<ExitCode, Error>) -> ExitCode {
-        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => return super::fail(&error, 1),
-        };
-        runtime.block_on(work(&Client::new(&self.ipc_dir))).unwrap_or_else(|error| {
-            let (code, advice) = (error.code.name(), advice(error.code));
-            if self.json {
-                let error = json!({ "code": code, "detail": error.detail, "advice": advice });
-                output::print_line(json!({ "error": error }));
-            } else {
-                output::print_error(format_args!("{code}: {}. {advice}.", error.detail));
-            }
-            ExitCode::FAILURE
-        })
-    }
-
-    /// Runs `step`, and runs it again while a restart of the sidecar leaves it without effect.
-    async fn outlasting<T, S>(&self, step: impl Fn() -> S) -> Result<T, Error>
-    where
-        S: Future<Output = Result<T, Error>>,
-    {
-        let until = Instant::now() + RESTART_WITHIN;
-        let mut is_reported = false;
-        loop {
-            let error = match step().await {
-                Err(error) if self.is_restart(&error) && Instant::now() < until => error,
-                done => return done,
-            };
-            if !is_reported {
-                let (why, seconds) = (error.detail, RESTART_WITHIN.as_secs());
-                output::print_error(format_args!("{why}; trying again for up to {seconds} s"));
-                is_reported = true;
-            }
-            sleep(RESTART_PAUSE).await;
-        }
-    }
-
-    /// Whether an error can come from a restart. A sidecar that has never run is not waited for.
-    fn is_restart(&self, error: &Error) -> bool {
-        match error.code {
-            ErrorCode::StoreUnavailable => error.detail.starts_with(DRAINING),
-            ErrorCode::SidecarUnavailable => {
-                self.ipc_dir.join(LOCK_FILE).exists() && !error.detail.contains("Permission denied")
-            }
-            // The next sidecar does not know the transactions of the last one.
-            ErrorCode::Aborted => true,
-            _ => false,
-        }
-    }
+/// The two sides of a word such as `alice=90`.
+fn assignment(word: &OsString) -> Option<(&str, &str)> {
+    let (key, value) = word.to_str()?.split_once('=')?;
+    (!key.is_empty() && !value.is_empty() && !value.contains('=')).then_some((key, value))
 }
 
-/// What the user of a command can do about an error.
-fn advice(code: ErrorCode) -> &'static str {
-    match code {
-        ErrorCode::SidecarUnavailable => {
-            "Start a sidecar (aft dev), or name its directory with --ipc-dir or AFT_IPC_DIR. \
-             Your user must own that directory, or be in its group"
-        }
-        ErrorCode::OutcomeUnknown => {
-            "Repeat the command if it has an --id. Otherwise read the keys to learn the outcome"
-        }
-        code => code.advice(),
-    }
-}
-
-fn invalid(detail: String) -> Error {
-    Error::new(ErrorCode::Invalid, detail)
+fn refuse_assignments(pairs: &[(&str, &str)]) -> Error {
+    let first = pairs.first().map(|(key, value)| format!("{key}={value}")).unwrap_or_default();
+    let words: String = pairs.iter().map(|(key, value)| format!(" {key} {value}")).collect();
+    invalid(format!(
+        "{first:?} would be the key; write: aft put{}. For a key with =, give the value on standard input",
+        escaped(words.as_bytes())
+    ))
 }
 
 /// Reads standard input, but never much more than the sidecar accepts.

@@ -8,6 +8,7 @@ mod balancer;
 mod bench;
 #[cfg(feature = "anna")]
 mod cluster;
+mod connect;
 mod dev;
 mod explain;
 mod finding;

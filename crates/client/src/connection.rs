@@ -28,18 +28,6 @@ const COPY_BYTES_MAX: usize = 8 << 10;
 /// The space for each read, in bytes.
 const READ_BYTES: usize = 64 << 10;
 
-/// The kinds of requests, with their numbers on the socket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Start = 1,
-    Get = 2,
-    Put = 3,
-    Continue = 4,
-    Commit = 5,
-    Abort = 6,
-    Scan = 7,
-}
-
 /// Why a request has no reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NoReply {
@@ -89,7 +77,7 @@ impl Connection {
     /// Sends a request and waits for its reply.
     pub(crate) async fn call(
         &self,
-        kind: Kind,
+        kind: u8,
         body: &[u8],
         within: Duration,
     ) -> Result<Bytes, NoReply> {
@@ -103,7 +91,7 @@ impl Connection {
     }
 
     /// Sends a request, and ignores its reply.
-    pub(crate) fn tell(&self, kind: Kind, body: &[u8]) {
+    pub(crate) fn tell(&self, kind: u8, body: &[u8]) {
         self.shared.send(kind, body, None);
     }
 }
@@ -128,7 +116,7 @@ impl Drop for WaitingRequest<'_> {
 
 impl Shared {
     /// Sends a request, or leaves the rest of it to the background task. Returns the request's number.
-    fn send(&self, kind: Kind, body: &[u8], reply: Option<oneshot::Sender<Bytes>>) -> Option<u32> {
+    fn send(&self, kind: u8, body: &[u8], reply: Option<oneshot::Sender<Bytes>>) -> Option<u32> {
         let length = u32::try_from(REQUEST_HEAD_BYTES + body.len()).ok()?;
         let mut state = self.state.lock();
         if state.is_closed || state.unsent.len() > UNSENT_BYTES_MAX {
@@ -142,7 +130,7 @@ impl Shared {
         let had_unsent = !state.unsent.is_empty();
         state.unsent.put_u32(length);
         state.unsent.put_u32(number);
-        state.unsent.put_u8(kind as u8);
+        state.unsent.put_u8(kind);
         state.unsent.put_slice(body);
         if !had_unsent {
             if self.flush(&mut state).is_err() {

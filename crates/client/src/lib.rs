@@ -1,16 +1,16 @@
 //! A client of the sidecar: read-atomic transactions from Rust programs.
 //!
 //! [`Client::new`] reaches the sidecar on this machine by its socket `call`. [`Client::grpc`] reaches any sidecar over gRPC.
-//! All other methods are the same for both.
+//! [`Client::at`] takes any form of address. All other methods are the same for all of them.
+//! `docs/rust.md` is the manual.
 //!
 //! ```no_run
-//! use aft_client::{Client, Error, Isolation, Options, Transaction};
+//! use aft_client::{Client, Error, Isolation, Once, Transaction};
 //!
 //! # async fn example() -> Result<(), Error> {
 //! let client = Client::new("/tmp/aft");
 //! // The id makes the work take effect once, however often it runs.
-//! let id = Some("order-17".to_owned());
-//! let options = Options { id, isolation: Isolation::UpdateAtomic, ..Options::default() };
+//! let once = Once::new("order-17").isolation(Isolation::UpdateAtomic).keys(["seat/3"]);
 //! let reserve = async |transaction: Transaction| {
 //!     let is_free = transaction.get("seat/3").await?.is_none();
 //!     if is_free {
@@ -18,51 +18,64 @@
 //!     }
 //!     Ok::<_, Error>(is_free)
 //! };
-//! let has_seat = client.run(&options, reserve).await?;
+//! let done = client.run_once(&once, reserve).await?;
+//! println!("has the seat: {:?}, replayed: {}", done.value, done.replayed);
 //! # Ok(())
 //! # }
 //! ```
 //!
 //! # Layout
 //!
-//! - `transaction`: [`Transaction`], and the loop that retries.
-//! - `requests`: single requests. `owner` keeps the transaction ids of different owners apart.
-//! - `session`: the commits of a client that its later transactions must see.
-//! - `way`: what carries a request. `socket` with `connection` is one way, and [`grpc`] is the other one.
+//! - `once`: what names work, and what work returns. `run` retries work until it has taken effect.
+//! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request.
+//! - `requests`: single requests. `outbox` receives messages. `values` has the types of keys and values.
+//! - `exchange`: what all requests share. `session` has the commits that later transactions must see, and `owned` keeps
+//!   the transaction ids of different owners apart.
+//! - `transport`: what carries a request. The transports are `socket` with `connection`, and [`grpc`] and `http` with `port`.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;
+mod buffer;
 mod connection;
 mod errors;
+mod exchange;
 pub mod grpc;
-mod ids;
-mod owner;
+mod http;
+mod once;
+mod outbox;
+mod owned;
+mod port;
 mod requests;
+mod run;
 mod session;
 mod socket;
 mod token;
 mod trace;
 mod transaction;
-mod way;
+mod transport;
+mod values;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-pub use aft_api::ErrorCode;
+pub use aft_api::{ErrorCode, Owner};
 pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
 pub use address::{Address, BadAddress};
 pub use errors::Error;
-pub use owner::Owner;
-pub use requests::{Change, Outcome, Page, Scan, Started, Value};
+use exchange::Learned;
+pub use once::{Done, NoValue, Once, Options};
+pub use outbox::{Consumer, DeadLetters, Message};
+pub use requests::{Outcome, Started};
 use session::Session;
 pub use token::{BadToken, SessionToken};
 pub use trace::in_trace;
-pub use transaction::{Begun, Options, Transaction};
-use way::Way;
+pub use transaction::{Begun, Transaction};
+use transport::Transport;
+pub use values::{Change, Lifetime, Page, Scan, Value};
 
 /// A client of one sidecar. All clones share one connection, which any number of tasks can use at the same time.
 ///
@@ -71,7 +84,10 @@ use way::Way;
 /// Each transaction that a client begins sees the earlier commits of the client and its clones, on every node.
 #[derive(Clone)]
 pub struct Client {
-    way: Arc<dyn Way>,
+    transport: Arc<dyn Transport>,
+    learned: Arc<Mutex<Learned>>,
+    /// The branch that requests name. 0 for none.
+    branch: u64,
     owner: Option<Owner>,
     session: Option<Arc<Mutex<Session>>>,
 }
@@ -90,8 +106,28 @@ impl Client {
         Ok(Self::over(Arc::new(grpc::Channel::new(address, credentials)?)))
     }
 
-    fn over(way: Arc<dyn Way>) -> Self {
-        Self { way, owner: None, session: Some(Arc::default()) }
+    /// Creates a client of the sidecar at any address. Over the network, the client shows the token in `AFT_TOKEN`. With
+    /// TLS, it trusts the authorities of the system, or those in `SSL_CERT_FILE`.
+    ///
+    /// # Errors
+    /// If the token cannot be used in a request.
+    pub fn at(address: &Address) -> Result<Self, Error> {
+        match address {
+            Address::Directory(directory) => Ok(Self::new(directory)),
+            Address::Port { is_grpc, has_tls, host, port } => {
+                let credentials = grpc::Credentials::of_environment(*has_tls)?;
+                let address = format!("{host}:{port}");
+                match is_grpc {
+                    true => Self::grpc(&address, credentials),
+                    false => Ok(Self::over(Arc::new(http::Http::new(&address, credentials)?))),
+                }
+            }
+        }
+    }
+
+    fn over(transport: Arc<dyn Transport>) -> Self {
+        let session = Some(Arc::default());
+        Self { transport, learned: Arc::default(), branch: 0, owner: None, session }
     }
 
     /// Creates a client on the same connection that does not remember its commits. This is for a program that passes on
@@ -103,13 +139,13 @@ impl Client {
     /// Creates a client of the same sidecar with a connection of its own. The sidecar limits what one connection may ask
     /// for, and serves all connections in turns.
     pub fn separate(&self) -> Self {
-        Self { way: self.way.separate(), ..self.clone() }
+        Self { transport: self.transport.separate(), ..self.clone() }
     }
 
     /// Creates a client on the same connection for one function of a transaction whose functions may run in parallel.
     /// `branch` is a random number other than 0. By this number, the node notices an update that one function loses to another.
     pub fn in_branch(&self, branch: u64) -> Self {
-        Self { way: self.way.in_branch(branch), ..self.clone() }
+        Self { branch, ..self.clone() }
     }
 
     /// Creates a client on the same connection that reaches only the transactions of an owner. With `None`, the client

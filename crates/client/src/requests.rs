@@ -1,15 +1,11 @@
-//! The requests that a sidecar serves, one method each. None of them is repeated here.
+//! Single requests, for programs that keep the attempt id themselves. None of them is repeated here.
 
-use std::borrow::Cow;
-use std::time::Duration;
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{self, State, TransactRequest, TransactResponse, step::Step};
 
-use bytes::Bytes;
-
-use crate::ids::{SUCCESSORS_MAX, new_id, successor};
-use crate::{Client, Error, Isolation, Limits, SessionToken};
-
-/// The most session tokens that a sidecar takes in a start.
-const TOKENS_MAX: usize = 1_024;
+use crate::exchange::{checked_id, has_no_outcome, last_result, steps};
+use crate::values::{get_step, put_step};
+use crate::{Change, Client, Error, ErrorCode, Isolation, Limits, Page, Scan, SessionToken, Value};
 
 /// The reply to a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +26,7 @@ pub enum Started {
         /// The session token of that commit, if it is known.
         token: Option<SessionToken>,
     },
-    /// The id was aborted before, and can never take effect. Holds the reason.
+    /// The id can never take effect. A sidecar of 0.3.0 or newer goes on under the id's successor instead.
     Aborted(Error),
 }
 
@@ -43,77 +39,58 @@ pub enum Outcome {
     Aborted,
 }
 
-/// A value with its version.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Value {
-    /// The bytes that were written.
-    pub bytes: Bytes,
-    /// The timestamp of the commit that wrote the value, in nanoseconds since the Unix epoch. If this transaction has
-    /// written the value, it is the time of the read.
-    pub timestamp: u64,
+/// What the reply to an abort, or to the question for an outcome, says.
+enum Verdict {
+    Committed(Option<SessionToken>),
+    Aborted,
+    /// The work has not taken effect so far.
+    Open,
 }
 
-/// What a put does with a key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
-    /// The key gets this value.
-    Value(Bytes),
-    /// The key gets this value, and loses it after the given time.
-    ValueFor(Bytes, Duration),
-    /// The key gets this value, and loses it at the given time, in milliseconds since the Unix epoch.
-    ValueUntil(Bytes, u64),
-    /// The key loses its value.
-    Delete,
+impl Verdict {
+    fn of(reply: &TransactResponse) -> Result<Self, Error> {
+        match (reply.state(), Error::in_reply(reply)) {
+            (State::Committed, _) => Ok(Self::Committed(SessionToken::of(&reply.token))),
+            (State::Aborted, _) => Ok(Self::Aborted),
+            (_, Some(error)) if error.code != ErrorCode::Aborted => Err(error),
+            _ => Ok(Self::Open),
+        }
+    }
 }
 
-/// A page of a scan.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Page {
-    /// Keys in the order of their bytes. The values are empty if the scan did not ask for them.
-    pub keys: Vec<(String, Bytes)>,
-    /// The next page begins after this key. `None` if this is the last page.
-    pub next: Option<String>,
-}
-
-/// The keys that a scan lists.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Scan {
-    /// The keys begin with this text.
-    pub prefix: String,
-    /// The keys come after this one. `None` if the scan begins with the first key.
-    pub start_after: Option<String>,
-    /// The most keys in the page, at least 1.
-    pub keys_max: u32,
-    /// Whether the page holds the values.
-    pub with_values: bool,
+impl From<Verdict> for Outcome {
+    fn from(verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Committed(token) => Self::Committed(token),
+            Verdict::Aborted | Verdict::Open => Self::Aborted,
+        }
+    }
 }
 
 impl Client {
-    /// Begins a transaction. With an id, this is an attempt at the id. The transaction reads the commits `after` and the
-    /// earlier commits of this client, or newer versions.
+    /// Begins a transaction. With an id, this is an attempt at the id, or at its successor if the id was aborted. The
+    /// transaction reads the commits `after` and the earlier commits of this client, or newer versions.
     pub async fn start(&self, id: Option<&str>, after: &[SessionToken]) -> Result<Started, Error> {
-        let mut tokens = after.to_vec();
-        if let Some(session) = &self.session {
-            let room = TOKENS_MAX.saturating_sub(after.len());
-            tokens.extend(session.lock().tokens().take(room).cloned());
-        }
-        let started = self.start_as_owner(id, &tokens).await?;
-        if let Started::Committed { token, .. } = &started {
-            self.add_to_session(token.as_ref());
-        }
-        Ok(started)
+        let request = TransactRequest {
+            begin: Some(v1::Begin::default()),
+            once: Some(v1::Once { id: checked_id(id)?, ..v1::Once::default() }),
+            after: self.session_with(after),
+            ..TransactRequest::default()
+        };
+        let TransactResponse { replayed, id, attempt, node, token, .. } = self.ask(request).await?;
+        Ok(match replayed {
+            true => Started::Committed { id, token: SessionToken::of(&token) },
+            false => Started::Running { id, attempt, node },
+        })
     }
 
-    async fn start_as_owner(
+    /// The same as [`start`](Self::start).
+    pub async fn start_next(
         &self,
         id: Option<&str>,
         after: &[SessionToken],
     ) -> Result<Started, Error> {
-        let Some(owner) = &self.owner else { return self.way.start(id, after).await };
-        // An id that the node generates would belong to no owner.
-        let id = id.map_or_else(new_id, |id| Ok(id.to_owned()))?;
-        let started = self.way.start(Some(&owner.stored_id(&id)?), after).await?;
-        owner.shown_start(id, started)
+        self.start(id, after).await
     }
 
     /// Reads keys, in a transaction or as a transaction of its own. Returns the values in the order of the keys.
@@ -122,15 +99,8 @@ impl Client {
         attempt: Option<&str>,
         keys: &[&str],
     ) -> Result<Vec<Option<Value>>, Error> {
-        let Some(owner) = &self.owner else { return self.way.get(attempt, keys).await };
-        let attempt = attempt.map(|attempt| owner.stored_attempt(attempt)).transpose()?;
-        let stored: Vec<_> = keys.iter().map(|key| owner.stored_key(key)).collect();
-        let keys: Vec<&str> = keys
-            .iter()
-            .zip(&stored)
-            .map(|(key, stored)| stored.as_deref().unwrap_or(key))
-            .collect();
-        self.way.get(attempt.as_deref(), &keys).await
+        let found = last_result(self.ask(single(attempt, get_step(keys))?).await?)?;
+        Ok(found.entries.into_iter().map(Value::of).collect())
     }
 
     /// Changes keys, in a transaction or as a transaction of its own. A change outside of a transaction is durable when
@@ -143,32 +113,30 @@ impl Client {
         self.put_for_token(attempt, changes).await.map(drop)
     }
 
-    /// Like [`put`](Self::put). Outside of a transaction, returns the session token of the commit if the sidecar tells it.
+    /// Like [`put`](Self::put). Outside of a transaction, returns the session token of the commit.
     pub async fn put_for_token(
         &self,
         attempt: Option<&str>,
-        mut changes: Vec<(String, Change)>,
+        changes: Vec<(String, Change)>,
     ) -> Result<Option<SessionToken>, Error> {
-        let attempt = attempt.map(|attempt| self.stored(attempt)).transpose()?;
-        for (key, _) in &mut changes {
-            if let Some(stored) = self.owner.as_ref().and_then(|owner| owner.stored_key(key)) {
-                *key = stored;
-            }
-        }
-        let token = self.way.put(attempt.as_deref(), changes).await?;
-        self.add_to_session(token.as_ref());
-        Ok(token)
+        let reply = match self.exchange(single(attempt, put_step(changes))?).await {
+            Ok(reply) => reply,
+            // A put without a transaction commits, so it may have taken effect.
+            Err(lost) if lost.is_sent && attempt.is_none() => return Err(lost.unknown()),
+            Err(lost) => return Err(lost.unavailable()),
+        };
+        Ok(SessionToken::of(&Error::check(reply)?.token))
     }
 
     /// Lists keys, in a transaction or as a transaction of its own.
     pub async fn scan(&self, attempt: Option<&str>, scan: &Scan) -> Result<Page, Error> {
-        let attempt = attempt.map(|attempt| self.stored(attempt)).transpose()?;
-        self.way.scan(attempt.as_deref(), scan).await
+        Ok(Page::of(last_result(self.ask(single(attempt, scan.step())?).await?)?))
     }
 
     /// Continues a transaction that ran on the node `upstream`. Returns the address of this node.
     pub async fn continue_from(&self, attempt: &str, upstream: &str) -> Result<String, Error> {
-        self.way.continue_from(&self.stored(attempt)?, upstream).await
+        let request = TransactRequest { from_node: upstream.to_owned(), ..of(attempt, None)? };
+        Ok(self.ask(request).await?.node)
     }
 
     /// Commits an attempt, together with the branches on other nodes. After
@@ -180,74 +148,82 @@ impl Client {
         branches: &[String],
         isolation: Isolation,
     ) -> Result<Option<SessionToken>, Error> {
-        let token = self.way.commit(&self.stored(attempt)?, branches, isolation).await?;
-        self.add_to_session(token.as_ref());
-        if token.as_ref().is_some_and(|token| token.is_of_another_attempt(attempt)) {
-            return Err(Error::already_committed(token));
+        // An earlier copy of this commit may have arrived.
+        let commit = v1::Commit { nodes: branches.to_vec(), is_repeated: true, result: None };
+        let request = of(attempt, Some(End::Commit(commit)))?;
+        // The levels have the same numbers in both protocols.
+        let request = TransactRequest { isolation: isolation.into(), ..request };
+        let reply = self.exchange(request).await.map_err(|lost| lost.unknown())?;
+        let token = SessionToken::of(&reply.token);
+        match Error::in_reply(&reply) {
+            Some(error) if error.code.is_retryable() && has_no_outcome(&reply) => {
+                Err(Error { code: ErrorCode::OutcomeUnknown, ..error })
+            }
+            Some(error) => Err(error),
+            None if reply.replayed => Err(Error::already_committed(token)),
+            None => Ok(token),
         }
-        Ok(token)
     }
 
     /// Aborts an attempt. It may have committed before: the outcome tells.
     pub async fn abort(&self, attempt: &str) -> Result<Outcome, Error> {
-        self.way.abort(&self.stored(attempt)?).await.inspect(|outcome| self.learn(outcome))
-    }
-
-    /// Aborts an attempt without waiting for the reply.
-    pub(crate) fn abandon(&self, attempt: &str) {
-        if let Ok(attempt) = self.stored(attempt) {
-            self.way.abandon(&attempt);
-        }
+        let reply = self.exchange(of(attempt, Some(End::Abort(v1::Mark {})))?).await;
+        Ok(Verdict::of(&reply.map_err(|lost| lost.unavailable())?)?.into())
     }
 
     /// Finds out whether the work under a transaction id has taken effect, also under a successor of the id. An id without
     /// an outcome becomes aborted, unless a node still works on it.
     pub async fn outcome(&self, id: &str) -> Result<Outcome, Error> {
-        match self.way.decide(&self.stored_id(id)?).await.inspect(|outcome| self.learn(outcome))? {
-            Outcome::Aborted => Ok(self.peek(&successor(id)).await?.unwrap_or(Outcome::Aborted)),
-            committed => Ok(committed),
-        }
+        Ok(self.verdict(id, false).await?.into())
     }
 
     /// Like [`outcome`](Self::outcome), but changes nothing. `None` if the work has not taken effect so far.
     pub async fn peek(&self, id: &str) -> Result<Option<Outcome>, Error> {
-        let mut id = id.to_owned();
-        for _ in 0..SUCCESSORS_MAX {
-            match self.way.peek(&self.stored_id(&id)?).await? {
-                Some(Outcome::Aborted) => id = successor(&id),
-                found => return Ok(found.inspect(|outcome| self.learn(outcome))),
-            }
-        }
-        Ok(Some(Outcome::Aborted))
+        Ok(match self.verdict(id, true).await? {
+            Verdict::Committed(token) => Some(Outcome::Committed(token)),
+            Verdict::Aborted | Verdict::Open => None,
+        })
     }
 
     /// Asks what the sidecar and its store can do.
     pub async fn limits(&self) -> Result<Limits, Error> {
-        self.way.limits().await
+        let request = TransactRequest { wants_limits: true, ..TransactRequest::default() };
+        let reply = self.exchange(request).await.map_err(|lost| lost.unavailable())?;
+        let Some(limits) = reply.limits else {
+            return Err(Error::in_reply(&reply).unwrap_or_else(Error::incomplete_reply));
+        };
+        Ok(Limits {
+            message_bytes: limits.message_bytes_max,
+            value_bytes: limits.value_bytes_max,
+            keys: limits.keys_max,
+            isolation: u32::try_from(limits.isolation).unwrap_or_default(),
+            isolation_detail: limits.isolation_detail,
+            scans: limits.scans,
+            version: limits.version,
+            retry_window_ms: limits.retry_window_ms,
+        })
     }
 
-    fn learn(&self, outcome: &Outcome) {
-        if let Outcome::Committed(token) = outcome {
-            self.add_to_session(token.as_ref());
-        }
+    async fn verdict(&self, id: &str, keep_open: bool) -> Result<Verdict, Error> {
+        let request = TransactRequest {
+            once: Some(v1::Once { id: checked_id(Some(id))?, ..v1::Once::default() }),
+            end: Some(End::Outcome(v1::Outcome { keep_open })),
+            ..TransactRequest::default()
+        };
+        Verdict::of(&self.exchange(request).await.map_err(|lost| lost.unknown())?)
     }
+}
 
-    fn add_to_session(&self, commit: Option<&SessionToken>) {
-        if let Some((session, commit)) = self.session.as_ref().zip(commit) {
-            session.lock().add(commit);
-        }
-    }
+/// A request with one step, which may name reserved keys.
+fn single(attempt: Option<&str>, step: Step) -> Result<TransactRequest, Error> {
+    let request = attempt.map(|attempt| of(attempt, None)).transpose()?.unwrap_or_default();
+    Ok(TransactRequest { steps: steps([step]), reserved: true, ..request })
+}
 
-    /// The attempt id as the node knows it.
-    fn stored<'a>(&self, attempt: &'a str) -> Result<Cow<'a, str>, Error> {
-        match &self.owner {
-            Some(owner) => owner.stored_attempt(attempt).map(Cow::Owned),
-            None => Ok(Cow::Borrowed(attempt)),
-        }
+/// A request of an attempt, without steps. With an empty attempt id, the request would be a transaction of its own.
+fn of(attempt: &str, end: Option<End>) -> Result<TransactRequest, Error> {
+    if attempt.is_empty() {
+        return Err(Error::new(ErrorCode::Invalid, "the attempt id is empty"));
     }
-
-    /// The transaction id as the node knows it.
-    fn stored_id(&self, id: &str) -> Result<String, Error> {
-        self.owner.as_ref().map_or_else(|| Ok(id.to_owned()), |owner| owner.stored_id(id))
-    }
+    Ok(TransactRequest { attempt: attempt.to_owned(), end, ..TransactRequest::default() })
 }

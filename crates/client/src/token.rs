@@ -24,6 +24,10 @@ impl SessionToken {
         (!bytes.is_empty()).then(|| Self(bytes.clone()))
     }
 
+    pub(crate) fn bytes(&self) -> Bytes {
+        self.0.clone()
+    }
+
     /// The timestamp of the commit, in nanoseconds since the Unix epoch. All values of the commit have it as their
     /// version. `None` if the creator of the token did not know the timestamp.
     pub fn timestamp(&self) -> Option<u64> {
@@ -46,17 +50,6 @@ impl SessionToken {
     pub(crate) fn cumulative(&self) -> Option<Self> {
         let token = CommitToken::decode(self.0.clone()).ok()?;
         Some(Self(CommitToken { timestamp: CUMULATIVE, ..token }.encode_to_vec().into()))
-    }
-
-    /// Whether the commit is that of another attempt at the same transaction id. The nonces tell the attempts apart.
-    pub(crate) fn is_of_another_attempt(&self, attempt: &str) -> bool {
-        let Ok(token) = CommitToken::decode(self.0.clone()) else { return false };
-        match (token.id.split_once('.'), attempt.split_once('.')) {
-            // These two texts ask for the outcome of an id, and name no attempt.
-            (_, Some((_, "ask" | "look"))) => false,
-            (Some((_, winner)), Some((_, own))) => winner != own,
-            _ => false,
-        }
     }
 }
 

@@ -4,7 +4,7 @@ tokio::task_local! {
     static TRACEPARENT: String;
 }
 
-/// Runs `work`. Its requests on the socket `call` carry `traceparent`, which has the form of the W3C header of this name.
+/// Runs `work`. Its requests carry `traceparent`, which has the form of the W3C header of this name.
 /// An empty text names no trace.
 pub fn in_trace<F: Future>(traceparent: String, work: F) -> impl Future<Output = F::Output> {
     TRACEPARENT.scope(traceparent, work)

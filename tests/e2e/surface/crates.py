@@ -13,6 +13,7 @@ ITEM = re.compile(
     r"(?P<head>(?:[^{;\[]|\[[^\]]*\])*)(?:;|\{\}|\{$(?P<body>(?s:.*?))^\})",
     re.MULTILINE,
 )
+USED_NAME = r"(\w+)\s*(?:,|\}|$)"
 METHOD = re.compile(r"^    (pub )?((?:const |async )*fn \w+(?:[^{;\[]|\[[^\]]*\])*)([{;])", re.MULTILINE)
 
 
@@ -23,23 +24,37 @@ def lines(root):
             yield from (f"rust {name} {line}" for line in _of_crate(manifest.with_name("src")))
 
 
-def _of_crate(source):
+def _files(source):
     paths = [path for path in source.rglob("*.rs") if "generated" not in path.parts]
-    files = {
+    return {
         path: re.sub(r"^ *//.*\n", "", without_tests(path.read_text()), flags=re.MULTILINE)
         for path in paths
     }
+
+
+def _of_crate(source):
+    files = _files(source)
     public = dict(_public_modules(files, source / "lib.rs", "crate"))
     exported = set()
     for path, module in public.items():
         names = {item["name"] for item in ITEM.finditer(files[path]) if item["name"]}
         for used in re.findall(r"^pub use ([^;]+);", files[path], re.MULTILINE):
-            names |= set(re.findall(r"(\w+)\s*(?:,|\}|$)", used))
+            names |= set(re.findall(USED_NAME, used))
         yield from (f"{module}::{name}" for name in names)
         exported |= names
     for code in files.values():
         for item in ITEM.finditer(code):
             yield from _of_item(item, exported)
+    yield from _of_shared_types(source.parents[1] / "api/src", [files[path] for path in public])
+
+
+def _of_shared_types(source, modules):
+    """The members of the types that public modules take from `aft-api`."""
+    used = re.findall(r"^pub use aft_api::([^;]+);", "\n".join(modules), re.MULTILINE)
+    names = {name for one in used for name in re.findall(USED_NAME, one)}
+    for code in _files(source).values():
+        for item in ITEM.finditer(code):
+            yield from _of_item(item, names)
 
 
 def _public_modules(files, path, name):

@@ -8,7 +8,9 @@ mod connect;
 
 pub use aft_api::v1;
 pub(crate) use channel::Channel;
-pub use connect::{Connection, Credentials, connect, origin};
+pub use connect::{Connection, connect, origin};
+
+pub use crate::port::Credentials;
 
 /// The `domain` in the google.rpc.ErrorInfo of a sidecar.
 pub const ERROR_DOMAIN: &str = "aft";

@@ -1,0 +1,174 @@
+//! What all requests share: the session, what replies tell about the sidecar, and the repetition of a commit.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use aft_api::ids::uuid7;
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{self, State, TransactRequest, TransactResponse, step::Step};
+use bytes::Bytes;
+use rustix::rand::{GetRandomFlags, getrandom};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::trace::traceparent;
+use crate::transport::Lost;
+use crate::{Client, Error, ErrorCode, SessionToken};
+
+/// The most session tokens that a sidecar takes in a request.
+const TOKENS_MAX: usize = 1_024;
+/// How long a commit is repeated while its outcome is not known.
+const COMMIT_WITHIN: Duration = Duration::from_secs(30);
+/// An id from the sidecar saves a look at the store for 30 s.
+const NEXT_ID_FOR: Duration = Duration::from_secs(20);
+/// The longest pause before the first retry. It doubles with each further retry.
+pub(crate) const FIRST_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// What replies have told about the sidecar.
+#[derive(Default)]
+pub(crate) struct Learned {
+    pub(crate) limits: Option<v1::LimitsResponse>,
+    /// An unused id from the sidecar, with the time of its reply.
+    next_id: Option<(String, Instant)>,
+}
+
+impl Client {
+    /// Sends a request once. A refusal is a reply.
+    pub(crate) async fn exchange(
+        &self,
+        mut request: TransactRequest,
+    ) -> Result<TransactResponse, Lost> {
+        request.branch = self.branch;
+        request.traceparent = traceparent();
+        request.wants_limits |= self.learned.lock().limits.is_none();
+        let mut reply = match &self.owner {
+            None => self.transport.exchange(request).await?,
+            Some(owner) => Box::pin(self.exchange_as(owner, request)).await?,
+        };
+        // Attempt ids are the same on all transports, so they do not name their node.
+        reply.attempt.truncate(reply.attempt.find('@').unwrap_or(reply.attempt.len()));
+        self.learn(&mut reply);
+        Ok(reply)
+    }
+
+    /// Sends a request that commits nothing.
+    pub(crate) async fn ask(&self, request: TransactRequest) -> Result<TransactResponse, Error> {
+        Error::check(self.exchange(request).await.map_err(Lost::unavailable)?)
+    }
+
+    /// Sends a request that commits, and repeats it until a reply has the outcome. `is_sent` says whether an earlier copy
+    /// may have arrived.
+    pub(crate) async fn decide(
+        &self,
+        mut request: TransactRequest,
+        mut is_sent: bool,
+    ) -> Result<TransactResponse, Error> {
+        let until = Instant::now() + COMMIT_WITHIN;
+        let mut pause = FIRST_PAUSE;
+        loop {
+            if let Some(End::Commit(commit)) = &mut request.end {
+                commit.is_repeated = is_sent && request.begin.is_none();
+            }
+            let why = match timeout_at(until, self.exchange(request.clone())).await {
+                Ok(Ok(reply)) if is_unknown(&reply) || (is_sent && has_no_outcome(&reply)) => {
+                    Error::new(ErrorCode::OutcomeUnknown, reply.error.unwrap_or_default().detail)
+                }
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(lost)) if is_sent || lost.is_sent => lost.unknown(),
+                Ok(Err(lost)) => return Err(lost.unavailable()),
+                Err(_) => Error::new(ErrorCode::OutcomeUnknown, ""),
+            };
+            if Instant::now() + pause >= until {
+                return Err(why);
+            }
+            sleep(pause).await;
+            (is_sent, pause) = (true, (pause * 2).min(PAUSE_MAX));
+        }
+    }
+
+    /// Aborts an attempt without waiting for the reply.
+    pub(crate) fn abandon(&self, attempt: &str) {
+        if let Ok(attempt) = self.stored_attempt(attempt) {
+            let end = Some(End::Abort(v1::Mark {}));
+            self.transport.tell(TransactRequest { attempt, end, ..TransactRequest::default() });
+        }
+    }
+
+    /// The tokens for a beginning: `after`, and the session of this client.
+    pub(crate) fn session_with(&self, after: &[SessionToken]) -> Vec<Bytes> {
+        let mut tokens: Vec<_> = after.iter().map(SessionToken::bytes).collect();
+        if let Some(session) = &self.session {
+            let room = TOKENS_MAX.saturating_sub(after.len());
+            tokens.extend(session.lock().tokens().take(room).map(SessionToken::bytes));
+        }
+        tokens
+    }
+
+    /// Gives work without an id a new one, so that the client can ask for a lost reply.
+    pub(crate) fn name(&self, once: &mut v1::Once) -> Result<(), Error> {
+        if once.id.is_empty() {
+            let offered = self.learned.lock().next_id.take();
+            let offered = offered.filter(|(_, at)| at.elapsed() < NEXT_ID_FOR);
+            once.id = offered.map_or_else(new_id, |(id, _)| Ok(id))?;
+            once.is_generated = true;
+        }
+        Ok(())
+    }
+
+    fn learn(&self, reply: &mut TransactResponse) {
+        if let Some((session, commit)) = self.session.as_ref().zip(SessionToken::of(&reply.token)) {
+            session.lock().add(&commit);
+        }
+        if reply.limits.is_some() {
+            self.learned.lock().limits.clone_from(&reply.limits);
+        }
+        if !reply.next_id.is_empty() {
+            self.learned.lock().next_id =
+                Some((std::mem::take(&mut reply.next_id), Instant::now()));
+        }
+    }
+}
+
+fn is_unknown(reply: &TransactResponse) -> bool {
+    let code = reply.error.as_ref().map(v1::Failure::error_code);
+    reply.state() == State::Unknown
+        || matches!(code, Some(ErrorCode::OutcomeUnknown | ErrorCode::DeadlineExceeded))
+}
+
+/// Whether a reply refuses one copy of a commit, and says nothing about an earlier copy.
+pub(crate) fn has_no_outcome(reply: &TransactResponse) -> bool {
+    use ErrorCode::{
+        Forbidden, Internal, Overloaded, SidecarUnavailable, StoreTimeout, StoreUnavailable,
+        Unauthenticated, WrongNode,
+    };
+    let Some(code) = reply.error.as_ref().map(v1::Failure::error_code) else { return false };
+    let is_busy = matches!(code, SidecarUnavailable | StoreUnavailable | StoreTimeout | Overloaded);
+    let is_not_heard = matches!(code, Unauthenticated | Forbidden | WrongNode | Internal);
+    reply.state() != State::Aborted && (is_busy || is_not_heard)
+}
+
+pub(crate) fn steps(steps: impl IntoIterator<Item = Step>) -> Vec<v1::Step> {
+    steps.into_iter().map(|step| v1::Step { step: Some(step) }).collect()
+}
+
+pub(crate) fn last_result(mut reply: TransactResponse) -> Result<v1::StepResult, Error> {
+    reply.results.pop().ok_or_else(Error::incomplete_reply)
+}
+
+/// The text of an id in a request. There, an empty text asks for a new id.
+pub(crate) fn checked_id(id: Option<&str>) -> Result<String, Error> {
+    match id {
+        Some("") => Err(Error::new(ErrorCode::Invalid, "the transaction id is empty")),
+        id => Ok(id.unwrap_or_default().to_owned()),
+    }
+}
+
+/// Makes an id that tells its age.
+#[allow(clippy::disallowed_methods)] // A client is no part of the simulated protocol.
+pub(crate) fn new_id() -> Result<String, Error> {
+    let mut random = [0_u8; 10];
+    getrandom(&mut random[..], GetRandomFlags::empty()).map_err(|why| {
+        Error::new(ErrorCode::Internal, format!("the system gives no random bytes: {why}"))
+    })?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Ok(uuid7(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), random))
+}

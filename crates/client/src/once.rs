@@ -1,0 +1,193 @@
+//! What names work that takes effect once, and what the work returns.
+
+use std::time::Duration;
+
+use aft_api::v1::{self, ResultFormat, StoredResult, TransactRequest, TransactResponse};
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
+
+use crate::exchange::checked_id;
+use crate::{Client, Error, ErrorCode, Isolation, SessionToken};
+
+/// How a transaction of [`Client::begin`] or [`Client::run`] runs.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Work under one id takes effect at most once, however often and wherever it runs. `None` for a new id.
+    pub id: Option<String>,
+    /// What the commit must guarantee.
+    pub isolation: Isolation,
+    /// Commits that the transaction must see.
+    pub after: Vec<SessionToken>,
+    /// How long [`Client::run`] begins new attempts.
+    pub within: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        let within = Duration::from_secs(30);
+        Self { id: None, isolation: Isolation::ReadAtomic, after: Vec::new(), within }
+    }
+}
+
+/// Names work that takes effect once, and says how it runs. The default is work under a new id.
+#[derive(Debug, Clone, Default)]
+pub struct Once {
+    pub(crate) options: Options,
+    pub(crate) keys: Vec<String>,
+    name: v1::Once,
+    wait_ms: u32,
+}
+
+impl From<Options> for Once {
+    fn from(options: Options) -> Self {
+        Self { options, ..Self::default() }
+    }
+}
+
+impl Once {
+    /// Work under this id takes effect at most once, however often and wherever it runs.
+    pub fn new(id: impl Into<String>) -> Self {
+        Options { id: Some(id.into()), ..Options::default() }.into()
+    }
+
+    /// The same id takes effect once in each scope. Give each handler of an event a scope.
+    pub fn scope(mut self, scope: impl Into<String>) -> Self {
+        self.name.scope = scope.into();
+        self
+    }
+
+    /// What the work is, such as the name of a function. If the id has taken effect as another operation, the error is
+    /// [`ErrorCode::IdReused`].
+    pub fn operation(mut self, operation: impl Into<String>) -> Self {
+        self.name.operation = operation.into();
+        self
+    }
+
+    /// The arguments of the work. If the id has taken effect with other arguments, the error is [`ErrorCode::IdReused`].
+    pub fn fingerprint(mut self, arguments: impl AsRef<[u8]>) -> Self {
+        // All clients send this digest, so they can replay each other's work.
+        self.name.fingerprint = Bytes::copy_from_slice(&Sha256::digest(arguments));
+        self
+    }
+
+    /// What the commit must guarantee.
+    pub fn isolation(mut self, isolation: Isolation) -> Self {
+        self.options.isolation = isolation;
+        self
+    }
+
+    /// Commits that the transaction must see.
+    pub fn after(mut self, tokens: impl IntoIterator<Item = SessionToken>) -> Self {
+        self.options.after.extend(tokens);
+        self
+    }
+
+    /// Keys that the beginning reads. A get of these keys then needs no round trip.
+    pub fn keys(mut self, keys: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.keys.extend(keys.into_iter().map(Into::into));
+        self
+    }
+
+    /// How long a duplicate waits for the attempt that runs on the same node, at most 60 s. It then replaces that attempt.
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        self
+    }
+
+    /// How long new attempts begin. The default is 30 s.
+    pub fn within(mut self, within: Duration) -> Self {
+        self.options.within = within;
+        self
+    }
+
+    /// The field `once` of the work's requests.
+    pub(crate) fn name(&self) -> Result<v1::Once, Error> {
+        if self.options.id.is_none() && !self.name.scope.is_empty() {
+            return Err(Error::new(ErrorCode::Invalid, "a scope needs an id"));
+        }
+        Ok(v1::Once { id: checked_id(self.options.id.as_deref())?, ..self.name.clone() })
+    }
+
+    /// The request that begins an attempt, without steps.
+    pub(crate) fn beginning(&self, client: &Client, name: v1::Once) -> TransactRequest {
+        TransactRequest {
+            begin: Some(v1::Begin { wait_ms: self.wait_ms }),
+            once: Some(name),
+            // The levels have the same numbers in both protocols.
+            isolation: self.options.isolation.into(),
+            after: client.session_with(&self.options.after),
+            ..TransactRequest::default()
+        }
+    }
+}
+
+/// Work that has taken effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Done<T> {
+    /// What the work has returned in the run that took effect. Only a replay can lack the value.
+    pub value: Result<T, NoValue>,
+    /// Whether the id had taken effect before, so that this call has changed nothing.
+    pub replayed: bool,
+    /// The transaction id in use. Empty if work without an id has sent no request.
+    pub id: String,
+    /// The session token of the commit. `None` if the transaction wrote nothing.
+    pub token: Option<SessionToken>,
+}
+
+impl<T> Done<T> {
+    pub(crate) fn of(reply: TransactResponse, value: Result<T, NoValue>) -> Self {
+        let token = SessionToken::of(&reply.token);
+        Self { value, replayed: reply.replayed, id: reply.id, token }
+    }
+}
+
+/// Why a replay lacks the value of the first run. The work has taken effect all the same.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NoValue {
+    /// The value was above a limit, or had no form that can be stored.
+    #[error("the id has taken effect, and its result could not be stored")]
+    NotStored,
+    /// The work has committed early, and has not returned so far.
+    #[error("the id has taken effect, and its work has not returned a result")]
+    Pending,
+    /// The stored result has expired or was deleted.
+    #[error("the id has taken effect, and its result is gone")]
+    Gone,
+    /// The stored result is not JSON of the expected type. Holds the reason.
+    #[error("the id has taken effect, and its result cannot be read: {0}")]
+    Unreadable(String),
+}
+
+pub(crate) fn result_without_value(format: ResultFormat) -> StoredResult {
+    StoredResult { format: format.into(), ..StoredResult::default() }
+}
+
+/// A value as a result. A value that cannot be stored does not keep the work from taking effect.
+pub(crate) fn stored<T: Serialize>(value: &T) -> StoredResult {
+    match serde_json::to_vec(value) {
+        Ok(json) if json == b"null" => result_without_value(ResultFormat::None),
+        Ok(json) => StoredResult {
+            format: ResultFormat::Json.into(),
+            value: json.into(),
+            is_optional: true,
+        },
+        Err(_) => result_without_value(ResultFormat::NotStored),
+    }
+}
+
+/// The value in the result of a replay.
+pub(crate) fn loaded<T: DeserializeOwned>(result: Option<&StoredResult>) -> Result<T, NoValue> {
+    let json = match result.map(|result| (result.format(), &result.value[..])) {
+        None | Some((ResultFormat::None, _)) => b"null",
+        Some((ResultFormat::Json, json)) => json,
+        Some((ResultFormat::NotStored, _)) => return Err(NoValue::NotStored),
+        Some((ResultFormat::Pending, _)) => return Err(NoValue::Pending),
+        Some((ResultFormat::Gone, _)) => return Err(NoValue::Gone),
+        Some((other, _)) => return Err(NoValue::Unreadable(format!("its format is {other:?}"))),
+    };
+    serde_json::from_slice(json).map_err(|why| NoValue::Unreadable(why.to_string()))
+}

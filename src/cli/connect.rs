@@ -1,0 +1,118 @@
+//! What the commands for data share: the way to the sidecar, the wait for a restart, and the form of errors.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use aft_client::{Address, Client, Error, ErrorCode};
+use clap::Args;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::output;
+
+/// How long a command waits for a sidecar that drains or restarts.
+const RESTART_WITHIN: Duration = Duration::from_secs(30);
+/// Pause between two looks for the next sidecar.
+const RESTART_PAUSE: Duration = Duration::from_millis(150);
+/// A directory has this file if a sidecar has run there.
+const LOCK_FILE: &str = ".aft.lock";
+
+/// The options that all commands for data have.
+#[derive(Args)]
+pub(super) struct Common {
+    /// Address of the sidecar: the directory of its sockets, a URL, or HOST:PORT of its HTTP port. Over the network, AFT_TOKEN has the token [default: /requests, or else the directory of aft dev]
+    #[arg(long, env = "AFT_IPC_DIR", value_name = "ADDRESS")]
+    ipc_dir: Option<OsString>,
+    /// Print one JSON object on each line, also for an error. A value that is not UTF-8 is in the member value_base64
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+impl Common {
+    /// Runs `work` with a client of the sidecar, and prints its error.
+    pub(super) fn run(
+        &self,
+        work: impl AsyncFnOnce(&Client) -> Result<ExitCode, Error>,
+    ) -> ExitCode {
+        let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return super::fail(&error, 1),
+        };
+        let connected = async { work(&Client::at(&self.address()?)?).await };
+        runtime.block_on(connected).unwrap_or_else(|error| {
+            let (code, advice) = (error.code.name(), advice(&error));
+            if self.json {
+                let error = json!({ "code": code, "reason": error.reason(), "detail": error.detail, "advice": advice });
+                output::print_line(json!({ "error": error }));
+            } else {
+                output::print_error(format_args!("{code}: {}. {advice}.", error.detail));
+            }
+            ExitCode::FAILURE
+        })
+    }
+
+    fn address(&self) -> Result<Address, Error> {
+        let Some(given) = self.ipc_dir.as_ref().filter(|given| !given.is_empty()) else {
+            return Ok(Address::of_this_machine());
+        };
+        // Only a directory can have a name that is not UTF-8.
+        let Some(text) = given.to_str() else { return Ok(Address::Directory(given.into())) };
+        text.parse().map_err(|why| invalid(format!("{why}")))
+    }
+
+    /// Runs `step`, and runs it again while a restart of the sidecar leaves it without effect.
+    pub(super) async fn outlasting<T, S>(&self, step: impl Fn() -> S) -> Result<T, Error>
+    where
+        S: Future<Output = Result<T, Error>>,
+    {
+        let until = Instant::now() + RESTART_WITHIN;
+        let mut is_reported = false;
+        loop {
+            let error = match step().await {
+                Err(error) if self.is_restart(&error) && Instant::now() < until => error,
+                done => return done,
+            };
+            if !is_reported {
+                let (why, seconds) = (error.detail, RESTART_WITHIN.as_secs());
+                output::print_error(format_args!("{why}; trying again for up to {seconds} s"));
+                is_reported = true;
+            }
+            sleep(RESTART_PAUSE).await;
+        }
+    }
+
+    /// Whether an error can come from a restart. A sidecar that has never run is not waited for.
+    fn is_restart(&self, error: &Error) -> bool {
+        match error.code {
+            ErrorCode::SidecarUnavailable if error.reason() == "draining" => true,
+            ErrorCode::SidecarUnavailable if error.detail.contains("Permission denied") => false,
+            ErrorCode::SidecarUnavailable => {
+                matches!(self.address(), Ok(Address::Directory(it)) if it.join(LOCK_FILE).exists())
+            }
+            // The next sidecar does not know the transactions of the last one.
+            ErrorCode::Aborted => true,
+            _ => false,
+        }
+    }
+}
+
+/// What the user of a command can do about an error.
+fn advice(error: &Error) -> &'static str {
+    match error.code {
+        ErrorCode::Invalid => "Correct the cause, and run the command again",
+        ErrorCode::Unauthenticated => "Set AFT_TOKEN to a token that the sidecar accepts",
+        ErrorCode::SidecarUnavailable => {
+            "Start a sidecar (aft dev), or name its address with --ipc-dir or AFT_IPC_DIR. \
+             Your user must own its directory, or be in its group"
+        }
+        ErrorCode::OutcomeUnknown => {
+            "Repeat the command if it has an --id. Otherwise read the keys to learn the outcome"
+        }
+        code => code.advice(),
+    }
+}
+
+pub(super) fn invalid(detail: String) -> Error {
+    Error::new(ErrorCode::Invalid, detail)
+}
