@@ -32,6 +32,7 @@ nav:
   - Operate:
       - Operations: docs/operations.md
       - Watch a daemon: docs/observability.md
+      - Load your data: docs/load.md
       - Back up and move: docs/backup.md
       - Run a cluster: docs/cluster.md
       - Stores: docs/stores.md

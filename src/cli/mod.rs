@@ -17,6 +17,7 @@ mod health;
 mod help;
 mod inspect;
 mod keys;
+mod load;
 mod log_level;
 mod manager;
 mod manual;
@@ -76,6 +77,7 @@ enum Command {
     Put(keys::PutArgs),
     Delete(keys::DeleteArgs),
     Scan(keys::ScanArgs),
+    Load(load::LoadArgs),
     Health(Box<health::HealthArgs>),
     #[cfg(feature = "top")]
     Top(Box<top::TopArgs>),
@@ -148,6 +150,7 @@ pub fn run() -> ExitCode {
         Command::Put(args) => keys::put(&args),
         Command::Delete(args) => keys::delete(&args),
         Command::Scan(args) => keys::scan(&args),
+        Command::Load(args) => load::run(&args),
         Command::Health(args) => health::run(&args, &parsed),
         #[cfg(feature = "top")]
         Command::Top(args) => top::run(&args, &parsed),

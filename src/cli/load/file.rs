@@ -1,0 +1,178 @@
+//! A file as a source, in either format.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::path::Path;
+use std::time::SystemTime;
+
+use aft_client::{Change, Error, Limits};
+use serde_json::json;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{Checker, Format, LoadArgs, Row, Source, csv, json_lines};
+use crate::cli::connect::invalid;
+
+const BOM: &[u8] = b"\xEF\xBB\xBF";
+/// JSON writes one byte as up to 6 characters.
+const ESCAPE_BYTES: u64 = 6;
+/// Room in a row for its key and its other columns, in bytes.
+const ROW_HEAD_BYTES: u64 = 1 << 20;
+
+/// A row of a file.
+pub(super) struct Line {
+    /// The number of the row's first line.
+    pub(super) number: u64,
+    /// The key and the value, or the fault of this row alone.
+    pub(super) pair: Result<(String, Vec<u8>), String>,
+}
+
+/// The rows of a file. After an error, no row can be read.
+pub(super) type Lines<'a> = Box<dyn Iterator<Item = io::Result<Line>> + 'a>;
+
+pub(super) struct FileSource {
+    name: String,
+    file: File,
+    /// The length and the time of the last change, before the first read.
+    state: (u64, SystemTime),
+    /// `None` for JSON lines.
+    table: Option<csv::Table>,
+    identity: String,
+    row_bytes_max: u64,
+}
+
+impl FileSource {
+    pub(super) fn open(args: &LoadArgs, limits: &Limits) -> Result<Self, Error> {
+        let is_input = args.source == Path::new("-");
+        let name =
+            if is_input { "standard input".into() } else { args.source.display().to_string() };
+        let opened = if is_input { copy_of(io::stdin()) } else { seekable(&args.source) };
+        let source = opened.and_then(|file| Self::of(file, &name, args, limits));
+        source.map_err(|why| invalid(format!("{name}: {why}")))
+    }
+
+    fn of(file: File, name: &str, args: &LoadArgs, limits: &Limits) -> io::Result<Self> {
+        let state = state_of(&file)?;
+        let (key_column, value_column) = (args.key_column.as_deref(), args.value_column.as_deref());
+        let has_columns = key_column.or(value_column).is_some();
+        let found = format_of(text_of(&file)?.fill_buf()?)?;
+        let table = match args.format.unwrap_or(found) {
+            Format::Csv => Some(csv::Table::find(|| text_of(&file), key_column, value_column)?),
+            Format::Jsonl if has_columns => {
+                return Err(io::Error::other("JSON lines have no columns, but key and value"));
+            }
+            Format::Jsonl => None,
+        };
+        let digest = format!("{:x}", digest_of(text_of(&file)?)?);
+        let identity = json!([digest, table.is_some(), key_column, value_column]).to_string();
+        let row_bytes_max =
+            limits.value_bytes.saturating_mul(ESCAPE_BYTES).saturating_add(ROW_HEAD_BYTES);
+        Ok(Self { name: name.to_owned(), file, state, table, identity, row_bytes_max })
+    }
+
+    fn lines(&self) -> io::Result<Lines<'_>> {
+        let text = text_of(&self.file)?;
+        Ok(match &self.table {
+            Some(table) => table.lines(text, self.row_bytes_max),
+            None => json_lines::lines(text, self.row_bytes_max),
+        })
+    }
+
+    fn unreadable(&self, why: &io::Error) -> Error {
+        invalid(format!("{}: {why}", self.name))
+    }
+
+    /// The rows of a changed file are not checked, and the bookmark is that of the earlier content.
+    fn check_unchanged(&self) -> io::Result<()> {
+        match state_of(&self.file)? == self.state {
+            true => Ok(()),
+            false => Err(io::Error::other("the file has changed while the command ran")),
+        }
+    }
+}
+
+impl Source for FileSource {
+    fn check(&mut self, checker: &mut Checker) -> Result<(), Error> {
+        for line in self.lines().map_err(|why| self.unreadable(&why))? {
+            let Line { number, pair } = line.map_err(|why| self.unreadable(&why))?;
+            let row = pair.as_ref().map(|(key, value)| (key.as_str(), value.len() as u64));
+            checker.note(|| format!("{}: line {number}", self.name), row.map_err(String::as_str));
+        }
+        Ok(())
+    }
+
+    fn identity(&self) -> String {
+        self.identity.clone()
+    }
+
+    fn rows(
+        &mut self,
+        after: &str,
+    ) -> Result<Box<dyn Iterator<Item = Result<Row, Error>> + '_>, Error> {
+        let (source, after) = (&*self, after.parse().unwrap_or(0));
+        let row = move |line: io::Result<Line>| -> io::Result<Option<Row>> {
+            let Line { number, pair } = line?;
+            let Some((key, value)) = pair.ok().filter(|_| number > after) else { return Ok(None) };
+            source.check_unchanged()?;
+            Ok(Some(Row { position: number.to_string(), key, change: Change::Value(value.into()) }))
+        };
+        let lines = source.lines().map_err(|why| source.unreadable(&why))?;
+        let read = move |line| row(line).map_err(|why| source.unreadable(&why)).transpose();
+        Ok(Box::new(lines.filter_map(read)))
+    }
+}
+
+/// Opens a file so that it can be read twice, also if it is a pipe.
+fn seekable(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    if file.metadata()?.is_file() { Ok(file) } else { copy_of(file) }
+}
+
+fn copy_of(mut input: impl Read) -> io::Result<File> {
+    let mut copy = tempfile::tempfile()?;
+    io::copy(&mut input, &mut copy)?;
+    Ok(copy)
+}
+
+fn state_of(file: &File) -> io::Result<(u64, SystemTime)> {
+    let metadata = file.metadata()?;
+    Ok((metadata.len(), metadata.modified()?))
+}
+
+/// Reads a file from its beginning, without the byte order mark.
+fn text_of(mut file: &File) -> io::Result<BufReader<&File>> {
+    file.rewind()?;
+    let mut text = BufReader::with_capacity(64 << 10, file);
+    if text.fill_buf()?.starts_with(BOM) {
+        text.consume(BOM.len());
+    }
+    Ok(text)
+}
+
+fn format_of(beginning: &[u8]) -> io::Result<Format> {
+    let why = match beginning.trim_ascii_start() {
+        [] | [b'{', ..] => return Ok(Format::Jsonl),
+        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => "the file is in UTF-16; save it as UTF-8",
+        [b'P', b'K', 3, 4, ..] | [0xD0, 0xCF, ..] => {
+            "this is a workbook or an archive; save it as CSV"
+        }
+        [0x1F, 0x8B, ..] => "the file is compressed; unpack it first",
+        [b'[', rest @ ..] if rest.trim_ascii_start().starts_with(b"{") => {
+            "this is a JSON array; write one object on each line, as jq -c '.[]' does"
+        }
+        _ => return Ok(Format::Csv),
+    };
+    Err(io::Error::other(why))
+}
+
+fn digest_of(mut text: impl BufRead) -> io::Result<u128> {
+    let mut digest = Xxh3::new();
+    loop {
+        let part = text.fill_buf()?;
+        if part.is_empty() {
+            return Ok(digest.digest128());
+        }
+        digest.update(part);
+        let bytes = part.len();
+        text.consume(bytes);
+    }
+}

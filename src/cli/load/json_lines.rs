@@ -1,0 +1,61 @@
+//! Reads JSON lines, as `aft scan --json --values` prints them.
+
+use std::io::{self, BufRead, Read};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::file::{Line, Lines};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with the members key and value")]
+struct Entry<'a> {
+    key: String,
+    /// As text, so that no number loses digits.
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    value_base64: Option<String>,
+}
+
+pub(super) fn lines<'a>(mut text: impl BufRead + 'a, bytes_max: u64) -> Lines<'a> {
+    let (mut number, mut line) = (0, Vec::new());
+    let mut next = move || loop {
+        line.clear();
+        number += 1;
+        let bytes = text.by_ref().take(bytes_max).read_until(b'\n', &mut line)? as u64;
+        if bytes == 0 {
+            return Ok(None);
+        }
+        if bytes == bytes_max && !line.ends_with(b"\n") {
+            text.skip_until(b'\n')?;
+            let pair = Err(format!("the line has more than {bytes_max} bytes"));
+            return Ok(Some(Line { number, pair }));
+        }
+        if !line.trim_ascii().is_empty() {
+            return io::Result::Ok(Some(Line { number, pair: pair_of(line.trim_ascii_end()) }));
+        }
+    };
+    Box::new(std::iter::from_fn(move || next().transpose()))
+}
+
+fn pair_of(line: &[u8]) -> Result<(String, Vec<u8>), String> {
+    let line = str::from_utf8(line).map_err(|_| "the line is not UTF-8; save the file as UTF-8")?;
+    // The parser sees one line, so its number would mislead.
+    let unreadable = |why: serde_json::Error| why.to_string().replace("line 1 column", "column");
+    let entry: Entry = serde_json::from_str(line).map_err(unreadable)?;
+    let value = match (entry.value.map(RawValue::get), entry.value_base64) {
+        (Some(text), None) if text.starts_with('"') => {
+            serde_json::from_str::<String>(text).map_err(unreadable)?.into_bytes()
+        }
+        (Some(json), None) => json.into(),
+        (None, Some(text)) => BASE64_STANDARD
+            .decode(text)
+            .map_err(|why| format!("value_base64 is no base64: {why}"))?,
+        (Some(_), Some(_)) => return Err("the line has both value and value_base64".into()),
+        (None, None) => {
+            return Err("the line has no value; aft scan prints it with --values".into());
+        }
+    };
+    Ok((entry.key, value))
+}

@@ -1,0 +1,192 @@
+"""`aft load`, and the addresses of the commands for data."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import time
+from pathlib import Path
+
+import aft
+import pytest
+import redis
+
+from daemon import BINARY, run, until
+from redis_server import Redis
+
+
+def command(daemon, *arguments, given=b""):
+    environment = {**os.environ, "AFT_IPC_DIR": str(daemon.ipc)}
+    done = subprocess.run(
+        [BINARY, *map(str, arguments)], input=given, env=environment, capture_output=True, check=False
+    )
+    return done.returncode, done.stdout.decode(), done.stderr.decode()
+
+
+def load(daemon, content, *options):
+    status, printed, complaints = command(daemon, "load", "--json", "-", *options, given=content)
+    return status, json.loads(printed), complaints
+
+
+def stored(daemon):
+    with aft.Client(daemon.ipc, deadline=60) as client, client.transaction() as txn:
+        return dict(txn.items())
+
+
+def test_the_output_of_scan_loads_again(daemon, start):
+    values = {"text": "é\n".encode(), "bytes": b"\xff\x00", "empty": b"", 'a"\nb': b'{"n": 1}'}
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.put_many(values)
+    other = start("--storage=memory", name="other")
+    assert load(other, command(daemon, "scan", "--json")[1].encode())[2].count("--values") == 4
+    lines = command(daemon, "scan", "--json", "--values")[1].encode()
+    assert load(other, lines)[:2] == (0, {"written": 4, "earlier": 0, "skipped": 0})
+    assert stored(other) == values
+
+
+def test_files_are_read_as_programs_save_them(daemon):
+    files = [
+        (
+            b'\xef\xbb\xbf\r\n{"key": "a", "value": 1e400}\r\n\r\n{"value": {"n": 1}, "key": "b"}',
+            (),
+            "1e400",
+        ),
+        (
+            b'{"key": "a", "value": "old"}\n{"key": "a", "value": "new"}\n{"key": "b", "value": 1}',
+            (),
+            "new",
+        ),
+        (b"key,value\na,1\nb,2", (), "1"),
+        (b"\xef\xbb\xbfKey;Value\r\na;1,5\r\n;\r\n\r\nb;2\r\n", (), "1,5"),
+        (b'sep=;\nPrices, "new";;\n;;\nvalue; key ;\n"x;""y""\r\nz";a;\n2;b;\n', (), 'x;"y"\r\nz'),
+        (b'key\tvalue\ra\t5" disk\rb\t\r', (), '5" disk'),
+        (b"id|name|city\na|Ann|Rome\nb||\n", ("--key-column=ID",), '{"city":"Rome","name":"Ann"}'),
+        (b"id,name,city\na,Ann,Rome\nb,,\n", ("--key-column=id", "--value-column=city"), "Rome"),
+    ]
+    for number, (content, options, _) in enumerate(files):
+        assert load(daemon, content, f"--add-prefix={number}/", *options)[0] == 0, content
+    found = stored(daemon)
+    assert list(found) == [f"{number}/{key}" for number in range(len(files)) for key in "ab"]
+    assert [found[f"{number}/a"].decode() for number in range(len(files))] == [a for *_, a in files]
+
+
+def test_a_file_with_an_error_is_refused_with_line_and_cause(start):
+    daemon = start("--storage=memory", "--value-bytes-max=1024")
+    good, table = b'{"key": "a", "value": "1"}\n', b"key,value\na,1\n"
+    for content, says in [
+        (good + b"\n{", "line 3: EOF"),
+        (good + b'{"key": "b", "value": "1", "ttl": 5}', "line 2: unknown field `ttl`"),
+        (good + b'{"key": "b", "value_base64": "!"}', "line 2: value_base64"),
+        (good + b'{"key": "", "value": "1"}', "line 2: the key is empty"),
+        (good + b'{"key": "_aft.results/b", "value": "1"}', "line 2: the sidecar keeps"),
+        (good + b" " * (2 << 20) + b"\n" + good, "line 2: the line has more"),
+        (table + b"b," + b"x" * 1025, "line 3: the value has more than 1024"),
+        (table + b'"b\n",1\nc,1,5\n', "line 5: cell 3 has no column"),
+        (table + b"b\n", "line 3: the row has no cell"),
+        (table + b'b,"1\nc,2\n', "line 3: a quote is never closed"),
+        (table + b'b,"1"5\n', "line 3: text follows a closing quote"),
+        (table + b"b,M\xfcller\n", "line 3: the row is not UTF-8"),
+        (table + table, "line 3: the row repeats the header"),
+        (b"key,n,n\na,1,2\n", "line 1: the header names"),
+        (b"a,1\nb,2\n", "--key-column"),
+        (table.decode().encode("utf-16"), "UTF-16"),
+        (b"[\n" + good + b"]", "JSON array"),
+    ]:
+        status, report, complaints = load(daemon, content)
+        assert status == 1
+        assert says in complaints + report["error"]["detail"]
+    assert stored(daemon) == {}
+
+
+def test_invalid_rows_are_skipped_on_request(daemon):
+    status, report, complaints = load(daemon, b"key,value\na,1\n,2\nb\nc,3\n", "--skip-invalid")
+    assert (status, report) == (0, {"written": 2, "earlier": 0, "skipped": 2})
+    assert "line 3" in complaints
+    # After this fault, the beginning of the next row is not known.
+    assert load(daemon, b'key,value\nd,"1\ne,2\nf,"3"\n', "--skip-invalid")[0] == 1
+    assert stored(daemon) == {"a": b"1", "c": b"3"}
+
+
+def test_a_load_goes_on_after_its_last_batch(start, place):
+    daemon, file = start("--storage=embedded"), place / "rows.csv"
+    keys = [f"k{number:04}" for number in range(2000)]
+    file.write_text("key,value\n" + "".join(f"{key},loaded\n" for key in keys))
+    arguments = [BINARY, "load", file, "--ipc-dir", daemon.ipc, "--batch=1"]
+    with aft.Client(daemon.ipc, deadline=60) as client, subprocess.Popen(arguments) as loading:
+        until(lambda: client.get(keys[1]), 60)
+        loading.kill()
+        client.put(keys[0], b"changed")
+    daemon.kill()
+    daemon = start("--storage=embedded")
+    report = json.loads(command(daemon, "load", file, "--json")[1])
+    assert report["earlier"] >= 2
+    assert report["written"] == 2000 - report["earlier"] > 0
+    assert stored(daemon) == {**dict.fromkeys(keys, b"loaded"), keys[0]: b"changed"}
+    assert "--again" in command(daemon, "load", file)[2]
+    assert stored(daemon)[keys[0]] == b"changed"
+    assert json.loads(command(daemon, "load", file, "--json", "--again")[1])["written"] == 2000
+    assert stored(daemon)[keys[0]] == b"loaded"
+
+
+def test_the_memory_does_not_grow_with_the_file(daemon, place):
+    file, peak_kib = place / "rows.csv", 0
+    file.write_text(
+        "key,value\n" + "".join(f"k{number % 10},{'x' * 8000}\n" for number in range(12_000))
+    )
+    with subprocess.Popen([BINARY, "load", file, "--ipc-dir", daemon.ipc]) as loading:
+        while loading.poll() is None:
+            status = Path(f"/proc/{loading.pid}/status").read_text()
+            peak_kib = max([peak_kib, *map(int, re.findall(r"RssAnon:\s+(\d+)", status))])
+            time.sleep(0.01)
+    assert loading.returncode == 0
+    assert 0 < 1024 * peak_kib < file.stat().st_size * 2 / 3
+
+
+def test_the_strings_of_redis_load_with_their_lifetimes(daemon, place):
+    server = Redis(place).start()
+    try:
+        source = redis.Redis.from_url(server.url)
+        values = {f"s[1]:{number:04}": b"\xff%d" % number for number in range(2500)}
+        source.mset({**values, "s1:other": b"outside"})
+        source.hset("s[1]:hash", "field", "value")
+        arguments = ("load", server.url, "--prefix=s[1]:", "--json")
+        status, _, complaints = command(daemon, *arguments)
+        assert (status, stored(daemon)) == (1, {})
+        assert "key s[1]:hash: the value is a hash" in complaints
+        assert json.loads(command(daemon, *arguments, "--skip-invalid")[1])["written"] == 2500
+        source.set("s[1]:later", "value")
+        assert json.loads(command(daemon, *arguments, "--skip-invalid")[1])["written"] == 0
+        assert stored(daemon) == values
+        source.psetex("short", 2000, "lived")
+        assert command(daemon, *arguments[:2], "--prefix=short")[0] == 0
+        until(lambda: command(daemon, "get", "short")[0] == 3)
+    finally:
+        server.kill()
+
+
+def test_the_commands_take_each_form_of_address(start):
+    daemon = start("--storage=memory", "--http=127.0.0.1:0", "--grpc=127.0.0.1:0")
+    http = daemon.url("http")
+    forms = [f"unix://{daemon.ipc}", daemon.url("grpc"), f"{http}/\r", http.removeprefix("http://")]
+    for number, address in enumerate(forms):
+        assert run("put", "key", str(number), AFT_IPC_DIR=address).returncode == 0
+        assert command(daemon, "get", "key")[1] == f"{number}\n"
+        assert run("scan", "--ipc-dir", address).stdout == "key\n"
+    refused = run("get", "key", "--ipc-dir", http.replace("//", "//me:hush@"))
+    assert (refused.returncode, "AFT_TOKEN" in refused.stderr, "hush" in refused.stderr) == (
+        1,
+        True,
+        False,
+    )
+
+
+@pytest.mark.parametrize("words", [("alice=90",), ("alice=90", "bob=110")])
+def test_an_assignment_is_not_taken_for_a_key(daemon, words):
+    status, _, complaints = command(daemon, "put", *words)
+    assert (status, stored(daemon)) == (1, {})
+    assert "write: aft put alice 90" in complaints
+    assert command(daemon, "put", words[0], given=b"1")[0] == 0
+    assert command(daemon, "put", "b=c", "2", "d", "e=f")[0] == 0
+    assert stored(daemon) == {"alice=90": b"1", "b=c": b"2", "d": b"e=f"}
