@@ -25,6 +25,7 @@ nav:
       - Python: python/README.md
       - DAGs in Python: docs/dags.md
       - Python over the network: docs/python-network.md
+      - TypeScript: docs/typescript.md
       - Rust: docs/rust.md
       - HTTP: docs/http.md
       - gRPC: docs/grpc.md

@@ -1,0 +1,181 @@
+/** One attempt at a transaction: the beginning and the writes wait for its next request. */
+
+import { randomBytes } from "node:crypto";
+import { ConflictError, OutcomeUnknownError, invalid } from "./errors.js";
+import type { Entry, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
+import { type RunOptions, isolationOf, whole } from "./options.js";
+import type { Call, Sidecar } from "./sidecar.js";
+import { type Token, writeToken } from "./tokens.js";
+
+/** The bounds of the writes that wait. */
+const [BUFFER_KEYS_MAX, BUFFER_BYTES_MAX] = [256, 256 << 10];
+/** A write is sent at once if the last request is older than this. So writes keep a long transaction alive. */
+const BUFFER_FOR_MS = 250;
+
+export class Attempt {
+  /** Why the attempt cannot commit: the error of its first failed request. */
+  failure?: { error: unknown };
+  /** The attempt id, once the sidecar has begun the attempt. */
+  #attempt?: string;
+  #isolation: number;
+  #branch?: bigint;
+  #isOver = false;
+  #buffer = { steps: [] as Step[], keys: 0, bytes: 0 };
+  #lastRequestAt = 0;
+  /** What the beginning has read, without the keys that were written since. */
+  readonly #readAhead = new Map<string, Entry>();
+  /** Calls take their turns in their order, also if the work does not await each of them. */
+  #turn: Promise<unknown> = Promise.resolve();
+
+  constructor(
+    private readonly sidecar: Sidecar,
+    private readonly call: Call,
+    private readonly options: RunOptions,
+    /** After the beginning, this has the id in use and no scope. */
+    public once: NonNullable<Request["once"]>,
+  ) {
+    this.#isolation = isolationOf(options.isolation);
+  }
+
+  /** Begins, unless that can wait. Under an id, the work must not run before it is known to be no replay. */
+  async begin(): Promise<Reply | undefined> {
+    const keys = [...(this.options.keys ?? [])];
+    if (!this.once.id && keys.length === 0) return undefined;
+    const reply = await this.#send(keys.length > 0 ? { get: { keys } } : undefined);
+    reply.results?.[0]?.entries?.forEach((entry, at) => this.#readAhead.set(keys[at]!, entry));
+    return reply;
+  }
+
+  /** Continues the transaction of earlier functions, and merges their branches. */
+  async join(tokens: Token[]): Promise<void> {
+    const { attempt, id } = tokens[0] ?? {};
+    if (!attempt || tokens.some((token) => token.attempt !== attempt)) {
+      throw invalid("token", "the tokens must name one running transaction; give a session token as `after`");
+    }
+    this.#isolation = Math.max(this.#isolation, ...tokens.map((token) => token.isolation ?? 0));
+    this.#branch = randomBytes(8).readBigUInt64BE() | 1n;
+    // The name in an attempt id is the escaped id. Only a long id is in the token.
+    this.once.id = id || decodeURIComponent(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
+    this.call.commits.push(...tokens.flatMap((token) => token.commits));
+    this.#attempt = attempt;
+    for (const fromNode of new Set(tokens.map((token) => token.node))) await this.#send(undefined, { fromNode });
+  }
+
+  read(keys: readonly string[]): Promise<Entry[]> {
+    const get = { keys: [...keys] };
+    return this.#inTurn(async () => {
+      const known = get.keys.map((key) => this.#readAhead.get(key));
+      return known.includes(undefined) ? ((await this.#take({ get })).entries ?? []) : (known as Entry[]);
+    });
+  }
+
+  /** Takes a step whose result the caller needs. */
+  step(step: Step): Promise<StepResult> {
+    return this.#inTurn(() => this.#take(step));
+  }
+
+  write(step: Step): Promise<void> {
+    return this.#inTurn(async () => {
+      for (const { key } of step.put?.changes ?? []) this.#readAhead.delete(key!);
+      const isDue = this.#attempt && performance.now() - this.#lastRequestAt > BUFFER_FOR_MS;
+      const grown = this.#bufferWith(step);
+      if (!grown || isDue) return void (await this.#take(step));
+      Object.assign(this.#buffer, grown).steps.push(step);
+    });
+  }
+
+  /** `undefined` if the work has done nothing. */
+  commit(result?: StoredResult): Promise<Reply | undefined> {
+    return this.#inTurn(async () => {
+      this.#isOver = true;
+      if (!this.#attempt && this.#buffer.steps.length === 0) return undefined;
+      if (!this.once.id) this.once = { ...this.once, id: this.sidecar.newId(), isGenerated: true };
+      const request = Object.assign(this.#request(), {
+        commit: { result },
+        once: this.once,
+        wantsId: this.once.isGenerated,
+      });
+      return this.sidecar.decide(request, this.call);
+    });
+  }
+
+  /** Sends all that waits. Returns the token for the next function. */
+  handOn(): Promise<string> {
+    return this.#inTurn(async () => {
+      this.#isOver = true;
+      const { attempt: named = "", node } = await this.#send(undefined, { handOn: {} });
+      const [attempt = ""] = named.split("@");
+      const [id, { traceparent }] = [attempt.includes("=x") ? this.once.id : "", this.call.options];
+      const isTrace = /^[\da-f]{2}-[\da-f]{32}-[\da-f]{16}-[\da-f]{2}$/.test(traceparent ?? "");
+      const { commits } = this.call;
+      return writeToken({
+        attempt,
+        node,
+        id,
+        isolation: this.#isolation,
+        traceparent: isTrace ? traceparent : "",
+        commits,
+      });
+    });
+  }
+
+  /** Ends the attempt without effect, unless its commit is under way or over. */
+  async abort(): Promise<void> {
+    this.#isOver = true;
+    await this.#turn;
+    const hasEnded = this.failure?.error instanceof ConflictError || this.failure?.error instanceof OutcomeUnknownError;
+    if (this.#attempt && !hasEnded) await this.sidecar.abandon(this.#attempt);
+  }
+
+  #inTurn<T>(action: () => Promise<T>): Promise<T> {
+    const done = this.#turn.then(() => {
+      if (this.failure) throw this.failure.error;
+      if (this.#isOver) throw invalid("ended", "the transaction has ended: await each call inside of its function");
+      this.call.options.signal?.throwIfAborted();
+      return action().catch((error: unknown) => Promise.reject((this.failure = { error }).error));
+    });
+    this.#turn = done.catch(() => undefined);
+    return done;
+  }
+
+  async #take(step: Step): Promise<StepResult> {
+    if (step.add) this.#readAhead.delete(step.add.key!);
+    if (this.#buffer.steps.length > 0 && !this.#bufferWith(step)) await this.#send();
+    return (await this.#send(step)).results?.at(-1) ?? {};
+  }
+
+  /** The size of the buffer with a further step. `undefined` if one request should not take both. */
+  #bufferWith({ get, put, emit }: Step): { keys: number; bytes: number } | undefined {
+    const { keysMax = Infinity, valueBytesMax = Infinity, messageBytesMax = Infinity } = this.sidecar.limits ?? {};
+    const items = put?.changes ??
+      get?.keys?.map((key) => ({ key, value: undefined })) ?? [{ key: emit?.topic, value: emit?.payload }];
+    const keys = this.#buffer.keys + Math.max(items.length, 1);
+    const bytes = items.reduce(
+      (sum, { key, value }) => sum + 3 * (key?.length ?? 0) + (value?.length ?? 0) + 32,
+      this.#buffer.bytes,
+    );
+    const fits =
+      keys <= Math.min(keysMax, BUFFER_KEYS_MAX) &&
+      bytes <= Math.min(valueBytesMax, messageBytesMax / 2, BUFFER_BYTES_MAX);
+    return fits ? { keys, bytes } : undefined;
+  }
+
+  async #send(step?: Step, more?: Request): Promise<Reply> {
+    const reply = await this.sidecar.ask(Object.assign(this.#request(step), more), this.call);
+    if (reply.id) this.once = { ...this.once, id: reply.id, scope: undefined };
+    this.#attempt = reply.attempt ?? this.#attempt;
+    this.#isolation = Math.max(this.#isolation, reply.isolation ?? 0);
+    this.#lastRequestAt = performance.now();
+    return reply;
+  }
+
+  /** The next request: the beginning if it is due, the writes that wait, and a step. */
+  #request(step?: Step): Request {
+    const { steps } = this.#buffer;
+    this.#buffer = { steps: [], keys: 0, bytes: 0 };
+    if (step) steps.push(step);
+    if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation, branch: this.#branch };
+    const [begin, after] = [{ waitMs: whole("waitMs", this.options.waitMs) }, this.sidecar.session.commits()];
+    return { begin, steps, once: this.once, isolation: this.#isolation, after: after.concat(this.call.commits) };
+  }
+}

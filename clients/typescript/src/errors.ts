@@ -1,0 +1,84 @@
+/** The errors of this client. `docs/errors.md` says what to do after each code. */
+
+import type { Reply } from "./messages.js";
+
+/** An error of the sidecar, or of the way to it. */
+export class AftError extends Error {
+  override name = this.constructor.name;
+  /** The transaction id, if it is known. */
+  id?: string;
+  /** The key that is the cause, if there is one. */
+  key?: string;
+  /** Whether nothing took effect, and a new attempt may succeed. */
+  retryable: boolean = this instanceof AbortedError || this instanceof UnavailableError;
+
+  constructor(
+    readonly code: ErrorCode,
+    /** Tells the causes of one code apart, such as `draining`. */
+    readonly reason: string,
+    message: string,
+    options?: { cause?: unknown },
+  ) {
+    super(message, options);
+  }
+}
+
+/** The attempt has ended without effect. */
+export class AbortedError extends AftError {}
+/** Another transaction has changed a key on which this one relied. */
+export class ConflictError extends AbortedError {}
+/** The sidecar or its store cannot serve the request at the moment. Nothing took effect. */
+export class UnavailableError extends AftError {}
+/** The commit was sent, and may have taken effect. Run the work again under the same id. */
+export class OutcomeUnknownError extends AftError {}
+/** The id has taken effect. */
+export class AlreadyCommittedError extends AftError {}
+/** The id has taken effect for other work. */
+export class IdReusedError extends AftError {}
+/** Repeating the request cannot help. */
+export class InvalidRequestError extends AftError {}
+/** The token is missing, or lacks a right. */
+export class AccessError extends AftError {}
+
+// prettier-ignore
+const CLASSES = {
+  ABORTED: AbortedError, CONFLICT: ConflictError, ALREADY_COMMITTED: AlreadyCommittedError, ID_REUSED: IdReusedError,
+  STORE_TIMEOUT: UnavailableError, STORE_UNAVAILABLE: UnavailableError, SIDECAR_UNAVAILABLE: UnavailableError,
+  OVERLOADED: UnavailableError, OUTCOME_UNKNOWN: OutcomeUnknownError, DEADLINE_EXCEEDED: OutcomeUnknownError,
+  INVALID: InvalidRequestError, TOO_LARGE: InvalidRequestError, UNSUPPORTED: InvalidRequestError,
+  UNAUTHENTICATED: AccessError, FORBIDDEN: AccessError,
+  KEY_NOT_FOUND: AftError, PRECONDITION_FAILED: AftError, WRONG_NODE: AftError, INTERNAL: AftError,
+};
+
+// prettier-ignore
+export type ErrorCode = "ABORTED" | "CONFLICT" | "ALREADY_COMMITTED" | "ID_REUSED" | "STORE_TIMEOUT" | "STORE_UNAVAILABLE"
+  | "SIDECAR_UNAVAILABLE" | "OVERLOADED" | "OUTCOME_UNKNOWN" | "DEADLINE_EXCEEDED" | "INVALID" | "TOO_LARGE" | "UNSUPPORTED"
+  | "UNAUTHENTICATED" | "FORBIDDEN" | "KEY_NOT_FOUND" | "PRECONDITION_FAILED" | "WRONG_NODE" | "INTERNAL";
+
+/** @internal The error in a reply. A code that only a newer sidecar knows counts as `INTERNAL`. */
+export function errorIn({ error }: Reply, id?: string): AftError | undefined {
+  if (!error) return undefined;
+  const code = Object.hasOwn(CLASSES, error.code ?? "") ? (error.code as ErrorCode) : "INTERNAL";
+  return Object.assign(new CLASSES[code](code, error.reason ?? "", error.detail ?? code), { id, key: error.key });
+}
+
+/** @internal */
+export function invalid(reason: string, message: string): AftError {
+  return new InvalidRequestError("INVALID", reason, message);
+}
+
+/** @internal A request has no reply. If `reason` is `no_reply`, the sidecar may have executed it. */
+export function lost(reason: "no_reply" | "not_sent", message: string, cause?: unknown): AftError {
+  return new UnavailableError("SIDECAR_UNAVAILABLE", reason, message, { cause });
+}
+
+/** @internal */
+export function tooOld(address: string): AftError {
+  const why = `the sidecar at ${address} is older than 0.3.0, which this client needs: upgrade the sidecar first`;
+  return new InvalidRequestError("UNSUPPORTED", "old_sidecar", why);
+}
+
+/** @internal */
+export function alreadyCommitted(id?: string, reason = "already_committed", why = "the id has taken effect"): AftError {
+  return Object.assign(new AlreadyCommittedError("ALREADY_COMMITTED", reason, why), { id });
+}

@@ -1,0 +1,57 @@
+/** The fields of `proto/aft/v1/aft.proto` that this client uses. A test compares them with that file. */
+
+import type { Message } from "./protobuf.js";
+
+// prettier-ignore
+const Change = { key: [1, "string"], value: [2, "bytes"], ttlMs: [3, "uint"], deletes: [4, "bool"], expiresMs: [5, "uint"],
+  keepTtl: [6, "bool"] } as const;
+// prettier-ignore
+const Step = {
+  get: [1, { keys: [1, "string", "repeated"] }],
+  scan: [2, { prefix: [1, "string"], startAfter: [2, "string"], limit: [3, "uint"], values: [4, "bool"] }],
+  put: [3, { changes: [1, Change, "repeated"] }],
+  add: [5, { key: [1, "string"], amount: [2, "string"], ttlMs: [3, "uint"], expiresMs: [4, "uint"], keepTtl: [5, "bool"] }],
+  emit: [6, { topic: [1, "string"], payload: [2, "bytes"] }],
+  receive: [7, { topic: [1, "string"], group: [2, "string"], acknowledge: [3, "string", "repeated"], limit: [4, "uint"],
+    startAfter: [5, "string"], waitMs: [6, "uint"] }],
+  declare: [8, { topic: [1, "string"], group: [2, "string"], deliveriesMax: [3, "uint"], deadLetterTopic: [4, "string"],
+    removes: [5, "bool"] }],
+} as const;
+const StoredResult = { format: [1, "uint"], value: [2, "bytes"], isOptional: [3, "bool"] } as const;
+const Entry = { key: [1, "string"], value: [2, "bytes"], expiresMs: [4, "uint"] } as const;
+
+// prettier-ignore
+export const TransactRequest = {
+  attempt: [1, "string"], begin: [2, { waitMs: [1, "uint"] }], steps: [3, Step, "repeated"],
+  commit: [4, { result: [1, StoredResult], isRepeated: [3, "bool"] }], abort: [5, {}], handOn: [6, {}],
+  once: [9, { id: [1, "string"], scope: [2, "string"], operation: [3, "string"], fingerprint: [4, "bytes"],
+    isGenerated: [5, "bool"] }],
+  isolation: [10, "uint"], after: [11, "bytes", "repeated"], fromNode: [12, "string"], branch: [13, "fixed64"],
+  traceparent: [14, "string"], wantsLimits: [15, "bool"], wantsId: [16, "bool"],
+} as const;
+
+// prettier-ignore
+export const TransactResponse = {
+  error: [1, { code: [1, "string"], reason: [2, "string"], detail: [3, "string"], key: [4, "string"] }], state: [2, "uint"],
+  results: [3, { entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"] }, "repeated"],
+  attempt: [4, "string"], id: [5, "string"], node: [6, "string"], token: [7, "bytes"], replayed: [9, "bool"],
+  result: [10, StoredResult], isolation: [11, "uint"],
+  limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"] }], nextId: [13, "string"],
+} as const;
+
+/** The content of a session token. */
+// prettier-ignore
+export const CommitToken = { id: [1, "string"], node: [2, "string"], incarnation: [3, "string"], number: [4, "uint"],
+  timestamp: [5, "uint64"] } as const;
+
+export type Request = Message<typeof TransactRequest>;
+export type Reply = Message<typeof TransactResponse>;
+export type Step = Message<typeof Step>;
+export type StepResult = NonNullable<Reply["results"]>[number];
+export type Entry = Message<typeof Entry>;
+export type StoredResult = Message<typeof StoredResult>;
+
+/** These lists have the order of the numbers in the protocol. */
+export const ISOLATIONS = ["read-atomic", "update-atomic", "serializable"] as const;
+export const STATES = ["none", "running", "committed", "aborted", "unknown"] as const;
+export const FORMATS = ["none", "json", "bytes", "pickle", "tagged_json", "not_stored", "pending", "gone"] as const;

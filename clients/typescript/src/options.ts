@@ -1,0 +1,117 @@
+/** The options of calls, and their forms in requests. */
+
+import { createHash } from "node:crypto";
+import { invalid } from "./errors.js";
+import { ISOLATIONS, type Request, type Step } from "./messages.js";
+
+/** A text is stored as UTF-8. */
+export type Value = string | Uint8Array;
+export type Isolation = "read-atomic" | "update-atomic" | "serializable";
+
+export interface ClientOptions {
+  /** A directory, a URL, or `HOST:PORT` of the HTTP port. The default is `AFT_IPC_DIR`, or the sidecar of this machine. */
+  address?: string;
+  /** A token of the sidecar's `--tokens`, for a URL. The default is `AFT_TOKEN`. */
+  token?: string;
+  /** Replaces the global `fetch`, for example to show a client certificate. */
+  fetch?: typeof fetch;
+}
+
+export interface CallOptions {
+  /** Ends the call with the signal's reason, or with an `OutcomeUnknownError` if the commit was sent. */
+  signal?: AbortSignal;
+  /** No retry begins later than this after the call, in milliseconds. The default is 30,000. */
+  deadlineMs?: number;
+  /** Session tokens. The call reads these commits or newer versions. Commits of the same client need no token. */
+  after?: string | readonly string[];
+  /** The trace to which the sidecar's spans belong, as the W3C header of this name. */
+  traceparent?: string;
+}
+
+export interface OnceOptions extends CallOptions {
+  /** Work under one id takes effect at most once, however often and wherever it runs. */
+  id?: string;
+  /** The same id takes effect once in each scope. Give each handler of an event a scope. */
+  scope?: string;
+  /** What the work is. If the id has taken effect as another operation, the error is an `IdReusedError`. */
+  operation?: string;
+  /** The arguments of the work. If the id has taken effect with other arguments, the error is an `IdReusedError`. */
+  fingerprint?: Value;
+  /** How long a duplicate waits for the attempt that runs on the same node, in milliseconds, before it replaces that one. */
+  waitMs?: number;
+}
+
+export interface RunOptions extends OnceOptions {
+  /** What the commit guarantees. The default is `read-atomic`. */
+  isolation?: Isolation;
+  /** Keys that the beginning reads. A get of these keys then needs no round trip. */
+  keys?: readonly string[];
+}
+
+export interface Lifetime {
+  /** The key loses the value after this number of milliseconds. */
+  ttlMs?: number;
+  /** The key loses the value at this time. */
+  expiresAt?: Date;
+  /** The new value ends when the present value would have ended. The other options then count for a missing key only. */
+  keepTtl?: boolean;
+}
+
+export interface ScanOptions {
+  /** The scan begins after this key. */
+  startAfter?: string;
+  /** The most keys in the scan. */
+  limit?: number;
+}
+
+/** @internal Checks a number, and rounds it up. The default bound is that of 32 bits. */
+export function whole(name: string, value: number | undefined, min = 0, max = 2 ** 32 - 1): number | undefined {
+  if (value === undefined || (typeof value === "number" && value >= min && value <= max))
+    return value && Math.ceil(value);
+  throw invalid(name, `${name} is ${String(value)}, and must be a number from ${min} to ${max}`);
+}
+
+/** @internal A copy, since the caller may change its array while the write waits. */
+export function bytesOf(value: Value): Buffer {
+  if (typeof value === "string" && value.isWellFormed()) return Buffer.from(value);
+  if (value instanceof Uint8Array) return Buffer.from(value);
+  throw new TypeError("a value must be a Uint8Array or valid text; use JSON.stringify or String for other types");
+}
+
+function lifetimeOf({ ttlMs, expiresAt, keepTtl }: Lifetime) {
+  const expiresMs = whole("expiresAt", expiresAt?.getTime(), 1, Number.MAX_SAFE_INTEGER);
+  return { ttlMs: whole("ttlMs", ttlMs, 1, Number.MAX_SAFE_INTEGER), expiresMs, keepTtl };
+}
+
+/** @internal */
+export function putStep(entries: Iterable<readonly [string, Value]>, lifetime: Lifetime): Step {
+  const ends = lifetimeOf(lifetime);
+  return { put: { changes: Array.from(entries, ([key, value]) => ({ key, value: bytesOf(value), ...ends })) } };
+}
+
+/** @internal */
+export function deleteStep(keys: string | readonly string[]): Step {
+  return { put: { changes: [keys].flat().map((key) => ({ key, deletes: true })) } };
+}
+
+/** @internal */
+export function addStep(key: string, amount: number | bigint, lifetime: Lifetime): Step {
+  if (typeof amount !== "bigint" && !Number.isSafeInteger(amount))
+    throw invalid("amount", `${amount} is no safe integer`);
+  return { add: { key, amount: String(amount), ...lifetimeOf(lifetime) } };
+}
+
+/** @internal */
+export function isolationOf(isolation: Isolation = "read-atomic"): number {
+  const level = ISOLATIONS.indexOf(isolation);
+  if (level < 0) throw invalid("isolation", `isolation is ${isolation}, and must be one of ${ISOLATIONS.join(", ")}`);
+  return level;
+}
+
+/** @internal */
+export function onceOf({ id, scope, operation, fingerprint }: OnceOptions): NonNullable<Request["once"]> {
+  // An id that is missing by mistake would let each retry take effect.
+  if (id === undefined ? scope || fingerprint !== undefined : !id) throw invalid("id", "the id is empty or missing");
+  const digest = fingerprint === undefined ? undefined : createHash("sha256").update(bytesOf(fingerprint)).digest();
+  return { id, scope, operation, fingerprint: digest };
+}

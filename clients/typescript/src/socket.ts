@@ -1,0 +1,131 @@
+/** Requests on the Unix socket `call`. Its protocol is in `docs/calls.md`. */
+
+import { existsSync, lstatSync } from "node:fs";
+import { connect } from "node:net";
+import { join } from "node:path";
+import { lost, tooOld } from "./errors.js";
+import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.js";
+import { decode, encode } from "./protobuf.js";
+import type { Transport } from "./transport.js";
+
+const [GET_KIND, TRANSACT_KIND] = [2, 8];
+/** The length, the number and the kind. A reply has no kind. */
+const [REQUEST_HEAD_BYTES, REPLY_HEAD_BYTES] = [9, 8];
+const DEFAULT_DIRECTORY = "/requests";
+
+/** One connection. It carries any number of requests at the same time. */
+class Connection {
+  hasReplied = false;
+  readonly socket;
+  readonly #waiting = new Map<number, (result: Buffer | Error) => void>();
+  #lastNumber = 0;
+  #parts: Buffer[] = [];
+  /** The bytes that the first reply in `#parts` still lacks. */
+  #missing = REPLY_HEAD_BYTES;
+
+  constructor(readonly path: string) {
+    let [isConnected, cause] = [false, undefined as Error | undefined];
+    // Only the timer of a request keeps the process alive.
+    this.socket = connect(path).unref();
+    this.socket.on("connect", () => (isConnected = true));
+    this.socket.on("error", (error) => (cause = error));
+    this.socket.on("data", (part: Buffer) => this.#receive(part));
+    this.socket.on("close", () => {
+      for (const settle of this.#waiting.values()) {
+        const why = isConnected ? "has closed the connection" : `cannot be reached: ${cause?.message}`;
+        settle(lost(isConnected ? "no_reply" : "not_sent", `the sidecar at ${path} ${why}`, cause));
+      }
+    });
+  }
+
+  call(kind: number, request: Request, withinMs: number, signal?: AbortSignal): Promise<Buffer> {
+    const frame = encode(TransactRequest, request, REQUEST_HEAD_BYTES);
+    const number = (this.#lastNumber = (this.#lastNumber + 1) >>> 0);
+    frame.writeUInt32BE(frame.length - 4, 0);
+    frame.writeUInt32BE(number, 4);
+    frame[8] = kind;
+    return new Promise((resolve, reject) => {
+      const settle = (result: Buffer | Error): void => {
+        this.#waiting.delete(number);
+        clearTimeout(timer);
+        signal?.removeEventListener("abort", giveUp);
+        return Buffer.isBuffer(result) ? resolve(result) : reject(result);
+      };
+      const giveUp = (): void => settle(lost("no_reply", `the sidecar at ${this.path} did not reply in time`));
+      const timer = setTimeout(giveUp, withinMs);
+      signal?.addEventListener("abort", giveUp);
+      this.#waiting.set(number, settle);
+      this.socket.write(frame);
+    });
+  }
+
+  #receive(part: Buffer): void {
+    this.#parts.push(part);
+    if ((this.#missing -= part.length) > 0) return;
+    let bytes = this.#parts.length > 1 ? Buffer.concat(this.#parts) : part;
+    for (;;) {
+      const length = bytes.length < 4 ? 0 : 4 + bytes.readUInt32BE(0);
+      if ((this.#missing = Math.max(length, REPLY_HEAD_BYTES) - bytes.length) > 0) break;
+      if (length < REPLY_HEAD_BYTES) return void this.socket.destroy();
+      this.hasReplied = true;
+      this.#waiting.get(bytes.readUInt32BE(4))?.(bytes.subarray(REPLY_HEAD_BYTES, length));
+      bytes = bytes.subarray(length);
+    }
+    this.#parts = bytes.length > 0 ? [bytes] : [];
+  }
+}
+
+/** The socket of one sidecar. The first request connects, and so does the first one after a connection has ended. */
+export class SocketTransport implements Transport {
+  #connection?: Connection;
+
+  /** Without a directory, the first sidecar of this machine that replies is the one. */
+  constructor(private directory?: string) {}
+
+  async exchange(request: Request, withinMs: number, signal?: AbortSignal): Promise<Reply> {
+    const directory = this.directory ?? defaultDirectory();
+    if (!this.#connection?.socket.writable) this.#connection = new Connection(join(directory, "call"));
+    const connection = this.#connection;
+    const reply = await connection.call(TRANSACT_KIND, request, withinMs, signal).catch(async (error) => {
+      const wasClosedAtOnce = error.reason === "no_reply" && connection.socket.destroyed && !connection.hasReplied;
+      if (wasClosedAtOnce && (await isTooOld(connection.path))) throw tooOld(directory);
+      // A sidecar that has never run in this directory is not worth a wait.
+      if (
+        error.reason === "not_sent" &&
+        (error.cause?.code === "EACCES" || !existsSync(join(directory, ".aft.lock")))
+      ) {
+        error.retryable = false;
+        error.message += `. Start one (aft dev serves in ${devDirectory()}), or name it in AFT_IPC_DIR`;
+      }
+      throw error;
+    });
+    this.directory = directory;
+    return decode(TransactResponse, reply);
+  }
+
+  close(): void {
+    this.#connection?.socket.destroy();
+  }
+}
+
+/** A release before 0.3.0 answers an empty get, and closes the connection on the kind that it lacks. */
+async function isTooOld(path: string): Promise<boolean> {
+  const connection = new Connection(path);
+  const answers = (kind: number, request: Request) => connection.call(kind, request, 1000).then(Boolean, () => false);
+  const isRefused = (await answers(GET_KIND, {})) && !(await answers(TRANSACT_KIND, { wantsLimits: true }));
+  const isOld = isRefused && connection.socket.destroyed;
+  connection.socket.destroy();
+  return isOld;
+}
+
+function devDirectory(): string {
+  return join(process.env.TMPDIR || "/tmp", `aft-dev-${process.geteuid?.()}`);
+}
+
+function defaultDirectory(): string {
+  const dev = devDirectory();
+  if (existsSync(DEFAULT_DIRECTORY) || !existsSync(join(dev, "call"))) return DEFAULT_DIRECTORY;
+  // Every user can create a directory of this name, and would then get the requests.
+  const found = lstatSync(dev);
+  return found.isDirectory() && found.uid === process.geteuid?.() ? dev : DEFAULT_DIRECTORY;
+}

@@ -1,0 +1,91 @@
+/** A transaction, as its function sees it. */
+
+import type { Attempt } from "./attempt.js";
+import { invalid } from "./errors.js";
+import {
+  type Lifetime,
+  type ScanOptions,
+  type Value,
+  addStep,
+  bytesOf,
+  deleteStep,
+  putStep,
+  whole,
+} from "./options.js";
+
+/** The type of a sum: that of the amount. */
+export type Sum<N> = N extends bigint ? bigint : number;
+
+/** @internal `undefined` if a `number` cannot hold the sum. */
+export function sumOf<N extends number | bigint>(amount: N, total: string): Sum<N> | undefined {
+  const sum = typeof amount === "bigint" ? BigInt(total) : Number(total);
+  return typeof sum === "bigint" || Number.isSafeInteger(sum) ? (sum as Sum<N>) : undefined;
+}
+
+/**
+ * Reads and writes that take effect together or not at all. The transaction reads its own writes.
+ *
+ * Writes wait for the next request, so a write that the sidecar refuses may fail a later call. After a failed request, the
+ * transaction cannot commit.
+ */
+export class Transaction {
+  readonly #attempt: Attempt;
+
+  /** @internal */
+  constructor(attempt: Attempt) {
+    this.#attempt = attempt;
+  }
+
+  /** Reads a key. `undefined` if the key has no value. */
+  async get(key: string): Promise<Buffer | undefined> {
+    return (await this.#attempt.read([key]))[0]?.value;
+  }
+
+  /** Reads keys in one round trip, and returns their values in the same order. */
+  async getMany(keys: readonly string[]): Promise<(Buffer | undefined)[]> {
+    return (await this.#attempt.read(keys)).map((entry) => entry.value);
+  }
+
+  /** Reads when a key loses its value. `undefined` if the key keeps its value or has none. */
+  async expiresAt(key: string): Promise<Date | undefined> {
+    const expiresMs = (await this.#attempt.read([key]))[0]?.expiresMs;
+    return expiresMs ? new Date(expiresMs) : undefined;
+  }
+
+  async put(key: string, value: Value, lifetime: Lifetime = {}): Promise<void> {
+    await this.#attempt.write(putStep([[key, value]], lifetime));
+  }
+
+  async delete(keys: string | readonly string[]): Promise<void> {
+    await this.#attempt.write(deleteStep(keys));
+  }
+
+  /** Adds to the number that a key holds as decimal text, and returns the sum. The transaction becomes update-atomic. */
+  async increment<N extends number | bigint = number>(
+    key: string,
+    amount: N = 1 as N,
+    lifetime: Lifetime = {},
+  ): Promise<Sum<N>> {
+    const sum = sumOf(amount, (await this.#attempt.step(addStep(key, amount, lifetime))).total!);
+    if (sum === undefined) throw invalid("amount", "the sum is no safe integer: give the amount as a bigint");
+    return sum;
+  }
+
+  /** Adds a message to a topic of the outbox. The message exists if and only if the transaction commits. */
+  async emit(topic: string, payload: Value): Promise<void> {
+    await this.#attempt.write({ emit: { topic, payload: bytesOf(payload) } });
+  }
+
+  /** Lists the keys that begin with a prefix, with their values, in the order of their bytes. */
+  async *scan(prefix = "", options: ScanOptions = {}): AsyncGenerator<[key: string, value: Buffer], void> {
+    let [startAfter, left] = [options.startAfter, whole("limit", options.limit, 0, Infinity) ?? Infinity];
+    while (left > 0) {
+      const limit = left < 1000 ? left : undefined;
+      const { entries = [], next } = await this.#attempt.step({
+        scan: { prefix, startAfter, limit, values: true },
+      });
+      for (const { key = "", value = Buffer.of() } of entries) yield [key, value];
+      [startAfter, left] = [next, next ? left - entries.length : 0];
+    }
+  }
+}

@@ -1,0 +1,97 @@
+/** What carries requests to a sidecar: the socket, or `fetch`. The form of the address decides. */
+
+import { existsSync } from "node:fs";
+import { invalid, lost, tooOld } from "./errors.js";
+import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.js";
+import type { ClientOptions } from "./options.js";
+import { decode, encode } from "./protobuf.js";
+import { SocketTransport } from "./socket.js";
+
+export interface Transport {
+  /** Sends a request once. A refusal is a reply. */
+  exchange(request: Request, withinMs: number, signal?: AbortSignal): Promise<Reply>;
+  close?(): void;
+}
+
+const PROTOBUF = "application/x-protobuf";
+/** How much longer than on the socket a reply may take, in milliseconds. */
+const NETWORK_DELAY_MS = 4000;
+/** The causes with which `fetch` fails before it has sent a request. */
+const NOT_CONNECTED =
+  /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|bad port)$|CERT|UNABLE_TO_|^ERR_SSL_WRONG/;
+
+export function transportFor(options: ClientOptions): Transport {
+  const address = options.address || process.env.AFT_IPC_DIR;
+  if (!address) return new SocketTransport();
+  const text = address.trim();
+  if (/^unix:\/\/\//i.test(text)) return new SocketTransport(decodeURIComponent(text.slice("unix://".length)));
+  if (/^[a-z][a-z\d+.-]*:\/\//i.test(text)) return new FetchTransport(text, options);
+  if (existsSync(address)) return new SocketTransport(address);
+  if (/^(\[[\da-f:.]+\]|[\w.-]*):\d+$/i.test(text)) {
+    return new FetchTransport(`http://${text.startsWith(":") ? "127.0.0.1" : ""}${text}`, options);
+  }
+  if (/[\r\n]$/.test(address))
+    throw invalid("address", `${JSON.stringify(address)} ends with a carriage return or a line feed`);
+  return new SocketTransport(address);
+}
+
+class FetchTransport implements Transport {
+  readonly #origin: string;
+  readonly #headers: Record<string, string> = { "content-type": PROTOBUF };
+  readonly #fetch?: typeof fetch;
+  #hasReplied = false;
+
+  constructor(url: string, { token = process.env.AFT_TOKEN, fetch }: ClientOptions) {
+    // The message must not repeat a password or a token.
+    if (url.includes("@")) throw invalid("address", "a URL cannot hold a user or a password: set AFT_TOKEN");
+    if (!/^https?:\/\/[^/?#]+\/*$/i.test(url) || !URL.canParse(url)) {
+      throw invalid(
+        "address",
+        `${url} is not http://HOST:PORT, https://HOST:PORT or unix:///DIR; this client has no gRPC`,
+      );
+    }
+    if (!/^[ -~]*$/.test((token = token?.trim() ?? ""))) throw invalid("token", "a token consists of printable ASCII");
+    if (token) this.#headers.authorization = `Bearer ${token}`;
+    [this.#origin, this.#fetch] = [new URL(url).origin, fetch];
+  }
+
+  async exchange(request: Request, withinMs: number, signal?: AbortSignal): Promise<Reply> {
+    const [body, stop] = [encode(TransactRequest, request), new AbortController()];
+    const giveUp = (): void => stop.abort(new Error("no reply in time"));
+    const timer = setTimeout(giveUp, withinMs + NETWORK_DELAY_MS);
+    signal?.addEventListener("abort", giveUp);
+    let reply: Reply | undefined;
+    try {
+      const init = {
+        method: "POST",
+        headers: this.#headers,
+        body,
+        redirect: "error",
+        signal: stop.signal,
+      } as const;
+      reply = await replyIn(await (this.#fetch ?? fetch)(`${this.#origin}/v1/transact`, init));
+    } catch (error) {
+      const cause = ((error as Error).cause ?? error) as Error & { code?: string };
+      const isSent = !NOT_CONNECTED.test(cause.code ?? cause.message);
+      const why = `the sidecar at ${this.#origin}: ${cause.message || cause.code}`;
+      // A sidecar that has never replied is not worth a wait.
+      throw Object.assign(lost(isSent ? "no_reply" : "not_sent", why, error), {
+        retryable: isSent || this.#hasReplied,
+      });
+    } finally {
+      clearTimeout(timer);
+      signal?.removeEventListener("abort", giveUp);
+    }
+    if (!reply) throw tooOld(this.#origin);
+    this.#hasReplied = true;
+    return reply;
+  }
+}
+
+/** `undefined` if the server lacks the route. Throws if the response is not from a sidecar, such as the error of a proxy. */
+async function replyIn(response: Response): Promise<Reply | undefined> {
+  const [type, body] = [response.headers.get("content-type"), Buffer.from(await response.arrayBuffer())];
+  if (type === PROTOBUF) return decode(TransactResponse, body);
+  if (!type?.startsWith("application/problem+json")) throw new Error(`the response has the status ${response.status}`);
+  return response.status === 404 ? undefined : { error: JSON.parse(body.toString()) };
+}

@@ -1,0 +1,77 @@
+/** Real sidecars for tests: the program that `AFT_BIN` names. */
+
+import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createInterface } from "node:readline";
+import { type TestContext, test } from "node:test";
+import { Client } from "../src/index.js";
+
+export const ROOT = process.env.AFT_SOURCE ?? `${__dirname}/../../../..`;
+
+export class Sidecar {
+  readonly directory = mkdtempSync("/tmp/aft-ts-");
+  #process?: ChildProcess;
+  #ready = "";
+
+  /** The sidecar ends with the test. */
+  constructor(
+    context: TestContext,
+    private readonly options: string[] = [],
+  ) {
+    context.after(async () => {
+      await this.kill();
+      rmSync(this.directory, { recursive: true });
+    });
+  }
+
+  async start(): Promise<this> {
+    const store = this.options.includes("--storage=embedded")
+      ? `--data-dir=${this.directory}/data`
+      : "--storage=memory";
+    const given = [
+      "sidecar",
+      `--ipc-dir=${this.directory}`,
+      store,
+      "--admin=127.0.0.1:0",
+      "--http=127.0.0.1:0",
+      ...this.options,
+    ];
+    this.#process = spawn(process.env.AFT_BIN ?? `${ROOT}/target/debug/aft`, given, {
+      stdio: ["ignore", "pipe", "ignore"],
+    });
+    for await (this.#ready of createInterface(this.#process.stdout!)) return this;
+    throw new Error(`the sidecar does not start with ${given.join(" ")}`);
+  }
+
+  async kill(): Promise<void> {
+    if (this.#process?.kill("SIGKILL")) await once(this.#process, "exit");
+  }
+
+  url(port: "http" | "admin"): string {
+    return `http://${new RegExp(` ${port}=(\\S+)`).exec(this.#ready)![1]}`;
+  }
+
+  /** The number of requests so far. */
+  async trips(): Promise<number> {
+    const metrics = await (await fetch(`${this.url("admin")}/metrics`)).text();
+    return [...metrics.matchAll(/^aft_transact_requests_total\S* (\d+)/gm)].reduce(
+      (sum, [, count]) => sum + Number(count),
+      0,
+    );
+  }
+}
+
+/** Runs a test on the socket and over `fetch`. */
+export function onBoth(
+  name: string,
+  body: (client: Client, sidecar: Sidecar) => Promise<void>,
+  options?: string[],
+): void {
+  for (const way of ["socket", "fetch"]) {
+    test(`${name} (${way})`, async (context) => {
+      const sidecar = await new Sidecar(context, options).start();
+      await body(new Client(way === "socket" ? sidecar.directory : sidecar.url("http")), sidecar);
+    });
+  }
+}

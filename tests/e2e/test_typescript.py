@@ -1,0 +1,108 @@
+"""The TypeScript client: its own tests, its package, and its work together with Python.
+
+`scripts/typescript` builds what these tests run.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+
+import aft
+import pytest
+
+from daemon import BINARY
+from pages import ROOT, blocks_of
+
+BUILT = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "typescript"
+TESTS = sorted(path.stem for path in (ROOT / "clients/typescript/test").glob("*.test.ts"))
+
+
+def run(*command, cwd=BUILT, **environment):
+    environment = {**os.environ, "AFT_BIN": BINARY, "AFT_SOURCE": str(ROOT), **environment}
+    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout.strip()
+
+
+def program(daemon, body, token=""):
+    """The command that runs the body of an async function with `client` and `token`."""
+    setup = f"const client = new (require({json.dumps(str(BUILT))}).Client)(process.argv[1])"
+    script = f"{setup}, token = process.argv[2]; (async () => {{ {body} }})()"
+    return ["node", "-e", script, "--", str(daemon.ipc), str(token)]
+
+
+@pytest.mark.parametrize("name", TESTS)
+def test_the_tests_of_the_client_pass(name):
+    report = run("node", "--test", "--test-reporter=tap", f"dist/test/{name}.js")
+    assert "\n# skipped 0\n" in report
+
+
+def test_the_package_works_outside_of_the_checkout(daemon, place):
+    # npm compiles before it packs, so it gets a copy of its own.
+    run("cp", "-r", "src", "README.md", "package.json", "tsconfig.json", place)
+    (place / "node_modules").symlink_to(BUILT / "node_modules")
+    packed = place / run("npm", "pack", "--silent", cwd=place)
+    assert packed.name == f"aft-client-{run(BINARY, '--version').split()[1]}.tgz"
+    with tempfile.TemporaryDirectory() as name:
+        project = Path(name)
+        (project / "package.json").write_text("{}")
+        run("npm", "install", "--no-audit", "--no-fund", packed, cwd=project)
+        (example,) = (block for block in blocks_of("docs/typescript.md") if block.language == "js")
+        (project / "transfer.mjs").write_text(example.text)
+        printed = [run("node", "transfer.mjs", cwd=project, AFT_IPC_DIR=str(daemon.ipc)) for _ in "12"]
+        assert printed == ["90 false", "90 true"]
+        assert run("node", "-p", "typeof require('aft-client').Client", cwd=project) == "function"
+        (project / "typed.mts").write_text(
+            'import { Client } from "aft-client";\n'
+            'export const sum: bigint = (await new Client().increment("n", 1n)).value;\n'
+            '// @ts-expect-error\nawait new Client().put("n", 1);\n'
+        )
+        options = ["--strict", "--noEmit", "--module", "node16", "--target", "es2022", "--types", "node"]
+        roots = ["--typeRoots", BUILT / "node_modules/@types"]
+        run(BUILT / "node_modules/.bin/tsc", *options, *roots, "typed.mts", cwd=project)
+
+
+def test_one_transaction_spans_python_and_node_and_outlasts_a_kill(cluster):
+    first, second = cluster[0].daemon, cluster[1].daemon
+    credit = "async (txn) => { await txn.put('bob', await txn.get('debit')); %s }"
+    with aft.Client(first.ipc, deadline=60) as client:
+
+        def debit():
+            with client.step(id="transfer 17") as txn:
+                txn.put("alice", b"%d" % (int(txn.get("alice") or 100) - 10))
+                txn.put("debit", b"10")
+            return txn.token
+
+        dies = credit % "await txn.get('bob'); process.kill(process.pid, 'SIGKILL')"
+        command = program(second, f"await client.step({dies}, {{ tokens: token }})", debit())
+        assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
+        assert client.get_many(["alice", "bob"]) == {"alice": None, "bob": None}
+
+        step = f"console.log((await client.step({credit % ''}, {{ tokens: token }})).token)"
+        with client.join(aft.Token.parse(run(*program(second, step, debit())))) as txn:
+            assert (txn.id, txn.get("bob")) == ("transfer 17", b"10")
+        read = "console.log(String(await client.getMany(['alice', 'bob'], { after: token })))"
+        assert run(*program(second, read, txn.token)) == "90,10"
+        with pytest.raises(aft.AlreadyCommitted):
+            debit()
+
+
+def test_python_and_node_replay_each_other(daemon):
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.run(lambda txn: {"by": ["python"]}, id="first", fingerprint="é")
+        assert client.increment("n", 5, id="count") == 5
+        body = """
+            const first = await client.run(() => null, { id: "first", fingerprint: "é" });
+            const count = await client.increment("n", 5, { id: "count" });
+            const second = await client.run(() => ({ by: ["node"] }), { id: "second" });
+            console.log(JSON.stringify([first.value, count.value, second.token]));
+        """
+        first, count, token = json.loads(run(*program(daemon, body)))
+        assert (first, count) == ({"by": ["python"]}, 5)
+        second = client.run(lambda txn: None, id="second", after=aft.Token.parse(token))
+        assert (second.value, second.replayed) == ({"by": ["node"]}, True)
