@@ -5,6 +5,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
+use aft_api::v1::{self, TransactRequest, transact_request::End};
 use aft_client::{
     Change, Client, DeadLetters, Error, ErrorCode, Lifetime, NoValue, Once, Outcome, Owner,
     Transaction,
@@ -219,6 +220,31 @@ async fn work_takes_effect_once_whichever_reply_is_lost() {
     }
     let mut consumer = Client::new(sidecar.directory()).consumer("topic", "group");
     assert_eq!(consumer.receive(10, Duration::ZERO).await.unwrap().len(), 3);
+}
+
+#[tokio::test]
+async fn work_goes_on_when_its_generated_id_is_aborted() {
+    let sidecar = Sidecar::start(&[]);
+    let proxies = [(); 2].map(|()| {
+        let mut upstream = UnixStream::connect(sidecar.directory().join("call")).unwrap();
+        let mut is_first = true;
+        serve(move |request| {
+            if std::mem::take(&mut is_first) {
+                let once = TransactRequest::decode(&request[9..]).unwrap().once;
+                let end = Some(End::Outcome(v1::Outcome::default()));
+                let body = TransactRequest { once, end, ..Default::default() }.encode_to_vec();
+                let length = u32::try_from(5 + body.len()).unwrap().to_be_bytes();
+                upstream.write_all(&[&length, &request[4..9], &body].concat()).ok()?;
+                frame(&mut upstream)?;
+            }
+            upstream.write_all(request).ok()?;
+            frame(&mut upstream)
+        })
+    });
+    let ([a, b], new) = (proxies.each_ref().map(Client::new), Once::default());
+    assert_eq!(a.increment(&new, "n", 1, Lifetime::default()).await.unwrap().value, Ok(1));
+    b.run_once(&new, async |it: Transaction| it.put("key", "value").await).await.unwrap();
+    assert_eq!(value_of(&b, "key").await.unwrap(), "value");
 }
 
 #[tokio::test]

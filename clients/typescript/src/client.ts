@@ -159,7 +159,14 @@ export class Client {
     if (!once.id) Object.assign(once, { id: this.#sidecar.newId(), isGenerated: true });
     const after = [...this.#sidecar.session.commits(), ...call.commits];
     const request = { begin, steps: [step], commit: {}, once, after, wantsId: once.isGenerated };
-    const reply = await call.retrying(() => this.#sidecar.decide(request, call));
+    const reply = await call.retrying(() =>
+      this.#sidecar.decide(request, call).catch((error) => {
+        // No copy of the request can take effect under an aborted id.
+        if (once.isGenerated && error?.code === "ABORTED" && error.reason === "settled_aborted")
+          once.id = this.#sidecar.newId();
+        throw error;
+      }),
+    );
     return resultOf(valueOf(reply), reply.id ?? "", !!reply.replayed && !once.isGenerated, call.commits, reply.token);
   }
 

@@ -6,6 +6,8 @@ import fs, { existsSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { test } from "node:test";
 import { AccessError, Client, OutcomeUnknownError, type Transaction } from "../src/index.js";
+import { TransactRequest } from "../src/messages.js";
+import { decode } from "../src/protobuf.js";
 import { Sidecar } from "./sidecar.js";
 
 /** A `fetch` that loses the replies to the requests with the chosen numbers. */
@@ -30,6 +32,23 @@ test("work takes effect once, whichever reply is lost", async (context) => {
     assert.equal((await client().run((transaction) => transaction.emit("t", "m"))).replayed, false);
   }
   assert.equal((await new Client(address).consumer("t", "g").receive()).length, 3);
+});
+
+test("work goes on when its generated id is aborted", async (context) => {
+  const address = (await new Sidecar(context).start()).url("http");
+  let abortsNext = true;
+  const aborting: typeof fetch = async (url, init) => {
+    const body = JSON.stringify({ once: { id: decode(TransactRequest, init!.body as Buffer).once?.id }, outcome: {} });
+    const headers = { "content-type": "application/json" };
+    if (abortsNext) assert.match(await (await fetch(url, { method: "POST", headers, body })).text(), /"aborted"/);
+    abortsNext = false;
+    return fetch(url, init);
+  };
+  const client = new Client({ address, fetch: aborting });
+  assert.equal((await client.increment("n")).value, 1);
+  abortsNext = true;
+  await client.run((transaction) => transaction.put("a", "1"));
+  assert.equal(String(await client.get("a")), "1");
 });
 
 test("a commit without a reply has an unknown outcome, also after a signal", async (context) => {

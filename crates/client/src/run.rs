@@ -130,7 +130,7 @@ impl Client {
         let mut name = once.name()?;
         self.name(&mut name)?;
         let is_generated = name.is_generated;
-        let request = TransactRequest {
+        let mut request = TransactRequest {
             steps: steps([step]),
             end: Some(End::Commit(v1::Commit::default())),
             wants_id: is_generated,
@@ -145,7 +145,14 @@ impl Client {
                         ..reply
                     });
                 }
-                Err(error) if error.code.is_retryable() && retries.pause(error.code).await => {}
+                Err(error) if error.code.is_retryable() && retries.pause(error.code).await => {
+                    // No copy of the request can take effect under an aborted id.
+                    if is_generated && error.reason() == "settled_aborted" {
+                        let mut name = once.name()?;
+                        self.name(&mut name)?;
+                        request.once = Some(name);
+                    }
+                }
                 Err(error) => return Err(error),
             }
         }
