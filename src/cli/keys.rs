@@ -225,7 +225,13 @@ async fn commit(
     common: &Common,
 ) -> Result<ExitCode, Error> {
     let options = Options { id, ..Options::default() };
-    let (token, is_repeated) = common.outlasting(|| commit_once(client, &options, changes)).await?;
+    // Scripts know a refusal at a limit of the sidecar by this code. Its reason names the limit.
+    let as_released = |error: Error| match error.code {
+        ErrorCode::TooLarge => Error { code: ErrorCode::Invalid, ..error },
+        _ => error,
+    };
+    let done = common.outlasting(|| commit_once(client, &options, changes)).await;
+    let (token, is_repeated) = done.map_err(as_released)?;
     if common.json {
         let token = token.map(|token| token.to_string());
         output::print_line(json!({ "committed": true, "repeated": is_repeated, "token": token }));
