@@ -44,7 +44,7 @@ class Transaction(Generic[V]):
     """Reads and writes that take effect together or not at all.
 
     Reads are read-atomic: they show all writes of another transaction or none. This transaction sees its
-    own writes at once; others see them after the commit. Transactions never wait for each other. What
+    own writes at once; others see them after the commit. Transactions hold no locks while they run. What
     happens if two transactions read a key and then write it depends on their ``isolation``.
 
     Values are those of the client's codec, by default ``bytes``.

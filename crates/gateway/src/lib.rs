@@ -35,7 +35,6 @@ mod transfer;
 mod web_page;
 
 pub use admin::{AdminAccess, AdminOptions, Operator};
-pub use aft_api::reserved;
 pub use gateway::{Addresses, Gateway, Serving};
 pub use options::{GatewayError, Options};
 pub use tls::TlsFiles;
