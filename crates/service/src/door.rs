@@ -275,7 +275,7 @@ impl Door {
         }
     }
 
-    /// Whether the reply to a request of the node belongs to the door. The driver keeps its own ids below 2^63.
+    /// Whether the reply to a request of the node belongs to the door. The driver keeps its own ids below 2^62.
     pub fn owns(request_id: RequestId) -> bool {
         request_id.0 & DOOR_BIT != 0
     }

@@ -21,8 +21,9 @@ use aft_node::{
     Branch, ClientReply, Event, NewValue, NodeConfig, Now, ReadValue, RequestId, SessionToken,
 };
 
-/// The ids of the door's requests to the node have this bit. The other bits are the number of the task.
-pub(crate) const DOOR_BIT: u64 = 1 << 63;
+/// The ids of the door's requests to the node have this bit. The lower bits are the number of the task. The node has
+/// the highest bit for commits that other nodes forward.
+pub(crate) const DOOR_BIT: u64 = 1 << 62;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct TaskId(pub(crate) u64);
@@ -201,5 +202,18 @@ pub(crate) fn failure_in(answer: ClientReply) -> Failure {
     match answer {
         ClientReply::Refused(why) | ClientReply::Undecided { why, .. } => refused(&why),
         _ => mismatch(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Door;
+
+    #[test]
+    fn the_door_shares_no_request_id_with_forwarded_commits() {
+        let forwarded = RequestId(1 << 63 | 7);
+        assert!(Door::owns(RequestId(DOOR_BIT | 7)));
+        assert!(!Door::owns(forwarded));
     }
 }
