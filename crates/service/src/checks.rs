@@ -99,10 +99,22 @@ pub(crate) async fn confirm(task: &Task, plan: &Plan, failed: &Attempt, check: &
         }
     };
     match task.commit(&attempt, &Commit::default(), Isolation::Serializable).await {
-        Ok(Verdict::Committed(_)) => failure,
+        Ok(Verdict::Committed(_)) => unless_committed(task, plan, failure).await,
         Ok(Verdict::Aborted(other)) => other,
         // The client's own work has taken no effect.
         Err(other) => Failure { code: ErrorCode::StoreTimeout.name().to_owned(), ..other },
+    }
+}
+
+/// The version in the way may be that of an earlier copy of the request, which has committed since the beginning of this one.
+/// A request that stores its failure has conflicted with such a copy.
+async fn unless_committed(task: &Task, plan: &Plan, failure: Failure) -> Failure {
+    let may_have_copy = !keeps_failure(task, plan) && plan.steps.iter().any(Step::writes);
+    let Some(id) = plan.once.id.as_deref().filter(|_| may_have_copy) else { return failure };
+    match task.outcome(id, true).await {
+        Ok((_, Found::Committed(_))) => refused(&Refusal::AlreadyCommitted),
+        Ok(_) => failure,
+        Err(unknown) => unknown,
     }
 }
 
