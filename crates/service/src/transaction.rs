@@ -55,7 +55,14 @@ pub(crate) async fn run(task: Task, plan: Plan) -> Done {
     let mut request = Request { task, plan: &plan, reply: TransactResponse::default(), left: None };
     let result = request.serve().await;
     let Request { task, mut reply, left, .. } = request;
-    if let Err(failure) = result {
+    if let Err(mut failure) = result {
+        // These codes say that nothing took effect, which only an outcome can say of the first copy.
+        if plan.is_repeated()
+            && failure.error_code().is_retryable()
+            && matches!(reply.state(), State::None | State::Running)
+        {
+            failure.code = ErrorCode::OutcomeUnknown.name().to_owned();
+        }
         if failure.error_code() == ErrorCode::OutcomeUnknown {
             reply.set_state(State::Unknown);
         }
@@ -207,8 +214,15 @@ impl Request<'_> {
 
     /// Serves a request of a running attempt.
     async fn go_on(&mut self, attempt: &Attempt, from: Option<&Address>) -> Result<(), Failure> {
-        if let Some(node) = from {
-            self.task.continue_from(attempt, node).await?;
+        if let Some(node) = from
+            && let Err(failure) = self.task.continue_from(attempt, node).await
+        {
+            let is_over =
+                matches!(failure.error_code(), ErrorCode::Aborted | ErrorCode::AlreadyCommitted);
+            return match is_over && self.plan.is_repeated() {
+                true => self.tell_outcome(attempt, failure).await,
+                false => Err(failure),
+            };
         }
         if from.is_some() || matches!(self.plan.end, End::HandOn) {
             self.name(attempt);
@@ -241,16 +255,11 @@ impl Request<'_> {
                 if (is_over || is_committing) && (commit.is_repeated || plan.steps.is_empty()) =>
             {
                 self.reply.results.clear();
-                // Without the steps, a commit may only join one that is under way. An abort tells the outcome, too.
-                let verdict = match is_committing {
-                    true => self.task.commit(attempt, commit, plan.isolation).await?,
-                    false => self.task.abort(attempt).await?,
+                // Without the steps, a commit may only join one that is under way.
+                return match is_committing {
+                    true => self.commit(attempt, commit).await,
+                    false => self.tell_outcome(attempt, failure).await,
                 };
-                let verdict = match verdict {
-                    Verdict::Aborted(_) if code == ErrorCode::Aborted => Verdict::Aborted(failure),
-                    verdict => verdict,
-                };
-                return self.decided(attempt, verdict).await;
             }
             End::Commit(_) if code == ErrorCode::AlreadyCommitted => {
                 if let Verdict::Committed(token) = self.task.abort(attempt).await?
@@ -266,6 +275,17 @@ impl Request<'_> {
             _ => self.reply.set_state(State::Running),
         }
         Err(failure)
+    }
+
+    /// Answers a commit whose attempt is over, as `failure` says. An abort tells the outcome, and commits nothing.
+    async fn tell_outcome(&mut self, attempt: &Attempt, failure: Failure) -> Result<(), Failure> {
+        let verdict = match self.task.abort(attempt).await? {
+            Verdict::Aborted(_) if failure.error_code() == ErrorCode::Aborted => {
+                Verdict::Aborted(failure)
+            }
+            verdict => verdict,
+        };
+        self.decided(attempt, verdict).await
     }
 
     /// Aborts an attempt after a failure, which stays the cause that the client learns.
