@@ -179,6 +179,7 @@ pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResu
             return consumer.receive(task, *limit, start_after, *wait).await;
         }
         Asked::Declare(declaration) => {
+            removal::look_for_leftovers(task, &group.topic).await?;
             let declaration = bytes::Bytes::from(declaration.encode_to_vec());
             task.put(None, vec![(own, bytes::Bytes::new().into()), (declared, declaration.into())])
                 .await?;

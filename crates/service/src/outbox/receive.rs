@@ -35,6 +35,7 @@ impl<'a> Consumer<'a> {
         let [own, declared] = &reads[..] else { return Err(mismatch()) };
         let left = Duration::from_nanos(own.expires.0.saturating_sub(task.now().wall_ns));
         if own.value.is_none() || left < GROUP_LIFETIME - RENEWED_EACH {
+            removal::look_for_leftovers(task, &group.topic).await?;
             let renewed = NewValue { value: Bytes::new(), lifetime: Lifetime::For(GROUP_LIFETIME) };
             task.put(None, vec![(group.key()?, renewed)]).await?;
         }

@@ -82,7 +82,29 @@ pub(crate) async fn tidy(mut task: Task, topic: String) {
     }
 }
 
-async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<(), Failure> {
+/// Notes the oldest acknowledgements of a topic, as `ID/GROUP`. One of them outlives its message if its group has expired, or if
+/// it was repeated on a node that died before it could tidy. No search for messages finds such a key.
+pub(super) async fn look_for_leftovers(task: &Task, topic: &str) -> Result<(), Failure> {
+    let (oldest, _) = list(task, &format!("{ACKNOWLEDGED}{topic}/"), "", MESSAGES_MAX).await?;
+    task.state().topics.tidy_later(topic, oldest);
+    Ok(())
+}
+
+async fn remove_leftovers(task: &mut Task, topic: &str, noted: &[String]) -> Result<(), Failure> {
+    for noted in noted.chunks(KEYS_AT_ONCE) {
+        task.restart_deadline();
+        let message = |rest: &str| message_key(topic, rest.split('/').next().unwrap_or_default());
+        let (_, left) = split_by_value(task, noted.to_vec(), message).await?;
+        let deletion =
+            |rest: &String| Ok((key(&[ACKNOWLEDGED, topic, "/", rest])?, NewValue::DELETION));
+        task.put(None, left.iter().map(deletion).collect::<Result<_, Failure>>()?).await?;
+    }
+    Ok(())
+}
+
+async fn remove(task: &mut Task, topic: &str, noted: Vec<String>) -> Result<(), Failure> {
+    let (leftovers, ids): (Vec<_>, Vec<_>) = noted.into_iter().partition(|one| one.contains('/'));
+    remove_leftovers(task, topic, &leftovers).await?;
     task.restart_deadline();
     let groups = groups(task, topic).await?;
     if groups.is_empty() {

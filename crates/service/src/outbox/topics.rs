@@ -52,7 +52,7 @@ impl Topics {
         self.watched.get(topic).map_or(0, |watch| watch.news)
     }
 
-    /// Notes messages that a group has handled.
+    /// Notes messages that a group has handled, or acknowledgements that may be left over.
     pub(super) fn tidy_later(&mut self, topic: &str, ids: Vec<String>) {
         if ids.is_empty() {
             return;
