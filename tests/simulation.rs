@@ -3,6 +3,8 @@
 //! `AFT_SIM_SEEDS` sets the number of seeds. To examine a failed seed, run `aft sim --seed S --trace` with
 //! the options that the test's name says.
 
+mod door;
+
 use aft_sim::{Counts, Flaw, Options, Report, StoreKind};
 
 /// Number of seeds within which the judge must find a canary's fault.
@@ -207,7 +209,8 @@ const COUNTED_SEEDS: u64 = 100;
 
 fn counts_of(options: &Options) -> Counts {
     let mut counts = Counts::default();
-    (0..COUNTED_SEEDS).for_each(|seed| counts.add(&aft_sim::run(seed, options).counts));
+    (0..COUNTED_SEEDS)
+        .for_each(|seed| counts.add(&aft_sim::run_without_doors(seed, options).counts));
     counts
 }
 

@@ -37,6 +37,11 @@ impl Counts {
         counts.into_iter()
     }
 
+    /// The same counts, with a text before each kind.
+    pub(super) fn with_prefix(&self, prefix: &str) -> Self {
+        Self(self.iter().map(|(kind, count)| ([prefix, kind].concat().into(), count)).collect())
+    }
+
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (kind, count) in &other.0 {

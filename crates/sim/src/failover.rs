@@ -56,6 +56,7 @@ impl World<'_> {
         lost.iter().for_each(|_| self.report.counts.note("store: loses a commit"));
         self.history.lost.extend(lost);
         self.history.failed_over = self.moment();
+        self.doors.failed_over = Some(self.elapsed);
         let landed = std::mem::take(&mut self.history.landed);
         self.newest.clear();
         self.landed.clear();

@@ -209,6 +209,14 @@ impl FaultProfile {
         }
     }
 
+    /// Adapts the faults to a run with doors.
+    pub(super) fn fit_doors(&mut self, nodes: usize) {
+        if nodes == 1 {
+            // What a wrong clock has written cannot be deleted for up to an hour.
+            self.wrong_clock *= 0.3;
+        }
+    }
+
     /// Draws the probabilities of the faults that only this run's service has.
     pub(super) fn draw_further(&mut self, rng: &mut Rng, faults: &[StoreFault]) {
         let mut share = || if rng.bool() { rng.f64() * 0.05 } else { 0.0 };

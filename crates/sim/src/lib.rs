@@ -5,6 +5,9 @@
 //! [`judge`] compares what the clients saw with what the store holds. [`Flaw`] lists faults that can be built in
 //! on purpose. The judge must find these faults, or a run without violations proves nothing.
 //!
+//! In the first run of a seed, clients send events to the nodes. Every fifth seed has a second run, in which clients send the
+//! requests of `aft.v1` to a door in front of each node: see `door/mod.rs`.
+//!
 //! These things can happen:
 //! - The store is slow, or fails before or after it has executed a request. It may execute a request long
 //!   after it reported a failure.
@@ -35,6 +38,7 @@ mod clock;
 mod counts;
 pub mod disk;
 mod disturb;
+mod door;
 mod failover;
 mod fault_profile;
 mod flawed;
@@ -61,6 +65,10 @@ pub use counts::Counts;
 pub use judge::Violation;
 pub use site::SITES_MAX;
 
+/// One in this many seeds has a run with doors, which costs about as much as the first run. Stores and tests vary other
+/// things with the seed, so the number has no common factor with 2 and 3.
+const DOORS_EACH: u64 = 5;
+
 /// The options of a run, which are also options of `aft sim`. Everything else follows from the seed.
 #[derive(Debug, Clone, Args)]
 pub struct Options {
@@ -70,6 +78,10 @@ pub struct Options {
     /// Let half of the clients run transactions whose functions are spread over the nodes
     #[arg(long)]
     pub dag: bool,
+    /// Run only the clients of batched requests, stored results, counters and the outbox. Otherwise every fifth seed runs
+    /// them, too
+    #[arg(long)]
+    pub doors: bool,
     /// Number of requests in each run, over all clients
     #[arg(long, value_name = "N", default_value_t = Self::default().requests)]
     pub requests: usize,
@@ -97,6 +109,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// Whether a seed has only its run with doors.
+    fn has_only_doors(&self) -> bool {
+        self.doors || self.flaw.is_some_and(Flaw::is_of_door)
+    }
+
     /// Checks whether a run with these options is possible.
     ///
     /// # Errors
@@ -106,6 +123,11 @@ impl Options {
         if self.store == StoreKind::Embedded && self.nodes > 1 {
             return Err(
                 "--store embedded needs --nodes 1, because nodes cannot share an embedded store",
+            );
+        }
+        if self.doors && self.flaw.is_some_and(|flaw| !flaw.is_of_door()) {
+            return Err(
+                "--doors does not go with this --canary, because its flaw is one of the other run",
             );
         }
         Ok(())
@@ -208,6 +230,26 @@ pub enum Flaw {
     UnguardedBranches,
     /// Gossip that is lost counts as heard, so a node passes over its commits in the log.
     Deaf,
+    /// The results of commits are not stored.
+    LosesResults,
+    /// The operation and the steps that took effect under an id are not stored.
+    LosesOperations,
+    /// The door does not get the scopes of ids.
+    IgnoresScopes,
+    /// Each beginning gets a new id, so a repeated request takes effect again.
+    IgnoresIds,
+    /// Checks of versions and adds to counters commit without their isolation level.
+    UnguardedSteps,
+    /// A message of the outbox is written at once, outside of its transaction.
+    EmitsBeforeCommit,
+    /// The door finds only the first group of a topic.
+    OverlooksGroups,
+    /// The door removes handled messages although its node has not read the log.
+    RemovesWithoutLogScan,
+    /// Handled messages are not deleted.
+    KeepsMessages,
+    /// The deliveries of a message are not counted.
+    LosesDeliveries,
 }
 
 /// The kinds of stores in a simulation.
@@ -240,6 +282,7 @@ impl Default for Options {
             nodes: 1,
             clients: 5,
             dag: false,
+            doors: false,
             keys: 5,
             requests: 400,
             store: StoreKind::Memory,
@@ -303,10 +346,34 @@ impl Report {
     }
 }
 
-/// Runs one seed.
+/// Runs one seed. A canary has only the run that its flaw belongs to.
 pub fn run(seed: u64, options: &Options) -> Report {
+    if options.has_only_doors() {
+        return run_with_doors(seed, options);
+    }
+    let mut report = run_without_doors(seed, options);
+    if options.flaw.is_none() && seed.is_multiple_of(DOORS_EACH) {
+        // The other numbers stay those of the first run, so that the second one cannot hide what the first one lacks.
+        let second = run_with_doors(seed, options);
+        report.violations.extend(second.violations);
+        report.counts.add(&second.counts);
+        report.fingerprint ^= second.fingerprint;
+    }
+    report
+}
+
+/// The kinds in the counts of this run begin with `door: `.
+fn run_with_doors(seed: u64, options: &Options) -> Report {
+    let mut report = door::run(seed, options);
+    report.violations.iter_mut().for_each(|broken| broken.what.insert_str(0, "with doors, "));
+    Report { counts: report.counts.with_prefix("door: "), ..report }
+}
+
+/// Runs a seed without its run with doors.
+pub fn run_without_doors(seed: u64, options: &Options) -> Report {
     let consistency = || canary::consistency(options.flaw);
-    let (history, mut report) = world::World::new(seed, options, &consistency).run();
+    let (history, mut report) =
+        world::World::new(seed, options, world::Workload::Node, &consistency).run();
     report.violations.extend(judge::judge(&history));
     judge::count_rereads(&history, &mut report.counts);
     report.commits = history.landed.len();

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::world::{SimEvent, World};
+use super::door;
+use super::world::{SimEvent, Workload, World};
 use aft_core::{Commit, Timestamp, Version, WrittenKey};
 use aft_node::{Address, Event, GossipBatch, Origin, PeerMessage, RecoveredCommits};
 use aft_storage::LogPosition;
@@ -90,6 +91,9 @@ impl World<'_> {
         let timestamp = Timestamp(now.saturating_sub(FORGED_WITHIN_NS).saturating_add(ahead));
         let count = self.rng.usize(1..=3);
         let mut keys: Vec<_> = (0..count).map(|_| self.any_key()).collect();
+        if self.workload == Workload::Door {
+            keys.extend(door::shared_key(&mut self.rng));
+        }
         keys.sort();
         keys.dedup();
         let fresh = self.rng.bool();

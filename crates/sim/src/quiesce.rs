@@ -29,34 +29,10 @@ const LOOKS: usize = 4;
 
 impl World<'_> {
     pub(super) fn quiesce(&mut self) {
-        // Faults stop, running requests end, and abandoned transactions expire.
-        self.faults = self.faults.calm();
-        if let Some(service) = &self.service {
-            service.end_faults();
-        }
-        self.clients.stop();
-        self.set_clocks_right();
-        self.change_network();
+        self.end_faults();
         let looks = self.looks_for_garbage();
-        let end = self.elapsed + QUIESCENCE;
-        // A node cannot follow the log while it waits for an answer that never comes.
-        if let Some(hung) = self.last_hung_call {
-            self.advance((hung + GIVEN_UP_WITHIN).saturating_sub(self.elapsed));
-        }
-        let is_at_rest = |world: &Self| world.sites.iter().all(|site| site.is_at_rest());
-        loop {
-            while self.elapsed < end && !is_at_rest(self) {
-                self.advance(Duration::from_secs(1));
-            }
-            // A last request may still be on its way.
-            self.advance(SPREADS_WITHIN);
-            if self.elapsed >= end || is_at_rest(self) {
-                break;
-            }
-        }
+        self.come_to_rest();
         let at_rest = self.elapsed;
-        self.quiescent();
-        self.newest_is_there("the last request");
         (0..self.sites.len()).for_each(|site| self.count_gone(site));
         if self.history.is_fair && self.report.gone > 0 {
             let what = format!("{} transactions needed a version that was gone", self.report.gone);
@@ -75,6 +51,38 @@ impl World<'_> {
         self.collect();
         self.sets_are_whole();
         self.logged();
+    }
+
+    pub(super) fn end_faults(&mut self) {
+        self.faults = self.faults.calm();
+        if let Some(service) = &self.service {
+            service.end_faults();
+        }
+        self.clients.stop();
+        self.set_clocks_right();
+        self.change_network();
+    }
+
+    /// Waits until running requests have ended, and abandoned transactions have expired.
+    pub(super) fn come_to_rest(&mut self) {
+        let end = self.elapsed + QUIESCENCE;
+        // A node cannot follow the log while it waits for an answer that never comes.
+        if let Some(hung) = self.last_hung_call {
+            self.advance((hung + GIVEN_UP_WITHIN).saturating_sub(self.elapsed));
+        }
+        let is_at_rest = |world: &Self| world.sites.iter().all(|site| site.is_at_rest());
+        loop {
+            while self.elapsed < end && !is_at_rest(self) {
+                self.advance(Duration::from_secs(1));
+            }
+            // A last request may still be on its way.
+            self.advance(SPREADS_WITHIN);
+            if self.elapsed >= end || is_at_rest(self) {
+                break;
+            }
+        }
+        self.quiescent();
+        self.newest_is_there("the last request");
     }
 
     pub(super) fn advance(&mut self, time: Duration) {
@@ -164,7 +172,7 @@ impl World<'_> {
     }
 
     /// Checks that no node holds data of ended requests.
-    fn nothing_is_kept(&mut self) {
+    pub(super) fn nothing_is_kept(&mut self) {
         // The manager may just have announced a commit, and the node still looks for it in the store's log.
         for _ in 0..LOOKS {
             if self.kept().is_empty() {

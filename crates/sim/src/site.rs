@@ -7,16 +7,19 @@ use std::time::Duration;
 
 use super::backend::{Process, Request};
 use super::clock::{CLOCK_BOUND, WallClock};
+use super::door::DoorEvent;
 use super::history::LogicalTime;
 use super::network::address;
-use super::world::{SimEvent, World};
+use super::world::{SimEvent, Workload, World};
 use super::{Flaw, Options, clients, counts};
 use fastrand::Rng;
 
 use aft_core::Commit;
 use aft_node::{
-    Address, AttemptEnd, ClientReply, Effect, Event, Node, NodeConfig, Now, PeerMessage, RequestId,
+    Address, AttemptEnd, Branch, ClientReply, Effect, Event, Node, NodeConfig, Now, PeerMessage,
+    RequestId,
 };
+use aft_service::Door;
 use aft_storage::{GuardSupport, LogPage, LogPosition, Storage};
 
 /// Largest number of nodes in a run.
@@ -27,9 +30,9 @@ pub(super) const FOLLOWED_EACH: Duration = Duration::from_secs(1);
 /// incarnations live.
 const LATEST_US: u64 = 60_000_000;
 /// Promised time for the answer to a commit or an abort, if the node lives.
-const OUTCOME_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const OUTCOME_WITHIN: Duration = Duration::from_secs(10);
 /// Promised time for the answer to every other request.
-const REQUEST_WITHIN: Duration = Duration::from_secs(4);
+pub(super) const REQUEST_WITHIN: Duration = Duration::from_secs(4);
 const ANSWERED: &str = "every request is answered in time";
 /// Longer than the delay of any retry, and than the error of a wrong clock.
 const RETRY_WINDOW: Duration = Duration::from_secs(7200);
@@ -46,12 +49,16 @@ pub(super) enum Due {
     Tick,
     /// A task of the backend has slept long enough.
     Wake,
+    /// A deadline of the door.
+    Door,
 }
 
 /// A place where a node runs, with all its incarnations.
 pub(super) struct Site {
     pub(super) address: Address,
     pub(super) node: Option<Node>,
+    /// The door of the last node that has started, in a run with doors. It works only while the node lives.
+    pub(super) door: Option<Door>,
     /// The process around the node's backend. The process opens the store before its node runs. `None` if the run uses the
     /// store in memory.
     pub(super) process: Option<Process>,
@@ -72,6 +79,8 @@ pub(super) struct Site {
     pub(super) drains: bool,
     /// Whether the store supports guarded commits, in the present incarnation.
     pub(super) guards: bool,
+    /// Whether the present incarnation has such low limits that it refuses some requests for ever.
+    pub(super) is_tight: bool,
 }
 
 impl Site {
@@ -79,6 +88,7 @@ impl Site {
         let site = |number| Self {
             address: address(number),
             node: None,
+            door: None,
             process: None,
             incarnation: 0,
             clock: WallClock::default(),
@@ -89,6 +99,7 @@ impl Site {
             is_removed: false,
             drains: false,
             guards: false,
+            is_tight: false,
         };
         (0..options.nodes.clamp(1, SITES_MAX)).map(site).collect()
     }
@@ -100,7 +111,18 @@ impl Site {
         }
         let tick = self.node.as_ref().and_then(Node::next_deadline).map(|at| (at, Due::Tick));
         let wake = self.process.as_ref().and_then(Process::next_timer).map(|at| (at, Due::Wake));
-        tick.into_iter().chain(wake).min()
+        let door = self.node.as_ref().and(self.door.as_ref()).and_then(Door::next_deadline);
+        tick.into_iter().chain(wake).chain(door.map(|at| (at, Due::Door))).min()
+    }
+
+    /// The node with its door, unless the node is dead or frozen.
+    pub(super) fn running_door(&mut self) -> Option<(&mut Node, &mut Door)> {
+        self.node.as_mut().zip(self.door.as_mut()).filter(|_| self.frozen.is_none())
+    }
+
+    /// Notes that a request has arrived, which must be answered `within` a time.
+    pub(super) fn expect_answer(&mut self, request_id: RequestId, at: Duration, within: Duration) {
+        self.open.insert(request_id, (at, within));
     }
 
     /// Whether nothing is under way on this node.
@@ -156,8 +178,13 @@ impl World<'_> {
         let incarnation = self.incarnation(number);
         let small = self.rng.bool();
         let (forgetful, tight) = (self.rng.u32(0..8) == 0, self.rng.u32(0..8) == 0);
+        // The door writes its records beside the values of clients.
+        let few_bytes = if self.workload == Workload::Door { 600 } else { 120 };
         let profile = store.map_or_else(|| self.store.profile(), |store| store.profile());
         self.sites[number].guards = !matches!(profile.guards, GuardSupport::Nothing(_));
+        self.sites[number].is_tight = tight;
+        // The outbox lists keys. If the store cannot do that, the node must know all keys.
+        let may_evict = self.workload == Workload::Node || profile.lists_keys;
         let config = NodeConfig {
             address: address(number),
             incarnation: incarnation.to_string().into(),
@@ -181,13 +208,17 @@ impl World<'_> {
             attempt_tombstones_max: if small && forgetful { 4 } else { 1_000 },
             // So low that requests are refused.
             txn_max: if tight { 6 } else { 1_000 },
-            buffer_bytes_max: if tight { 120 } else { 1 << 20 },
+            buffer_bytes_max: if tight { few_bytes } else { 1 << 20 },
             collects: self.options.garbage
                 && store.is_none_or(|store| store.profile().collects_garbage),
             forgotten_before: store
                 .map(|store| store.profile().forgotten_before)
                 .unwrap_or_default(),
-            index_keys_max: if small { 2 } else { 1_000 },
+            index_keys_max: match (may_evict, small) {
+                (true, true) => 2,
+                (true, false) => 1_000,
+                (false, _) => 1_000_000,
+            },
             collect_each: Duration::from_millis(100),
             sweep_each: if self.options.flaw == Some(Flaw::Hoarding) { NEVER } else { SWEPT_EACH },
             retry_window: self.retry_window(),
@@ -205,6 +236,10 @@ impl World<'_> {
         if is_damaged {
             self.report.counts.note("log: is damaged at the start");
             node.distrust_log();
+        }
+        if self.workload == Workload::Door {
+            let door = Door::new(aft_service::Config::default(), &node, self.rng.u64(..));
+            self.sites[number].door = Some(door);
         }
         self.sites[number].node = Some(node);
         if store.is_none() && self.follows_log() {
@@ -302,12 +337,29 @@ impl World<'_> {
     }
 
     pub(super) fn handle(&mut self, number: usize, event: Event) {
-        let event = self.spoil_log(number, event);
+        let branch = ticket_of(&event).and_then(|request_id| self.clients.branch_of(request_id));
+        self.handle_asked_at(number, self.elapsed, branch, event);
+        self.run_door(number);
+    }
+
+    /// Hands an event to a node, and carries out the effects. The deadline of a request counts from `asked_at`.
+    pub(super) fn handle_asked_at(
+        &mut self,
+        number: usize,
+        asked_at: Duration,
+        branch: Option<Branch>,
+        event: Event,
+    ) {
+        let mut event = self.spoil_log(number, event);
+        let now = self.now(number);
+        if let Some((node, door)) = self.sites[number].running_door() {
+            door.before(now, node, &mut event);
+            self.spoil_behind_door(number, &mut event);
+        }
         let request_id = ticket_of(&event);
         self.report.counts.note(counts::of_event(&event));
         let within = answered_within(&event);
         self.note(number, request_id.map_or(0, |request_id| request_id.0), &event);
-        let now = self.now(number);
         let elapsed = self.elapsed;
         // Gossip and ticks are very frequent. With the full weight, nodes would die of nothing else.
         let is_frequent = matches!(
@@ -329,12 +381,11 @@ impl World<'_> {
         if let Some(request_id) = request_id
             && site.node.is_some()
         {
-            site.open.insert(request_id, (elapsed, within));
+            site.expect_answer(request_id, elapsed, within);
         }
         self.watch_commit(&event);
         let kind = counts::of_event(&event);
         self.sites[number].drains |= matches!(event, Event::Drain);
-        let branch = request_id.and_then(|request_id| self.clients.branch_of(request_id));
         let Some(node) = &mut self.sites[number].node else {
             if request_id.is_some() && self.sites[number].process.is_some() {
                 // Nothing listens yet, so the connection is refused.
@@ -343,7 +394,7 @@ impl World<'_> {
             return;
         };
         let mut effects = Vec::new();
-        node.handle_in_branch(now, now.elapsed, branch, event, &mut effects);
+        node.handle_in_branch(now, asked_at, branch, event, &mut effects);
         self.count_steps(number, kind, effects.len());
         // A node may crash between any two effects, before the first one and after the last.
         let dies = self.rng.f64() < self.faults.crash * weight;
@@ -358,27 +409,21 @@ impl World<'_> {
         }
     }
 
-    fn act(&mut self, number: usize, effect: Effect) {
+    fn act(&mut self, number: usize, mut effect: Effect) {
+        if let Some(door) = &mut self.sites[number].door {
+            door.after(&mut effect);
+        }
         self.note_migrations(number, &effect);
         self.report.counts.note(counts::of_effect(&effect));
         match effect {
             Effect::Reply { request_id, answer } => {
                 self.note(number, request_id.0, &"reply");
-                match self.sites[number].open.remove(&request_id) {
-                    Some((since, within)) if self.elapsed > since + within => {
-                        let took = self.elapsed - since;
-                        self.broken(
-                            ANSWERED,
-                            format!("{request_id:?} was answered after {took:?}"),
-                        );
-                    }
-                    Some(_) => {}
-                    None => {
-                        self.broken("answered once", format!("{request_id:?} was answered again"))
-                    }
-                }
+                self.note_answered(number, request_id);
                 if matches!(answer, ClientReply::Started(_)) && self.sites[number].drains {
                     self.broken("a node that drains begins nothing", format!("{request_id:?}"));
+                }
+                if Door::owns(request_id) {
+                    return self.answer_door(number, request_id, answer);
                 }
                 let answer = self.spoil_retry(answer);
                 if !self.was_answered_early(request_id) {
@@ -406,6 +451,18 @@ impl World<'_> {
                 }
             }
             Effect::Expect(_) => {}
+        }
+    }
+
+    /// Checks that a request is answered once, and in time.
+    pub(super) fn note_answered(&mut self, number: usize, request_id: RequestId) {
+        match self.sites[number].open.remove(&request_id) {
+            Some((since, within)) if self.elapsed > since + within => {
+                let took = self.elapsed - since;
+                self.broken(ANSWERED, format!("{request_id:?} was answered after {took:?}"));
+            }
+            Some(_) => {}
+            None => self.broken("answered once", format!("{request_id:?} was answered again")),
         }
     }
 
@@ -516,13 +573,15 @@ impl World<'_> {
         for sim_event in site.frozen.take().unwrap_or_default() {
             self.schedule(Duration::ZERO, sim_event);
         }
+        self.run_door(number);
     }
 
     /// Keeps the events of a frozen node until it goes on.
     pub(super) fn hold_if_frozen(&mut self, sim_event: SimEvent) -> Option<SimEvent> {
         let (SimEvent::Arrive { site, .. }
         | SimEvent::Answered { site, .. }
-        | SimEvent::Follow { site, .. }) = &sim_event
+        | SimEvent::Follow { site, .. }
+        | SimEvent::Door(DoorEvent::Call { site, .. })) = &sim_event
         else {
             return Some(sim_event);
         };

@@ -15,6 +15,7 @@ use foldhash::fast::{FixedState, FoldHasher};
 
 use super::backend::{self, SentCall, ServiceClock, SimulatedStore, WireFault};
 use super::clients::{self, Actor, Clients};
+use super::door::{DoorEvent, DoorRun};
 use super::failover::FailoverSnapshot;
 use super::fault_profile::FaultProfile;
 use super::flawed::Migrations;
@@ -23,7 +24,7 @@ use super::history::{History, LogicalTime, Value};
 use super::judge::Violation;
 use super::manager::Manager;
 use super::network::Network;
-use super::site::{Due, Site};
+use super::site::{Due, SITES_MAX, Site};
 use super::storage::{CommitWaiters, ReportMode};
 use super::work::Steps;
 use super::{Options, Report};
@@ -72,6 +73,16 @@ pub(super) enum SimEvent {
     DieEarly { site: usize, incarnation: u64 },
     /// With the flaw `Haunted`, a dead node sends a heartbeat.
     Haunt { site: usize },
+    /// Something passes between a door and its clients.
+    Door(DoorEvent),
+}
+
+/// Where the clients of a run send their requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Workload {
+    Node,
+    /// Each node has a door. Only the occasional events of `disturb.rs` pass it by.
+    Door,
 }
 
 pub(super) struct World<'a> {
@@ -102,6 +113,8 @@ pub(super) struct World<'a> {
     /// The greatest timestamp of a guarded commit. The store refuses older writes of the keys that the commit has checked.
     pub(super) guarded_up_to: Timestamp,
     pub(super) clients: Clients,
+    pub(super) workload: Workload,
+    pub(super) doors: DoorRun,
     pub(super) lull: Lull,
     pub(super) report: Report,
     pub(super) incarnations: u64,
@@ -143,6 +156,7 @@ impl<'a> World<'a> {
     pub(super) fn new(
         seed: u64,
         options: &Options,
+        workload: Workload,
         consistency: &'a dyn Fn() -> Box<dyn Consistency>,
     ) -> Self {
         let service = backend::service(options, seed);
@@ -156,6 +170,10 @@ impl<'a> World<'a> {
             faults.make_fair();
         }
         faults.fit(&options);
+        if workload == Workload::Door {
+            options.clients = 0;
+            faults.fit_doors(options.nodes);
+        }
         if let Some(service) = &service {
             faults.draw_further(&mut rng, service.further_faults());
         }
@@ -168,6 +186,8 @@ impl<'a> World<'a> {
             elapsed: Duration::ZERO,
             sites: Site::all(&options),
             clients: Clients::new(&options),
+            workload,
+            doors: DoorRun::new(seed, options.nodes.clamp(1, SITES_MAX)),
             lull: Lull::draw(seed, &options),
             history: History::default(),
             faults,
@@ -230,8 +250,11 @@ impl<'a> World<'a> {
         self.history.retry_window = self.retry_window();
         while self.requests < self.options.requests && self.run_next(Duration::MAX) {}
         self.quiesce();
-        self.report.fingerprint = self.fingerprint.finish();
-        (self.history, self.report)
+        (std::mem::take(&mut self.history), self.into_report())
+    }
+
+    pub(super) fn into_report(self) -> Report {
+        Report { fingerprint: self.fingerprint.finish(), ..self.report }
     }
 
     /// Runs the next event, if it is due before `end`.
@@ -244,6 +267,7 @@ impl<'a> World<'a> {
                 self.elapsed = self.elapsed.max(at);
                 match due {
                     Due::Tick => self.handle(site, Event::Tick),
+                    Due::Door => self.run_door(site),
                     Due::Wake => self.with_process(site, |_| {}),
                 }
             }
@@ -320,6 +344,7 @@ impl<'a> World<'a> {
             SimEvent::Manage => self.manage(),
             SimEvent::FailOver { before } => self.fail_over(before),
             SimEvent::Haunt { site } => self.haunt(site),
+            SimEvent::Door(event) => self.door_event(event),
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod commits;
 mod depth;
+pub(crate) mod door;
 mod isolation;
 mod lost;
 mod needed;

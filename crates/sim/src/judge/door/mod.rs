@@ -1,0 +1,140 @@
+//! Judges a run with doors. The judge knows what clients sent and received, and which faults void a promise. It looks neither
+//! into a node nor into the store.
+
+mod checks;
+mod counters;
+mod coverage;
+mod once;
+mod outbox;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aft_api::v1::Entry;
+
+use super::Violation;
+use crate::door::record::{COUNTER, Change, REGISTER, Record, Try, own_key};
+pub(crate) use coverage::count;
+
+/// The faults of a run that void promises.
+pub(crate) struct Circumstances {
+    pub(crate) retry_window: Duration,
+    /// When the store lost confirmed commits for the last time.
+    pub(crate) failed_over: Option<Duration>,
+    /// A clock was wrong by years, so results and undeclared groups may have expired.
+    pub(crate) had_wild_clock: bool,
+    /// The store has damaged data that it cannot repair.
+    pub(crate) is_unreadable: bool,
+    /// In the end, no version is ahead of the right time, all data is readable, and a node has room for large commits.
+    pub(crate) expects_commits: bool,
+}
+
+/// Whether a try has taken effect, as reads have shown it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    Taken,
+    None,
+    Unknown,
+}
+
+struct Judge<'a> {
+    record: &'a Record,
+    circumstances: &'a Circumstances,
+    /// The effect of each try.
+    effects: Vec<Effect>,
+    /// The versions in which reads have shown each key.
+    versions: BTreeMap<&'a str, BTreeSet<u64>>,
+    violations: Vec<Violation>,
+}
+
+/// Returns every violation of a promise of the door.
+pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Violation> {
+    let mut versions: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for entry in shown(record) {
+        versions.entry(entry.key.as_str()).or_default().insert(entry.timestamp_ns);
+    }
+    let (effects, violations) = Default::default();
+    let mut judge = Judge { record, circumstances, effects, versions, violations };
+    judge.effects = judge.tries().map(|(number, one)| judge.effect_of(number, one)).collect();
+    for work in 0..record.works.len() {
+        if !judge.is_excused(work) {
+            judge.work(work);
+        }
+    }
+    judge.messages_have_commits();
+    // All works share the counter, the register and the topics, so one lost commit voids these promises.
+    if circumstances.failed_over.is_none() {
+        judge.all_was_read();
+        judge.counter();
+        judge.checks();
+        judge.outbox();
+    }
+    judge.violations
+}
+
+/// The entries with a value in all reads of committed data.
+fn shown(record: &Record) -> impl Iterator<Item = &Entry> {
+    let in_attempts = record.tries.iter().flat_map(|one| &one.exchanges);
+    let entries = record.reads.iter().chain(&record.last_reads);
+    entries.chain(in_attempts.flat_map(|one| one.entries())).filter(|entry| entry.value.is_some())
+}
+
+impl<'a> Judge<'a> {
+    fn broken(&mut self, promise: &'static str, what: String) {
+        self.violations.push(Violation { promise, what });
+    }
+
+    fn tries(&self) -> impl Iterator<Item = (usize, &'a Try)> + use<'a> {
+        self.record.tries.iter().enumerate()
+    }
+
+    /// Whether a failover may have lost an outcome of the work.
+    fn is_excused(&self, work: usize) -> bool {
+        self.circumstances.failed_over.is_some_and(|at| self.record.works[work].began <= at)
+    }
+
+    fn last_read(&self, key: &str) -> Option<&'a Entry> {
+        self.record.last_reads.iter().find(|entry| entry.key == key)
+    }
+
+    fn effect_of(&self, number: usize, one: &Try) -> Effect {
+        let (key, is_shown) = match one.change {
+            Change::Add { place, is_bare: true } => (COUNTER.to_owned(), self.shows_place(place)),
+            _ => (own_key(number), self.versions.contains_key(own_key(number).as_str())),
+        };
+        // A later add may rest on a commit that the store has lost.
+        let is_lost =
+            self.is_excused(one.work) || key == COUNTER && self.circumstances.failed_over.is_some();
+        match is_shown {
+            _ if !one.exchanges.iter().any(|exchange| exchange.commits()) && !is_shown => {
+                Effect::None
+            }
+            _ if is_lost => Effect::Unknown,
+            true => Effect::Taken,
+            false if self.record.works[one.work].is_settled && self.last_read(&key).is_some() => {
+                Effect::None
+            }
+            false => Effect::Unknown,
+        }
+    }
+
+    /// The tries of a work that have taken effect.
+    fn winners(&self, work: usize) -> Vec<usize> {
+        let numbers = self.record.tries_of(work).map(|(number, _)| number);
+        numbers.filter(|number| self.effects[*number] == Effect::Taken).collect()
+    }
+
+    /// The version of a try's own key.
+    fn version_of(&self, number: usize) -> Option<u64> {
+        self.versions.get(own_key(number).as_str())?.first().copied()
+    }
+
+    fn all_was_read(&mut self) {
+        let keys = (0..self.record.tries.len()).map(own_key);
+        let mut keys = keys.chain([COUNTER, REGISTER].map(str::to_owned));
+        let unread = keys.find(|key| self.last_read(key).is_none());
+        if let Some(key) = unread.filter(|_| !self.circumstances.is_unreadable) {
+            self.broken("what is there can be read", format!("the door refused to read {key}"));
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The runs with doors: all that they are to show happens, and their judge finds faults.
+
+use aft_sim::{Counts, Flaw, Options, StoreKind};
+
+use super::{COUNTED_SEEDS, assert_caught, assert_floors};
+
+fn cluster(flaw: Option<Flaw>) -> Options {
+    Options { nodes: 3, flaw, ..Options::default() }
+}
+
+fn counts_of(options: &Options) -> Counts {
+    let mut counts = Counts::default();
+    for seed in 0..COUNTED_SEEDS {
+        let report = aft_sim::run(seed, &Options { doors: true, ..options.clone() });
+        assert_eq!(report.violations, [], "seed {seed}, {options:?}");
+        counts.add(&report.counts);
+    }
+    counts
+}
+
+/// Each floor is about a third of the measured count.
+#[test]
+fn every_feature_of_the_door_meets_every_kind_of_fault() {
+    assert_floors(&counts_of(&Options::default()), ANY_NODE);
+    let cluster = counts_of(&cluster(None));
+    assert_floors(&cluster, ANY_NODE);
+    assert_floors(&cluster, CLUSTER);
+}
+
+const ANY_NODE: &[(&str, u64)] = &[
+    ("door: check: fails", 80),
+    ("door: clock: wrong", 40),
+    ("door: commit: adds", 200),
+    ("door: commit: after a hand-over", 40),
+    ("door: commit: checks a version", 90),
+    ("door: commit: in a scope", 140),
+    ("door: commit: in one request", 370),
+    ("door: commit: is repeated", 50),
+    ("door: commit: under a handed-out id", 125),
+    ("door: commit: under a successor", 10),
+    ("door: node: crashes", 130),
+    ("door: node: ends after it was drained", 5),
+    ("door: outbox: a dead letter arrives", 25),
+    ("door: outbox: a group is removed", 11),
+    ("door: outbox: a group receives", 300),
+    ("door: outbox: a message ends a wait", 60),
+    ("door: outbox: an emit is aborted", 55),
+    ("door: outbox: an undeclared group receives", 30),
+    ("door: outbox: is empty in the end", 22),
+    ("door: outcome: aborted", 180),
+    ("door: outcome: committed", 55),
+    ("door: replay: after a lost race", 1),
+    ("door: replay: after a lost reply", 120),
+    ("door: replay: is pending", 28),
+    ("door: replay: of a late result", 20),
+    ("door: replay: of a total", 75),
+    ("door: replay: under a handed-out id", 150),
+    ("door: request: has no reply", 1_000),
+    ("door: reused: other fingerprint", 14),
+    ("door: reused: other operation", 20),
+    ("door: reused: other steps", 30),
+    ("door: step: fails alone", 3),
+    ("door: store: fails after", 800),
+    ("door: store: fails before", 700),
+    ("door: store: fails over", 12),
+    ("door: store: lands later", 400),
+    ("door: store: refuses", 70),
+];
+
+const CLUSTER: &[(&str, u64)] = &[
+    ("door: commit: on the node that handed on", 10),
+    ("door: log: cannot be read", 400),
+    ("door: network: cut off", 4_000),
+    ("door: network: message lost", 4_000),
+    ("door: node: freezes", 35),
+    ("door: replay: on another node", 125),
+];
+
+#[test]
+fn the_door_breaks_no_promise_on_any_store() {
+    use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
+    for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
+        let nodes = if store == Embedded { 1 } else { 2 };
+        let mut counts = Counts::default();
+        for seed in 1..5 {
+            let report =
+                aft_sim::run(seed, &Options { store, nodes, doors: true, ..Options::default() });
+            assert_eq!(report.violations, [], "seed {seed}, {store:?}");
+            counts.add(&report.counts);
+        }
+        for kind in ["door: commit: under a handed-out id", "door: outbox: a group receives"] {
+            assert!(counts.of(kind) > 0, "never happened on {store:?}: {kind}");
+        }
+    }
+}
+
+fn assert_flaw_is_caught(flaw: Flaw, promise: &str) {
+    assert_caught(promise, &cluster(Some(flaw)));
+}
+
+#[test]
+fn a_replay_without_its_result_is_caught() {
+    assert_flaw_is_caught(Flaw::LosesResults, "a replay repeats the result");
+}
+
+#[test]
+fn a_replay_for_other_work_is_caught() {
+    assert_flaw_is_caught(Flaw::LosesOperations, "once means this operation");
+}
+
+#[test]
+fn scopes_that_share_an_id_are_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresScopes, "replies tell the outcome");
+}
+
+#[test]
+fn a_repeated_request_that_takes_effect_again_is_caught() {
+    for promise in ["once", "each id adds once", "an add has one total"] {
+        assert_flaw_is_caught(Flaw::IgnoresIds, promise);
+    }
+}
+
+#[test]
+fn adds_and_checks_without_guards_are_caught() {
+    for promise in ["the sum is right", "a check holds at the commit", "a failed check is true"] {
+        assert_flaw_is_caught(Flaw::UnguardedSteps, promise);
+    }
+}
+
+#[test]
+fn a_message_of_an_aborted_transaction_is_caught() {
+    assert_flaw_is_caught(Flaw::EmitsBeforeCommit, "no message without its commit");
+}
+
+#[test]
+fn a_message_that_is_deleted_before_a_group_has_it_is_caught() {
+    assert_flaw_is_caught(Flaw::OverlooksGroups, "each group gets each message");
+}
+
+#[test]
+fn a_removal_that_does_not_wait_for_the_log_is_caught() {
+    assert_flaw_is_caught(Flaw::RemovesWithoutLogScan, "each group gets each message");
+}
+
+#[test]
+fn handled_messages_that_stay_are_caught() {
+    assert_flaw_is_caught(Flaw::KeepsMessages, "handled messages are deleted");
+}
+
+#[test]
+fn a_failing_message_that_never_becomes_a_dead_letter_is_caught() {
+    assert_flaw_is_caught(Flaw::LosesDeliveries, "a group comes to an end");
+}
