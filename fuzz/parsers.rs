@@ -8,6 +8,8 @@ use std::path::Path;
 use aft_cluster::peer;
 use aft_core::{AttemptId, Key, TransactionId};
 
+mod door;
+
 /// Parses some bytes and drops the result.
 pub type Parser = fn(&[u8]);
 
@@ -15,6 +17,7 @@ pub type Parser = fn(&[u8]);
 pub const ALL: &[(&str, Parser)] = &[
     ("requests", aft_compat::parse_request),
     ("calls", aft_transport::parse_unix_requests),
+    ("transact", door::transact),
     ("peers", peer::parse),
     ("anna", aft_anna::client::parse_answer),
     ("records", aft_storage::codec::parse),
