@@ -1,6 +1,6 @@
 //! `aft dev`: a sidecar for the first five minutes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use aft_client::Address;
@@ -8,12 +8,6 @@ use aft_config::{CommandLine, Parsed};
 
 use super::output;
 use super::sidecar::{self, SidecarArgs};
-
-/// A directory for temporary files that has the same name at each call by this user.
-pub(super) fn directory_of_user(purpose: &str) -> PathBuf {
-    let user = rustix::process::geteuid().as_raw();
-    std::env::temp_dir().join(format!("aft-{purpose}-{user}"))
-}
 
 /// Replaces the defaults of `aft sidecar` that need special rights.
 pub fn with_defaults(command: clap::Command) -> clap::Command {

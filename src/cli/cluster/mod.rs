@@ -100,7 +100,8 @@ impl Failure {
 type Result<T> = std::result::Result<T, Failure>;
 
 pub fn run(args: ClusterArgs) -> ExitCode {
-    let path = args.dir.unwrap_or_else(|| dev::directory_of_user("cluster"));
+    let user = rustix::process::geteuid().as_raw();
+    let path = args.dir.unwrap_or_else(|| std::env::temp_dir().join(format!("aft-cluster-{user}")));
     match act(&path, &args.action) {
         Ok(cluster) if args.json => output::print_json(&status::of(cluster.as_ref())),
         Ok(None) => output::print_line("nothing is up"),
