@@ -213,7 +213,8 @@ class NetworkTransport(Transport):
             connected[0].close()
 
     def __del__(self) -> None:
-        if hasattr(self, "_connected"):
+        # At its very end, the interpreter sets the globals of modules to None.
+        if hasattr(self, "_connected") and PerProcess is not None:
             self.close()
 
 

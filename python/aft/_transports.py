@@ -536,7 +536,8 @@ class LocalTransport(Transport):
             channels.close_idle()
 
     def __del__(self) -> None:
-        if hasattr(self, "_channels"):
+        # At its very end, the interpreter sets the globals of modules to None.
+        if hasattr(self, "_channels") and os is not None:
             self.close()
 
 
