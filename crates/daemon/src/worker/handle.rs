@@ -15,7 +15,7 @@ use aft_api::ErrorCode;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{Failure, State, Step, TransactRequest, TransactResponse, step};
 use aft_core::{Commit, Key};
-use aft_node::{Address, Node, Status};
+use aft_node::{Address, Node, Refusal, Status};
 use aft_ops::clock::Clock;
 use aft_service::{Caller, Service};
 use aft_storage::ClockReading;
@@ -82,12 +82,15 @@ fn may_commit(request: &TransactRequest) -> bool {
 
 /// The response to a request that the worker will not answer.
 fn ended(may_have_committed: bool) -> TransactResponse {
-    let (code, state) = match may_have_committed {
-        true => (ErrorCode::OutcomeUnknown, State::Unknown),
-        false => (ErrorCode::SidecarUnavailable, State::None),
-    };
-    let error = Some(Failure::new(code, "draining", "this sidecar has ended"));
-    TransactResponse { error, state: state.into(), ..TransactResponse::default() }
+    if !may_have_committed {
+        // Released clients know these words, and wait for the next sidecar.
+        let why = Refusal::Draining;
+        return Failure::new(ErrorCode::SidecarUnavailable, why.label(), why.to_string()).into();
+    }
+    // Not `draining`, which says that nothing took effect.
+    let why = "this sidecar has ended before it knew the outcome";
+    let error = Some(Failure::new(ErrorCode::OutcomeUnknown, "undecided", why));
+    TransactResponse { error, state: State::Unknown.into(), ..TransactResponse::default() }
 }
 
 impl Handle {
@@ -144,5 +147,19 @@ impl Handle {
         let (sender, receiver) = oneshot::channel();
         self.send(Command::Status(sender));
         receiver.await.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_without_effect_is_told_of_a_drain() {
+        let refused = ended(false).error.unwrap();
+        assert!(refused.detail.starts_with("this sidecar is shutting down"), "{refused:?}");
+        let unknown = ended(true).error.unwrap();
+        assert_eq!(unknown.error_code(), ErrorCode::OutcomeUnknown);
+        assert_ne!(unknown.reason, refused.reason);
     }
 }
