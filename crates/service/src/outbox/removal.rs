@@ -24,6 +24,14 @@ const LOG_WAIT_MAX: Duration = Duration::from_secs(600);
 /// About the most keys in one commit that removes messages.
 const KEYS_AT_ONCE: usize = 1_000;
 
+/// A message whose acknowledgements can be deleted.
+struct Removal {
+    id: String,
+    /// Whether all groups have handled the message, so that it is deleted, too. A message that only seems missing is not: this
+    /// node may have committed it, and still wait for the store's answer.
+    is_handled: bool,
+}
+
 /// Notes that a group has handled messages, in one commit with `writes`.
 pub(super) async fn acknowledge(
     task: &Task,
@@ -48,7 +56,7 @@ pub(super) async fn acknowledge(
     let done = async {
         let groups = groups(task, topic).await?;
         let (mut done, mut open) = sort_out(task, topic, ids.to_vec(), &groups, Some(name)).await?;
-        open.extend(done.drain(done.len().min(messages_at_once(&groups))..));
+        open.extend(done.drain(done.len().min(messages_at_once(&groups))..).map(|one| one.id));
         writes.extend(acknowledgements(&open)?);
         writes.extend(deletions(topic, &done, &groups)?);
         task.put(None, writes).await.map(drop)
@@ -146,7 +154,7 @@ async fn sort_out(
     mut done: Vec<String>,
     groups: &BTreeSet<String>,
     handled_by: Option<&String>,
-) -> Result<(Vec<String>, Vec<String>), Failure> {
+) -> Result<(Vec<Removal>, Vec<String>), Failure> {
     let mut open = Vec::new();
     for group in groups.iter().filter(|group| Some(*group) != handled_by) {
         let needed;
@@ -156,18 +164,20 @@ async fn sort_out(
     }
     // A message that was delivered twice may be acknowledged after its removal.
     let (open, removed) = split_by_value(task, open, |id| message_key(topic, id)).await?;
-    Ok(([done, removed].concat(), open))
+    let done = done.into_iter().map(|id| Removal { id, is_handled: true });
+    let removed = removed.into_iter().map(|id| Removal { id, is_handled: false });
+    Ok((done.chain(removed).collect(), open))
 }
 
 /// The deletions of messages and of their acknowledgements.
 fn deletions(
     topic: &str,
-    ids: &[String],
+    removals: &[Removal],
     groups: &BTreeSet<String>,
 ) -> Result<Vec<(Key, NewValue)>, Failure> {
     let mut keys = Vec::new();
-    for id in ids {
-        keys.push(message_key(topic, id));
+    for Removal { id, is_handled } in removals {
+        keys.extend(is_handled.then(|| message_key(topic, id)));
         keys.extend(groups.iter().map(|group| acknowledgement_key(topic, id, group)));
     }
     keys.into_iter().map(|key| Ok((key?, NewValue::DELETION))).collect()
