@@ -157,3 +157,10 @@ fn a_message_that_only_seems_missing_is_not_deleted() {
     let options = Options { store: StoreKind::Postgres, dag: true, doors: true, ..cluster(None) };
     assert_eq!(aft_sim::run(10_782, &options).violations, []);
 }
+
+/// In this run a node forwards a commit with a result, and then does not answer the node that commits.
+#[test]
+fn a_forwarded_commit_keeps_its_result() {
+    let options = Options { store: StoreKind::S3, dag: true, doors: true, ..cluster(None) };
+    assert_eq!(aft_sim::run(11_478, &options).violations, []);
+}

@@ -1,9 +1,10 @@
 //! Begins and ends attempts, and finds the outcomes of ids.
 
+use crate::config::NAMES_MAX;
 use crate::failure::{invalid, refused};
 use crate::plan::{Commit, Plan, name_of};
 use crate::task::{Task, failure_in};
-use aft_api::v1::Failure;
+use aft_api::v1::{Failure, ResultFormat};
 use aft_api::{ErrorCode, ids};
 use aft_core::{AttemptId, TransactionId};
 use aft_node::{Address, Advice, ClientReply, Event, Isolation, Refusal, SessionToken};
@@ -149,7 +150,11 @@ impl Task {
         commit: &Commit,
         isolation: Isolation,
     ) -> Result<Verdict, Failure> {
-        let (txn, addresses) = (attempt.stored.clone(), commit.nodes.clone());
+        let (txn, mut addresses) = (attempt.stored.clone(), commit.nodes.clone());
+        // The result was written here. If this node has handed the attempt on, the node that commits must fetch it.
+        if commit.result.format() != ResultFormat::None && addresses.len() < NAMES_MAX {
+            addresses.push(self.shared.node.address.clone());
+        }
         verdict(
             self.ask(|request_id| Event::Commit { request_id, txn, addresses, isolation }).await?,
         )
