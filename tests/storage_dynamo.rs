@@ -211,7 +211,7 @@ fn guarded(name: &str, timestamp: u64, read: Option<&CommitBatch>) -> CommitBatc
     let mut guarded = batch(name, timestamp, [("k", Bytes::from_static(b"value"))]);
     let key = guarded.commit.keys[0].key.clone();
     let keys = vec![(key, read.map(|read| read.commit.version.clone()))];
-    guarded.guards = Some(Box::new(Guards { keys, ranges: Vec::new() }));
+    guarded.guards = Some(Box::new(Guards { keys, ..Guards::default() }));
     guarded
 }
 

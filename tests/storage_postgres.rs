@@ -152,7 +152,7 @@ async fn a_guarded_commit_waits_for_a_commit_that_may_be_in_the_way() {
         let value = [("key", Bytes::from_static(b"value"))];
         let under_way = batch(&format!("{name}-under-way"), timestamp, value);
         let key = under_way.commit.keys[0].key.clone();
-        let guards = Guards { keys: vec![(key, read)], ranges: Vec::new() };
+        let guards = Guards { keys: vec![(key, read)], ..Guards::default() };
         let guarded = CommitBatch {
             guards: Some(Box::new(guards)),
             ..small(&format!("{name}-guarded"), timestamp + 50)

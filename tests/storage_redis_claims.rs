@@ -18,7 +18,7 @@ fn isolated(urls: &str) -> RedisOptions {
 fn relying_on(read: Option<&CommitBatch>, batch: CommitBatch) -> CommitBatch {
     let keys =
         vec![(batch.commit.keys[0].key.clone(), read.map(|read| read.commit.version.clone()))];
-    CommitBatch { guards: Some(Box::new(Guards { keys, ranges: Vec::new() })), ..batch }
+    CommitBatch { guards: Some(Box::new(Guards { keys, ..Guards::default() })), ..batch }
 }
 
 /// The names of the hashes of one kind that exist.

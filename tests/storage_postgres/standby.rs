@@ -153,7 +153,7 @@ async fn what_only_the_primary_has_is_reported_when_the_standby_is_back() {
     follow(&reader, &mut position).await;
     let guards = |batch: &CommitBatch| {
         let keys = vec![(batch.commit.keys[0].key.clone(), None)];
-        Some(Box::new(Guards { keys, ranges: Vec::new() }))
+        Some(Box::new(Guards { keys, ..Guards::default() }))
     };
     commit_at_last(&writer, &CommitBatch { guards: guards(&old), ..old.clone() }).await;
     assert_eq!(follow(&reader, &mut position).await, std::slice::from_ref(&old.commit));

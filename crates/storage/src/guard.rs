@@ -42,6 +42,10 @@ pub struct Guards {
     /// Ranges that the transaction listed. The commit takes effect only if every key with a value in these ranges is one of
     /// `keys`.
     pub ranges: Vec<KeyRange>,
+    /// The transaction has read versions that the store had not confirmed. So the latest version of each of `keys` must be the
+    /// one that was read: an older one, or none, is a conflict, too. Such a conflict may name no commit, and is not stable,
+    /// since the version may still arrive. Only for a store that [chains commits](crate::Profile::chains_commits).
+    pub is_exact: bool,
 }
 
 impl Guards {
@@ -49,6 +53,11 @@ impl Guards {
     pub fn expected(&self, key: &Key) -> Option<&Option<Version>> {
         let found = self.keys.binary_search_by(|(checked, _)| checked.cmp(key)).ok()?;
         self.keys.get(found).map(|(_, expected)| expected)
+    }
+
+    /// Whether the commit must be refused because a version that it has read is not there. `latest` is the key's latest version.
+    pub fn lacks(&self, expected: Option<&Version>, latest: Option<&Version>) -> bool {
+        self.is_exact && latest < expected
     }
 }
 

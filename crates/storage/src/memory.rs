@@ -327,9 +327,11 @@ impl State {
         self.floors.check(commit)?;
         let Some(guards) = guards else { return Ok(()) };
         let at = commit.version.timestamp;
-        let mut newer = BTreeMap::new();
+        let (mut newer, mut is_early) = (BTreeMap::new(), false);
         for (key, expected) in &guards.keys {
-            let head = self.head(key).filter(|head| Some(&head.version) > expected.as_ref());
+            let head = self.head(key);
+            is_early |= guards.lacks(expected.as_ref(), head.as_ref().map(|head| &head.version));
+            let head = head.filter(|head| Some(&head.version) > expected.as_ref());
             newer.extend(head.map(|head| (head.version.clone(), head)));
         }
         for range in &guards.ranges {
@@ -338,7 +340,7 @@ impl State {
                 unseen.filter_map(|key| self.head(key).filter(|head| head.is_news(key, at)));
             newer.extend(heads.map(|head| (head.version.clone(), head)));
         }
-        if newer.is_empty() {
+        if newer.is_empty() && !is_early {
             Ok(())
         } else {
             Err(StorageError::Conflict(newer.into_values().collect()))
@@ -406,6 +408,7 @@ impl Storage for MemoryStore {
             has_plain_keys,
             lists_keys: true,
             guards: GuardSupport::KeysAndRanges,
+            chains_commits: true,
             ..Profile::default()
         }
     }

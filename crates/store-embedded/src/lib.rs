@@ -369,6 +369,7 @@ impl Storage for EmbeddedStore {
             forgotten_before: self.forgotten_before,
             lists_keys: true,
             guards: GuardSupport::KeysAndRanges,
+            chains_commits: true,
             ..Profile::default()
         }
     }

@@ -54,7 +54,7 @@ impl Attempt {
         let unlisted = writes.iter().map(|(key, _)| key).filter(|key| reads.is_unlisted(key));
         keys.extend(missing.chain(unlisted).map(|key| (key.clone(), None)));
         keys.sort_unstable();
-        Ok(Guards { keys, ranges: ranges.to_vec() })
+        Ok(Guards { keys, ranges: ranges.to_vec(), is_exact: false })
     }
 
     /// Takes a missing key as read at this commit, if the key has had no value since before `forgotten_before`. Returns whether

@@ -17,6 +17,9 @@ pub(super) async fn run(on: &StoreUnderTest) {
     a_commit_that_relies_on_an_old_version_is_refused(on).await;
     no_commit_gets_below_what_a_guarded_one_has_checked(on).await;
     of_commits_that_rely_on_the_same_version_one_wins(on).await;
+    if on.store.profile().chains_commits {
+        an_exact_guard_needs_the_version_that_was_read(on).await;
+    }
     if on.store.profile().guards == GuardSupport::KeysAndRanges {
         a_new_key_in_a_checked_range_is_noticed(on).await;
         keys_without_a_value_need_no_guards_in_a_checked_range(on).await;
@@ -33,7 +36,7 @@ fn guarded(
     let mut keys: Vec<_> =
         read.iter().map(|(key, batch)| (on.key(key), batch.as_ref().map(version))).collect();
     keys.sort();
-    batch.guards = Some(Box::new(Guards { keys, ranges: Vec::new() }));
+    batch.guards = Some(Box::new(Guards { keys, ..Guards::default() }));
     batch
 }
 
@@ -73,6 +76,30 @@ async fn a_commit_that_relies_on_an_old_version_is_refused(on: &StoreUnderTest) 
     on.store.settle_aborted(&aborted.commit.version.writer.transaction_id()).await.expect("settle");
     let aborted = guarded(on, aborted, &old);
     assert_eq!(on.commit(&aborted).await, Outcome::Aborted, "an outcome comes before the guards");
+}
+
+async fn an_exact_guard_needs_the_version_that_was_read(on: &StoreUnderTest) {
+    let at = start_time(on);
+    let after = |before: &CommitBatch, name, later| {
+        let batch = on.batch(name, at + later, &["chain/n"]);
+        let mut batch = guarded(on, batch, &[("chain/n", Some(before))]);
+        batch.guards.iter_mut().for_each(|guards| guards.is_exact = true);
+        batch
+    };
+    let is_refused = async |batch: &CommitBatch| {
+        matches!(on.store.commit(batch.clone()).await, Err(StorageError::Conflict(_)))
+    };
+    let first = on.batch("chain-1", at, &["chain/n"]);
+    let second = after(&first, "chain-2", 10);
+    let third = after(&second, "chain-3", 20);
+    assert!(is_refused(&second).await, "the key has no version");
+    assert_eq!(on.commit(&first).await, committed(&first));
+    assert!(is_refused(&third).await, "the key has an older version");
+    assert_eq!(on.outcome(&third.commit.version.writer.transaction_id()).await, None);
+    assert_eq!(on.commit(&second).await, committed(&second), "the version has arrived");
+    assert_eq!(on.commit(&third).await, committed(&third));
+    assert_eq!(on.commit(&second).await, committed(&second), "a repetition finds its own outcome");
+    assert_eq!(on.store.commit(after(&second, "chain-4", 30)).await, conflict(&[&third]));
 }
 
 async fn no_commit_gets_below_what_a_guarded_one_has_checked(on: &StoreUnderTest) {
