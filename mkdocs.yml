@@ -10,52 +10,31 @@ strict: true
 nav:
   - Start:
       - Overview: README.md
-      - What goes wrong: docs/why.md
-      - When not to use aft: docs/when-not.md
+      - Why, and when not: docs/why.md
       - Install: docs/install.md
       - Tutorial: docs/tutorial.md
-  - How to:
-      - Handlers, as on Lambda: docs/how-to/handler.md
-      - FastAPI: docs/how-to/fastapi.md
-      - One transaction on several nodes: docs/how-to/dag.md
-      - Queues, cron jobs, sagas: docs/recipes.md
-      - Cloudburst: docs/cloudburst.md
-      - Move over from the original AFT: docs/from-the-original.md
-  - Clients:
+      - Guarantees: docs/guarantees.md
+  - Use:
       - Python: python/README.md
-      - DAGs in Python: docs/dags.md
-      - Python over the network: docs/python-network.md
       - TypeScript: docs/typescript.md
       - Rust: docs/rust.md
+      - DAGs: docs/dags.md
+      - Recipes: docs/recipes.md
+      - The API: docs/api.md
       - HTTP: docs/http.md
-      - gRPC: docs/grpc.md
-      - Node.js, Go and Java: examples/grpc/README.md
+      - Examples of gRPC: examples/grpc/README.md
+      - Cloudburst: docs/cloudburst.md
+      - Move over from the original AFT: docs/from-the-original.md
   - Operate:
       - Operations: docs/operations.md
-      - Watch a daemon: docs/observability.md
-      - Load your data: docs/load.md
-      - Back up and move: docs/backup.md
-      - Run a cluster: docs/cluster.md
       - Stores: docs/stores.md
-      - Garbage collection: docs/garbage.md
+      - Monitoring: docs/observability.md
+      - Load, back up and move: docs/data.md
+      - Run a cluster: docs/cluster.md
       - Load balancer: docs/load-balancer.md
-      - Scaling: docs/scaling.md
-      - Security: SECURITY.md
-  - Reference:
-      - Configuration: docs/configuration.md
-      - Errors: docs/errors.md
-      - Log events: docs/log-events.md
-      - Python API: docs/python-api.md
-      - The batched request: docs/transact.md
-      - Protocol of the socket: docs/calls.md
       - Compatibility: docs/compatibility.md
-      - Formats and versions: docs/formats.md
-      - Glossary: docs/glossary.md
-      - Changelog: CHANGELOG.md
-  - Design:
-      - The algorithm: ALGORITHM.md
-      - Architecture: ARCHITECTURE.md
-      - Comparison with the paper: docs/paper.md
+      - Security: SECURITY.md
+      - Scaling: docs/scaling.md
       - Measurements:
           - Overview: docs/measurements/README.md
           - docs/measurements/latency.md
@@ -63,22 +42,20 @@ nav:
           - docs/measurements/garbage.md
           - docs/measurements/python.md
           - docs/measurements/soak.md
-      - Decisions:
-          - Overview: docs/decisions/README.md
-          - docs/decisions/0001-state-machine-without-io.md
-          - docs/decisions/0002-consensus-over-two-objects-on-anna.md
-          - docs/decisions/0003-a-log-for-each-process.md
-          - docs/decisions/0004-a-unix-socket-beside-zeromq.md
-          - docs/decisions/0005-the-embedded-engine.md
-          - docs/decisions/0006-no-prepared-participants.md
-          - docs/decisions/0007-one-engine-for-single-objects.md
-          - docs/decisions/0008-the-log-in-postgresql.md
+  - Reference:
+      - Configuration: docs/configuration.md
+      - Errors: docs/errors.md
+      - Log events: docs/log-events.md
+      - Python API: docs/python-api.md
+      - Formats: docs/formats.md
+      - Changelog: CHANGELOG.md
   - Contribute:
-      - Contributing: CONTRIBUTING.md
+      - Architecture: ARCHITECTURE.md
+      - The algorithm: ALGORITHM.md
+      - Design reasons: docs/design.md
       - Adding a store: docs/adding-a-store.md
-      - Stores of earlier versions: tests/fixtures/README.md
-      - Simulated seeds: docs/campaign.md
-      - Mutants: docs/mutants.md
+      - Contributing: CONTRIBUTING.md
+      - Glossary: docs/glossary.md
 
 # With `strict`, each warning fails the build.
 validation:

@@ -137,6 +137,6 @@ jobs:
       - uses: actions/checkout@v7.0.1
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: scripts/campaign --minutes 60
-      # The page names the seeds that failed, and how to repeat them.
+      # The report names the seeds that failed, and how to repeat them.
       - if: always()
-        run: cat docs/campaign.md >> "$GITHUB_STEP_SUMMARY"
+        run: cat target/campaign/report.md >> "$GITHUB_STEP_SUMMARY"

@@ -64,7 +64,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Transactions on {{ $labels.instance }} are aborted, because versions were deleted too early."
-          runbook: Check that all nodes know each other and that their clocks are right, see docs/garbage.md.
+          runbook: Check that all nodes know each other and that their clocks are right, see docs/operations.md#garbage.
       - alert: AftFilesExhausted
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) aft_build_info
         for: 5m

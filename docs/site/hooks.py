@@ -23,7 +23,7 @@ from pymdownx.superfences import fence_code_format  # type: ignore[import-untype
 
 ROOT = Path(__file__).parents[2]
 # The navigation must have each of these files.
-PAGES = ("*.md", "docs/**/*.md", "python/*.md", "examples/*/*.md", "cluster/**/*.md", "tests/*/*.md")
+PAGES = ("*.md", "docs/**/*.md", "python/*.md", "examples/*/*.md", "cluster/**/*.md")
 PICTURES = (".svg", ".png", ".jpg", ".gif", ".webp")
 # The program that draws the diagrams. scripts/site names its file; the theme would download it.
 MERMAID = "assets/javascripts/mermaid.min.js"
@@ -71,8 +71,6 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
 
 def on_page_content(html: str, page: Page, **_: Any) -> str:
     """Names the parts that site.css styles, and loads the program for diagrams where a page has one."""
-    html = html.replace("<p><em>Tested by ", '<p class="test-mark"><em>Tested by ')
-    html = html.replace("<p><em>Not run by a test: ", '<p class="test-mark untested"><em>Not tested: ')
     html = re.sub(r"<code>(?=--[\w-]+</code>)", '<code class="option">', html)
     html = re.sub(r"<td>(.*)</td>", _cell, html)
     if 'class="mermaid"' in html:

@@ -98,19 +98,9 @@ def _install(terminal: Terminal) -> Iterator[None]:
     terminal.succeed("cmp logo.png copy.png")
 
 
-@_page("docs/grpc.md")
-def _grpc(terminal: Terminal) -> Iterator[None]:
+@_page("docs/api.md")
+def _api(terminal: Terminal) -> Iterator[None]:
     _certificates(terminal)
-    yield
-
-
-@_page("docs/garbage.md")
-def _garbage(terminal: Terminal) -> Iterator[None]:
-    # The first sidecar leaves a store in /var/lib/aft.
-    terminal.type("aft put greeting hello\naft sidecar --data-dir other")
-    _redis(terminal)
-    settings = f'storage = "redis"\nredis-url = "{REDIS}"\n'
-    (terminal.directory / "sidecar.toml").write_text(terminal.here(settings))
     yield
 
 
@@ -139,14 +129,19 @@ def _dags(terminal: Terminal) -> Iterator[None]:
     terminal.python("assert client.get('order/18/bill') == b'30'")
 
 
+@_page("README.md")
+def _readme(terminal: Terminal) -> Iterator[None]:
+    yield
+    assert terminal.succeed("aft get alice bob").split() == ["90", "115"]
+
+
 @_page("docs/python-api.md")
 def _python_api(terminal: Terminal) -> Iterator[None]:
     terminal.given = "from aft.testing import FakeAft"
     yield
 
 
-@_page("docs/python-network.md")
-def _python_network(terminal: Terminal) -> Iterator[None]:
+def _serve_the_network(terminal: Terminal) -> None:
     _certificates(terminal)
     token = "a-token-for-this-test-only"
     (terminal.directory / "tokens.toml").write_text(f'[[token]]\nname = "shop"\ntoken = "{token}"\n')
@@ -157,27 +152,10 @@ def _python_network(terminal: Terminal) -> Iterator[None]:
         aft sidecar --ipc-dir /tmp/tls --storage memory --admin 127.0.0.1:0 --http 127.0.0.1:8080 \\
             --tls-cert server.pem --tls-key server.key --tokens tokens.toml
     """)
-    terminal.given = "import os, aft"
-    yield
-    terminal.python("for one in (client, remote): one.put('greeting', b'hello')")
-
-
-@_page("docs/recipes.md")
-def _recipes(terminal: Terminal) -> Iterator[None]:
-    terminal.python(
-        "from typing import Annotated\n"
-        "from fastapi import FastAPI, Header\n"
-        "from fastapi.testclient import TestClient\n"
-        "import aft.aio\n"
-        "app, client = FastAPI(), aft.aio.AsyncClient()"
-    )
-    yield
-    request = "TestClient(app).post('/orders/lamp', headers={'Idempotency-Key': 'a'})"
-    terminal.python(f"assert {request}.status_code == 201")
 
 
 _CLIENT_GIVEN = """
-import logging, aft, pytest
+import logging, os, aft, pytest
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
@@ -199,6 +177,8 @@ assert client.get_many(["visits", "leader", "price/lamp"]) == {
 assert [call.args for call in send_mail.call_args_list] == [(b"17",)]
 last("desk", second("desk", first("desk")))
 assert client.get("bill/desk")
+for one in (near, remote):
+    one.put("greeting", b"hello")
 
 fake = FakeAft()
 aft.use(fake.client())
@@ -208,6 +188,7 @@ test_an_order(fake)
 
 @_page("python/README.md")
 def _client(terminal: Terminal) -> Iterator[None]:
+    _serve_the_network(terminal)
     terminal.given = _CLIENT_GIVEN
     yield
     terminal.python(_CLIENT_AFTERWARDS)

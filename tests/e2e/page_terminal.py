@@ -28,7 +28,7 @@ from ports import free_offset, free_port
 WAIT_S = 240
 #: A command that runs until it is stopped.
 _DAEMON = re.compile(
-    r"(?:\w+=\S* )*aft (sidecar|grpc|dev|manager|lb|anna-server)\b(?!.*(-config|--help))"
+    r"(?:\w+=\S* )*aft (sidecar|grpc|dev|manager|lb|anna-server)\b(?!.*--(\w+-config|help))"
 )
 _ADMIN_PORTS = {"sidecar": 9464, "manager": 9466, "lb": 9468}
 _SHOWN = (

@@ -17,7 +17,7 @@ DATA = {"text", "json", "toml", "yaml", "mermaid"}
 
 _BLOCK = re.compile(
     r"^(?P<indent> *)(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<text>.*?)^(?P=indent)(?P=fence)$"
-    r"(?:\n\n *\*(?P<mark>(?:Not run by a test: |Tested by )[^*]+\.)\*$)?",
+    r"(?:\n\n *<!-- (?P<mark>(?:Not run by a test: |Tested by )[^<>]+\.) -->$)?",
     re.MULTILINE | re.DOTALL,
 )
 

@@ -14,9 +14,9 @@ from manifests import compose_services, documented_ports
 from pages import PAGES, ROOT, blocks_of, prose_of
 
 OPTION = r"(?<![\w-])--[a-z][a-z0-9-]+"
-#: Records of the past may name what no longer exists.
+#: The changelog may name what no longer exists.
 TEXTS = [
-    *(page for page in PAGES if not re.match("CHANGELOG|docs/decisions/0|docs/mutants", page)),
+    *(page for page in PAGES if page != "CHANGELOG.md"),
     "cluster/prometheus/alerts.yaml",
 ]
 #: The programs beside the daemon that have options or variables.

@@ -1,4 +1,4 @@
-"""Each command in the documentation works, or its page says that no test runs it."""
+"""Each command in the documentation works, or a comment says why no test runs it."""
 
 from __future__ import annotations
 
@@ -40,10 +40,11 @@ def test_each_block_is_run_or_marked() -> None:
         "```bash\naft health\n```",
         "```\naft health\n```",
         "1. Then:\n\n   ~~~sql\n   DROP TABLE store;\n   ~~~",
+        "```sql\nSELECT 1;\n```\n\n*Not run by a test: readers would see this mark.*",
         "```text\n$ aft health\n```",
-        "```sql\nSELECT 1;\n```\n\n*Not run by a test.*",
-        "```sh\naft health\n```\n\n*Tested by `tests/e2e/test_documents.py::test_nothing`.*",
-        "```sh\naft health\n```\n\n*Tested by hand.*",
+        "```sql\nSELECT 1;\n```\n\n<!-- Not run by a test. -->",
+        "```sh\naft health\n```\n\n<!-- Tested by `tests/e2e/test_documents.py::test_none`. -->",
+        "```sh\naft health\n```\n\n<!-- Tested by hand. -->",
     ],
 )
 def test_a_block_without_a_test_or_a_mark_is_found(text: str) -> None:

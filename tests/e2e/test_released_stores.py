@@ -1,4 +1,4 @@
-"""The stores that each release has written open whole. `tests/fixtures/README.md` lists them."""
+"""The stores that each release has written open whole. They lie in `tests/fixtures`."""
 
 from __future__ import annotations
 

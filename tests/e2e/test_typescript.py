@@ -67,6 +67,16 @@ def test_the_package_works_outside_of_the_checkout(daemon, place):
         run(BUILT / "node_modules/.bin/tsc", *options, *roots, "typed.mts", cwd=project)
 
 
+def test_the_lines_of_the_readme_commit(daemon, place):
+    (block,) = (block for block in blocks_of("README.md") if block.text.startswith("npm ci"))
+    # `scripts/typescript` has run the first line, which needs a registry.
+    _, script = block.text.split("\n", 1)
+    (place / "clients").mkdir()
+    (place / "clients/typescript").symlink_to(BUILT)
+    printed = [run("bash", "-ec", script, cwd=place, AFT_IPC_DIR=str(daemon.ipc)) for _ in "12"]
+    assert printed == ["5", "5"]
+
+
 def test_one_transaction_spans_python_and_node_and_outlasts_a_kill(cluster):
     first, second = cluster[0].daemon, cluster[1].daemon
     credit = "async (txn) => { await txn.put('bob', await txn.get('debit')); %s }"

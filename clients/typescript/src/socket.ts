@@ -1,4 +1,4 @@
-/** Requests on the Unix socket `call`. Its protocol is in `docs/calls.md`. */
+/** Requests on the Unix socket `call`. Its protocol is in `docs/api.md`. */
 
 import { existsSync, lstatSync } from "node:fs";
 import { connect } from "node:net";

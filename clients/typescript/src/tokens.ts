@@ -52,7 +52,7 @@ export function readToken(text: string): Token {
 /** The most commits that a session names one by one, so that another node can fetch them at once. */
 const RECENT_MAX = 8;
 const INCARNATIONS_MAX = 8;
-/** A token with this timestamp stands for all commits of its incarnation up to its own: see `docs/calls.md`. */
+/** A token with this timestamp stands for all commits of its incarnation up to its own: see `docs/api.md`. */
 const CUMULATIVE = 2n;
 
 /** The commits that each later transaction of a client must see, on any node. */
