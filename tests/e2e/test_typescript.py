@@ -116,3 +116,20 @@ def test_python_and_node_replay_each_other(daemon):
         assert (first, count) == ({"by": ["python"]}, 5)
         second = client.run(lambda txn: None, id="second", after=aft.Token.parse(token))
         assert (second.value, second.replayed) == ({"by": ["node"]}, True)
+
+
+def test_the_session_of_a_client_follows_its_transaction_to_another_node(cluster_of):
+    # Without gossip, only the session tells the second node of the commits.
+    cluster = cluster_of(2, "--gossip-interval", "60000")
+    cluster.wait_until_grown_up(0.5)
+    body = """
+        const other = new client.constructor(token), seen = [];
+        for (const value of ["1", "2", "3"]) {
+            await client.put("a", value);
+            await client.put("b", value);
+            const first = await client.step((txn) => txn.put("c", value));
+            seen.push((await other.join(first.token, (txn) => txn.getMany(["a", "b"]))).value);
+        }
+        console.log(String(seen));
+    """
+    assert run(*program(cluster[0].daemon, body, cluster[1].daemon.ipc)) == "1,1,2,2,3,3"

@@ -2,8 +2,8 @@
 
 import { randomBytes } from "node:crypto";
 import { ConflictError, OutcomeUnknownError, invalid } from "./errors.js";
-import type { Entry, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
-import { type RunOptions, isolationOf, whole } from "./options.js";
+import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
+import { isolationOf, whole } from "./options.js";
 import type { Call, Sidecar } from "./sidecar.js";
 import { type Token, writeToken } from "./tokens.js";
 
@@ -18,7 +18,7 @@ export class Attempt {
   /** The attempt id, once the sidecar has begun the attempt. */
   #attempt?: string;
   #isolation: number;
-  #branch?: bigint;
+  #branch?: Buffer;
   #isOver = false;
   #buffer = { steps: [] as Step[], keys: 0, bytes: 0 };
   #lastRequestAt = 0;
@@ -30,16 +30,15 @@ export class Attempt {
   constructor(
     private readonly sidecar: Sidecar,
     private readonly call: Call,
-    private readonly options: RunOptions,
     /** After the beginning, this has the id in use and no scope. */
-    public once: NonNullable<Request["once"]>,
+    public once: Once,
   ) {
-    this.#isolation = isolationOf(options.isolation);
+    this.#isolation = isolationOf(call.options.isolation);
   }
 
   /** Begins, unless that can wait. Under an id, the work must not run before it is known to be no replay. */
   async begin(): Promise<Reply | undefined> {
-    const keys = [...(this.options.keys ?? [])];
+    const keys = [...(this.call.options.keys ?? [])];
     if (!this.once.id && keys.length === 0) return undefined;
     const reply = await this.#send(keys.length > 0 ? { get: { keys } } : undefined);
     reply.results?.[0]?.entries?.forEach((entry, at) => this.#readAhead.set(keys[at]!, entry));
@@ -53,7 +52,8 @@ export class Attempt {
       throw invalid("token", "the tokens must name one running transaction; give a session token as `after`");
     }
     this.#isolation = Math.max(this.#isolation, ...tokens.map((token) => token.isolation ?? 0));
-    this.#branch = randomBytes(8).readBigUInt64BE() | 1n;
+    // The number 0 would name no branch.
+    this.#branch = Buffer.concat([Buffer.of(1), randomBytes(7)]);
     // The name in an attempt id is the escaped id. Only a long id is in the token.
     this.once.id = id || decodeURIComponent(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
     this.call.commits.push(...tokens.flatMap((token) => token.commits));
@@ -90,12 +90,8 @@ export class Attempt {
       this.#isOver = true;
       if (!this.#attempt && this.#buffer.steps.length === 0) return undefined;
       if (!this.once.id) this.once = { ...this.once, id: this.sidecar.newId(), isGenerated: true };
-      const request = Object.assign(this.#request(), {
-        commit: { result },
-        once: this.once,
-        wantsId: this.once.isGenerated,
-      });
-      return this.sidecar.decide(request, this.call);
+      const end = { commit: { result }, once: this.once, wantsId: this.once.isGenerated };
+      return this.sidecar.decide(Object.assign(this.#request(), end), this.call);
     });
   }
 
@@ -105,17 +101,9 @@ export class Attempt {
       this.#isOver = true;
       const { attempt: named = "", node } = await this.#send(undefined, { handOn: {} });
       const [attempt = ""] = named.split("@");
-      const [id, { traceparent }] = [attempt.includes("=x") ? this.once.id : "", this.call.options];
-      const isTrace = /^[\da-f]{2}-[\da-f]{32}-[\da-f]{16}-[\da-f]{2}$/.test(traceparent ?? "");
-      const { commits } = this.call;
-      return writeToken({
-        attempt,
-        node,
-        id,
-        isolation: this.#isolation,
-        traceparent: isTrace ? traceparent : "",
-        commits,
-      });
+      const [id, { traceparent: given = "" }] = [attempt.includes("=x") ? this.once.id : "", this.call.options];
+      const traceparent = /^[\da-f]{2}-[\da-f]{32}-[\da-f]{16}-[\da-f]{2}$/.test(given) ? given : "";
+      return writeToken(this.call.commits, { attempt, node, id, isolation: this.#isolation, traceparent });
     });
   }
 
@@ -124,7 +112,9 @@ export class Attempt {
     this.#isOver = true;
     await this.#turn;
     const hasEnded = this.failure?.error instanceof ConflictError || this.failure?.error instanceof OutcomeUnknownError;
-    if (this.#attempt && !hasEnded) await this.sidecar.abandon(this.#attempt);
+    if (!this.#attempt || hasEnded) return;
+    // After a failure, the sidecar ends the attempt when it has been idle for long.
+    await this.sidecar.transport.exchange({ attempt: this.#attempt, abort: {} }, 1000).catch(() => undefined);
   }
 
   #inTurn<T>(action: () => Promise<T>): Promise<T> {
@@ -147,17 +137,13 @@ export class Attempt {
   /** The size of the buffer with a further step. `undefined` if one request should not take both. */
   #bufferWith({ get, put, emit }: Step): { keys: number; bytes: number } | undefined {
     const { keysMax = Infinity, valueBytesMax = Infinity, messageBytesMax = Infinity } = this.sidecar.limits ?? {};
-    const items = put?.changes ??
-      get?.keys?.map((key) => ({ key, value: undefined })) ?? [{ key: emit?.topic, value: emit?.payload }];
-    const keys = this.#buffer.keys + Math.max(items.length, 1);
-    const bytes = items.reduce(
-      (sum, { key, value }) => sum + 3 * (key?.length ?? 0) + (value?.length ?? 0) + 32,
-      this.#buffer.bytes,
-    );
-    const fits =
-      keys <= Math.min(keysMax, BUFFER_KEYS_MAX) &&
-      bytes <= Math.min(valueBytesMax, messageBytesMax / 2, BUFFER_BYTES_MAX);
-    return fits ? { keys, bytes } : undefined;
+    const others = get?.keys?.map((key): Entry => ({ key })) ?? [{ key: emit?.topic, value: emit?.payload }];
+    const items = put?.changes ?? others;
+    let { keys, bytes } = this.#buffer;
+    keys += Math.max(items.length, 1);
+    for (const { key, value } of items) bytes += 3 * (key?.length ?? 0) + (value?.length ?? 0) + 32;
+    const bytesMax = Math.min(valueBytesMax, messageBytesMax / 2, BUFFER_BYTES_MAX);
+    return keys <= Math.min(keysMax, BUFFER_KEYS_MAX) && bytes <= bytesMax ? { keys, bytes } : undefined;
   }
 
   async #send(step?: Step, more?: Request): Promise<Reply> {
@@ -175,7 +161,7 @@ export class Attempt {
     this.#buffer = { steps: [], keys: 0, bytes: 0 };
     if (step) steps.push(step);
     if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation, branch: this.#branch };
-    const [begin, after] = [{ waitMs: whole("waitMs", this.options.waitMs) }, this.sidecar.session.commits()];
-    return { begin, steps, once: this.once, isolation: this.#isolation, after: after.concat(this.call.commits) };
+    const begin = { waitMs: whole("waitMs", this.call.options.waitMs) };
+    return { begin, steps, once: this.once, isolation: this.#isolation };
   }
 }

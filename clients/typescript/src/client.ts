@@ -1,7 +1,7 @@
 /** The client: runs work until it has taken effect. */
 
 import { Attempt } from "./attempt.js";
-import { AftError, AlreadyCommittedError, OutcomeUnknownError, alreadyCommitted, invalid } from "./errors.js";
+import { AlreadyCommittedError, OutcomeUnknownError, alreadyCommitted, invalid, isRetryable } from "./errors.js";
 import type { Reply, Step } from "./messages.js";
 import type { CallOptions, ClientOptions, Isolation, Lifetime, OnceOptions, RunOptions } from "./options.js";
 import { type ScanOptions, type Value, addStep, deleteStep, onceOf, putStep, whole } from "./options.js";
@@ -9,7 +9,7 @@ import { Consumer } from "./outbox.js";
 import { type Found, type Result, loaded, resultOf, stored } from "./results.js";
 import { Call, Sidecar } from "./sidecar.js";
 import { readToken } from "./tokens.js";
-import { type Sum, Transaction, sumOf } from "./transaction.js";
+import { type Amount, type Sum, Transaction, sumOf } from "./transaction.js";
 import { transportFor } from "./transport.js";
 
 export type Work<T> = (transaction: Transaction) => T | Promise<T>;
@@ -49,7 +49,7 @@ export class Client {
       return resultOf(replayed ? loaded<T>(reply?.result) : { value }, id, replayed, call.commits, reply?.token);
     };
     const tryOnce = async (): Promise<Result<T>> => {
-      const attempt = new Attempt(this.#sidecar, call, options, once);
+      const attempt = new Attempt(this.#sidecar, call, once);
       let hasBegun = false;
       try {
         const begun = await attempt.begin();
@@ -61,10 +61,8 @@ export class Client {
         // The work may wrap the errors of its transaction, and other transactions may fail inside of it.
         const cause = hasBegun ? attempt.failure?.error : error;
         // The next beginning finds the replay of the id, or the outcome of earlier attempts.
-        const isSettledLater = hasBegun
-          ? hasId && cause instanceof AlreadyCommittedError
-          : cause instanceof OutcomeUnknownError;
-        mayPass = isSettledLater || (cause instanceof AftError && cause.retryable);
+        const isReplay = hasBegun && hasId && cause instanceof AlreadyCommittedError;
+        mayPass = isReplay || (!hasBegun && cause instanceof OutcomeUnknownError) || isRetryable(cause);
         // A delayed copy of a commit must find its id used.
         if (attempt.once.isGenerated) once = attempt.once;
         await attempt.abort();
@@ -76,10 +74,9 @@ export class Client {
 
   /** Runs one function of a transaction that spans several, without retries. Give the token to the next function. */
   async step<T>(work: Work<T>, options: StepOptions = {}): Promise<{ value: T; token: string }> {
-    return this.#part(options, async (attempt) => ({
-      value: await work(new Transaction(attempt)),
-      token: await attempt.handOn(),
-    }));
+    return this.#part(options, async (attempt) => {
+      return { value: await work(new Transaction(attempt)), token: await attempt.handOn() };
+    });
   }
 
   /** Runs the last function of a transaction that spans several, without retries, and commits. */
@@ -99,21 +96,13 @@ export class Client {
 
   /** Reads keys in one transaction, and returns their values in the same order. */
   async getMany(keys: readonly string[], options: CallOptions = {}): Promise<(Buffer | undefined)[]> {
-    const call = new Call(options);
-    const request = {
-      steps: [{ get: { keys: [...keys] } }],
-      after: [...this.#sidecar.session.commits(), ...call.commits],
-    };
-    const reply = await call.retrying(() => this.#sidecar.ask(request, call));
-    return (reply.results?.[0]?.entries ?? []).map((entry) => entry.value);
+    const { entries = [] } = await this.#sidecar.take({ get: { keys: [...keys] } }, options);
+    return entries.map((entry) => entry.value);
   }
 
   /** Lists keys with their values in one transaction, as `Transaction.scan` does. A failure ends the scan. */
-  async *scan(
-    prefix = "",
-    options: ScanOptions & CallOptions = {},
-  ): AsyncGenerator<[key: string, value: Buffer], void> {
-    const attempt = new Attempt(this.#sidecar, new Call(options), {}, {});
+  async *scan(prefix = "", options: ScanOptions & CallOptions = {}): ReturnType<Transaction["scan"]> {
+    const attempt = new Attempt(this.#sidecar, new Call(options), {});
     try {
       yield* new Transaction(attempt).scan(prefix, options);
     } finally {
@@ -123,7 +112,7 @@ export class Client {
 
   /** Writes a key in one round trip. If the id has taken effect with another write, the error is an `IdReusedError`. */
   async put(key: string, value: Value, options: OnceOptions & Lifetime = {}): Promise<Result<void>> {
-    return this.#whole(putStep([[key, value]], options), options, () => ({ value: undefined }));
+    return this.#whole(putStep(key, value, options), options, () => ({ value: undefined }));
   }
 
   async delete(keys: string | readonly string[], options: OnceOptions = {}): Promise<Result<void>> {
@@ -131,11 +120,7 @@ export class Client {
   }
 
   /** Adds to the number that a key holds as decimal text, in one round trip. The value of the result is the sum. */
-  async increment<N extends number | bigint = number>(
-    key: string,
-    amount: N = 1 as N,
-    options: OnceOptions & Lifetime = {},
-  ): Promise<Result<Sum<N>>> {
+  async increment<N extends Amount = number>(key: string, amount = 1 as N, options: OnceOptions & Lifetime = {}) {
     return this.#whole<Sum<N>>(addStep(key, amount, options), options, ({ results }) => {
       const total = results?.[0]?.total;
       const value = total ? sumOf(amount, total) : undefined;
@@ -157,16 +142,13 @@ export class Client {
   async #whole<T>(step: Step, options: OnceOptions, valueOf: (reply: Reply) => Found<T>): Promise<Result<T>> {
     const [call, once, begin] = [new Call(options), onceOf(options), { waitMs: whole("waitMs", options.waitMs) }];
     if (!once.id) Object.assign(once, { id: this.#sidecar.newId(), isGenerated: true });
-    const after = [...this.#sidecar.session.commits(), ...call.commits];
-    const request = { begin, steps: [step], commit: {}, once, after, wantsId: once.isGenerated };
-    const reply = await call.retrying(() =>
-      this.#sidecar.decide(request, call).catch((error) => {
-        // No copy of the request can take effect under an aborted id.
-        if (once.isGenerated && error?.code === "ABORTED" && error.reason === "settled_aborted")
-          once.id = this.#sidecar.newId();
-        throw error;
-      }),
-    );
+    const request = { begin, steps: [step], commit: {}, once, wantsId: once.isGenerated };
+    const mayPass = (error: unknown): boolean => {
+      // No copy of the request can take effect under an aborted id.
+      if (once.isGenerated && (error as Reply["error"])?.reason === "settled_aborted") once.id = this.#sidecar.newId();
+      return isRetryable(error);
+    };
+    const reply = await call.retrying(() => this.#sidecar.decide(request, call), mayPass);
     return resultOf(valueOf(reply), reply.id ?? "", !!reply.replayed && !once.isGenerated, call.commits, reply.token);
   }
 
@@ -178,7 +160,7 @@ export class Client {
       throw invalid("token", "only the first step takes an id, `after` and `keys`; later functions take its token");
     }
     const call = new Call({ ...options, traceparent: options.traceparent ?? tokens?.[0]?.traceparent });
-    const attempt = new Attempt(this.#sidecar, call, options, onceOf(options));
+    const attempt = new Attempt(this.#sidecar, call, onceOf(options));
     try {
       if (tokens) await attempt.join(tokens);
       else if ((await call.retrying(() => attempt.begin()))?.replayed) throw alreadyCommitted(attempt.once.id);

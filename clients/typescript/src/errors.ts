@@ -11,15 +11,13 @@ export class AftError extends Error {
   key?: string;
   /** Whether nothing took effect, and a new attempt may succeed. */
   retryable: boolean = this instanceof AbortedError || this instanceof UnavailableError;
+  readonly code: ErrorCode;
+  /** Tells the causes of one code apart, such as `draining`. */
+  readonly reason: string;
 
-  constructor(
-    readonly code: ErrorCode,
-    /** Tells the causes of one code apart, such as `draining`. */
-    readonly reason: string,
-    message: string,
-    options?: { cause?: unknown },
-  ) {
+  constructor(code: ErrorCode, reason: string, message: string, options?: { cause?: unknown }) {
     super(message, options);
+    [this.code, this.reason] = [code, reason];
   }
 }
 
@@ -50,10 +48,7 @@ const CLASSES = {
   KEY_NOT_FOUND: AftError, PRECONDITION_FAILED: AftError, WRONG_NODE: AftError, INTERNAL: AftError,
 };
 
-// prettier-ignore
-export type ErrorCode = "ABORTED" | "CONFLICT" | "ALREADY_COMMITTED" | "ID_REUSED" | "STORE_TIMEOUT" | "STORE_UNAVAILABLE"
-  | "SIDECAR_UNAVAILABLE" | "OVERLOADED" | "OUTCOME_UNKNOWN" | "DEADLINE_EXCEEDED" | "INVALID" | "TOO_LARGE" | "UNSUPPORTED"
-  | "UNAUTHENTICATED" | "FORBIDDEN" | "KEY_NOT_FOUND" | "PRECONDITION_FAILED" | "WRONG_NODE" | "INTERNAL";
+export type ErrorCode = keyof typeof CLASSES;
 
 /** @internal The error in a reply. A code that only a newer sidecar knows counts as `INTERNAL`. */
 export function errorIn({ error }: Reply, id?: string): AftError | undefined {
@@ -61,6 +56,9 @@ export function errorIn({ error }: Reply, id?: string): AftError | undefined {
   const code = Object.hasOwn(CLASSES, error.code ?? "") ? (error.code as ErrorCode) : "INTERNAL";
   return Object.assign(new CLASSES[code](code, error.reason ?? "", error.detail ?? code), { id, key: error.key });
 }
+
+/** @internal Whether nothing took effect, and a new attempt may succeed. */
+export const isRetryable = (error: unknown): boolean => error instanceof AftError && error.retryable;
 
 /** @internal */
 export function invalid(reason: string, message: string): AftError {

@@ -39,12 +39,11 @@ export const TransactResponse = {
   limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"] }], nextId: [13, "string"],
 } as const;
 
-/** The content of a session token. */
-// prettier-ignore
-export const CommitToken = { id: [1, "string"], node: [2, "string"], incarnation: [3, "string"], number: [4, "uint"],
-  timestamp: [5, "uint64"] } as const;
+/** The place of a commit in a session token. */
+export const CommitToken = { incarnation: [3, "string"], number: [4, "uint"] } as const;
 
 export type Request = Message<typeof TransactRequest>;
+export type Once = NonNullable<Request["once"]>;
 export type Reply = Message<typeof TransactResponse>;
 export type Step = Message<typeof Step>;
 export type StepResult = NonNullable<Reply["results"]>[number];

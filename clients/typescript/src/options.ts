@@ -2,7 +2,8 @@
 
 import { createHash } from "node:crypto";
 import { invalid } from "./errors.js";
-import { ISOLATIONS, type Request, type Step } from "./messages.js";
+import { ISOLATIONS, type Once, type Step } from "./messages.js";
+import { BROKEN_TEXT } from "./protobuf.js";
 
 /** A text is stored as UTF-8. */
 export type Value = string | Uint8Array;
@@ -66,15 +67,14 @@ export interface ScanOptions {
 
 /** @internal Checks a number, and rounds it up. The default bound is that of 32 bits. */
 export function whole(name: string, value: number | undefined, min = 0, max = 2 ** 32 - 1): number | undefined {
-  if (value === undefined || (typeof value === "number" && value >= min && value <= max))
-    return value && Math.ceil(value);
+  if (value === undefined) return undefined;
+  if (typeof value === "number" && value >= min && value <= max) return Math.ceil(value);
   throw invalid(name, `${name} is ${String(value)}, and must be a number from ${min} to ${max}`);
 }
 
 /** @internal A copy, since the caller may change its array while the write waits. */
 export function bytesOf(value: Value): Buffer {
-  if (typeof value === "string" && value.isWellFormed()) return Buffer.from(value);
-  if (value instanceof Uint8Array) return Buffer.from(value);
+  if (typeof value === "string" ? !BROKEN_TEXT.test(value) : value instanceof Uint8Array) return Buffer.from(value);
   throw new TypeError("a value must be a Uint8Array or valid text; use JSON.stringify or String for other types");
 }
 
@@ -84,9 +84,8 @@ function lifetimeOf({ ttlMs, expiresAt, keepTtl }: Lifetime) {
 }
 
 /** @internal */
-export function putStep(entries: Iterable<readonly [string, Value]>, lifetime: Lifetime): Step {
-  const ends = lifetimeOf(lifetime);
-  return { put: { changes: Array.from(entries, ([key, value]) => ({ key, value: bytesOf(value), ...ends })) } };
+export function putStep(key: string, value: Value, lifetime: Lifetime): Step {
+  return { put: { changes: [Object.assign(lifetimeOf(lifetime), { key, value: bytesOf(value) })] } };
 }
 
 /** @internal */
@@ -96,8 +95,8 @@ export function deleteStep(keys: string | readonly string[]): Step {
 
 /** @internal */
 export function addStep(key: string, amount: number | bigint, lifetime: Lifetime): Step {
-  if (typeof amount !== "bigint" && !Number.isSafeInteger(amount))
-    throw invalid("amount", `${amount} is no safe integer`);
+  const isExact = typeof amount === "bigint" || Number.isSafeInteger(amount);
+  if (!isExact) throw invalid("amount", `${amount} is no safe integer`);
   return { add: { key, amount: String(amount), ...lifetimeOf(lifetime) } };
 }
 
@@ -109,7 +108,7 @@ export function isolationOf(isolation: Isolation = "read-atomic"): number {
 }
 
 /** @internal */
-export function onceOf({ id, scope, operation, fingerprint }: OnceOptions): NonNullable<Request["once"]> {
+export function onceOf({ id, scope, operation, fingerprint }: OnceOptions): Once {
   // An id that is missing by mistake would let each retry take effect.
   if (id === undefined ? scope || fingerprint !== undefined : !id) throw invalid("id", "the id is empty or missing");
   const digest = fingerprint === undefined ? undefined : createHash("sha256").update(bytesOf(fingerprint)).digest();

@@ -1,9 +1,7 @@
 /** Receives the messages that transactions have emitted. */
 
-import { AftError } from "./errors.js";
-import type { Step, StepResult } from "./messages.js";
 import { type CallOptions, whole } from "./options.js";
-import { Call, type Sidecar } from "./sidecar.js";
+import type { Sidecar } from "./sidecar.js";
 
 export interface Message {
   /** The same text in each delivery. As a transaction id, it lets the handling take effect once. */
@@ -38,30 +36,29 @@ export class Consumer {
 
   /** Creates or changes the group. It gets each message that commits until the group is removed. */
   async declare(options: GroupOptions = {}): Promise<void> {
-    const deliveriesMax = whole("deliveriesMax", options.deliveriesMax);
-    await this.#send({ declare: { ...this.#name, deliveriesMax, deadLetterTopic: options.deadLetterTopic } }, options);
+    const { deliveriesMax, deadLetterTopic } = options;
+    const declare = { ...this.#name, deliveriesMax: whole("deliveriesMax", deliveriesMax), deadLetterTopic };
+    await this.#sidecar.take({ declare }, options);
   }
 
   async remove(options: CallOptions = {}): Promise<void> {
-    await this.#send({ declare: { ...this.#name, removes: true } }, options);
+    await this.#sidecar.take({ declare: { ...this.#name, removes: true } }, options);
   }
 
   async receive(options: ReceiveOptions = {}): Promise<Message[]> {
     const [limit, waitMs] = [whole("limit", options.limit ?? 100, 1), whole("waitMs", options.waitMs)];
     for (;;) {
-      const { entries = [], next } = await this.#send(
-        { receive: { ...this.#name, limit, waitMs, startAfter: this.#next } },
-        options,
-      );
+      const receive = { ...this.#name, limit, waitMs, startAfter: this.#next };
+      const { entries = [], next } = await this.#sidecar.take({ receive }, options);
       this.#next = next;
       // A result without messages may end amid the messages that the group has handled.
-      if (entries.length > 0 || !next)
-        return entries.map(({ key = "", value = Buffer.of() }) => ({ id: key, payload: value }));
+      if (entries.length === 0 && next) continue;
+      return entries.map(({ key = "", value = Buffer.of() }) => ({ id: key, payload: value }));
     }
   }
 
   async acknowledge(messages: readonly Message[], options: CallOptions = {}): Promise<void> {
-    await this.#send({ receive: { ...this.#name, acknowledge: messages.map(({ id }) => id) } }, options);
+    await this.#sidecar.take({ receive: { ...this.#name, acknowledge: messages.map(({ id }) => id) } }, options);
   }
 
   /** Waits for messages until the signal comes. A message is acknowledged when the loop asks for the next one. */
@@ -74,14 +71,5 @@ export class Consumer {
         options.signal?.throwIfAborted();
       }
     }
-  }
-
-  async #send(step: Step, options: CallOptions): Promise<StepResult> {
-    const call = new Call(options);
-    const request = { steps: [step], after: [...this.#sidecar.session.commits(), ...call.commits] };
-    // Each of these requests may be repeated.
-    const mayPass = (error: unknown) =>
-      error instanceof AftError && (error.retryable || error.code === "OUTCOME_UNKNOWN");
-    return (await call.retrying(() => this.#sidecar.ask(request, call), mayPass)).results?.[0] ?? {};
   }
 }

@@ -23,7 +23,7 @@ export type Found<T> = { value: T } | { missing: string };
 
 /** @internal The token names the commits that the call has read after, and its own. */
 export function resultOf<T>(found: Found<T>, id: string, replayed: boolean, after: Buffer[], own?: Buffer): Result<T> {
-  const token = writeToken({ commits: own ? [...after, own] : after });
+  const token = writeToken(own ? [...after, own] : after);
   if ("value" in found) return { value: found.value, hasValue: true, replayed, id, token };
   const why = `the id has taken effect, and its result cannot be returned (${found.missing})`;
   const get = (): never => {
@@ -37,8 +37,8 @@ function exactly(this: Record<string, unknown>, name: string, value: unknown): u
   const given = this[name];
   const parent = typeof given === "object" && given && !Array.isArray(given) && Object.getPrototypeOf(given);
   const isLost = typeof given === "function" || (given === undefined && Array.isArray(this));
-  if (!isLost && !(parent && Object.getPrototypeOf(parent)) && (typeof given !== "number" || Number.isFinite(given)))
-    return value;
+  const isChanged = typeof given === "number" ? !Number.isFinite(given) : parent && Object.getPrototypeOf(parent);
+  if (!isLost && !isChanged) return value;
   throw new TypeError(`JSON cannot hold ${name ? `the member ${name}` : "the value"}`);
 }
 

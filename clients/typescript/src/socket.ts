@@ -5,13 +5,15 @@ import { connect } from "node:net";
 import { join } from "node:path";
 import { lost, tooOld } from "./errors.js";
 import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.js";
-import { decode, encode } from "./protobuf.js";
+import { NOTHING, decode, encode } from "./protobuf.js";
 import type { Transport } from "./transport.js";
 
 const [GET_KIND, TRANSACT_KIND] = [2, 8];
 /** The length, the number and the kind. A reply has no kind. */
 const [REQUEST_HEAD_BYTES, REPLY_HEAD_BYTES] = [9, 8];
 const DEFAULT_DIRECTORY = "/requests";
+/** All connections read into this buffer, which costs less than a stream. */
+const READ = Buffer.allocUnsafe(64 << 10);
 
 /** One connection. It carries any number of requests at the same time. */
 class Connection {
@@ -26,15 +28,12 @@ class Connection {
   constructor(readonly path: string) {
     let [isConnected, cause] = [false, undefined as Error | undefined];
     // Only the timer of a request keeps the process alive.
-    this.socket = connect(path).unref();
+    this.socket = connect({ path, onread: { buffer: READ, callback: (length) => this.#receive(length) } }).unref();
     this.socket.on("connect", () => (isConnected = true));
     this.socket.on("error", (error) => (cause = error));
-    this.socket.on("data", (part: Buffer) => this.#receive(part));
     this.socket.on("close", () => {
-      for (const settle of this.#waiting.values()) {
-        const why = isConnected ? "has closed the connection" : `cannot be reached: ${cause?.message}`;
-        settle(lost(isConnected ? "no_reply" : "not_sent", `the sidecar at ${path} ${why}`, cause));
-      }
+      const why = `the sidecar at ${path} ${isConnected ? "has closed the connection" : `cannot be reached: ${cause}`}`;
+      for (const settle of this.#waiting.values()) settle(lost(isConnected ? "no_reply" : "not_sent", why, cause));
     });
   }
 
@@ -59,19 +58,21 @@ class Connection {
     });
   }
 
-  #receive(part: Buffer): void {
-    this.#parts.push(part);
-    if ((this.#missing -= part.length) > 0) return;
-    let bytes = this.#parts.length > 1 ? Buffer.concat(this.#parts) : part;
+  /** Takes the first bytes of `READ`. The result asks for further bytes. */
+  #receive(count: number): true {
+    this.#parts.push(Buffer.from(READ.subarray(0, count)));
+    if ((this.#missing -= count) > 0) return true;
+    let bytes = this.#parts.length > 1 ? Buffer.concat(this.#parts) : this.#parts[0]!;
     for (;;) {
       const length = bytes.length < 4 ? 0 : 4 + bytes.readUInt32BE(0);
       if ((this.#missing = Math.max(length, REPLY_HEAD_BYTES) - bytes.length) > 0) break;
-      if (length < REPLY_HEAD_BYTES) return void this.socket.destroy();
+      if (length < REPLY_HEAD_BYTES) return (this.socket.destroy(), true);
       this.hasReplied = true;
       this.#waiting.get(bytes.readUInt32BE(4))?.(bytes.subarray(REPLY_HEAD_BYTES, length));
-      bytes = bytes.subarray(length);
+      bytes = length < bytes.length ? bytes.subarray(length) : NOTHING;
     }
     this.#parts = bytes.length > 0 ? [bytes] : [];
+    return true;
   }
 }
 
@@ -90,10 +91,8 @@ export class SocketTransport implements Transport {
       const wasClosedAtOnce = error.reason === "no_reply" && connection.socket.destroyed && !connection.hasReplied;
       if (wasClosedAtOnce && (await isTooOld(connection.path))) throw tooOld(directory);
       // A sidecar that has never run in this directory is not worth a wait.
-      if (
-        error.reason === "not_sent" &&
-        (error.cause?.code === "EACCES" || !existsSync(join(directory, ".aft.lock")))
-      ) {
+      const isHopeless = error.cause?.code === "EACCES" || !existsSync(join(directory, ".aft.lock"));
+      if (error.reason === "not_sent" && isHopeless) {
         error.retryable = false;
         error.message += `. Start one (aft dev serves in ${devDirectory()}), or name it in AFT_IPC_DIR`;
       }

@@ -2,7 +2,7 @@
 
 import { invalid } from "./errors.js";
 import { CommitToken, ISOLATIONS } from "./messages.js";
-import { decode, encode } from "./protobuf.js";
+import { NOTHING, decode } from "./protobuf.js";
 
 /** A running transaction, a session, or both. */
 export interface Token {
@@ -20,19 +20,15 @@ const COMMITS_MAX = 32;
 const BARE = 0x0a;
 
 /** A token is a version and fields with 16-bit lengths. Version `n` has `n + 1` texts before the commits. */
-export function writeToken({
-  attempt = "",
-  node = "",
-  id = "",
-  isolation = 0,
-  traceparent = "",
-  commits,
-}: Token): string {
+export function writeToken(commits: Buffer[], running: Omit<Token, "commits"> = {}): string {
+  const { attempt = "", node = "", id = "", isolation = 0, traceparent = "" } = running;
   const version = traceparent ? 4 : isolation ? 3 : id ? 2 : 1;
   const texts = [attempt, node, id, ISOLATIONS[isolation]!, traceparent].slice(0, version + 1);
-  const fields = [...texts.map((text) => Buffer.from(text)), ...commits.slice(-COMMITS_MAX)];
-  const parts = fields.flatMap((field) => [Buffer.of(field.length >> 8, field.length & 255), field]);
-  return Buffer.concat([Buffer.of(version), ...parts]).toString("base64url");
+  const fields = texts.map((text) => (text ? Buffer.from(text) : NOTHING)).concat(commits.slice(-COMMITS_MAX));
+  const bytes = Buffer.allocUnsafe(fields.reduce((sum, field) => sum + 2 + field.length, 1));
+  let at = bytes.writeUInt8(version);
+  for (const field of fields) at += 2 + field.copy(bytes, bytes.writeUInt16BE(field.length, at));
+  return bytes.toString("base64url");
 }
 
 export function readToken(text: string): Token {
@@ -49,30 +45,28 @@ export function readToken(text: string): Token {
   return { attempt, node, id, isolation, traceparent, commits: fields.slice(version + 1) };
 }
 
-/** The most commits that a session names one by one, so that another node can fetch them at once. */
-const RECENT_MAX = 8;
-const INCARNATIONS_MAX = 8;
-/** A token with this timestamp stands for all commits of its incarnation up to its own: see `docs/api.md`. */
-const CUMULATIVE = 2n;
+/** A session names the latest incarnations of nodes, and the latest commits whose place is not known. */
+const [INCARNATIONS_MAX, REPLAYS_MAX] = [8, 8];
+/** At the end of a token, this field sets the timestamp to 2. The token is then cumulative: see `docs/api.md`. */
+const CUMULATIVE = Buffer.of(0x28, 2);
 
 /** The commits that each later transaction of a client must see, on any node. */
 export class Session {
-  readonly #recent: Buffer[] = [];
-  readonly #earlier = new Map<string | undefined, { number: number; token: Buffer }>();
+  #replays: Buffer[] = [];
+  #latest: { incarnation: string; number: number; token: Buffer }[] = [];
 
   add(commit: Buffer): void {
+    const { incarnation, number = 0 } = decode(CommitToken, commit);
     // A slice would keep the whole reply in memory.
-    if (this.#recent.push(Buffer.from(commit)) <= RECENT_MAX) return;
-    const { id, node, incarnation, number = 0 } = decode(CommitToken, this.#recent.shift()!);
+    if (!incarnation) this.#replays = [...this.#replays, Buffer.from(commit)].slice(-REPLAYS_MAX);
     // Replies to parallel requests come in any order.
-    if (!node || (this.#earlier.get(incarnation)?.number ?? -1) > number) return;
-    const token = encode(CommitToken, { id, node, incarnation, number, timestamp: CUMULATIVE });
-    this.#earlier.delete(incarnation);
-    this.#earlier.set(incarnation, { number, token });
-    if (this.#earlier.size > INCARNATIONS_MAX) this.#earlier.delete(this.#earlier.keys().next().value);
+    else if (!this.#latest.some((known) => known.incarnation === incarnation && known.number > number)) {
+      this.#latest = this.#latest.filter((known) => known.incarnation !== incarnation).slice(1 - INCARNATIONS_MAX);
+      this.#latest.push({ incarnation, number, token: Buffer.concat([commit, CUMULATIVE]) });
+    }
   }
 
   commits(): Buffer[] {
-    return [...Array.from(this.#earlier.values(), ({ token }) => token), ...this.#recent];
+    return this.#latest.map(({ token }) => token).concat(this.#replays);
   }
 }

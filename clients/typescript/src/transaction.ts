@@ -2,22 +2,15 @@
 
 import type { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
-import {
-  type Lifetime,
-  type ScanOptions,
-  type Value,
-  addStep,
-  bytesOf,
-  deleteStep,
-  putStep,
-  whole,
-} from "./options.js";
+import type { Lifetime, ScanOptions, Value } from "./options.js";
+import { addStep, bytesOf, deleteStep, putStep, whole } from "./options.js";
 
+export type Amount = number | bigint;
 /** The type of a sum: that of the amount. */
 export type Sum<N> = N extends bigint ? bigint : number;
 
 /** @internal `undefined` if a `number` cannot hold the sum. */
-export function sumOf<N extends number | bigint>(amount: N, total: string): Sum<N> | undefined {
+export function sumOf<N extends Amount>(amount: N, total: string): Sum<N> | undefined {
   const sum = typeof amount === "bigint" ? BigInt(total) : Number(total);
   return typeof sum === "bigint" || Number.isSafeInteger(sum) ? (sum as Sum<N>) : undefined;
 }
@@ -53,7 +46,7 @@ export class Transaction {
   }
 
   async put(key: string, value: Value, lifetime: Lifetime = {}): Promise<void> {
-    await this.#attempt.write(putStep([[key, value]], lifetime));
+    await this.#attempt.write(putStep(key, value, lifetime));
   }
 
   async delete(keys: string | readonly string[]): Promise<void> {
@@ -61,11 +54,7 @@ export class Transaction {
   }
 
   /** Adds to the number that a key holds as decimal text, and returns the sum. The transaction becomes update-atomic. */
-  async increment<N extends number | bigint = number>(
-    key: string,
-    amount: N = 1 as N,
-    lifetime: Lifetime = {},
-  ): Promise<Sum<N>> {
+  async increment<N extends Amount = number>(key: string, amount = 1 as N, lifetime: Lifetime = {}): Promise<Sum<N>> {
     const sum = sumOf(amount, (await this.#attempt.step(addStep(key, amount, lifetime))).total!);
     if (sum === undefined) throw invalid("amount", "the sum is no safe integer: give the amount as a bigint");
     return sum;
@@ -80,10 +69,8 @@ export class Transaction {
   async *scan(prefix = "", options: ScanOptions = {}): AsyncGenerator<[key: string, value: Buffer], void> {
     let [startAfter, left] = [options.startAfter, whole("limit", options.limit, 0, Infinity) ?? Infinity];
     while (left > 0) {
-      const limit = left < 1000 ? left : undefined;
-      const { entries = [], next } = await this.#attempt.step({
-        scan: { prefix, startAfter, limit, values: true },
-      });
+      const scan = { prefix, startAfter, limit: left < 1000 ? left : undefined, values: true };
+      const { entries = [], next } = await this.#attempt.step({ scan });
       for (const { key = "", value = Buffer.of() } of entries) yield [key, value];
       [startAfter, left] = [next, next ? left - entries.length : 0];
     }

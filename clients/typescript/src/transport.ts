@@ -13,6 +13,7 @@ export interface Transport {
   close?(): void;
 }
 
+const HOST_AND_PORT = /^(\[[\da-f:.]+\]|[\w.-]*):\d+$/i;
 const PROTOBUF = "application/x-protobuf";
 /** How much longer than on the socket a reply may take, in milliseconds. */
 const NETWORK_DELAY_MS = 4000;
@@ -27,12 +28,9 @@ export function transportFor(options: ClientOptions): Transport {
   if (/^unix:\/\/\//i.test(text)) return new SocketTransport(decodeURIComponent(text.slice("unix://".length)));
   if (/^[a-z][a-z\d+.-]*:\/\//i.test(text)) return new FetchTransport(text, options);
   if (existsSync(address)) return new SocketTransport(address);
-  if (/^(\[[\da-f:.]+\]|[\w.-]*):\d+$/i.test(text)) {
-    return new FetchTransport(`http://${text.startsWith(":") ? "127.0.0.1" : ""}${text}`, options);
-  }
-  if (/[\r\n]$/.test(address))
-    throw invalid("address", `${JSON.stringify(address)} ends with a carriage return or a line feed`);
-  return new SocketTransport(address);
+  if (HOST_AND_PORT.test(text)) return new FetchTransport(`http://${text.replace(/^:/, "127.0.0.1:")}`, options);
+  if (!/[\r\n]$/.test(address)) return new SocketTransport(address);
+  throw invalid("address", `${JSON.stringify(address)} ends with a carriage return or a line feed`);
 }
 
 class FetchTransport implements Transport {
@@ -44,12 +42,8 @@ class FetchTransport implements Transport {
   constructor(url: string, { token = process.env.AFT_TOKEN, fetch }: ClientOptions) {
     // The message must not repeat a password or a token.
     if (url.includes("@")) throw invalid("address", "a URL cannot hold a user or a password: set AFT_TOKEN");
-    if (!/^https?:\/\/[^/?#]+\/*$/i.test(url) || !URL.canParse(url)) {
-      throw invalid(
-        "address",
-        `${url} is not http://HOST:PORT, https://HOST:PORT or unix:///DIR; this client has no gRPC`,
-      );
-    }
+    const why = `${url} is not http://HOST:PORT, https://HOST:PORT or unix:///DIR; this client has no gRPC`;
+    if (!/^https?:\/\/[^/?#]+\/*$/i.test(url) || !URL.canParse(url)) throw invalid("address", why);
     if (!/^[ -~]*$/.test((token = token?.trim() ?? ""))) throw invalid("token", "a token consists of printable ASCII");
     if (token) this.#headers.authorization = `Bearer ${token}`;
     [this.#origin, this.#fetch] = [new URL(url).origin, fetch];
@@ -62,22 +56,15 @@ class FetchTransport implements Transport {
     signal?.addEventListener("abort", giveUp);
     let reply: Reply | undefined;
     try {
-      const init = {
-        method: "POST",
-        headers: this.#headers,
-        body,
-        redirect: "error",
-        signal: stop.signal,
-      } as const;
+      const init = { method: "POST", headers: this.#headers, body, redirect: "error", signal: stop.signal } as const;
       reply = await replyIn(await (this.#fetch ?? fetch)(`${this.#origin}/v1/transact`, init));
     } catch (error) {
       const cause = ((error as Error).cause ?? error) as Error & { code?: string };
       const isSent = !NOT_CONNECTED.test(cause.code ?? cause.message);
       const why = `the sidecar at ${this.#origin}: ${cause.message || cause.code}`;
       // A sidecar that has never replied is not worth a wait.
-      throw Object.assign(lost(isSent ? "no_reply" : "not_sent", why, error), {
-        retryable: isSent || this.#hasReplied,
-      });
+      const retryable = isSent || this.#hasReplied;
+      throw Object.assign(lost(isSent ? "no_reply" : "not_sent", why, error), { retryable });
     } finally {
       clearTimeout(timer);
       signal?.removeEventListener("abort", giveUp);

@@ -131,7 +131,7 @@ onBoth("a counter beyond 2^53 needs a bigint", async (client) => {
   assert.equal((await client.increment("n")).hasValue, false);
 });
 
-onBoth("a session outlasts its explicit commits, and goes to another client", async (client, sidecar) => {
+onBoth("a long session is read by its own client, and by another one", async (client, sidecar) => {
   let token = "";
   for (let at = 0; at < 30; at++) ({ token } = await client.increment("n"));
   assert.equal(String(await new Client(sidecar.directory).get("n", { after: token })), "30");

@@ -56,7 +56,7 @@ test("each code of the manual has a class that knows whether a retry helps", () 
 });
 
 test("large numbers keep their digits, and a cut message is refused", () => {
-  const token = { id: "é".repeat(1000), number: 2 ** 53 - 1, timestamp: 2n ** 64n - 1n };
+  const token = { incarnation: "é".repeat(1000), number: 2 ** 53 - 1 };
   assert.deepEqual(decode(CommitToken, encode(CommitToken, token)), token);
   assert.throws(() => decode(CommitToken, encode(CommitToken, token).subarray(0, -1)), RangeError);
 });
