@@ -62,13 +62,16 @@ def test_files_are_read_as_programs_save_them(daemon):
         (b"\xef\xbb\xbfKey;Value\r\na;1,5\r\n;\r\n\r\nb;2\r\n", (), "1,5"),
         (b'sep=;\nPrices, "new";;\n;;\nvalue; key ;\n"x;""y""\r\nz";a;\n2;b;\n', (), 'x;"y"\r\nz'),
         (b'key\tvalue\ra\t5" disk\rb\t\r', (), '5" disk'),
+        (b'value, key\n1, a\n2, "b"\n', (), "1"),
+        (b'key, value\na, " 1, 5"\nb, 2\n', (), " 1, 5"),
+        (b"key,value\na, 1\nb,2\n", (), " 1"),
         (b"id|name|city\na|Ann|Rome\nb||\n", ("--key-column=ID",), '{"city":"Rome","name":"Ann"}'),
         (b"id,name,city\na,Ann,Rome\nb,,\n", ("--key-column=id", "--value-column=city"), "Rome"),
     ]
     for number, (content, options, _) in enumerate(files):
         assert load(daemon, content, f"--add-prefix={number}/", *options)[0] == 0, content
     found = stored(daemon)
-    assert list(found) == [f"{number}/{key}" for number in range(len(files)) for key in "ab"]
+    assert set(found) == {f"{number}/{key}" for number in range(len(files)) for key in "ab"}
     assert [found[f"{number}/a"].decode() for number in range(len(files))] == [a for *_, a in files]
 
 
@@ -82,6 +85,7 @@ def test_a_file_with_an_error_is_refused_with_line_and_cause(start):
         (good + b'{"key": "", "value": "1"}', "line 2: the key is empty"),
         (good + b'{"key": "_aft.results/b", "value": "1"}', "line 2: the sidecar keeps"),
         (good + b" " * (2 << 20) + b"\n" + good, "line 2: the line has more"),
+        (good.replace(b"\n", b"\r") * 2, "line 1: the lines end with a carriage return"),
         (table + b"b," + b"x" * 1025, "line 3: the value has more than 1024"),
         (table + b'"b\n",1\nc,1,5\n', "line 5: cell 3 has no column"),
         (table + b"b\n", "line 3: the row has no cell"),
@@ -98,6 +102,18 @@ def test_a_file_with_an_error_is_refused_with_line_and_cause(start):
         assert status == 1
         assert says in complaints + report["error"]["detail"]
     assert stored(daemon) == {}
+
+
+def test_a_file_that_is_named_as_json_lines_is_not_taken_for_a_table(daemon, place):
+    (place / "rows.jsonl").write_text('# accounts\n{"key": "a", "value": "1"}\n')
+    assert "line 1: expected value" in command(daemon, "load", place / "rows.jsonl")[2]
+    assert command(daemon, "load", place / "rows.jsonl", "--skip-invalid")[0] == 0
+    assert stored(daemon) == {"a": b"1"}
+
+
+def test_a_last_row_with_totals_gets_a_warning(daemon):
+    assert "line 4 looks like a row of totals" in load(daemon, b"key,n\na,1\nb,2\nTotal,3\n")[2]
+    assert load(daemon, b"key,n\ntotal,1\nb,2\n")[2] == ""
 
 
 def test_invalid_rows_are_skipped_on_request(daemon):

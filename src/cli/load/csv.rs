@@ -20,6 +20,8 @@ const HEADER_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct Table {
     delimiter: u8,
     header_line: u64,
+    /// Whether a space follows each delimiter of the header. Spaces at the beginning of a cell are then no data.
+    is_spaced: bool,
     columns: Vec<String>,
     key: usize,
     /// `None` if the value is a JSON object of all other columns.
@@ -39,11 +41,13 @@ impl Table {
             let records = Records::new(text()?, delimiter, HEADER_BYTES_MAX);
             let mut top = records.map_while(Result::ok).take(TITLE_ROWS_MAX).enumerate();
             tables.extend(top.find_map(|(titles, (header_line, cells))| {
-                let columns: Vec<_> =
-                    cells.ok()?.iter().map(|name| name.trim().to_owned()).collect();
+                let cells = cells.ok()?;
+                let is_spaced = cells.iter().skip(1).all(|name| name.starts_with(' '));
+                let columns: Vec<_> = cells.iter().map(|name| name.trim().to_owned()).collect();
                 let named = columns.iter().filter(|name| !name.is_empty()).count();
                 let key = column(&columns, key_column).filter(|_| named > 1)?;
-                Some((Self { delimiter, header_line, columns, key, value: None }, titles))
+                let table = Self { delimiter, header_line, is_spaced, columns, key, value: None };
+                Some((table, titles))
             }));
         }
         let Some((table, titles)) = tables.into_iter().min_by_key(|(table, _)| table.header_line)
@@ -80,7 +84,10 @@ impl Table {
     }
 
     pub(super) fn lines<'a>(&'a self, text: impl BufRead + 'a, bytes_max: u64) -> Lines<'a> {
-        let records = Records::new(text, self.delimiter, bytes_max);
+        let records = Records {
+            skips_spaces: self.is_spaced,
+            ..Records::new(text, self.delimiter, bytes_max)
+        };
         let line =
             |(number, cells): Record| Line { number, pair: cells.and_then(|it| self.pair_of(it)) };
         let is_data =
@@ -129,6 +136,8 @@ struct Records<R: BufRead> {
     bytes: Peekable<Bytes<R>>,
     delimiter: u8,
     bytes_max: u64,
+    /// Whether spaces after a delimiter are left out.
+    skips_spaces: bool,
     /// The number of the line that the next byte is in.
     line: u64,
 }
@@ -143,7 +152,7 @@ enum Place {
 
 impl<R: BufRead> Records<R> {
     fn new(text: R, delimiter: u8, bytes_max: u64) -> Self {
-        Self { bytes: text.bytes().peekable(), delimiter, bytes_max, line: 1 }
+        Self { bytes: text.bytes().peekable(), delimiter, bytes_max, skips_spaces: false, line: 1 }
     }
 
     /// Reads a row. A fault that hides where the next row begins is an error.
@@ -175,6 +184,7 @@ impl<R: BufRead> Records<R> {
                     cells.push(std::mem::take(&mut cell));
                     Place::CellStart
                 }
+                (Place::CellStart, Some(b' ')) if self.skips_spaces && !cells.is_empty() => place,
                 (Place::CellStart, Some(b'"')) => Place::Quoted,
                 (Place::AfterQuote, _) if self.line > first_line => {
                     return fatal("a quote is not closed where its cell ends");

@@ -11,12 +11,16 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{Checker, Format, LoadArgs, Row, Source, csv, json_lines};
 use crate::cli::connect::invalid;
+use crate::cli::output;
 
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 /// JSON writes one byte as up to 6 characters.
 const ESCAPE_BYTES: u64 = 6;
 /// Room in a row for its key and its other columns, in bytes.
 const ROW_HEAD_BYTES: u64 = 1 << 20;
+
+/// What spreadsheets write into the first cell of a row with sums.
+const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
 
 /// A row of a file.
 pub(super) struct Line {
@@ -55,7 +59,11 @@ impl FileSource {
         let (key_column, value_column) = (args.key_column.as_deref(), args.value_column.as_deref());
         let has_columns = key_column.or(value_column).is_some();
         let found = format_of(text_of(&file)?.fill_buf()?)?;
-        let table = match args.format.unwrap_or(found) {
+        let is_named_jsonl = args.source.extension().is_some_and(|ending| {
+            ending.eq_ignore_ascii_case("jsonl") || ending.eq_ignore_ascii_case("ndjson")
+        });
+        let table = match args.format.unwrap_or(if is_named_jsonl { Format::Jsonl } else { found })
+        {
             Format::Csv => Some(csv::Table::find(|| text_of(&file), key_column, value_column)?),
             Format::Jsonl if has_columns => {
                 return Err(io::Error::other("JSON lines have no columns, but key and value"));
@@ -92,10 +100,20 @@ impl FileSource {
 
 impl Source for FileSource {
     fn check(&mut self, checker: &mut Checker) -> Result<(), Error> {
+        let mut last = None;
         for line in self.lines().map_err(|why| self.unreadable(&why))? {
             let Line { number, pair } = line.map_err(|why| self.unreadable(&why))?;
             let row = pair.as_ref().map(|(key, value)| (key.as_str(), value.len() as u64));
             checker.note(|| format!("{}: line {number}", self.name), row.map_err(String::as_str));
+            last = pair.ok().map(|(key, _)| (number, key));
+        }
+        if let Some((number, key)) = last.filter(|_| self.table.is_some())
+            && TOTALS.contains(&key.trim().trim_end_matches(':').to_lowercase().as_str())
+        {
+            output::print_error(format_args!(
+                "{}: line {number} looks like a row of totals, and counts as the key {key:?}",
+                self.name
+            ));
         }
         Ok(())
     }

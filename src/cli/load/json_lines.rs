@@ -42,7 +42,10 @@ pub(super) fn lines<'a>(mut text: impl BufRead + 'a, bytes_max: u64) -> Lines<'a
 fn pair_of(line: &[u8]) -> Result<(String, Vec<u8>), String> {
     let line = str::from_utf8(line).map_err(|_| "the line is not UTF-8; save the file as UTF-8")?;
     // The parser sees one line, so its number would mislead.
-    let unreadable = |why: serde_json::Error| why.to_string().replace("line 1 column", "column");
+    let unreadable = |why: serde_json::Error| match line.contains("}\r{") {
+        true => "the lines end with a carriage return alone; save the file with line feeds".into(),
+        false => why.to_string().replace("line 1 column", "column"),
+    };
     let entry: Entry = serde_json::from_str(line).map_err(unreadable)?;
     let value = match (entry.value.map(RawValue::get), entry.value_base64) {
         (Some(text), None) if text.starts_with('"') => {

@@ -39,7 +39,7 @@ const REQUEST_HEAD_BYTES: u64 = 1024;
 pub struct LoadArgs {
     /// A file with JSON lines or CSV, - for standard input, or the URL of a Redis server
     source: PathBuf,
-    /// Format of the file [default: jsonl if the file begins with {, else csv]
+    /// Format of the file [default: jsonl if the file begins with { or its name ends with .jsonl or .ndjson, else csv]
     #[arg(long, ignore_case = true)]
     format: Option<Format>,
     /// CSV: name of the column with the keys [default: key]
