@@ -114,7 +114,11 @@ def test_a_configuration_is_read_as_editors_save_it(place, encoding, line_end):
 
 
 def test_a_configuration_with_an_ambiguous_value_is_refused(place):
-    for content, says in ((b"keys-max = 1\nkeys_max = 2", "twice"), (b'data-dir = "f\xfcr"', "UTF-8")):
+    for content, says in (
+        (b"keys-max = 1\nkeys_max = 2", "twice"),
+        (b'data-dir = "f\xfcr"', "UTF-8"),
+        (b'\nstorage = ""', 'line 2 (storage): "" is not one of embedded'),
+    ):
         (place / "aft.toml").write_bytes(content)
         assert says in run("sidecar", "--print-config", "--config", str(place / "aft.toml")).stderr
 

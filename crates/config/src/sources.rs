@@ -151,7 +151,7 @@ impl CommandLine {
         foreign: &[String],
     ) -> Result<Parsed, ParseError> {
         let matches = command.clone().try_get_matches_from(&self.arguments);
-        let matches = matches.map_err(|error| explain(error, command))?;
+        let matches = matches.map_err(|error| explain(error, command, in_file))?;
         let (mut values, mut doubts) = (Vec::new(), Doubts::default());
         if let Some((name, given)) = matches.subcommand() {
             if let Some(subcommand) = command.find_subcommand(name).filter(|found| has_file(found))
@@ -349,7 +349,11 @@ fn effective(
 
 /// Turns an invalid value of a configuration option into an error with the option's name. All other errors stay with the
 /// parser.
-fn explain(error: clap::Error, command: &Command) -> ParseError {
+fn explain(
+    error: clap::Error,
+    command: &Command,
+    in_file: &BTreeMap<String, InFile>,
+) -> ParseError {
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.clone()),
         Some(ContextValue::Strings(texts)) => Some(texts.join(", ")),
@@ -363,11 +367,13 @@ fn explain(error: clap::Error, command: &Command) -> ParseError {
     }
     let value = text(ContextKind::InvalidValue).unwrap_or_default();
     let source = std::error::Error::source(&error).map(ToString::to_string);
+    // On the command line, an empty value is a missing one, and gets the usage.
+    let is_empty_in_file = in_file.get(name).is_some_and(|found| found.texts.is_empty());
     match error.kind() {
         ErrorKind::ValueValidation => {
             refused(name, format!("{value:?} is not valid: {}", source.unwrap_or_default())).into()
         }
-        ErrorKind::InvalidValue if !value.is_empty() => {
+        ErrorKind::InvalidValue if !value.is_empty() || is_empty_in_file => {
             let known = text(ContextKind::ValidValue).unwrap_or_default();
             refused(name, format!("{value:?} is not one of {known}")).into()
         }
