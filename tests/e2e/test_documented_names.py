@@ -138,3 +138,17 @@ def test_the_commands_for_compose_name_its_services_and_its_port() -> None:
     assert {*re.findall(r" exec (\w+)", block.text)} <= set(services)
     published = [port for service in services.values() for port in service.get("ports", [])]
     assert ports_in(block.text) == ports_in(" ".join(published)) != set()
+
+
+def anchors_of(page: str) -> set[str]:
+    headings = re.findall(r"^#+ (.*)", prose_of(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def test_each_page_that_a_message_names_exists() -> None:
+    code = sources("src/**/*.rs", "crates/*/src/**/*.rs", "cluster/prometheus/alerts.yaml")
+    messages = re.sub(r"^ *//.*", "", code, flags=re.MULTILINE)
+    named = set(re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", messages))
+    assert ("docs/operations.md", "garbage") in named
+    assert [page for page, _ in named if page not in PAGES] == []
+    assert [(page, anchor) for page, anchor in named if anchor and anchor not in anchors_of(page)] == []
