@@ -7,8 +7,24 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from aft import _flows, _telemetry, results
+from aft._encoding import (
+    COMMIT,
+    HAND_ON,
+    ONCE,
+    STEP,
+    WANTS_ID,
+    Sendable,
+    field,
+    get_many_step,
+    get_step,
+    joined,
+    parsed,
+    put_step,
+)
 from aft._flows import Settings
 from aft._protocol import (
+    BUFFER_BYTES_MAX,
+    BUFFER_KEYS_MAX,
     CHECKED_BYTES_MIN,
     DELETION,
     Flow,
@@ -28,7 +44,7 @@ from aft._protocol import (
     ttl_of,
     values_of,
 )
-from aft._sender import BUFFER_BYTES_MAX, BUFFER_KEYS_MAX, WRITE_BYTES, Phase, Sender
+from aft._sender import RUNNING, WRITE_BYTES, Phase, Sender
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec, decoded, encoded
 from aft.errors import (
@@ -72,7 +88,7 @@ class Attempt(Sender):
     """Whether a replay may ask for the function's value."""
     _session: tuple[Token, ...] = ()
     """The sessions that the attempt reads."""
-    _commit: Request | None = None
+    _commit: Sendable | None = None
     """The commit, once it may have been sent."""
     _commit_error: AftError | None = None
     _commit_token = b""
@@ -80,7 +96,7 @@ class Attempt(Sender):
     def __init__(
         self, settings: Settings, sidecar: Sidecar, isolation: Level, after: tuple[Token, ...] = ()
     ) -> None:
-        super().__init__(settings, sidecar, isolation)
+        Sender.__init__(self, settings, sidecar, isolation)
         if after:
             self._session, self.after = (Token.merge(after),), commits_of(after)
         #: Nested calls that run, with ``None``, and those that have failed after a write.
@@ -93,7 +109,7 @@ class Attempt(Sender):
 
     def give_up(self) -> None:
         """End the attempt of a function that has failed, so that a task of it begins nothing later."""
-        if self.phase is Phase.RUNNING and not self.name:
+        if self.phase is RUNNING and not self.name:
             self.phase = Phase.ABORTED
 
     @property
@@ -106,7 +122,7 @@ class Attempt(Sender):
         if self.phase is Phase.COMMITTED:
             own = Token(commits=(self._commit_token,) if self._commit_token else ())
             return Token.merge((*self._session, own)) if self._session else own
-        if self.phase is Phase.RUNNING:
+        if self.phase is RUNNING:
             why = "still runs here: take its token after the `with` block"
         else:
             why = f"{self.phase.value}, so there is nothing to hand on"
@@ -115,34 +131,38 @@ class Attempt(Sender):
     def join(self, tokens: tuple[Token, ...]) -> Flow[None]:
         """Continue the attempt of earlier functions, given one token for each of their branches."""
         first = tokens[0]
-        self.name, self.id = first.attempt, first.id or id_of_attempt(first.attempt) or ""
+        self.id = first.id or id_of_attempt(first.attempt) or ""
+        self._note_name(first.attempt)
         self.traceparent = _telemetry.traceparent_after(first.traceparent)
         # The system's random bytes differ in forked processes, too.
         self.branch = int.from_bytes(os.urandom(8), "big") | 1 << 63
         self._isolation = strongest(self._isolation, tokens)
-        self._session = tuple(Token(commits=token.commits) for token in tokens)
+        self._session = tuple([Token(commits=token.commits) for token in tokens if token.commits])
         commits = commits_of(tokens)
         after = _flows.session_for(self.settings, commits) if commits else ()
         for node in dict.fromkeys(token.node for token in tokens):
-            request = self._addressed(Request(from_node=node, after=after))
+            request = Request(from_node=node, after=after)
+            request.MergeFromString(self._address())
             self.node, after = (yield from _flows.continue_attempt(self.settings, request, self.id)), ()
         self._note_request()
 
     def get(self, keys: Sequence[str], codec: Codec[Any] = BYTES) -> Flow[dict[str, Any]]:
         """Read distinct keys."""
         self._check_running()
-        ahead, found = self._read_ahead, {}
-        if ahead:
-            found = {key: ahead[key] for key in keys if key in ahead and key not in self.written}
-            if codec is not BYTES:
-                found = {k: None if v is None else decoded(codec, k, v) for k, v in found.items()}
-        if len(found) == len(keys):
-            return found
-        request = Request()
-        request.steps.add().get.keys.extend([key for key in keys if key not in found] if found else keys)
-        reply = yield from self._send(request, not self.written.keys().isdisjoint(keys))
-        read = values_of(reply.results[-1], codec)
-        return {key: read[key] if key in read else found[key] for key in keys} if found else read
+        is_written = not self.written.keys().isdisjoint(keys)
+        found = self._known(keys) if is_written or self._read else {}
+        if len(found) < len(keys):
+            asked = [key for key in keys if key not in found] if found else keys
+            step = get_step(asked[0]) if len(asked) == 1 else get_many_step(asked)
+            read = values_of((yield from self._send([step], is_written)).results[-1])
+            if len(read) == 1 and (value := read.get(asked[0])) is not None:
+                self.note_read(asked[0], value)
+            found = found | read if found else read
+        if codec is not BYTES:
+            return {
+                key: None if (data := found[key]) is None else decoded(codec, key, data) for key in keys
+            }
+        return found if len(keys) == 1 else {key: found[key] for key in keys}
 
     def ttl(self, key: str) -> Flow[float | None]:
         """Read the rest of a key's lifetime."""
@@ -152,7 +172,7 @@ class Attempt(Sender):
     def step(self, step: v1.Step) -> Flow[v1.StepResult]:
         """Take a step that reads, behind all earlier writes."""
         self._check_running()
-        return (yield from self._send(Request(steps=[step]), with_buffer=True)).results[-1]
+        return (yield from self._send(_fields_of(step), with_buffer=True)).results[-1]
 
     def put(self, writes: Mapping[str, Any], lifetime: Lifetime, codec: Codec[Any]) -> Flow[None]:
         """Write keys, all or none. Other transactions see the writes after the commit."""
@@ -170,9 +190,7 @@ class Attempt(Sender):
         while waiting and self.buffers(*waiting[-1], lifetime, BYTES):
             waiting.pop()
         if waiting:
-            step = v1.Step()
-            for key, value in waiting:
-                step.put.changes.add(key=key, value=value, **lifetime)
+            step = put_step([(key, value, lifetime) for key, value in waiting])
             yield from self._write(step, len(values), sum(len(k) * 4 + len(v) for k, v in waiting))
             self._written_bytes += WRITE_BYTES * len(waiting)
             self.written.update(dict.fromkeys(values, lifetime is DELETION))
@@ -222,7 +240,7 @@ class Attempt(Sender):
         self._check_running()
         step = add_step(key, by, lifetime)
         self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
-        result = yield from self._write(step, 1, len(key) * 4 + WRITE_BYTES)
+        result = yield from self._write(_fields_of(step), 1, len(key) * 4 + WRITE_BYTES)
         self.written[key] = False
         return int(result.total)
 
@@ -231,9 +249,9 @@ class Attempt(Sender):
         self._check_running()
         emit = v1.Emit(topic=checked_name(topic, "topic"), payload=bytes(encoded(BYTES, topic, payload)))
         size = emit.ByteSize() + WRITE_BYTES
-        return (yield from self._write(v1.Step(emit=emit), 1, size)).message_id
+        return (yield from self._write(_fields_of(v1.Step(emit=emit)), 1, size)).message_id
 
-    def _write(self, step: v1.Step, keys: int, size: int) -> Flow[v1.StepResult]:
+    def _write(self, step: list[bytes], keys: int, size: int) -> Flow[v1.StepResult]:
         """Take a step that writes, behind all earlier writes."""
         this = object()
         self._writes += 1
@@ -244,8 +262,8 @@ class Attempt(Sender):
                 or keys > BUFFER_KEYS_MAX
                 or not self._fits_beside_buffer(keys, size)
             ):
-                yield from self._send(Request(), with_buffer=True)
-            reply = yield from self._send(Request(steps=[step]), with_buffer=True)
+                yield from self._send([], with_buffer=True)
+            reply = yield from self._send(step, with_buffer=True)
         except BaseException as error:
             self._note_failed_write(this, error, keys)
             raise
@@ -270,7 +288,7 @@ class Attempt(Sender):
         self._doubtful_calls[this] = None
         try:
             if commits := commits_of(after):
-                yield from self._send(Request(after=commits))
+                yield from self._send([Request(after=commits).SerializeToString()])
             self._session = (Token.merge((*self._session, *after)),)
             value = yield from call
         except BaseException as error:
@@ -315,44 +333,57 @@ class Attempt(Sender):
             request = self._commit = self._commit or self._commit_request(branches, result)
         finally:
             self._sending.release()
+        settings = self.settings
+        if until is None:
+            until = settings.clock() + settings.commit_deadline_s
+        try:
+            reply: Reply = yield request, _flows.outcome_wait_s(settings, until)
+        except AftError as error:
+            reply = yield from self._decide(parsed(request), error, until)
+        else:
+            if reply.HasField("error") or reply.replayed:
+                reply = yield from self._decide(parsed(request), reply, until)
+        if not self.name:
+            self._sidecar.keep_id(reply.next_id)
+            self._note_reply(reply)
+        self._commit_token, self.phase, is_replay = reply.token, Phase.COMMITTED, reply.replayed
+        if is_replay and session_of_commit(reply.token) is None:
+            self._commit_token = b""
+        settings.session.add(self._commit_token, self._sidecar.is_local and not is_replay)
+        return reply
+
+    def _decide(self, request: Request, first: Reply | AftError | None, until: float) -> Flow[Reply]:
+        """Find the outcome of a commit whose ``first`` answer is no plain success."""
+        self._commit = request
         try:
             while True:
                 try:
-                    reply = yield from _flows.decide(self.settings, request, self.id, until)
+                    reply = yield from _flows.decide(self.settings, request, self.id, until, first)
                     if reply.HasField("error") or reply.replayed:
                         self._check_is_winner(reply)
-                    break
+                    return reply
                 except RetryableError as error:
                     wait_s = self._pause_for_restart(error)
                 yield wait_s
+                first, until = None, max(until, self.settings.clock() + self.settings.commit_deadline_s)
         except AftError as error:
             self.phase = Phase.UNKNOWN if isinstance(error, OutcomeUnknown) else Phase.ABORTED
             self._commit_error = error
             raise
-        if not self.name:
-            self._sidecar.keep_id(reply.next_id)
-            self._note_reply(reply, 0)
-        self._commit_token, self.phase = reply.token, Phase.COMMITTED
-        if reply.replayed and session_of_commit(reply.token) is None:
-            self._commit_token = b""
-        self.settings.session.add(self._commit_token)
-        return reply
 
-    def _commit_request(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Request:
-        request = Request()
-        request.commit.SetInParent()
+    def _commit_request(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
+        end = COMMIT
+        if branches or result is not None:
+            nodes = dict.fromkeys(branch.node for branch in branches)
+            end = Request(commit=v1.Commit(nodes=list(nodes), result=result)).SerializeToString()
         if not self.name:
             # The client must know the id to ask for a lost reply.
             self.tell_id()
-            request.wants_id = True
+            end += WANTS_ID
         elif self.stores_result:
-            request.once.CopyFrom(self._once_in_use())
-        if branches:
-            request.commit.nodes.extend(dict.fromkeys(branch.node for branch in branches))
-        if result is not None:
-            request.commit.result.CopyFrom(result)
-        self._add_buffer(request)
-        return self._addressed(request)
+            end += field(ONCE, self._once_in_use().SerializeToString())
+        writes = self._buffer_step(len(self._buffer)) if self._buffer else ()
+        return joined([self._address(), *writes, end])
 
     def _check_is_winner(self, reply: Reply) -> None:
         """Raise for a commit that has failed or is a replay, unless this attempt has taken effect."""
@@ -383,9 +414,9 @@ class Attempt(Sender):
 
     def leave(self, error: BaseException | None, hands_on: bool = False) -> Flow[None]:
         """End a ``with`` block: commit, hand on, or abort if the block has raised ``error``."""
-        if self.phase is Phase.ENDING:
-            yield from self._abort_quietly(error)
-        if self.phase is not Phase.RUNNING:
+        if self.phase is not RUNNING:
+            if self.phase is Phase.ENDING:
+                yield from self._abort_quietly(error)
             return
         if error is not None:
             yield from self._abort_quietly(error)
@@ -394,7 +425,7 @@ class Attempt(Sender):
             if hands_on:
                 self._check_running()
                 self._check_writes()
-                yield from self._send(Request(hand_on=v1.Mark()), with_buffer=True)
+                yield from self._send([], with_buffer=True, end=HAND_ON)
                 self.phase = Phase.HANDED_ON
             else:
                 yield from self.commit()
@@ -414,13 +445,14 @@ class Attempt(Sender):
                 self._check_not_committed(error)
             raise
         is_early = self._commit is not None
-        if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit is not None:
+        if self._commit is not None and self.phase in (Phase.ENDING, Phase.UNKNOWN):
             # The function has ignored that the outcome of its commit is not known. Commit again.
+            self._commit = parsed(self._commit)
             self.phase, self._commit.commit.is_repeated = Phase.RUNNING, bool(self.name)
         elif self._commit_error is not None:
             # The function has ignored that its commit failed. The caller must not take this for success.
             raise self._commit_error
-        if self.phase is Phase.RUNNING:
+        if self.phase is RUNNING:
             for failed in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
                 # The function has ignored that a write failed. A retry repeats all writes.
                 if failed is not None and _flows.is_retryable(failed, begun=True):
@@ -475,7 +507,7 @@ class Attempt(Sender):
             raise AlreadyCommitted(why, self.id, self.token) from failure
         if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit is not None:
             why = f"the function has sent its commit, and failed then: {failure}"
-            is_repeatable = _flows.is_repeatable(self._commit)
+            is_repeatable = _flows.is_repeatable(parsed(self._commit))
             raise OutcomeUnknown(why, self.id, self.name or None, is_repeatable) from failure
 
     def _check_writes(self) -> None:
@@ -492,6 +524,10 @@ class Attempt(Sender):
         for error in self._doubtful_calls.values():
             why = f"failed after a write ({quoted(error)})" if error else "still runs"
             raise InvalidRequest(f"a nested call {why}, so the transaction cannot commit", self.id)
+
+
+def _fields_of(step: v1.Step) -> list[bytes]:
+    return [field(STEP, step.SerializeToString())]
 
 
 def _warn_once(value: Any, why: str) -> None:

@@ -182,11 +182,11 @@ def already_committed(settings: Settings, reply: Reply, id: str | None) -> Alrea
     return AlreadyCommitted(why, reply.id or id, note_commit(settings, reply))
 
 
-def note_commit(settings: Settings, reply: Reply) -> Token | None:
+def note_commit(settings: Settings, reply: Reply, is_local: bool = False) -> Token | None:
     """Add the commit of a reply to the client's session. Returns its token, unless it wrote nothing."""
     token = session_of_commit(reply.token)
     if token is not None:
-        settings.session.add(reply.token)
+        settings.session.add(reply.token, is_local)
     return token
 
 
@@ -239,19 +239,27 @@ def look_for_replay(settings: Settings, once: v1.Once) -> Flow[Reply | None]:
     return None
 
 
-def decide(settings: Settings, request: Request, id: str | None, until: float | None) -> Flow[Reply]:  # noqa: A002
+def decide(
+    settings: Settings,
+    request: Request,
+    id: str | None,  # noqa: A002
+    until: float | None,
+    first: Reply | AftError | None = None,
+) -> Flow[Reply]:
     """Repeat a commit, an abort or a question until the reply has an outcome or a final failure.
 
-    A repeated commit is safe: a transaction id has one outcome.
+    A repeated commit is safe: a transaction id has one outcome. ``first`` is the answer to the request,
+    if the caller has sent it once.
     """
     if until is None:
         until = settings.clock() + settings.commit_deadline_s
     failures, is_sent, why, reason = 0, False, "the outcome is not known yet", ""
     while True:
-        # A request or its answer can be lost, so one answer is not waited for until the end.
-        within_s = max(min(settings.outcome_s, until - settings.clock()), 0.001)
+        answer, first = first, None
         try:
-            reply: Reply = yield request, within_s
+            if isinstance(answer, AftError):
+                raise answer
+            reply: Reply = (yield request, outcome_wait_s(settings, until)) if answer is None else answer
         except SidecarUnavailable as error:
             is_sent = is_sent or not isinstance(error, RetryableError)
             if not is_sent:
@@ -278,6 +286,11 @@ def decide(settings: Settings, request: Request, id: str | None, until: float | 
         if request.attempt and request.HasField("commit"):
             request.commit.is_repeated = True
         yield wait_s
+
+
+def outcome_wait_s(settings: Settings, until: float) -> float:
+    """Give the wait for one answer to a commit. An answer can be lost, so time for more is left."""
+    return max(min(settings.outcome_s, until - settings.clock()), 0.001)
 
 
 def _is_too_old(request: Request, reply: Reply) -> bool:

@@ -7,7 +7,6 @@ original AFT has a ZeroMQ socket for each kind of step, and sends the answer to 
 from __future__ import annotations
 
 import contextlib
-import io
 import itertools
 import os
 import socket
@@ -16,9 +15,11 @@ import struct
 import sys
 import threading
 import time
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
-from aft._protocol import NeedsId, Reply
+from aft._encoding import Encoded, Parts
+from aft._frames import BUFFER_BYTES, Frames
+from aft._protocol import NeedsId
 from aft._steps import ORIGINAL_KINDS, Kind, SingleStep
 from aft.errors import InvalidRequest, SidecarUnavailable, quoted
 
@@ -52,12 +53,6 @@ NOT_INSTALLED = (
     "`pip install .` at the root of the repository (docs/install.md)"
 )
 
-TRANSACT = 8
-"""The kind of the batched request on the socket ``call``."""
-
-BUFFER_BYTES = 64 << 10
-"""A connection receives into a buffer of this size. A larger reply gets memory of its own."""
-
 CONNECT_RETRY_S = 0.002
 """Pause before the next try to connect while the sidecar's queue of connections is full, in seconds."""
 
@@ -77,11 +72,9 @@ SOCKET_WAIT_MIN_S = 0.001
 """A socket time-out of 0 would mean not to wait at all."""
 
 
-_REQUEST_HEAD = struct.Struct(">IIB")
-"""The length of the rest of the frame, the number of the request, and its kind."""
-_REPLY_HEAD = struct.Struct(">II")
-_VALUE_PATH = (3, 1, 2)
-"""The numbers of the fields from a reply to a value: results, entries, value."""
+FIRST_WAIT = struct.pack("ll", 0, 4000)
+"""The socket's own time-out of 4 ms, which saves a poll before each receive. It starts anew after each
+signal, so it is short, and a poll until the deadline follows it."""
 
 
 def development_dir() -> str:
@@ -332,143 +325,10 @@ def not_answered(within_s: float, transaction_id: str | None) -> SidecarUnavaila
     return SidecarUnavailable(why, transaction_id, sent=True)
 
 
-class Frames:
-    """The frames of one connection to the socket ``call``. No input or output here.
-
-    The caller receives into `room`, and tells `take` how many bytes have come.
-    """
-
-    def __init__(self) -> None:
-        self.room = self._buffer = memoryview(bytearray(BUFFER_BYTES))
-        #: Number of bytes in the buffer.
-        self.filled = 0
-        self._number = 0
-        self._kind = 0
-        self._large: _LargeReply | None = None
-        #: A large value that the last message lacks. It was received into the memory of its ``bytes``.
-        self._value: bytes | None = None
-
-    def head(self, kind: int, message: bytes) -> bytes:
-        """Give the head of the next request."""
-        self._number, self._kind = (self._number + 1) & 0xFFFFFFFF, kind
-        return _REQUEST_HEAD.pack(len(message) + 5, self._number, kind)
-
-    def take(self, received: int) -> bytes | None:
-        """Give the next message for the last request; ``None`` if more bytes are needed."""
-        if self._large is not None:
-            return self._take_large(self._large, received)
-        buffer, filled, message = self._buffer, self.filled + received, None
-        while filled >= 8 and message is None:
-            length, number = _REPLY_HEAD.unpack_from(buffer)
-            size = max(length + 4, 8)
-            if size > filled:
-                if filled == BUFFER_BYTES:
-                    self._large = _LargeReply(buffer[8:], size - 8, number, self._kind == TRANSACT)
-                    return self._take_large(self._large, 0)
-                break
-            if number == self._number:
-                message = buffer[8:size].tobytes()
-            filled -= size
-            if filled:
-                buffer[:filled] = buffer[size : size + filled]
-        self.filled, self.room = filled, buffer[filled:] if filled else buffer
-        return message
-
-    def _take_large(self, large: _LargeReply, received: int) -> bytes | None:
-        self.room = large.room_after(received)
-        if self.room:
-            return None
-        self.room, self.filled, self._large = self._buffer, 0, None
-        if large.number != self._number:
-            return None
-        message, self._value = large.finish()
-        return message
-
-    def reply_in(self, message: bytes) -> Reply:
-        """Decode the message that `take` has given for a batched request."""
-        reply = Reply.FromString(message)
-        if self._value is None:
-            return reply
-        value, self._value = self._value, None
-        result = reply.results[0]
-        entries = [_Replaced(result.entries[0], value=value), *result.entries[1:]]
-        return cast(
-            Reply, _Replaced(reply, results=[_Replaced(result, entries=entries), *reply.results[1:]])
-        )
-
-
-class _Replaced:
-    """A message with other values in some fields. The message itself would copy a value twice."""
-
-    def __init__(self, message: object, **fields: object) -> None:
-        vars(self).update(fields, _message=message)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(vars(self)["_message"], name)
-
-
-class _LargeReply:
-    """A reply that does not fit into the buffer. A large first value is kept apart."""
-
-    def __init__(self, first: memoryview, size: int, number: int, is_batched: bool) -> None:
-        self.number = number
-        self._before, value_size = _cut_before_value(first) if is_batched else (b"", 0)
-        self._part = io.BytesIO(bytes(value_size or size))
-        self._after = bytearray(size - len(self._before) - value_size if value_size else 0)
-        self._rooms = [self._part.getbuffer(), memoryview(self._after)]
-        known = first[len(self._before) :]
-        self._rooms[0][: len(known)] = known
-        self.room_after(len(known))
-
-    def room_after(self, received: int) -> memoryview:
-        """Give the memory for the next bytes; empty if the reply is complete."""
-        self._rooms[0] = self._rooms[0][received:]
-        if not self._rooms[0] and len(self._rooms) > 1:
-            del self._rooms[0]
-        return self._rooms[0]
-
-    def finish(self) -> tuple[bytes, bytes | None]:
-        """Give the message, and the value that was kept apart."""
-        # Without views, `getvalue` gives the memory itself.
-        self._rooms.clear()
-        part = self._part.getvalue()
-        return (self._before + self._after, part) if self._before else (part, None)
-
-
-def _cut_before_value(first: memoryview) -> tuple[bytes, int]:
-    """Give the start of a reply as if its first value were empty, and the size of that value.
-
-    Gives no bytes unless the value reaches beyond ``first``.
-    """
-    at = 0
-    lengths: list[tuple[int, int, int]] = []
-    with contextlib.suppress(IndexError):
-        while len(lengths) < len(_VALUE_PATH):
-            tag, start = _varint(first, at)
-            number, at = _varint(first, start)
-            if tag == _VALUE_PATH[len(lengths)] << 3 | 2:
-                if at + number < len(first):
-                    return b"", 0
-                lengths.append((start, at, number))
-            elif tag & 7 == 2:
-                at += number
-            elif tag & 7 != 0:
-                return b"", 0
-        before, size = bytearray(first[:at]), lengths[-1][2]
-        for start, end, length in lengths:
-            # A number may have more digits than it needs, so nothing moves.
-            digits = [(length - size) >> 7 * place & 0x7F for place in range(end - start)]
-            before[start:end] = [*(digit | 0x80 for digit in digits[:-1]), digits[-1]]
-        return bytes(before), size
-    return b"", 0
-
-
-def _varint(data: memoryview, at: int) -> tuple[int, int]:
-    """Read a number of protobuf. Also gives the place behind the number."""
-    end = at
-    while data[end] & 0x80:
-        end += 1
-    return sum((byte & 0x7F) << 7 * place for place, byte in enumerate(data[at : end + 1])), end + 1
+def parts_of(head: bytes, message: Encoded) -> list[bytes]:
+    """Give the bytes of a frame in the parts that are sent. No large part is copied."""
+    first, *rest = message.parts if isinstance(message, Parts) else [message]
+    return [head + first, *rest] if len(first) < BUFFER_BYTES else [head, first, *rest]
 
 
 class CallChannel:
@@ -478,7 +338,10 @@ class CallChannel:
         self.directory = directory
         self.endpoint = endpoint
         self.frames = Frames()
-        self._timeout_s = 0.0
+        #: A smaller request fits into the socket, so it needs no time-out. 0 if each request needs one.
+        self._untimed_bytes = 0
+        #: Whether Python polls before each operation of the socket.
+        self._is_timed = True
         self.connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.connection.setblocking(False)
         self.is_connected = False
@@ -499,29 +362,41 @@ class CallChannel:
         self.directory.note_connection()
         return True
 
-    def send(self, kind: int, message: bytes, within_s: float, until: float) -> None:
+    def send(self, kind: int, message: Encoded, until: float) -> None:
         """Send a request. ``SidecarUnavailable`` means that the sidecar has not received the request."""
-        connection = self.connection
         try:
-            while not (self.is_connected or self.try_to_connect(until)):
-                time.sleep(CONNECT_RETRY_S)
-            if within_s != self._timeout_s:
-                self._wait_at_most(within_s)
-            if len(message) < BUFFER_BYTES:
-                connection.sendall(self.frames.head(kind, message) + message)
+            if not self.is_connected:
+                self._connect(until)
+            if isinstance(message, bytes) and len(message) < self._untimed_bytes:
+                if self._is_timed:
+                    self.connection.settimeout(None)
+                    self._is_timed = False
+                self.connection.sendall(self.frames.head(kind, len(message)) + message)
             else:
-                connection.sendall(self.frames.head(kind, message))
-                connection.sendall(message)
-                self._wait_at_most(until - time.monotonic())
+                for part in parts_of(self.frames.head(kind, len(message)), message):
+                    self.wait_until(until)
+                    self.connection.sendall(part)
+                self.wait_until(until)
         except OSError as error:
             if is_from_signal_handler(error, until):
                 raise
             # The sidecar has received a part of the request at most, and ignores that part.
             raise self.directory.send_error(error, None) from error
 
+    def _connect(self, until: float) -> None:
+        while not self.try_to_connect(until):
+            time.sleep(CONNECT_RETRY_S)
+        connection = self.connection
+        # The sockets of green threads, such as gevent's, ignore the time-out of the system.
+        if type(connection).__module__ == "socket" and sys.platform == "linux":
+            with contextlib.suppress(OSError):
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, FIRST_WAIT)
+                room = connection.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
+                self._untimed_bytes = min(room, BUFFER_BYTES)
+
     def send_step(self, request: SingleStep[Any], endpoint: Endpoint, until: float) -> None:
         """Send a single step, as `send` does."""
-        self.send(request.kind.code, request.encode(""), until - time.monotonic(), until)
+        self.send(request.kind.code, request.encode(""), until)
 
     def receive(self, until: float) -> bytes | None:
         """Wait for a message; ``None`` if none arrives in time. Raises if none can arrive any more."""
@@ -530,6 +405,11 @@ class CallChannel:
         while message is None:
             try:
                 received = self.connection.recv_into(frames.room)
+            except BlockingIOError as error:
+                if is_raised_by_python(error):
+                    raise
+                self.wait_until(until)
+                continue
             except TimeoutError as error:
                 if is_from_signal_handler(error, until):
                     raise
@@ -542,7 +422,8 @@ class CallChannel:
             if message is None:
                 if time.monotonic() >= until:
                     return None
-                self._wait_at_most(until - time.monotonic())
+                if self._is_timed:
+                    self.wait_until(until)
         return message
 
     def ended(self, error: ConnectionError | None) -> Exception:
@@ -555,12 +436,9 @@ class CallChannel:
         return self.directory.ended(None, is_read=not is_unread)
 
     def wait_until(self, until: float) -> None:
-        """Let the next `receive` wait until another time than that of its request."""
-        self._wait_at_most(until - time.monotonic())
-
-    def _wait_at_most(self, seconds: float) -> None:
-        self._timeout_s = seconds
-        self.connection.settimeout(max(seconds, SOCKET_WAIT_MIN_S))
+        """Let the next operation of the socket wait until a time."""
+        self._is_timed = True
+        self.connection.settimeout(max(until - time.monotonic(), SOCKET_WAIT_MIN_S))
 
     def close(self) -> None:
         """Close the connection. In a forked process, the parent's connection stays open."""

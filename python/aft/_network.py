@@ -22,13 +22,15 @@ from urllib.parse import quote, urlencode
 from google.protobuf.message import DecodeError, Message
 
 from aft._adapter import spell_out
+from aft._encoding import Sendable, parsed, serialized
 from aft._ipc import is_from_signal_handler
 from aft._ports import Refused, Service, Started, Unanswered, answer_by, commit_of
+from aft._process import PerProcess
 from aft._protocol import (
+    Bounds,
     Lifetime,
     NeedsId,
     Reply,
-    Request,
     is_anonymous_write,
     refusal,
     too_large,
@@ -42,7 +44,7 @@ from aft._steps import (
     Scan,
     SingleStep,
 )
-from aft._transports import HELLO, PerProcess, Remote, Transport, pem_of
+from aft._transports import HELLO, Remote, Transport, pem_of
 from aft._wire import v1_pb2 as v1
 from aft.errors import AccessDenied, AftError, InvalidRequest, SidecarUnavailable, Unsupported, quoted
 from aft.policy import Level
@@ -99,8 +101,8 @@ class NetworkTransport(Transport):
         """Pickle without the connections: the receiver opens its own."""
         return type(self), (self._remote,)
 
-    def transact(self, request: Request, within_s: float) -> Reply:
-        if is_anonymous_write(request):
+    def transact(self, request: Sendable, within_s: float) -> Reply:
+        if is_anonymous_write(parsed(request)):
             raise NeedsId
         until, reply = time.monotonic() + within_s, None
         try:
@@ -111,20 +113,20 @@ class NetworkTransport(Transport):
                     lambda service: self._send(service, request, until), until, is_sent=True
                 )
         except SidecarUnavailable as error:
-            raise unanswered(error, request) from None
-        return spell_out(self, request, within_s) if reply is None else reply
+            raise unanswered(error, parsed(request)) from None
+        return spell_out(self, parsed(request), within_s) if reply is None else reply
 
     def _greet(self, service: Service, until: float) -> Reply | None:
         """Ask for the limits. Returns the reply only if it is a refusal."""
         reply = self._send(service, HELLO, until)
         if reply is None or not reply.HasField("limits"):
             return reply
-        self.limits = reply.limits
+        self.limits = Bounds(reply.limits)
         self.keep_id(reply.next_id)
         return None
 
-    def _send(self, service: Service, request: Request, until: float) -> Reply | None:
-        message, limits = request.SerializeToString(), self.limits
+    def _send(self, service: Service, request: Sendable, until: float) -> Reply | None:
+        message, limits = bytes(serialized(request)), self.limits
         if limits is not None and len(message) > limits.message_bytes_max:
             return too_large(len(message), limits)
         try:

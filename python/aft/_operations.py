@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from aft import _flows, _nesting, _telemetry, results
 from aft._attempt import Attempt
+from aft._encoding import BEGIN, COMMIT, Encoded, parsed
 from aft._flows import Settings, count_tries, is_restart, is_retryable, pause_s, single_errors
 from aft._nesting import Block, Nested, checked_nested
 from aft._protocol import (
@@ -247,9 +248,9 @@ def ttl(settings: Settings, key: str) -> Flow[float | None]:
     return ttl_of(reply.results[0].entries[0], settings.wall_clock())
 
 
-def read_again(settings: Settings, request: Request, error: AftError) -> Flow[Reply]:
+def read_again(settings: Settings, message: Encoded, error: AftError) -> Flow[Reply]:
     """Repeat a read without a transaction that has met a restart. Raises any other error."""
-    until = settings.clock() + settings.restart_deadline_s
+    request, until = parsed(message), settings.clock() + settings.restart_deadline_s
     yield _flows.restart_pause_s(settings, error, until, False)
     return (
         yield from _flows.outlasting(
@@ -258,12 +259,12 @@ def read_again(settings: Settings, request: Request, error: AftError) -> Flow[Re
     )
 
 
-def write_again(settings: Settings, sidecar: Sidecar, request: Request, error: Exception) -> Flow[None]:
+def write_again(settings: Settings, sidecar: Sidecar, message: Encoded, error: Exception) -> Flow[None]:
     """Write under an id what has met a restart, or needs an id. Raises any other error."""
     if not (isinstance(error, NeedsId) or (isinstance(error, RetryableError) and error.is_restart)):
         raise error
     options = Options(deadline=settings.restart_deadline_s, isolation="read-atomic")
-    yield from _at_once(settings, sidecar, request, options, TransactionAborted)
+    yield from _at_once(settings, sidecar, parsed(message), options, TransactionAborted)
 
 
 def put_if_absent(
@@ -304,11 +305,10 @@ def _at_once(
 ) -> Flow[Result[Any]]:
     """Commit the steps of a request under an id. The value of the result is the reply."""
     until, once = settings.clock() + checked_deadline(options.deadline), options.once()
-    yield from _flows.outlasting(settings, lambda: options.mend_id(settings, once), until)
+    if once is not None:
+        yield from _flows.outlasting(settings, lambda: options.mend_id(settings, once), until)
     request.once.CopyFrom(once or v1.Once(id=sidecar.take_id(), is_generated=True))
-    request.begin.SetInParent()
-    request.commit.SetInParent()
-    request.after.extend(settings.session.commits())
+    request.MergeFromString(BEGIN + COMMIT + settings.session.fields(sidecar.is_local))
     request.isolation, request.wants_id = settings.level(options.isolation).number, once is None
     request.traceparent, id = _telemetry.traceparent(), scoped(request.once.scope, request.once.id)  # noqa: A001
 
@@ -340,7 +340,7 @@ def _at_once(
             if once is None and error.reason == "settled_aborted":
                 id = request.once.id = sidecar.take_id()  # noqa: A001
         else:
-            token = _flows.note_commit(settings, reply)
+            token = _flows.note_commit(settings, reply, sidecar.is_local and not reply.replayed)
             return Result(reply.id, reply, reply.replayed, failures + 1, token)
         yield from _flows.retry_after(settings, retry)
 
@@ -433,7 +433,7 @@ class _Run:
 
     def _new_attempt(self) -> Attempt:
         attempt = Attempt(self._settings, self._sidecar, self._level, self._after)
-        attempt.once, attempt.waits_until = self._once, self._until
+        attempt.once, attempt.waits_until, attempt.stays = self._once, self._until, True
         if self._options.id is not None:
             attempt.stores_result, attempt.serializer = True, self._options.serializer
             attempt.after = (*self._options.brought(), *attempt.after)

@@ -12,13 +12,14 @@ The blocking client, the asyncio client and the in-memory sidecar run the same f
 from __future__ import annotations
 
 import math
-import os
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from typing import Any, TypeAlias, TypeVar
 
+from aft._encoding import Sendable
+from aft._process import pid
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec, Value, decoded, encoded
 from aft.errors import (
@@ -50,7 +51,7 @@ VERSION = "0.3.0"
 
 Request: TypeAlias = v1.TransactRequest
 Reply: TypeAlias = v1.TransactResponse
-Effect: TypeAlias = tuple[Request, float] | float | Callable[[], Any]
+Effect: TypeAlias = tuple[Sendable, float] | float | Callable[[], Any]
 Flow: TypeAlias = Generator[Effect, Any, T]
 Lifetime: TypeAlias = Mapping[str, Any]
 """The fields of a change that say how long its key keeps the value."""
@@ -74,6 +75,12 @@ CHECKED_BYTES_MIN = 1 << 20
 
 ASKED_BYTES_MIN = 8 << 20
 """Before writes of this size, a client that does not know the limits asks for them."""
+
+BUFFER_BYTES_MAX = 1 << 20
+"""The most bytes of keys and values that wait for a request."""
+
+BUFFER_KEYS_MAX = 1000
+"""The most writes that wait for a request."""
 
 OPERATION_BYTES_MAX = 1024
 
@@ -162,10 +169,29 @@ class NeedsId(Exception):
     """
 
 
+class Bounds:
+    """The limits that a sidecar has told, as plain attributes: each request looks at some."""
+
+    def __init__(self, limits: v1.LimitsResponse) -> None:
+        self.isolation = limits.isolation
+        self.idle_s = limits.idle_ms / 1000
+        self.keys_max = limits.keys_max
+        self.value_bytes_max = limits.value_bytes_max
+        self.message_bytes_max = limits.message_bytes_max
+        self.transaction_keys_max = limits.transaction_keys_max
+        self.transaction_bytes_max = limits.transaction_bytes_max
+        #: The most writes that wait in a client, and their most bytes. They fill half of a request.
+        self.buffer_keys_max = min(BUFFER_KEYS_MAX, limits.keys_max // 2)
+        self.buffer_bytes_max = min(BUFFER_BYTES_MAX, limits.message_bytes_max // 2)
+
+
 class Sidecar:
     """What a client knows of its sidecar. Each transport is one."""
 
-    limits: v1.LimitsResponse | None = None
+    is_local = False
+    """Whether all requests reach one node, until that node restarts."""
+
+    limits: Bounds | None = None
     """The limits, once the sidecar has taken a batched request. Only then the client buffers writes."""
 
     def __init__(self) -> None:
@@ -180,16 +206,16 @@ class Sidecar:
     def keep_id(self, id: str) -> None:  # noqa: A002
         """Keep the ``next_id`` of a reply."""
         if id:
-            self._next_ids.append((id, os.getpid(), time.time()))
+            self._next_ids.append((id, pid(), time.time()))
 
     def take_id(self) -> str:
         """Give a new transaction id. One that the sidecar has handed out saves a look at the store."""
         try:
-            id, pid, at_s = self._next_ids.pop()  # noqa: A001
+            id, owner, at_s = self._next_ids.pop()  # noqa: A001
         except IndexError:
             return new_id()
         # Each copy of a process has the list. The wall clock also runs while a snapshot waits.
-        if pid == os.getpid() and time.time() - at_s < NEXT_ID_S:
+        if owner == pid() and time.time() - at_s < NEXT_ID_S:
             return id
         self._next_ids.clear()
         return new_id()
@@ -236,7 +262,7 @@ def refusal(code: str, reason: str, detail: str, key: str = "") -> Reply:
     return Reply(error=v1.Failure(code=code, reason=reason, detail=detail, key=key))
 
 
-def too_large(size: int, limits: v1.LimitsResponse) -> Reply:
+def too_large(size: int, limits: Bounds) -> Reply:
     """Refuse a request above ``message_bytes_max``. The sidecar might close the connection instead."""
     why = f"the request has {size} bytes or more, at most {limits.message_bytes_max} are allowed"
     return refusal(
@@ -316,6 +342,14 @@ def values_of(result: v1.StepResult, codec: Codec[Any] = BYTES) -> dict[str, Any
         else:
             found[key] = None
     return found
+
+
+def value_in(reply: Reply, id: str | None = None, attempt: str | None = None) -> bytes | None:  # noqa: A002
+    """Give the value in the reply to a get of one key, or raise the failure of the reply."""
+    if reply.HasField("error"):
+        raise error_of(reply, id, attempt)
+    value: bytes | None = values_of(reply.results[0]).popitem()[1]
+    return value
 
 
 def ttl_of(entry: v1.Entry, now_s: float) -> float | None:

@@ -3,19 +3,34 @@
 Writes wait in a buffer. The beginning goes with the first read, and the writes go with the commit. A
 write goes at once if a limit might refuse it, if a read needs it, or if the sidecar should see that the
 attempt is alive. A sidecar without the batched request gets each operation at once.
+
+Reads are repeatable. So a value that was just read, or that waits in the buffer, needs no request.
 """
 
 from __future__ import annotations
 
 import enum
-import os
+import functools
+import sys
 import threading
 import time
 from collections.abc import Sequence
 from typing import Any
 
 from aft import _flows, _telemetry
+from aft._encoding import (
+    ATTEMPT,
+    BEGIN,
+    ISOLATIONS,
+    ONCE,
+    field,
+    get_many_step,
+    get_step,
+    joined,
+    put_step,
+)
 from aft._flows import Settings
+from aft._process import NOTED_PID, pid
 from aft._protocol import (
     DELETION,
     Flow,
@@ -25,6 +40,7 @@ from aft._protocol import (
     Sidecar,
     checked_key,
     error_of,
+    value_in,
     values_of,
 )
 from aft._wire import v1_pb2 as v1
@@ -38,11 +54,11 @@ from aft.errors import (
 )
 from aft.policy import Level
 
-BUFFER_BYTES_MAX = 1 << 20
-"""The most bytes of keys and values that wait for a request."""
+KEPT_KEYS_MAX = 64
+"""The most values that an attempt keeps for repeated reads."""
 
-BUFFER_KEYS_MAX = 1000
-"""The most writes that wait for a request."""
+KEPT_VALUE_BYTES_MAX = 16 << 10
+"""A larger value is not kept for repeated reads."""
 
 PLAIN_KEY_LENGTH_MAX = 128
 """Each store takes a key of this many characters. The sidecar judges a longer key at once."""
@@ -51,7 +67,7 @@ WRITE_BYTES = 256
 """What a write may count against the sidecar's limits beyond its key and its value."""
 
 SILENCE_MAX_S = 0.25
-"""A put sends the buffer if the sidecar has heard nothing of the attempt for so long."""
+"""A get or a put makes a request if the sidecar has heard nothing of the attempt for so long."""
 
 BUSY_PAUSE_S = 0.0005
 """Pause between two looks whether another thread or task has sent the beginning or the buffer."""
@@ -66,6 +82,10 @@ class Phase(enum.Enum):
     ENDING = "is committing or aborting, or was interrupted while it did"
     UNKNOWN = "has sent its commit, and the outcome is not known"
     HANDED_ON = "was handed on"
+
+
+RUNNING = Phase.RUNNING
+"""A global name is found faster than the member of an enum."""
 
 
 class Sender:
@@ -95,21 +115,25 @@ class Sender:
     _written_bytes = 0
     _buffered_bytes = 0
     _send_at_s = float("inf")
-    """From this time on, a put sends the buffer."""
+    """From this time on, each get and put makes a request."""
+    _name_field = b""
+    """Names the attempt in a request."""
+    stays = False
+    """Whether it is known that no other node continues the attempt."""
 
     def __init__(self, settings: Settings, sidecar: Sidecar, isolation: Level) -> None:
         self.settings = settings
         self._sidecar = sidecar
         #: The isolation of the commit. Some operations need more than the caller chose at the start.
         self._isolation = isolation
-        self._pid = os.getpid()
-        self.traceparent = _telemetry.traceparent()
+        self._pid = NOTED_PID[0] or pid()
+        self.traceparent = _telemetry.traceparent() if _telemetry.API in sys.modules else ""
         #: Writes that the sidecar does not have, each with its time. New ones are only appended.
         self._buffer: list[tuple[str, bytes, Lifetime, float]] = []
         #: Says of each written key whether its last write here was a delete.
         self.written: dict[str, bool] = {}
-        #: Values that came with the beginning.
-        self._read_ahead: dict[str, bytes | None] = {}
+        #: Values that came with the beginning, or were read since. `written` outdates them.
+        self._read: dict[str, bytes | None] = {}
         #: Held by the request that carries the beginning or the buffer. Never waited for.
         self._sending = threading.Lock()
         #: Writes that the sidecar may hold in part, with their errors. ``None`` while a write is in
@@ -119,12 +143,12 @@ class Sender:
     @property
     def is_running(self) -> bool:
         """Whether the attempt takes reads and writes."""
-        return self.phase is Phase.RUNNING
+        return self.phase is RUNNING
 
     @property
     def is_of_this_process(self) -> bool:
         """Whether this process may continue the attempt. A process forked from this one may not."""
-        return self._pid == os.getpid()
+        return self._pid == pid()
 
     def tell_id(self) -> str:
         """Give the transaction id. If the attempt has not begun, it will begin under this id or fail."""
@@ -140,29 +164,46 @@ class Sender:
 
     def begin(self, keys: Sequence[str] = (), wait_s: float = 0.0) -> Flow[None]:
         """Begin now, unless that has happened, and read ``keys`` ahead."""
-        request = Request()
+        reply = yield from self._send([get_many_step(keys)] if keys else [], wait_s=wait_s)
         if keys:
-            request.steps.add().get.keys.extend(keys)
-        if wait_s:
-            request.begin.wait_ms = int(wait_s * 1000)
-        reply = yield from self._send(request, within_s=self.settings.deadline_s + wait_s)
-        if keys:
-            self._read_ahead = values_of(reply.results[0])
+            self._read = values_of(reply.results[0])
 
-    def plain_read(self, key: str) -> Request | None:
-        """Give the request for a key, if the read needs nothing else. `value_in` takes the reply."""
-        is_plain = self.name and not self._read_ahead and not (self._buffer and key in self.written)
-        if not is_plain or self.phase is not Phase.RUNNING or self._pid != os.getpid():
+    def plain_read(self, key: str) -> bytes | None:
+        """Give the request for a key, if the read needs nothing else. `note_read` takes the answer."""
+        if (
+            not self.name
+            or key in self.written
+            or key in self._read
+            or self.phase is not RUNNING
+            or self._pid != NOTED_PID[0]
+        ):
             return None
-        request = Request(attempt=self.name)
-        request.steps.add().get.keys.append(key)
-        return self._addressed(request) if self.branch or self.traceparent else request
+        is_bare = not (self.branch or self.traceparent)
+        return (self._name_field if is_bare else self._address()) + get_step(key)
 
-    def value_in(self, reply: Reply, key: str, codec: Codec[Any]) -> Any:
-        """Give the value in the reply to `plain_read`."""
-        if reply.HasField("error"):
-            raise error_of(reply, self.id, self.name)
-        return values_of(reply.results[0], codec)[key]
+    def note_read(self, key: str, answer: bytes | Reply) -> bytes | None:
+        """Give the value of a key, and keep it for repeated reads."""
+        value = answer if isinstance(answer, bytes) else value_in(answer, self.id, self.name)
+        # A missing key may appear.
+        if value is not None and len(value) <= KEPT_VALUE_BYTES_MAX and len(self._read) < KEPT_KEYS_MAX:
+            self._read[key] = value
+        return value
+
+    def _known(self, keys: Sequence[str]) -> dict[str, bytes | None]:
+        """Give the values for which a read needs no request."""
+        # A parallel function may write any key, and the sidecar must see the reads to notice that.
+        if self.branch or self._sidecar.limits is None or time.monotonic() >= self._send_at_s:
+            return {}
+        own = self.written.keys() & keys
+        found = {key: self._read[key] for key in keys if key in self._read and key not in own}
+        for key, value, lifetime, _ in self._buffer[::-1] if own else ():
+            if key in own:
+                own.remove(key)
+                if lifetime is DELETION or not lifetime:
+                    found[key] = None if lifetime else value
+                if not own:
+                    break
+        return found
 
     def buffers(self, key: str, value: Any, lifetime: Lifetime, codec: Codec[Any]) -> bool:
         """Put a write into the buffer, if it can wait there. Otherwise the caller uses `put`."""
@@ -173,51 +214,47 @@ class Sender:
         if (
             len(key) > PLAIN_KEY_LENGTH_MAX
             or len(value) > limits.value_bytes_max
-            or not self._has_room(limits, 1, size)
+            or len(self._buffer) >= limits.buffer_keys_max
+            or self._buffered_bytes + size > limits.buffer_bytes_max
+            or len(written) + 1 >= limits.transaction_keys_max
+            or self._written_bytes + size > limits.transaction_bytes_max
             or (lifetime and "keep_ttl" in lifetime and key in written)
         ):
             return False
-        self._check_running()
+        if self.phase is not RUNNING or self._pid != NOTED_PID[0]:
+            self._check_running()
         self._writes += 1
         self._written_bytes += size
         self._buffered_bytes += size
         written[key] = lifetime is DELETION
         self._buffer.append((key, value, lifetime, now_s))
-        if self.phase is not Phase.RUNNING:
+        if self.phase is not RUNNING:
             # Another thread has sent the commit meanwhile, perhaps without this write.
             self._check_running()
         return True
-
-    def _has_room(self, limits: v1.LimitsResponse, keys: int, size: int) -> bool:
-        """Whether further writes fit into the buffer, into one request, and into the transaction."""
-        buffered_keys, buffered_bytes = len(self._buffer) + keys, self._buffered_bytes + size
-        return (
-            buffered_keys <= BUFFER_KEYS_MAX
-            and buffered_keys <= limits.keys_max // 2
-            and buffered_bytes <= BUFFER_BYTES_MAX
-            and buffered_bytes <= limits.message_bytes_max // 2
-            and len(self.written) + keys < limits.transaction_keys_max
-            and self._written_bytes + size <= limits.transaction_bytes_max
-        )
 
     def _fits_beside_buffer(self, keys: int, size: int) -> bool:
         """Whether writes fit into one request with the buffer, which takes at most half of it."""
         limits = self._sidecar.limits
         return limits is None or (keys <= limits.keys_max // 2 and size <= limits.message_bytes_max // 4)
 
-    def _send(self, request: Request, with_buffer: bool = False, within_s: float = 0.0) -> Flow[Reply]:
-        """Send a request that does not end the attempt. It takes along what has to go before it."""
+    def _send(
+        self, steps: list[bytes], with_buffer: bool = False, end: bytes = b"", wait_s: float = 0.0
+    ) -> Flow[Reply]:
+        """Send fields that do not end the attempt. They take along what has to go before them."""
         is_exclusive = not self.name or (with_buffer and bool(self._buffer))
         if is_exclusive and not self._sending.acquire(False):
             yield from self._wait_for_sender()
         try:
-            writes = self._add_buffer(request) if is_exclusive and with_buffer else 0
-            if self.name and not (request.steps or request.after):
+            writes = len(self._buffer) if is_exclusive and with_buffer else 0
+            if writes:
+                steps = self._buffer_step(writes) + steps
+            if self.name and not steps:
                 return Reply()
-            self._addressed(request)
+            request = joined([self._address(wait_s), *steps, end])
             while True:
                 try:
-                    reply: Reply = yield request, within_s or self.settings.deadline_s
+                    reply: Reply = yield request, self.settings.deadline_s + wait_s
                     if not (reply.HasField("error") or reply.replayed):
                         break
                     raise self._failure_in(reply)
@@ -228,8 +265,8 @@ class Sender:
                     if writes and self.name and not is_answered:
                         # The writes may still arrive, and after later ones.
                         self._doubtful_writes[object()] = error
-                    wait_s = self._pause_for_restart(error)
-                yield wait_s
+                    pause_s = self._pause_for_restart(error)
+                yield pause_s
             begins, told_id = not self.name, "" if self.name else self.id
             self._note_reply(reply, writes)
             if (told_id and told_id != self.id) or (begins and self.phase is Phase.ABORTED):
@@ -252,22 +289,16 @@ class Sender:
         self._has_waited = True
         return wait_s
 
-    def _add_buffer(self, request: Request) -> int:
-        """Put the buffer before the steps of a request. Returns the number of writes."""
-        writes = self._buffer[:]
-        if not writes:
-            return 0
-        is_first = not request.steps
-        step, now_s = request.steps.add() if is_first else v1.Step(), time.monotonic()
-        changes = step.put.changes
-        for key, value, lifetime, at_s in {write[0]: write for write in writes}.values():
-            change = changes.add(key=key, value=value, **lifetime)
+    def _buffer_step(self, writes: int) -> list[bytes]:
+        """Make the step with the first writes of the buffer."""
+        last = {}
+        for key, value, lifetime, at_s in self._buffer[:writes]:
             if "ttl_ms" in lifetime:
                 # A lifetime counts from the call.
-                change.ttl_ms = max(lifetime["ttl_ms"] - int((now_s - at_s) * 1000), 1)
-        if not is_first:
-            request.steps.insert(0, step)
-        return len(writes)
+                left_ms = lifetime["ttl_ms"] - int((time.monotonic() - at_s) * 1000)
+                lifetime = {**lifetime, "ttl_ms": max(left_ms, 1)}
+            last[key] = key, value, lifetime
+        return put_step(last.values())
 
     def _failure_in(self, reply: Reply) -> AftError:
         if not reply.replayed or reply.error.code == "ID_REUSED":
@@ -284,50 +315,59 @@ class Sender:
                 raise SidecarAway("another request of the transaction got no answer", self.id or None)
             yield BUSY_PAUSE_S
 
-    def _addressed(self, request: Request) -> Request:
-        """Let a request name the attempt, or begin it."""
-        if self.name:
-            request.attempt = self.name
-        else:
-            request.begin.SetInParent()
-            request.after.extend(_flows.session_for(self.settings, self.after))
-            if self.once is not None:
-                request.once.CopyFrom(self.once)
-        if self._isolation:
-            request.isolation = self._isolation.number
-        if self.branch:
-            request.branch = self.branch
-        if self.traceparent:
-            request.traceparent = self.traceparent
-        return request
+    def _address(self, wait_s: float = 0.0) -> bytes:
+        """Give the fields with which a request names the attempt, or begins it."""
+        fields = self._name_field if self.name else self._beginning(wait_s)
+        if self.branch or self.traceparent:
+            fields += Request(branch=self.branch, traceparent=self.traceparent).SerializeToString()
+        return fields + ISOLATIONS[self._isolation]
 
-    def _note_reply(self, reply: Reply, sent_writes: int) -> None:
+    def _beginning(self, wait_s: float) -> bytes:
+        fields = _waiting_begin(int(wait_s * 1000)) if wait_s else BEGIN
+        if self.once is not None:
+            fields += field(ONCE, self.once.SerializeToString())
+        if self.after:
+            after = _flows.session_for(self.settings, self.after)
+            return fields + Request(after=after).SerializeToString()
+        return fields + self.settings.session.fields(self._sidecar.is_local and self.stays)
+
+    def _note_name(self, name: str) -> None:
+        self._name_field = field(ATTEMPT, name.encode())
+        self.name = name
+
+    def _note_reply(self, reply: Reply, sent_writes: int = 0) -> None:
         if sent_writes:
             del self._buffer[:sent_writes]
             self._buffered_bytes = 0
         if not self.name:
+            self.id, self.node = reply.id, reply.node
             # Without the name of its node, the attempt id is the same on all ways.
-            self.id, self.node, self.name = reply.id, reply.node, reply.attempt.partition("@")[0]
+            self._note_name(reply.attempt.partition("@")[0])
         self._note_request()
 
     def _note_request(self) -> None:
         limits = self._sidecar.limits
-        idle_s = 0.0 if limits is None else limits.idle_ms / 1000
-        self._send_at_s = time.monotonic() + min(idle_s / 16 or SILENCE_MAX_S, SILENCE_MAX_S)
+        silence_s = SILENCE_MAX_S if limits is None else limits.idle_s / 16 or SILENCE_MAX_S
+        self._send_at_s = time.monotonic() + min(silence_s, SILENCE_MAX_S)
 
     def _abort_quietly(self, error: BaseException | None) -> Flow[None]:
         # Only the process that began the attempt may end it.
         if self.is_of_this_process:
-            if self.phase is Phase.RUNNING:
+            if self.phase is RUNNING:
                 self.phase = Phase.ABORTED
             yield from _flows.abort_quietly(self.name, self.id, error)
 
     def _check_running(self) -> None:
-        if self.phase is not Phase.RUNNING:
+        if self.phase is not RUNNING:
             raise InvalidRequest(f"the transaction {self.phase.value}; it is over here", self.id)
-        if self._pid != os.getpid():
+        if self._pid != NOTED_PID[0]:
             raise InvalidRequest(
                 "the transaction belongs to the process that began it, and this process was forked from "
                 "that one: begin a transaction here, or hand on a token at the end of a step",
                 self.id,
             )
+
+
+@functools.lru_cache(16)
+def _waiting_begin(wait_ms: int) -> bytes:
+    return Request(begin=v1.Begin(wait_ms=wait_ms)).SerializeToString()

@@ -3,6 +3,8 @@
 The session names its latest commits one by one, so that a node can fetch them at once. One *cumulative
 token* stands for all earlier commits of an incarnation. So the session is bounded.
 
+The node that has made the commits needs none of them one by one. It gets only cumulative tokens.
+
 There is no lock, which a fork could copy while a thread holds it. Each change is one operation of a
 ``dict``, and an entry is removed only after the entry that replaces it was added.
 """
@@ -11,8 +13,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, TypeAlias
 
+from aft._encoding import AFTER, field
 from aft._wire import aft_pb2 as wire
 
 RECENT_MAX = 12
@@ -27,29 +30,60 @@ INCARNATIONS_MAX = 8
 CUMULATIVE = 2
 """The timestamp in a cumulative token: see docs/calls.md."""
 
+_AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
+"""Makes a token cumulative if it is appended: the last value of a field counts."""
+
+Place: TypeAlias = tuple[str, int]
+"""The incarnation of a commit, and its number there."""
+
 
 class Session:
     """The commits that a client has made, or has been told of."""
 
     def __init__(
-        self, recent: Iterable[bytes] = (), earlier: Mapping[tuple[str, int], bytes] | None = None
+        self, recent: Iterable[bytes] = (), earlier: Mapping[Place, bytes] | None = None
     ) -> None:
         #: The latest commits with the times of their answers, oldest first.
-        self._recent = dict.fromkeys(recent, time.monotonic())
-        #: Cumulative tokens by incarnation and number.
+        self._recent: dict[bytes, float] = {}
+        #: Cumulative tokens for the commits that have left `_recent`.
         self._earlier = dict(earlier or {})
+        #: Cumulative tokens for all commits, as fields of a request.
+        self._all = {place: field(AFTER, token) for place, token in self._earlier.items()}
+        self._last: Place = ("", 0)
+        #: When the last commit was added that another node may have made.
+        self._foreign_at_s = float("-inf")
+        for commit in recent:
+            self.add(commit)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle without the times, which hold on this machine only."""
         self._shorten()
         return Session, (tuple(self._recent.copy()), self._earlier.copy())
 
-    def add(self, commit: bytes) -> None:
-        """Note a commit. An empty token names none."""
-        if commit:
-            self._recent.setdefault(commit, time.monotonic())
-            if len(self._recent) > 4 * RECENT_MAX:
-                self._shorten()
+    def add(self, commit: bytes, is_local: bool = False) -> None:
+        """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
+        if not commit:
+            return
+        now_s, token = time.monotonic(), wire.CommitToken.FromString(commit)
+        self._recent.setdefault(commit, now_s)
+        if not (is_local and token.node):
+            self._foreign_at_s = now_s
+        if token.node:
+            place = token.incarnation, token.number
+            self._all[place] = field(AFTER, commit + _AS_CUMULATIVE)
+            last, self._last = self._last, place
+            if last[0] == place[0] and last < place and len(self._all) <= 1 + INCARNATIONS_MAX:
+                self._all.pop(last, None)
+            else:
+                _keep_greatest(self._all)
+        if len(self._recent) > 4 * RECENT_MAX:
+            self._shorten()
+
+    def fields(self, is_local: bool) -> bytes:
+        """Give the field ``after`` of a start. ``is_local``: the transaction stays on the own node."""
+        if is_local and time.monotonic() > self._foreign_at_s + RECENT_S:
+            return b"".join(self._all.copy().values())
+        return b"".join([field(AFTER, commit) for commit in self.commits()])
 
     def commits(self) -> tuple[bytes, ...]:
         """Give the tokens for a start."""
@@ -76,12 +110,17 @@ class Session:
         for token in {token.incarnation: token for token in tokens if token.node}.values():
             token.timestamp = CUMULATIVE
             self._earlier[token.incarnation, token.number] = token.SerializeToString()
-        places = list(self._earlier.copy())
-        greatest = dict(sorted(places))
-        kept = [place for place in places if greatest[place[0]] == place[1]][-INCARNATIONS_MAX:]
-        for place in places:
-            if place not in kept:
-                self._earlier.pop(place, None)
+        _keep_greatest(self._earlier)
+
+
+def _keep_greatest(tokens: dict[Place, bytes]) -> None:
+    """Keep one cumulative token for each of the latest incarnations."""
+    places = list(tokens.copy())
+    greatest = dict(sorted(places))
+    kept = [place for place in places if greatest[place[0]] == place[1]][-INCARNATIONS_MAX:]
+    for place in places:
+        if place not in kept:
+            tokens.pop(place, None)
 
 
 class IdInSession(str):

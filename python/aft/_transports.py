@@ -2,9 +2,6 @@
 
 The sidecar limits the connections of all processes together. So a client bounds its channels, and closes
 most of them when they are idle.
-
-Some servers, such as uWSGI, fork without Python's fork hooks. So each use of a connection compares the
-process id. The hook only releases the parent's connections earlier.
 """
 
 from __future__ import annotations
@@ -18,16 +15,19 @@ import time
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 from urllib.parse import unquote, urlsplit
 
 from google.protobuf.message import DecodeError
 
 from aft import _ipc
 from aft._adapter import UNDO_S, spell_out
+from aft._encoding import Encoded, Parts, Sendable, parsed
+from aft._frames import TRANSACT
 from aft._functions import call_function
-from aft._ipc import CALL, DIR_VARIABLE, TRANSACT, CallChannel, Endpoint, IpcDir, StepSockets, ZmqChannel
-from aft._protocol import Flow, Reply, Request, ShieldedError, too_large, unanswered, undo
+from aft._ipc import CALL, DIR_VARIABLE, CallChannel, Endpoint, IpcDir, StepSockets, ZmqChannel
+from aft._process import NOTED_PID, PerProcess
+from aft._protocol import Bounds, Flow, Reply, Request, ShieldedError, too_large, unanswered, undo
 from aft._steps import WITHOUT_CALL, AskLimits, Kind, Limits, SingleStep, Stepwise
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable, quoted
 from aft.ids import sha256
@@ -54,12 +54,9 @@ TURN_WAIT_S = 1.0
 HELLO = Request(wants_limits=True, wants_id=True)
 """The first request to a sidecar. It does no harm, and an older sidecar refuses it."""
 
+_decode_reply = Reply.FromString
 _last_in_queue: dict[object, Any] = {}
 _open_transports: weakref.WeakSet[LocalTransport] = weakref.WeakSet()
-_all: weakref.WeakSet[PerProcess[Any]] = weakref.WeakSet()
-
-
-_inherited: dict[int, object] = {}
 
 
 class Transport(Stepwise):
@@ -68,12 +65,16 @@ class Transport(Stepwise):
     is_in_memory = False
     """Whether a request never waits, so that an event loop may send it."""
 
-    def transact(self, request: Request, within_s: float) -> Reply:
+    def transact(self, request: Sendable, within_s: float) -> Reply:
         """Send a request and wait for the reply.
 
         Raises ``SidecarAway`` if no reply comes and nothing took effect, else ``SidecarUnavailable``.
         """
-        return spell_out(self, request, within_s)
+        return spell_out(self, parsed(request), within_s)
+
+    def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+        """Do what `transact` does. A transport that has the bytes of the reply may use ``decode``."""
+        return self.transact(message, within_s)
 
     def close(self) -> None:
         """Accept no more requests. Close the connections when their requests have ended."""
@@ -138,49 +139,6 @@ def turn(address: str, key: str, deadline_s: float) -> Iterator[float]:
         finally:
             if _last_in_queue.get(queue) is own:
                 _last_in_queue.pop(queue, None)
-
-
-def keep_inherited(value: object) -> None:
-    """Keep an object of a parent process for ever: its destructor could end the parent's work."""
-    _inherited[id(value)] = value
-
-
-class PerProcess(Generic[T]):
-    """A value that each process makes for itself, at its first use."""
-
-    def __init__(self, make: Callable[[], T], release: Callable[[T], object] | None = None) -> None:
-        """``release`` runs in a forked process, and closes its copies of the parent's connections."""
-        self._make = make
-        self._release = release
-        self._by_pid: dict[int, T] = {}
-        _all.add(self)
-
-    def get(self) -> T:
-        """Give the value of this process."""
-        pid = os.getpid()
-        value = self._by_pid.get(pid)
-        if value is None:
-            self._leave_inherited()
-            # No lock: a thread of the parent could have held it. If threads race, all get one value.
-            value = self._by_pid.setdefault(pid, self._make())
-        return value
-
-    def existing(self) -> T | None:
-        """Give the value of this process; ``None`` if this process has made none."""
-        self._leave_inherited()
-        return self._by_pid.get(os.getpid())
-
-    def _leave_inherited(self) -> None:
-        for pid in list(self._by_pid):
-            if pid != os.getpid() and (value := self._by_pid.pop(pid, None)) is not None:
-                keep_inherited(value)
-                if self._release is not None:
-                    self._release(value)
-
-
-def _leave_all_inherited() -> None:
-    for one in list(_all):
-        one._leave_inherited()
 
 
 File: TypeAlias = str | os.PathLike[str]
@@ -380,6 +338,8 @@ class Channels:
 class LocalTransport(Transport):
     """The sockets in the IPC directory. A forked process opens channels of its own."""
 
+    is_local = True
+
     def __init__(self, directory: IpcDir) -> None:
         super().__init__()
         self.directory = directory
@@ -401,36 +361,42 @@ class LocalTransport(Transport):
         """Pickle without the channels: the receiver opens its own."""
         return type(self), (self.directory,)
 
-    def transact(self, request: Request, within_s: float) -> Reply:
-        channels, until = self._channels.get(), time.monotonic() + within_s
+    def transact(self, request: Sendable, within_s: float) -> Reply:
+        message = request if isinstance(request, (bytes, Parts)) else request.SerializeToString()
+        return self.exchange(message, within_s, _decode_reply)
+
+    def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+        channels = self._channels.by_pid.get(NOTED_PID[0]) or self._channels.get()
+        until, is_sent = time.monotonic() + within_s, False
         try:
             channel, is_new = channels.batching.pop(), False
         except IndexError:
-            connected, is_new = self._connect(channels, request, until), True
+            connected, is_new = self._connect(channels, message, until), True
             if connected is None:
-                return spell_out(self, request, within_s)
-            channel, within_s = connected, until - time.monotonic()
-        is_sent = False
+                return spell_out(self, parsed(message), within_s)
+            channel = connected
         try:
-            message, limits = request.SerializeToString(), self.limits
+            limits = self.limits
             if limits is not None and len(message) > limits.message_bytes_max:
-                reply = too_large(len(message), limits)
+                reply: T | Reply = too_large(len(message), limits)
             else:
-                channel.send(TRANSACT, message, within_s, until)
+                channel.send(TRANSACT, message, until)
                 is_sent = True
                 if (answer := channel.receive(until)) is None:
                     raise _ipc.not_answered(within_s, None)
-                reply = channel.frames.reply_in(answer)
+                reply = (
+                    decode(answer) if channel.frames.value is None else channel.frames.reply_in(answer)
+                )
         except BaseException as error:
             if is_sent and not isinstance(error, AftError):
-                _undo(channel, request)
+                _undo(channel, parsed(message))
             # A late reply must not reach another request.
             self._release(channels, None, channel)
-            explained = explain(error, request, is_sent)
+            explained = explain(error, message, is_sent)
             if is_new or not is_stale(explained):
                 raise explained from explained.__cause__
             # The sidecar has ended since the last request on this connection. Another one may be there.
-            return self.transact(request, within_s)
+            return self.exchange(message, within_s, decode)
         if self.is_closed or len(channels.batching) >= IDLE_CHANNELS_MAX:
             self._release(channels, None, channel)
         else:
@@ -456,11 +422,11 @@ class LocalTransport(Transport):
             self._older = endpoint
             return False
         if answer.HasField("limits"):
-            self._batching, self.limits = endpoint, answer.limits
+            self._batching, self.limits = endpoint, Bounds(answer.limits)
             self.keep_id(answer.next_id)
         return True
 
-    def _connect(self, channels: Channels, request: Request, until: float) -> CallChannel | None:
+    def _connect(self, channels: Channels, request: Sendable, until: float) -> CallChannel | None:
         """Give a channel for batched requests; ``None`` if the adapter has to serve the request."""
         channel, is_batching = None, False
         try:
@@ -596,7 +562,7 @@ def _exchange(channel: CallChannel, request: Request | None, until: float) -> Re
     if request is None:
         channel.wait_until(until)
     else:
-        channel.send(TRANSACT, request.SerializeToString(), within_s, until)
+        channel.send(TRANSACT, request.SerializeToString(), until)
     if (message := channel.receive(until)) is None:
         raise _ipc.not_answered(within_s, None)
     return channel.frames.reply_in(message)
@@ -624,10 +590,10 @@ def _of_sidecar(error: BaseException, is_sent: bool) -> BaseException:
     return made
 
 
-def explain(error: BaseException, request: Request, is_sent: bool) -> BaseException:
+def explain(error: BaseException, request: Sendable, is_sent: bool) -> BaseException:
     """Give what the caller of a batched request gets for an error of its channel."""
     error = _of_sidecar(error, is_sent)
-    return unanswered(error, request) if isinstance(error, SidecarUnavailable) else error
+    return unanswered(error, parsed(request)) if isinstance(error, SidecarUnavailable) else error
 
 
 def is_stale(error: BaseException) -> bool:
@@ -645,5 +611,4 @@ def _close_idle_in_all() -> None:
         transport.close_idle()
 
 
-os.register_at_fork(after_in_child=_leave_all_inherited)
 atexit.register(_close_idle_in_all)

@@ -14,6 +14,7 @@ from typing import Any, Generic, Literal, TypeVar, overload
 from aft import _functions, _nesting, _operations, _telemetry
 from aft._attempt import Attempt
 from aft._collections import Consumer, Map, Message, Scanner, declare, remove_group
+from aft._encoding import TRACEPARENT, field, get_many_step, get_step, joined, put_step, value_or_reply
 from aft._flows import Settings
 from aft._functions import given
 from aft._nesting import Nested
@@ -23,7 +24,6 @@ from aft._protocol import (
     DELETION,
     Lifetime,
     NeedsId,
-    Request,
     SidecarInfo,
     bytes_of,
     check_sizes,
@@ -32,6 +32,7 @@ from aft._protocol import (
     encoded_writes,
     error_of,
     lifetime_of,
+    value_in,
     values_of,
 )
 from aft._transports import Credentials, Driver, LocalTransport, Remote, Transport, target_of, turn
@@ -144,21 +145,27 @@ class Client(Generic[V]):
         if type(self) is not Client:
             # A subclass may have overridden only that method.
             return (self.get_many([key]))[key]
-        request = Request()
-        request.steps.add().get.keys.append(checked_key(key))
-        value: V | None = (self._read(request))[key]
+        settings, request = self._settings, get_step(checked_key(key))
+        if _telemetry.API in sys.modules:
+            request += _trace_field()
+        try:
+            answer = self._driver.transport.exchange(request, settings.deadline_s, value_or_reply)
+            data: Any = answer if isinstance(answer, bytes) else value_in(answer)
+        except RetryableError as error:
+            data = value_in(self._driver.drive(_operations.read_again(settings, request, error)))
+        value: V | None = (
+            data if settings.codec is BYTES or data is None else decoded(settings.codec, key, data)
+        )
         return value
 
     def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
         """Read several keys without a transaction; the result is read-atomic."""
-        request, distinct = Request(), distinct_keys(keys)
-        request.steps.add().get.keys.extend(distinct)
-        return self._read(request) if distinct else {}
-
-    def _read(self, request: Request) -> dict[str, Any]:
-        settings = self._settings
+        settings, distinct = self._settings, distinct_keys(keys)
+        if not distinct:
+            return {}
+        request = get_many_step(distinct)
         if _telemetry.API in sys.modules:
-            request.traceparent = _telemetry.traceparent()
+            request += _trace_field()
         try:
             reply = self._driver.transport.transact(request, settings.deadline_s)
             if reply.HasField("error"):
@@ -224,22 +231,21 @@ class Client(Generic[V]):
         self._write(dict.fromkeys(distinct_keys(keys), b""), DELETION, BYTES)
 
     def _write(self, writes: Mapping[str, Any], lifetime: Lifetime, codec: Codec[Any]) -> None:
-        settings, request = self._settings, Request()
+        settings = self._settings
         values, size = encoded_writes(codec, writes)
         if not values:
             return
         if size >= CHECKED_BYTES_MIN:
             self._driver.drive(check_sizes(self._driver.transport, values, size, settings.deadline_s))
-        changes = request.steps.add().put.changes
-        for key, value in values.items():
-            changes.add(key=key, value=bytes(value), **lifetime)
+        fields = put_step([(key, bytes(value), lifetime) for key, value in values.items()])
         if _telemetry.API in sys.modules:
-            request.traceparent = _telemetry.traceparent()
+            fields.append(_trace_field())
+        request = joined(fields)
         try:
             reply = self._driver.transport.transact(request, settings.deadline_s)
             if reply.HasField("error"):
                 raise error_of(reply, None)
-            settings.session.add(reply.token)
+            settings.session.add(reply.token, self._driver.transport.is_local)
             return
         except (RetryableError, NeedsId) as error:
             again = _operations.write_again(settings, self._driver.transport, request, error)
@@ -644,6 +650,10 @@ class Client(Generic[V]):
         trace: TracebackType | None,
     ) -> None:
         self.close()
+
+
+def _trace_field() -> bytes:
+    return field(TRACEPARENT, _telemetry.traceparent().encode())
 
 
 def _transport_for(where: str | os.PathLike[str] | None, credentials: Credentials | None) -> Transport:

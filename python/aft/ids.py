@@ -82,6 +82,8 @@ def base_of(attempt: str) -> str:
 def id_of_attempt(attempt: str) -> str | None:
     """Give the transaction id of an attempt id; ``None`` if the id is too long to be told."""
     name = name_of_attempt(attempt)
+    if "=" not in name and name.isascii():
+        return name
     if _HASHED.search(name):
         return None
     try:

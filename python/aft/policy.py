@@ -68,12 +68,13 @@ class Level(enum.IntEnum):
     def parse(cls, isolation: str) -> Level:
         """Find the level of a text; raises ``InvalidRequest`` if there is none."""
         if isolation in _TEXTS:
-            return cls(_TEXTS.index(isolation))
+            return _LEVELS[_TEXTS.index(isolation)]
         names = ", ".join(repr(str(level)) for level in cls)
         raise InvalidRequest(f"isolation is {quoted(isolation)}, and must be one of {names}")
 
 
 _TEXTS: tuple[Isolation, ...] = ("read-atomic", "update-atomic", "serializable")
+_LEVELS = tuple(Level)
 
 
 @dataclass(frozen=True)

@@ -138,11 +138,14 @@ Tokens: TypeAlias = Token | Iterable[Token] | None
 
 def as_tuple(tokens: Tokens) -> tuple[Token, ...]:
     """Turn one token, several or ``None`` into a tuple; raises ``TypeError`` for anything else."""
-    if tokens is None or tokens == ():
+    if isinstance(tokens, Token):
+        return (tokens,)
+    if tokens is None:
         return ()
-    if not isinstance(tokens, (Token, Iterable)) or isinstance(tokens, (str, bytes)):
+    unchecked: object = tokens
+    if isinstance(unchecked, (str, bytes)) or not isinstance(unchecked, (tuple, list, Iterable)):
         raise WrongType(f"a token must be an aft.Token, not {type(tokens).__name__}: use Token.parse")
-    given = (tokens,) if isinstance(tokens, Token) else tuple(tokens)
+    given = tuple(tokens)
     for one in given:
         if not isinstance(one, Token):
             raise WrongType(f"a token must be an aft.Token, not {type(one).__name__}: use Token.parse")
@@ -158,7 +161,9 @@ def commits_of(tokens: Tokens) -> tuple[bytes, ...]:
 
     If there are more than a start request may name, the earliest are left out.
     """
-    latest_first = (reversed(token.commits) for token in reversed(as_tuple(tokens)))
+    latest_first = [reversed(token.commits) for token in reversed(as_tuple(tokens)) if token.commits]
+    if not latest_first:
+        return ()
     rounds = itertools.chain.from_iterable(itertools.zip_longest(*latest_first))
     return tuple(dict.fromkeys(one for one in rounds if one is not None))[:START_COMMITS_MAX][::-1]
 

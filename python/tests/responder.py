@@ -16,7 +16,8 @@ from typing import Any, TypeAlias
 import zmq
 
 from aft._adapter import spell_out
-from aft._ipc import CALL, TRANSACT
+from aft._frames import TRANSACT
+from aft._ipc import CALL
 from aft._protocol import Request
 from aft._steps import ORIGINAL_KINDS, Kind, Stepwise
 from aft._wire import v1_pb2 as v1

@@ -12,6 +12,7 @@ import pytest
 import aft
 import aft.aio
 from aft import _protocol, _sender
+from aft._encoding import parsed
 from tests.responder import until
 from tests.sidecar import BINARY, Sidecar
 from tests.test_fork import child_ends_quietly
@@ -116,8 +117,8 @@ def test_the_buffer_is_bounded(start):
     with client.transaction() as txn:
         for number in range(2500):
             txn.put(f"k{number}", bytes(2000 * (number < 1000)))
-            assert len(txn._attempt._buffer) <= _sender.BUFFER_KEYS_MAX
-            assert txn._attempt._buffered_bytes <= _sender.BUFFER_BYTES_MAX
+            assert len(txn._attempt._buffer) <= _protocol.BUFFER_KEYS_MAX
+            assert txn._attempt._buffered_bytes <= _protocol.BUFFER_BYTES_MAX
     assert sum(1 for _ in client.scan()) == 2500
 
 
@@ -187,7 +188,8 @@ def test_a_commit_whose_reply_is_lost_takes_effect_once(start, monkeypatch, is_s
     transport = client._driver.transport
     transact, lost = transport.transact, []
 
-    def lose_first_commit(request, within_s):
+    def lose_first_commit(message, within_s):
+        request = parsed(message)
         if not request.HasField("commit") or request.once.id + request.attempt in lost:
             return transact(request, within_s)
         lost.append(request.once.id + request.attempt)

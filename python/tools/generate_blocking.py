@@ -36,7 +36,7 @@ REPLACEMENTS = (
     (r"\b__a(enter|exit)__", r"__\1__"),
     # Names and types.
     (r"\bAsync(?=[A-Z])", ""),
-    (r"\b_driver\.transact\b", "_driver.transport.transact"),
+    (r"\b_driver\.(transact|exchange)\b", r"_driver.transport.\1"),
     (r"\baclose\b", "close"),
     (r"_coroutine_function\b", "_function"),
     (r"\bAwaitable, ", ""),

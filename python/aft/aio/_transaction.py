@@ -13,6 +13,7 @@ from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 from aft import _operations, _telemetry
 from aft._attempt import Attempt
 from aft._collections import Scanner
+from aft._encoding import value_or_reply
 from aft._flows import Settings
 from aft._nesting import Block, EntryStack, entry_stack
 from aft._operations import Options
@@ -102,8 +103,9 @@ class AsyncTransaction(Generic[V]):
         if request is None:
             value: V | None = (await self._driver.drive(attempt.get((key,), self._codec)))[key]
         else:
-            reply = await self._driver.transact(request, attempt.settings.deadline_s)
-            value = attempt.value_in(reply, key, self._codec)
+            answer = await self._driver.exchange(request, attempt.settings.deadline_s, value_or_reply)
+            data: Any = attempt.note_read(key, answer)
+            value = data if self._codec is BYTES or data is None else decoded(self._codec, key, data)
         return value
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
@@ -350,7 +352,7 @@ class AsyncTransactionScope(Generic[V]):
         self._is_open = threading.Lock()
 
     async def __aenter__(self) -> AsyncTransaction[V]:
-        if not self._is_open.acquire(blocking=False):
+        if not self._is_open.acquire(False):
             raise InvalidRequest(
                 "this transaction is open already: call `transaction`, `step` or `join` once for each "
                 "`with` block that runs at the same time"
@@ -383,6 +385,7 @@ class AsyncTransactionScope(Generic[V]):
             return None
         after = () if options is None else options.session()
         attempt = Attempt(self._settings, self._driver.transport, self._level, after)
+        attempt.stays = not self._hands_on
         if span is not None:
             attempt.traceparent = _telemetry.traceparent(span)
         return attempt if attempt.can_begin_later() else None

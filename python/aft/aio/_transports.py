@@ -18,8 +18,11 @@ from typing import Any, TypeVar
 
 from aft import _ipc
 from aft._adapter import UNDO_S
+from aft._encoding import Encoded, Sendable, parsed, serialized
+from aft._frames import TRANSACT
 from aft._functions import call_coroutine_function
-from aft._ipc import CONNECT_RETRY_S, TRANSACT, CallChannel
+from aft._ipc import CONNECT_RETRY_S, CallChannel
+from aft._process import PerProcess
 from aft._protocol import Flow, Reply, Request, ShieldedError, too_large, undo
 from aft._transports import (
     CHANNELS_MAX,
@@ -28,7 +31,6 @@ from aft._transports import (
     TURN_WAIT_S,
     Driver,
     LocalTransport,
-    PerProcess,
     Transport,
     explain,
     is_stale,
@@ -90,7 +92,7 @@ class AsyncDriver:
         """Run a flow for a property, which cannot be awaited. This blocks the loop."""
         return Driver(self.transport).drive(flow)
 
-    async def transact(self, request: Request, within_s: float) -> Reply:
+    async def transact(self, request: Sendable, within_s: float) -> Reply:
         """Send a request and wait for the reply, as `Transport.transact` does."""
         transport, until = self.transport, time.monotonic() + within_s
         if transport.is_in_memory:
@@ -102,15 +104,21 @@ class AsyncDriver:
             if not await _acquire(channels.turns, until):
                 raise explain(_too_many(), request, is_sent=False)
         except asyncio.CancelledError:
-            self._abort_later(request)
+            self._abort_later(parsed(request))
             raise
         try:
             reply = None
             if isinstance(transport, LocalTransport):
                 reply = await channels.transact(transport, request, until)
-            return await self._in_thread(request, until) if reply is None else reply
+            return await self._in_thread(parsed(request), until) if reply is None else reply
         finally:
             channels.turns.release()
+
+    def exchange(
+        self, message: Encoded, within_s: float, decode: Callable[[bytes], T]
+    ) -> Awaitable[T | Reply]:
+        """Do what `transact` does. Beside the work of the event loop, ``decode`` would save little."""
+        return self.transact(message, within_s)
 
     def _channels_of_loop(self) -> _Channels:
         """Another event loop gets channels of its own."""
@@ -182,7 +190,7 @@ class _Channels:
         self._is_closed = False
         self._will_shrink = False
 
-    async def transact(self, transport: LocalTransport, request: Request, until: float) -> Reply | None:
+    async def transact(self, transport: LocalTransport, request: Sendable, until: float) -> Reply | None:
         """Send a request on the socket ``call``; ``None`` if the adapter has to serve it."""
         while self.idle:
             try:
@@ -195,11 +203,11 @@ class _Channels:
         return None if channel is None else await self._exchange(transport, channel, request, until)
 
     async def _exchange(
-        self, transport: LocalTransport, channel: CallChannel, request: Request, until: float
+        self, transport: LocalTransport, channel: CallChannel, request: Sendable, until: float
     ) -> Reply:
         """Send a request and wait for the reply. Then keep the connection, or close it."""
         self.all.add(channel)
-        is_sent, message, limits = False, request.SerializeToString(), transport.limits
+        is_sent, message, limits = False, serialized(request), transport.limits
         try:
             if limits is not None and len(message) > limits.message_bytes_max:
                 reply = too_large(len(message), limits)
@@ -210,7 +218,7 @@ class _Channels:
         except BaseException as error:
             try:
                 if is_sent and not isinstance(error, (AftError, GeneratorExit)):
-                    await _undo(channel, request)
+                    await _undo(channel, parsed(request))
             finally:
                 # A late reply must not reach another request.
                 channel.close()
@@ -248,7 +256,7 @@ def _too_many() -> SidecarUnavailable:
     return _ipc.not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
 
 
-async def _connect(transport: LocalTransport, request: Request, until: float) -> CallChannel | None:
+async def _connect(transport: LocalTransport, request: Sendable, until: float) -> CallChannel | None:
     """Give a channel for batched requests; ``None`` if the sidecar takes none."""
     channel, is_batching = None, False
     try:
@@ -274,13 +282,13 @@ async def _greet(channel: CallChannel, until: float) -> Reply | SidecarUnavailab
         return error
 
 
-async def _send(channel: CallChannel, message: bytes, until: float) -> None:
+async def _send(channel: CallChannel, message: Encoded, until: float) -> None:
     """Send a request. ``SidecarUnavailable`` means that the sidecar has not received the request."""
-    head, connection = channel.frames.head(TRANSACT, message), channel.connection
+    head, connection = channel.frames.head(TRANSACT, len(message)), channel.connection
     try:
         while not (channel.is_connected or channel.try_to_connect(until)):  # noqa: ASYNC110
             await asyncio.sleep(CONNECT_RETRY_S)
-        for part in (head + message,) if len(message) < _ipc.BUFFER_BYTES else (head, message):
+        for part in _ipc.parts_of(head, message):
             rest = memoryview(part)
             while rest:
                 try:

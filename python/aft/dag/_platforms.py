@@ -25,7 +25,7 @@ from concurrent.futures import (
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from aft import errors
-from aft._transports import PerProcess
+from aft._process import PerProcess
 from aft.client import Client
 from aft.dag._tasks import FunctionFailed, FunctionLost, Reply, Source, Task, by_name
 from aft.errors import AftError, AlreadyCommitted, InvalidRequest, quoted

@@ -9,7 +9,7 @@ from typing import Any
 
 import distributed
 
-from aft._transports import PerProcess
+from aft._process import PerProcess
 from aft.dag._platforms import watched
 from aft.dag._tasks import Reply, Task
 from aft.ids import new_id

@@ -1,0 +1,139 @@
+"""The frequent requests and the frequent reply, as protobuf bytes that are made and read by hand.
+
+The library takes as long for a get as the socket does, and copies a value three times. Protobuf messages
+may be concatenated, so a request is a list of fields, and the library makes the rare ones.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, TypeAlias
+
+from aft._wire import v1_pb2 as v1
+
+# The tags of fields of a request.
+ATTEMPT = b"\x0a"
+STEP = b"\x1a"
+ONCE = b"\x4a"
+AFTER = b"\x5a"
+TRACEPARENT = b"\x72"
+
+# Whole fields of a request.
+BEGIN = b"\x12\x00"
+COMMIT = b"\x22\x00"
+HAND_ON = b"\x32\x00"
+WANTS_ID = b"\x80\x01\x01"
+ISOLATIONS = (b"", b"\x50\x01", b"\x50\x02")
+
+LARGE_BYTES = 64 << 10
+"""A value of this size is sent from its own memory."""
+
+_SHORT_KEY_BYTES = 124
+_GET_HEADS = [b"\x1a%c\x0a%c\x0a%c" % (size + 4, size + 2, size) for size in range(_SHORT_KEY_BYTES)]
+"""By the size of a short key: the bytes of a get that precede the key."""
+
+_BEFORE_KEY = re.compile(
+    rb"(?:\x10\x01)?\x1a[\x80-\xff]?[\0-\x7f]\x0a[\x80-\xff]?[\0-\x7f]\x0a(?=[\0-\x7f])"
+).match
+"""The start of a reply: the state RUNNING or none, a result, its entry, and the tag of a short key."""
+
+_AFTER_VALUE = re.compile(rb"(?:[\x18\x20][\x80-\xff]*[\0-\x7f])*(?:\x58[\0-\x7f])?").fullmatch
+"""The end of a reply: the entry's timestamp and expiry, and the isolation."""
+
+
+class Parts:
+    """A request with large values, which are not copied."""
+
+    def __init__(self, parts: list[bytes], size: int) -> None:
+        self.parts: list[bytes] = []
+        for is_large, run in itertools.groupby(parts, lambda part: len(part) >= LARGE_BYTES):
+            alike = list(run)
+            self.parts += alike if is_large else [b"".join(alike)]
+        self._size = size
+
+    def __len__(self) -> int:
+        return self._size
+
+    def __bytes__(self) -> bytes:
+        return b"".join(self.parts)
+
+
+Encoded: TypeAlias = bytes | Parts
+Sendable: TypeAlias = v1.TransactRequest | Encoded
+
+
+def joined(parts: list[bytes]) -> Encoded:
+    """Make a request of its fields."""
+    size = sum(map(len, parts))
+    return b"".join(parts) if size < LARGE_BYTES else Parts(parts, size)
+
+
+def parsed(request: Sendable) -> v1.TransactRequest:
+    """Give a request as a message, for code that looks into it."""
+    if isinstance(request, (bytes, Parts)):
+        return v1.TransactRequest.FromString(bytes(request))
+    return request
+
+
+def serialized(request: Sendable) -> Encoded:
+    """Give a request as bytes."""
+    return request if isinstance(request, (bytes, Parts)) else request.SerializeToString()
+
+
+@functools.lru_cache(1024)
+def varint(number: int) -> bytes:
+    """Write a number of protobuf."""
+    return b"%c" % number if number < 0x80 else b"%c%b" % (number & 0x7F | 0x80, varint(number >> 7))
+
+
+def field(tag: bytes, data: bytes) -> bytes:
+    """Make a field that holds bytes, a text or a message."""
+    return tag + varint(len(data)) + data
+
+
+def get_step(key: str) -> bytes:
+    """Make the step that reads one key."""
+    name = key.encode()
+    return _GET_HEADS[len(name)] + name if len(name) < _SHORT_KEY_BYTES else get_many_step((key,))
+
+
+def get_many_step(keys: Iterable[str]) -> bytes:
+    """Make the step that reads keys."""
+    names = b"".join([b"\x0a%b%b" % (varint(len(name)), name) for name in map(str.encode, keys)])
+    return field(STEP, b"\x0a%b%b" % (varint(len(names)), names))
+
+
+def put_step(writes: Iterable[tuple[str, bytes, Mapping[str, Any]]]) -> list[bytes]:
+    """Make the step that writes keys, each with its lifetime. Each value is a part by itself."""
+    parts, size = [b""], 0
+    for key, value, lifetime in writes:
+        name = key.encode()
+        fields = b"\x0a%b%b\x12%b" % (varint(len(name)), name, varint(len(value)))
+        if lifetime:
+            fields = v1.Change(**lifetime).SerializeToString() + fields
+        head = b"\x0a%b%b" % (varint(len(fields) + len(value)), fields)
+        parts += head, value
+        size += len(head) + len(value)
+    length = varint(size)
+    parts[0] = b"\x1a%b\x1a%b" % (varint(1 + len(length) + size), length)
+    return parts
+
+
+def value_or_reply(message: bytes) -> bytes | v1.TransactResponse:
+    """Decode the reply to a get of one key. Gives just the value if that is all that the reply says."""
+    start = _BEFORE_KEY(message)
+    if start is not None:
+        at = start.end()
+        at += message[at] + 4
+        if at <= len(message) and message[at - 3] == 0x12:
+            low, high = message[at - 2], message[at - 1]
+            if low < 0x80:
+                at, end = at - 1, at - 1 + low
+            else:
+                end = at + (high << 7) + low - 0x80
+            if (low < 0x80 or high < 0x80) and end <= len(message) and _AFTER_VALUE(message, end):
+                return message[at:end]
+    return v1.TransactResponse.FromString(message)
