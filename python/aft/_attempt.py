@@ -14,6 +14,7 @@ from aft._encoding import (
     STEP,
     WANTS_ID,
     Sendable,
+    add_step,
     field,
     get_many_step,
     get_step,
@@ -27,14 +28,15 @@ from aft._protocol import (
     BUFFER_KEYS_MAX,
     CHECKED_BYTES_MIN,
     DELETION,
+    WRITE_BYTES,
     Flow,
     Lifetime,
     Reply,
     Request,
     Sidecar,
-    add_step,
     bytes_of,
     check_sizes,
+    checked_amount,
     checked_key,
     checked_name,
     distinct_keys,
@@ -44,7 +46,7 @@ from aft._protocol import (
     ttl_of,
     values_of,
 )
-from aft._sender import RUNNING, WRITE_BYTES, Phase, Sender
+from aft._sender import RUNNING, Phase, Sender
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec, decoded, encoded
 from aft.errors import (
@@ -238,9 +240,9 @@ class Attempt(Sender):
     def increment(self, key: str, by: int, lifetime: Lifetime) -> Flow[int]:
         """Add to a counter. Returns the sum."""
         self._check_running()
-        step = add_step(key, by, lifetime)
+        step = add_step(checked_key(key), checked_amount(by), lifetime)
         self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
-        result = yield from self._write(_fields_of(step), 1, len(key) * 4 + WRITE_BYTES)
+        result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
         self.written[key] = False
         return int(result.total)
 

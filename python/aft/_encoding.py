@@ -122,18 +122,34 @@ def put_step(writes: Iterable[tuple[str, bytes, Mapping[str, Any]]]) -> list[byt
     return parts
 
 
+def add_step(key: str, by: int, lifetime: Mapping[str, Any]) -> bytes:
+    """Make the step that adds to a counter."""
+    name, amount = key.encode(), b"%d" % by
+    add = b"\x0a%b%b\x12%b%b" % (varint(len(name)), name, varint(len(amount)), amount)
+    if lifetime:
+        add += v1.Add(**lifetime).SerializeToString()
+    return field(STEP, b"\x2a%b%b" % (varint(len(add)), add))
+
+
+def generated_once(id: str) -> bytes:  # noqa: A002
+    """Make the field that names work by an id which the caller has not chosen."""
+    name = id.encode()
+    return field(ONCE, b"\x0a%b%b\x28\x01" % (varint(len(name)), name))
+
+
 def value_or_reply(message: bytes) -> bytes | v1.TransactResponse:
     """Decode the reply to a get of one key. Gives just the value if that is all that the reply says."""
     start = _BEFORE_KEY(message)
     if start is not None:
         at = start.end()
         at += message[at] + 4
-        if at <= len(message) and message[at - 3] == 0x12:
-            low, high = message[at - 2], message[at - 1]
-            if low < 0x80:
-                at, end = at - 1, at - 1 + low
-            else:
-                end = at + (high << 7) + low - 0x80
-            if (low < 0x80 or high < 0x80) and end <= len(message) and _AFTER_VALUE(message, end):
+        try:
+            tag, low, high = message[at - 3 : at]
+        except ValueError:
+            tag = 0
+        if tag == 0x12 and low & high < 0x80:
+            # The size of the value has one byte or two.
+            at, end = (at - 1, at - 1 + low) if low < 0x80 else (at, at + (high << 7) + low - 0x80)
+            if end <= len(message) and _AFTER_VALUE(message, end):
                 return message[at:end]
     return v1.TransactResponse.FromString(message)

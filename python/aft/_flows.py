@@ -182,11 +182,11 @@ def already_committed(settings: Settings, reply: Reply, id: str | None) -> Alrea
     return AlreadyCommitted(why, reply.id or id, note_commit(settings, reply))
 
 
-def note_commit(settings: Settings, reply: Reply, is_local: bool = False) -> Token | None:
+def note_commit(settings: Settings, reply: Reply) -> Token | None:
     """Add the commit of a reply to the client's session. Returns its token, unless it wrote nothing."""
     token = session_of_commit(reply.token)
     if token is not None:
-        settings.session.add(reply.token, is_local)
+        settings.session.add(reply.token)
     return token
 
 

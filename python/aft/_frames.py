@@ -15,9 +15,9 @@ TRANSACT = 8
 BUFFER_BYTES = 64 << 10
 """A connection receives into a buffer of this size. A larger reply gets memory of its own."""
 
-_REQUEST_HEAD = struct.Struct(">IIB")
+REQUEST_HEAD = struct.Struct(">IIB")
 """The length of the rest of the frame, the number of the request, and its kind."""
-_REPLY_HEAD = struct.Struct(">II")
+REPLY_HEAD = struct.Struct(">II")
 _VALUE_PATH = (3, 1, 2)
 """The numbers of the fields from a reply to a value: results, entries, value."""
 
@@ -32,7 +32,7 @@ class Frames:
         self.room = self._buffer = memoryview(bytearray(BUFFER_BYTES))
         #: Number of bytes in the buffer.
         self.filled = 0
-        self._number = 0
+        self.number = 0
         self._kind = 0
         self._large: _LargeReply | None = None
         #: A large value that the last message lacks. It was received into the memory of its ``bytes``.
@@ -40,26 +40,24 @@ class Frames:
 
     def head(self, kind: int, size: int) -> bytes:
         """Give the head of the next request."""
-        self._number, self._kind = (self._number + 1) & 0xFFFFFFFF, kind
-        return _REQUEST_HEAD.pack(size + 5, self._number, kind)
+        self.number, self._kind = (self.number + 1) & 0xFFFFFFFF, kind
+        return REQUEST_HEAD.pack(size + 5, self.number, kind)
 
     def take(self, received: int) -> bytes | None:
         """Give the next message for the last request; ``None`` if more bytes are needed."""
         if self._large is not None:
             return self._take_large(self._large, received)
         buffer, filled = self._buffer, self.filled + received
-        if filled == received >= 8 and _REPLY_HEAD.unpack_from(buffer) == (filled - 4, self._number):
-            return buffer[8:filled].tobytes()
         message = None
         while filled >= 8 and message is None:
-            length, number = _REPLY_HEAD.unpack_from(buffer)
+            length, number = REPLY_HEAD.unpack_from(buffer)
             size = max(length + 4, 8)
             if size > filled:
                 if filled == BUFFER_BYTES:
                     self._large = _LargeReply(buffer[8:], size - 8, number, self._kind == TRANSACT)
                     return self._take_large(self._large, 0)
                 break
-            if number == self._number:
+            if number == self.number:
                 message = buffer[8:size].tobytes()
             filled -= size
             if filled:
@@ -72,7 +70,7 @@ class Frames:
         if self.room:
             return None
         self.room, self.filled, self._large = self._buffer, 0, None
-        if large.number != self._number:
+        if large.number != self.number:
             return None
         message, self.value = large.finish()
         return message

@@ -9,19 +9,22 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import select
 import socket
 import stat
-import struct
 import sys
 import threading
 import time
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
 
 from aft._encoding import Encoded, Parts
-from aft._frames import BUFFER_BYTES, Frames
-from aft._protocol import NeedsId
+from aft._frames import BUFFER_BYTES, REPLY_HEAD, REQUEST_HEAD, TRANSACT, Frames
+from aft._protocol import Bounds, NeedsId, Reply, too_large
 from aft._steps import ORIGINAL_KINDS, Kind, SingleStep
 from aft.errors import InvalidRequest, SidecarUnavailable, quoted
+
+T = TypeVar("T")
 
 DEFAULT_DIR = "/requests"
 DIR_VARIABLE = "AFT_IPC_DIR"
@@ -72,9 +75,7 @@ SOCKET_WAIT_MIN_S = 0.001
 """A socket time-out of 0 would mean not to wait at all."""
 
 
-FIRST_WAIT = struct.pack("ll", 0, 4000)
-"""The socket's own time-out of 4 ms, which saves a poll before each receive. It starts anew after each
-signal, so it is short, and a poll until the deadline follows it."""
+_pack, _unpack = REQUEST_HEAD.pack, REPLY_HEAD.unpack_from
 
 
 def development_dir() -> str:
@@ -338,10 +339,13 @@ class CallChannel:
         self.directory = directory
         self.endpoint = endpoint
         self.frames = Frames()
+        #: The limits of the sidecar, if it has told them.
+        self.limits: Bounds | None = None
         #: A smaller request fits into the socket, so it needs no time-out. 0 if each request needs one.
+        self._room_bytes = 0
+        #: `_room_bytes`, or 0 while the socket has a time-out: Python then polls before each send, too.
         self._untimed_bytes = 0
-        #: Whether Python polls before each operation of the socket.
-        self._is_timed = True
+        self._poll: Any = None
         self.connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self.connection.setblocking(False)
         self.is_connected = False
@@ -362,21 +366,60 @@ class CallChannel:
         self.directory.note_connection()
         return True
 
+    def call(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+        """Send a batched request and wait for the reply. Small ones take a send, a poll and a receive.
+
+        A blocking receive would save the poll, but is slower: Linux also wakes it when the sidecar
+        reads the request. Its time-out would also start anew at each signal.
+        """
+        if len(message) >= self._untimed_bytes:
+            return self._call_timed(message, within_s, decode)
+        frames = self.frames
+        number = frames.number = (frames.number + 1) & 0xFFFFFFFF
+        try:
+            self.connection.sendall(_pack(len(message) + 5, number, TRANSACT) + message)  # type: ignore[operator]
+        except OSError as error:
+            if is_raised_by_python(error):
+                raise
+            raise self.directory.send_error(error, None) from error
+        until = time.monotonic() + within_s
+        if not self._poll(within_s * 1000):
+            raise not_answered(within_s, None)
+        try:
+            received = self.connection.recv_into(frames.room)
+        except ConnectionError as error:
+            raise self.ended(error) from None
+        if _unpack(frames.room) == (received - 4, number):
+            return decode(frames.room[8:received].tobytes())
+        return self._finish(frames.take(received), until, within_s, decode)
+
+    def _call_timed(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+        if self.limits is not None and len(message) > self.limits.message_bytes_max:
+            return too_large(len(message), self.limits)
+        until = time.monotonic() + within_s
+        self.send(TRANSACT, message, until)
+        return self._finish(None, until, within_s, decode)
+
+    def _finish(
+        self, answer: bytes | None, until: float, within_s: float, decode: Callable[[bytes], T]
+    ) -> T | Reply:
+        """Wait for the rest of a reply. Then prepare the socket for a small request."""
+        self.wait_until(until)
+        if answer is None and (answer := self.receive(until)) is None:
+            raise not_answered(within_s, None)
+        if self._room_bytes and self.limits is not None and not self.frames.filled:
+            self.connection.setblocking(False)
+            self._untimed_bytes = min(self._room_bytes, self.limits.message_bytes_max)
+        return decode(answer) if self.frames.value is None else self.frames.reply_in(answer)
+
     def send(self, kind: int, message: Encoded, until: float) -> None:
         """Send a request. ``SidecarUnavailable`` means that the sidecar has not received the request."""
         try:
             if not self.is_connected:
                 self._connect(until)
-            if isinstance(message, bytes) and len(message) < self._untimed_bytes:
-                if self._is_timed:
-                    self.connection.settimeout(None)
-                    self._is_timed = False
-                self.connection.sendall(self.frames.head(kind, len(message)) + message)
-            else:
-                for part in parts_of(self.frames.head(kind, len(message)), message):
-                    self.wait_until(until)
-                    self.connection.sendall(part)
+            for part in parts_of(self.frames.head(kind, len(message)), message):
                 self.wait_until(until)
+                self.connection.sendall(part)
         except OSError as error:
             if is_from_signal_handler(error, until):
                 raise
@@ -387,12 +430,12 @@ class CallChannel:
         while not self.try_to_connect(until):
             time.sleep(CONNECT_RETRY_S)
         connection = self.connection
-        # The sockets of green threads, such as gevent's, ignore the time-out of the system.
-        if type(connection).__module__ == "socket" and sys.platform == "linux":
-            with contextlib.suppress(OSError):
-                connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, FIRST_WAIT)
-                room = connection.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
-                self._untimed_bytes = min(room, BUFFER_BYTES)
+        # A green thread, such as gevent's, must wait in its own kind of socket.
+        if type(connection).__module__ == "socket" and hasattr(select, "poll"):
+            poll = select.poll()
+            poll.register(connection, select.POLLIN)
+            room = connection.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2
+            self._poll, self._room_bytes = poll.poll, min(room, BUFFER_BYTES)
 
     def send_step(self, request: SingleStep[Any], endpoint: Endpoint, until: float) -> None:
         """Send a single step, as `send` does."""
@@ -405,11 +448,6 @@ class CallChannel:
         while message is None:
             try:
                 received = self.connection.recv_into(frames.room)
-            except BlockingIOError as error:
-                if is_raised_by_python(error):
-                    raise
-                self.wait_until(until)
-                continue
             except TimeoutError as error:
                 if is_from_signal_handler(error, until):
                     raise
@@ -422,8 +460,7 @@ class CallChannel:
             if message is None:
                 if time.monotonic() >= until:
                     return None
-                if self._is_timed:
-                    self.wait_until(until)
+                self.wait_until(until)
         return message
 
     def ended(self, error: ConnectionError | None) -> Exception:
@@ -437,7 +474,7 @@ class CallChannel:
 
     def wait_until(self, until: float) -> None:
         """Let the next operation of the socket wait until a time."""
-        self._is_timed = True
+        self._untimed_bytes = 0
         self.connection.settimeout(max(until - time.monotonic(), SOCKET_WAIT_MIN_S))
 
     def close(self) -> None:

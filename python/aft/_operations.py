@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import inspect
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any, NamedTuple
 
 from aft import _flows, _nesting, _telemetry, results
 from aft._attempt import Attempt
-from aft._encoding import BEGIN, COMMIT, Encoded, parsed
+from aft._encoding import BEGIN, COMMIT, ISOLATIONS, WANTS_ID, Encoded, add_step, generated_once, parsed
 from aft._flows import Settings, count_tries, is_restart, is_retryable, pause_s, single_errors
 from aft._nesting import Block, Nested, checked_nested
 from aft._protocol import (
@@ -22,7 +23,7 @@ from aft._protocol import (
     Request,
     Sidecar,
     SidecarInfo,
-    add_step,
+    checked_amount,
     checked_key,
     checked_name,
     checked_operation,
@@ -37,6 +38,7 @@ from aft.codecs import Codec, checked_codec
 from aft.errors import (
     AftError,
     AlreadyCommitted,
+    Conflict,
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
@@ -63,6 +65,9 @@ from aft.tokens import Token, Tokens, as_tuple, commits_of, session_of_commit, t
 
 WAIT_MAX_S = 60.0
 """The longest wait for a running attempt that a sidecar takes, in seconds."""
+
+TURN_TRIES_MAX = 10
+"""So many conflicts are retried without a pause: the sidecar lets those who have lost take turns."""
 
 
 def settings_for(
@@ -263,8 +268,10 @@ def write_again(settings: Settings, sidecar: Sidecar, message: Encoded, error: E
     """Write under an id what has met a restart, or needs an id. Raises any other error."""
     if not (isinstance(error, NeedsId) or (isinstance(error, RetryableError) and error.is_restart)):
         raise error
-    options = Options(deadline=settings.restart_deadline_s, isolation="read-atomic")
-    yield from _at_once(settings, sidecar, parsed(message), options, TransactionAborted)
+    options = Options(deadline=settings.restart_deadline_s)
+    yield from _at_once(
+        settings, sidecar, bytes(message), Level.READ_ATOMIC, options, TransactionAborted
+    )
 
 
 def put_if_absent(
@@ -273,9 +280,11 @@ def put_if_absent(
     """Write a key if it is missing, in one request."""
     change = v1.Change(key=key, value=value, **lifetime)
     is_missing = v1.Check(key=key, none_of=v1.Versions(any=True))
-    request = Request(steps=[v1.Step(check=is_missing), v1.Step(put=v1.Put(changes=[change]))])
+    steps = Request(
+        steps=[v1.Step(check=is_missing), v1.Step(put=v1.Put(changes=[change]))]
+    ).SerializeToString()
     try:
-        yield from _at_once(settings, sidecar, request, Options(), RetryableError)
+        yield from _at_once(settings, sidecar, steps, settings.isolation, Options(), RetryableError)
     except UnexpectedValue:
         return False
     return True
@@ -285,36 +294,85 @@ def increment(
     settings: Settings, sidecar: Sidecar, key: str, by: int, lifetime: Lifetime, options: Options
 ) -> Flow[int]:
     """Add to a counter in one request. Returns the sum."""
-    request, options.name = Request(steps=[add_step(key, by, lifetime)]), f"increment {key}"
+    step, options.name = add_step(key, checked_amount(by), lifetime), f"increment {key}"
+    level = settings.isolation or Level.UPDATE_ATOMIC
     done = yield from _telemetry.traced(
-        "aft.run", _at_once(settings, sidecar, request, options, RetryableError)
+        "aft.run", _at_once(settings, sidecar, step, level, options, RetryableError)
     )
-    reply = cast(Reply, done.value)
-    if reply.results and reply.results[0].total:
-        return int(reply.results[0].total)
+    reply = done.reply
+    if (taken := reply.results) and (sum_text := taken[0].total):
+        return int(sum_text)
     _, total = results.loaded(reply.result, "auto", done.id)
     if type(total) is not int:
-        raise AlreadyCommitted(
-            "the increment has taken effect, and its sum is not stored", done.id, done.token
-        )
+        why = "the increment has taken effect, and its sum is not stored"
+        raise AlreadyCommitted(why, done.id, session_of_commit(reply.token))
     return total
 
 
+class _Committed(NamedTuple):
+    reply: Reply
+    attempts: int
+
+    @property
+    def id(self) -> str:
+        return self.reply.id
+
+    @property
+    def replayed(self) -> bool:
+        return self.reply.replayed
+
+
 def _at_once(
-    settings: Settings, sidecar: Sidecar, request: Request, options: Options, retried: type[AftError]
-) -> Flow[Result[Any]]:
-    """Commit the steps of a request under an id. The value of the result is the reply."""
-    until, once = settings.clock() + checked_deadline(options.deadline), options.once()
-    if once is not None:
-        yield from _flows.outlasting(settings, lambda: options.mend_id(settings, once), until)
-    request.once.CopyFrom(once or v1.Once(id=sidecar.take_id(), is_generated=True))
-    request.MergeFromString(BEGIN + COMMIT + settings.session.fields(sidecar.is_local))
-    request.isolation, request.wants_id = settings.level(options.isolation).number, once is None
-    request.traceparent, id = _telemetry.traceparent(), scoped(request.once.scope, request.once.id)  # noqa: A001
+    settings: Settings,
+    sidecar: Sidecar,
+    steps: bytes,
+    level: Level,
+    options: Options,
+    retried: type[AftError],
+) -> Flow[_Committed]:
+    """Commit steps under an id, in one request."""
+    now_s = settings.clock()
+    until, once = now_s + checked_deadline(options.deadline), options.once()
+    if once is None:
+        fields = generated_once(sidecar.take_id()) + WANTS_ID
+    else:
+        yield from _flows.outlasting(settings, functools.partial(options.mend_id, settings, once), until)
+        fields, now_s = Request(once=once).SerializeToString(), settings.clock()
+    if _telemetry.is_on():
+        fields += Request(traceparent=_telemetry.traceparent()).SerializeToString()
+    session = settings.session.fields(sidecar.is_local)
+    message = b"".join((BEGIN, steps, COMMIT, fields, ISOLATIONS[level], session))
+    first: Reply | AftError
+    try:
+        first = yield (
+            message,
+            _flows.outcome_wait_s(settings, max(until, now_s + settings.commit_deadline_s)),
+        )
+    except AftError as error:
+        first = error
+    if isinstance(first, AftError) or first.HasField("error") or first.replayed:
+        return (yield from _repeat(settings, sidecar, parsed(message), first, (now_s, until), retried))
+    sidecar.keep_id(first.next_id)
+    settings.session.add(first.token, sidecar.is_local)
+    return _Committed(first, 1)
+
+
+def _repeat(
+    settings: Settings,
+    sidecar: Sidecar,
+    request: Request,
+    first: Reply | AftError,
+    times: tuple[float, float],
+    retried: type[AftError],
+) -> Flow[_Committed]:
+    """Go on after the ``first`` answer to `_at_once`. ``times``: when it was sent, and its deadline."""
+    (began, until), id = times, scoped(request.once.scope, request.once.id)  # noqa: A001
+    unread = [(first, began)]
 
     def send() -> Flow[Reply]:
-        commit_until = max(until, settings.clock() + settings.commit_deadline_s)
-        reply = yield from _flows.decide(settings, request, id, commit_until)
+        answer, sent_s = unread.pop() if unread else (None, settings.clock())
+        commit_until = max(until, sent_s + settings.commit_deadline_s)
+        reply = yield from _flows.decide(settings, request, id, commit_until, answer)
         sidecar.keep_id(reply.next_id)
         if not reply.HasField("error"):
             return reply
@@ -327,7 +385,6 @@ def _at_once(
 
     failures = 0
     while True:
-        began = settings.clock()
         try:
             reply = yield from _flows.outlasting(settings, send, until)
         except AftError as error:
@@ -337,12 +394,13 @@ def _at_once(
                 count_tries(error, failures)
                 raise
             retry = Retry(id, failures, error, wait_s)
-            if once is None and error.reason == "settled_aborted":
+            if request.once.is_generated and error.reason == "settled_aborted":
                 id = request.once.id = sidecar.take_id()  # noqa: A001
         else:
-            token = _flows.note_commit(settings, reply, sidecar.is_local and not reply.replayed)
-            return Result(reply.id, reply, reply.replayed, failures + 1, token)
+            _flows.note_commit(settings, reply)
+            return _Committed(reply, failures + 1)
         yield from _flows.retry_after(settings, retry)
+        began = settings.clock()
 
 
 def run(
@@ -467,6 +525,9 @@ class _Run:
         self._last = (attempt, error) if attempt.name else self._last
         wait_s = pause_s(settings, self._policy, self._failures, self._until, took_s, error)
         if wait_s is not None and is_retryable(error, begun=has_run):
+            takes_turns = self._sidecar.limits is not None and isinstance(error, Conflict)
+            if takes_turns and self._failures <= TURN_TRIES_MAX:
+                wait_s = 0.0
             # A duplicate that fences an attempt is alive. Otherwise the running attempt may be ours.
             is_fenced = isinstance(error, TransactionAborted) and error.reason == "fenced"
             if is_fenced or attempt.name:

@@ -82,6 +82,9 @@ BUFFER_BYTES_MAX = 1 << 20
 BUFFER_KEYS_MAX = 1000
 """The most writes that wait for a request."""
 
+WRITE_BYTES = 256
+"""What a write may count against the sidecar's limits beyond its key and its value."""
+
 OPERATION_BYTES_MAX = 1024
 
 NEXT_ID_S = 20.0
@@ -183,6 +186,11 @@ class Bounds:
         #: The most writes that wait in a client, and their most bytes. They fill half of a request.
         self.buffer_keys_max = min(BUFFER_KEYS_MAX, limits.keys_max // 2)
         self.buffer_bytes_max = min(BUFFER_BYTES_MAX, limits.message_bytes_max // 2)
+        keys = min(self.buffer_keys_max, self.transaction_keys_max - 1)
+        #: The writes of a transaction reach no limit while they count this many bytes or fewer.
+        self.harmless_bytes = min(
+            keys * WRITE_BYTES, self.buffer_bytes_max, self.value_bytes_max, self.transaction_bytes_max
+        )
 
 
 class Sidecar:
@@ -395,13 +403,11 @@ def _checked_time(expires_at: datetime) -> int:
     return milliseconds
 
 
-def add_step(key: str, by: int, lifetime: Lifetime) -> v1.Step:
-    """Make the step that adds to a counter."""
+def checked_amount(by: int) -> int:
+    """Return the amount of an increment, or raise."""
     if isinstance(by, bool) or not isinstance(by, int):
         raise WrongType(f"by must be an int, not {type(by).__name__}")
-    step = v1.Step(add=v1.Add(key=checked_key(key), **lifetime))
-    step.add.amount = f"{by:d}"
-    return step
+    return by
 
 
 def distinct_keys(keys: Iterable[str]) -> list[str]:

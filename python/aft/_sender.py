@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import enum
 import functools
-import sys
 import threading
 import time
 from collections.abc import Sequence
@@ -33,6 +32,8 @@ from aft._flows import Settings
 from aft._process import NOTED_PID, pid
 from aft._protocol import (
     DELETION,
+    WRITE_BYTES,
+    Bounds,
     Flow,
     Lifetime,
     Reply,
@@ -62,9 +63,6 @@ KEPT_VALUE_BYTES_MAX = 16 << 10
 
 PLAIN_KEY_LENGTH_MAX = 128
 """Each store takes a key of this many characters. The sidecar judges a longer key at once."""
-
-WRITE_BYTES = 256
-"""What a write may count against the sidecar's limits beyond its key and its value."""
 
 SILENCE_MAX_S = 0.25
 """A get or a put makes a request if the sidecar has heard nothing of the attempt for so long."""
@@ -127,7 +125,7 @@ class Sender:
         #: The isolation of the commit. Some operations need more than the caller chose at the start.
         self._isolation = isolation
         self._pid = NOTED_PID[0] or pid()
-        self.traceparent = _telemetry.traceparent() if _telemetry.API in sys.modules else ""
+        self.traceparent = _telemetry.traceparent()
         #: Writes that the sidecar does not have, each with its time. New ones are only appended.
         self._buffer: list[tuple[str, bytes, Lifetime, float]] = []
         #: Says of each written key whether its last write here was a delete.
@@ -213,11 +211,10 @@ class Sender:
         size = len(checked_key(key)) * 4 + len(value) + WRITE_BYTES
         if (
             len(key) > PLAIN_KEY_LENGTH_MAX
-            or len(value) > limits.value_bytes_max
-            or len(self._buffer) >= limits.buffer_keys_max
-            or self._buffered_bytes + size > limits.buffer_bytes_max
-            or len(written) + 1 >= limits.transaction_keys_max
-            or self._written_bytes + size > limits.transaction_bytes_max
+            or (
+                self._written_bytes + size > limits.harmless_bytes
+                and not self._has_room(limits, value, size)
+            )
             or (lifetime and "keep_ttl" in lifetime and key in written)
         ):
             return False
@@ -232,6 +229,16 @@ class Sender:
             # Another thread has sent the commit meanwhile, perhaps without this write.
             self._check_running()
         return True
+
+    def _has_room(self, limits: Bounds, value: bytes, size: int) -> bool:
+        """Whether a further write fits into the buffer, into one request, and into the transaction."""
+        return (
+            len(value) <= limits.value_bytes_max
+            and len(self._buffer) < limits.buffer_keys_max
+            and self._buffered_bytes + size <= limits.buffer_bytes_max
+            and len(self.written) + 1 < limits.transaction_keys_max
+            and self._written_bytes + size <= limits.transaction_bytes_max
+        )
 
     def _fits_beside_buffer(self, keys: int, size: int) -> bool:
         """Whether writes fit into one request with the buffer, which takes at most half of it."""

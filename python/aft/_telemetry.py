@@ -10,19 +10,34 @@ import functools
 import importlib
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from aft._protocol import VERSION, Flow
 from aft.errors import AftError, Conflict, quoted
 from aft.policy import Retry
-from aft.results import Result
 
 API = "opentelemetry.trace"
 
 
+def is_on() -> bool:
+    """Whether a span can be recorded or handed on. Many libraries import OpenTelemetry without a use."""
+    if API not in sys.modules:
+        return False
+    api, current_context = _state()
+    # The public function for the provider reads the environment each time.
+    return getattr(api, "_TRACER_PROVIDER", True) is not None or bool(current_context())
+
+
+@functools.cache
+def _state() -> tuple[Any, Callable[[], object]]:
+    # This sets the provider that the environment names.
+    _tracer()
+    return _api(), importlib.import_module("opentelemetry.context").get_current
+
+
 def traceparent(span: Any = None) -> str:
     """Give the traceparent of a span, by default of the current one; empty if there is none."""
-    if API not in sys.modules:
+    if span is None and not is_on():
         return ""
     headers: dict[str, str] = {}
     propagator().inject(headers, None if span is None else _api().set_span_in_context(span))
@@ -48,7 +63,21 @@ if TYPE_CHECKING:
     import logging
 
 
+class Done(Protocol):
+    """What the span of a run tells of its result."""
+
+    @property
+    def id(self) -> str: ...
+
+    @property
+    def attempts(self) -> int: ...
+
+    @property
+    def replayed(self) -> bool: ...
+
+
 T = TypeVar("T")
+D = TypeVar("D", bound=Done)
 
 
 def logger() -> logging.Logger:
@@ -91,12 +120,12 @@ def report_repeated_commit(attempt: str, why: str) -> None:
         logger().info("asking again for the outcome of %s: %s", attempt, why)
 
 
-def traced(name: str, run: Flow[Result[Any]]) -> Flow[Result[Any]]:
+def traced(name: str, run: Flow[D]) -> Flow[D]:
     """Give a run one span for all its tries. The span is the parent of the function's own spans."""
-    return _in_span(name, run) if API in sys.modules else run
+    return _in_span(name, run) if is_on() else run
 
 
-def _in_span(name: str, run: Flow[Result[Any]]) -> Flow[Result[Any]]:
+def _in_span(name: str, run: Flow[D]) -> Flow[D]:
     with _tracer().start_as_current_span(name) as span:
         try:
             done = yield from run
@@ -114,7 +143,7 @@ def begin_span(name: str) -> Any:
 
     The span does not become the current one: frameworks enter and leave blocks in different contexts.
     """
-    return _tracer().start_span(name) if API in sys.modules else None
+    return _tracer().start_span(name) if is_on() else None
 
 
 def below(span: Any, flow: Flow[T]) -> Flow[T]:

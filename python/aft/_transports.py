@@ -27,7 +27,7 @@ from aft._frames import TRANSACT
 from aft._functions import call_function
 from aft._ipc import CALL, DIR_VARIABLE, CallChannel, Endpoint, IpcDir, StepSockets, ZmqChannel
 from aft._process import NOTED_PID, PerProcess
-from aft._protocol import Bounds, Flow, Reply, Request, ShieldedError, too_large, unanswered, undo
+from aft._protocol import Bounds, Flow, Reply, Request, ShieldedError, unanswered, undo
 from aft._steps import WITHOUT_CALL, AskLimits, Kind, Limits, SingleStep, Stepwise
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable, quoted
 from aft.ids import sha256
@@ -366,33 +366,25 @@ class LocalTransport(Transport):
         return self.exchange(message, within_s, _decode_reply)
 
     def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
-        channels = self._channels.by_pid.get(NOTED_PID[0]) or self._channels.get()
-        until, is_sent = time.monotonic() + within_s, False
         try:
+            channels = self._channels.by_pid[NOTED_PID[0]]
             channel, is_new = channels.batching.pop(), False
-        except IndexError:
-            connected, is_new = self._connect(channels, message, until), True
-            if connected is None:
+        except LookupError:
+            is_new = True
+        if is_new:
+            channels, until = self._channels.get(), time.monotonic() + within_s
+            if (connected := self._connect(channels, message, until)) is None:
                 return spell_out(self, parsed(message), within_s)
-            channel = connected
+            channel, connected.limits = connected, self.limits
+            within_s = max(until - time.monotonic(), _ipc.SOCKET_WAIT_MIN_S)
         try:
-            limits = self.limits
-            if limits is not None and len(message) > limits.message_bytes_max:
-                reply: T | Reply = too_large(len(message), limits)
-            else:
-                channel.send(TRANSACT, message, until)
-                is_sent = True
-                if (answer := channel.receive(until)) is None:
-                    raise _ipc.not_answered(within_s, None)
-                reply = (
-                    decode(answer) if channel.frames.value is None else channel.frames.reply_in(answer)
-                )
+            reply = channel.call(message, within_s, decode)
         except BaseException as error:
-            if is_sent and not isinstance(error, AftError):
+            if not isinstance(error, AftError):
                 _undo(channel, parsed(message))
             # A late reply must not reach another request.
             self._release(channels, None, channel)
-            explained = explain(error, message, is_sent)
+            explained = explain(error, message, is_sent=True)
             if is_new or not is_stale(explained):
                 raise explained from explained.__cause__
             # The sidecar has ended since the last request on this connection. Another one may be there.

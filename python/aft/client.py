@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from types import TracebackType
@@ -146,7 +145,7 @@ class Client(Generic[V]):
             # A subclass may have overridden only that method.
             return (self.get_many([key]))[key]
         settings, request = self._settings, get_step(checked_key(key))
-        if _telemetry.API in sys.modules:
+        if _telemetry.is_on():
             request += _trace_field()
         try:
             answer = self._driver.transport.exchange(request, settings.deadline_s, value_or_reply)
@@ -164,7 +163,7 @@ class Client(Generic[V]):
         if not distinct:
             return {}
         request = get_many_step(distinct)
-        if _telemetry.API in sys.modules:
+        if _telemetry.is_on():
             request += _trace_field()
         try:
             reply = self._driver.transport.transact(request, settings.deadline_s)
@@ -238,7 +237,7 @@ class Client(Generic[V]):
         if size >= CHECKED_BYTES_MIN:
             self._driver.drive(check_sizes(self._driver.transport, values, size, settings.deadline_s))
         fields = put_step([(key, bytes(value), lifetime) for key, value in values.items()])
-        if _telemetry.API in sys.modules:
+        if _telemetry.is_on():
             fields.append(_trace_field())
         request = joined(fields)
         try:
@@ -299,13 +298,9 @@ class Client(Generic[V]):
         An increment with an ``id`` counts once, however often it is tried. The same id with another key
         or amount raises ``IdReused``. ``id``, ``scope`` and ``deadline`` are those of `run`.
         """
-        transport, options = (
-            self._driver.transport,
-            Options(id, scope, (), self._guarded_isolation(), deadline=deadline),
-        )
-        add = _operations.increment(
-            self._settings, transport, checked_key(key), by, lifetime_of(ttl, None, keep_ttl), options
-        )
+        transport, options = self._driver.transport, Options(id, scope, deadline=deadline)
+        lifetime = lifetime_of(ttl, None, keep_ttl)
+        add = _operations.increment(self._settings, transport, checked_key(key), by, lifetime, options)
         if transport.limits is not None:
             # This sidecar lets the increments of a key take turns.
             return self._driver.drive(add)

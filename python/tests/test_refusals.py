@@ -17,7 +17,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._ipc import CallChannel, ZmqChannel
+from aft._ipc import ZmqChannel
 from aft._steps import Kind
 from aft._wire import anna_pb2 as anna
 from aft.testing import FakeAft, Fault
@@ -300,6 +300,19 @@ def test_a_commit_that_is_cancelled_leaves_nothing(ipc_dir: Path, responder: Res
     asyncio.run(main())
 
 
+def before_next_receive(monkeypatch: pytest.MonkeyPatch, handler: Callable[[], object]) -> None:
+    """Do what a signal does that arrives while a client waits for an answer."""
+    pending = [handler]
+    for kind, method in ((socket.socket, socket.socket.recv_into), (ZmqChannel, ZmqChannel.receive)):
+
+        def interrupted(*given: Any, receive: Any = method) -> Any:
+            while pending:
+                pending.pop()()
+            return receive(*given)
+
+        monkeypatch.setattr(kind, method.__name__, interrupted)
+
+
 class Interrupted(BaseException):
     """Stands for Ctrl-C."""
 
@@ -309,13 +322,11 @@ def test_a_start_that_is_interrupted_leaves_nothing(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch, kind: type[BaseException]
 ) -> None:
     client.get("a")
-    for channel in (CallChannel, ZmqChannel):
 
-        def interrupted(self: Any, *_: object, received: Any = channel.receive) -> None:
-            monkeypatch.setattr(type(self), "receive", received)
-            raise kind
+    def interrupt() -> None:
+        raise kind
 
-        monkeypatch.setattr(channel, "receive", interrupted)
+    before_next_receive(monkeypatch, interrupt)
     with pytest.raises(kind):
         client.transaction("x").__enter__()
     assert responder.node.running == {}
@@ -372,15 +383,8 @@ def test_a_signal_handler_may_use_the_client_that_it_interrupts(
     client: aft.Client, responder: Responder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.put("a", b"1")
-    for channel in (CallChannel, ZmqChannel):
-
-        def interrupted(self: Any, *given: Any, receive: Any = channel.receive) -> Any:
-            monkeypatch.setattr(type(self), "receive", receive)
-            handled.append(client.get("a"))
-            return receive(self, *given)
-
-        monkeypatch.setattr(channel, "receive", interrupted)
     handled: list[bytes | None] = []
+    before_next_receive(monkeypatch, lambda: handled.append(client.get("a")))
     thread = threading.Thread(target=lambda: handled.append(client.get("a")), daemon=True)
     thread.start()
     thread.join(20)

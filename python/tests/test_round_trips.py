@@ -1,7 +1,9 @@
-"""What a transaction costs: round trips on each way, and calls of Python functions."""
+"""What a transaction costs: round trips on each way, system calls, and calls of Python functions."""
 
 import asyncio
 import contextlib
+import json
+import operator
 import re
 import subprocess
 import sys
@@ -54,8 +56,27 @@ def test_the_round_trips_of_the_blocking_client(sidecar):
         with client.transaction() as txn:
             write(txn)
 
+    def read_again(txn):
+        txn.put("own", b"1")
+        txn.delete("a")
+        assert txn.get_many(["own", "a"]) == {"own": b"1", "a": None}
+        assert txn.get("b") == txn.get("b") == b"1"
+        # A missing key may appear.
+        assert txn.get("none") is txn.get("none") is None
+        txn.put("b", b"2")
+        assert txn.get("b") == b"2"
+        txn.abort()
+
+    def two_functions(client):
+        with client.step() as first:
+            first.put("g", first.get("b"))
+        with client.join(first.token) as second:
+            second.put("h", second.get("g"))
+
     calls = [
         (1, block),
+        (4, lambda client: client.run(read_again)),
+        (5, two_functions),
         (1, lambda client: client.run(write)),
         (1, lambda client: client.get("a")),
         (1, lambda client: client.put("e", b"1")),
@@ -104,41 +125,47 @@ def test_the_round_trips_of_the_asyncio_client(sidecar):
 def test_a_transaction_makes_few_calls(sidecar):
     # In a process of its own: with OpenTelemetry, which other tests import, there are more calls.
     program = """if True:
-        import sys, aft
+        import json, sys, aft
         client = aft.Client(sys.argv[1], deadline=60)
+        client.put_many(dict.fromkeys("abcdef", bytes(4096)))
+        # The functions of Python that make a system call.
+        SYSTEM = "sendall poll recv_into settimeout setblocking getpid urandom stat".split()
 
         def transaction():
             with client.transaction() as txn:
-                for key in "ab":
-                    txn.put(key, b"1"), txn.get("c"), txn.get("d")
+                for own, first, second in ("acd", "bef"):
+                    txn.put(own, b"1"), txn.get(first), txn.get(second)
 
         def calls(work):
             counts = []
             for _ in range(21):
-                events = []
-                sys.setprofile(lambda frame, event, _: events.append(event))
+                seen = []
+                sys.setprofile(lambda _, kind, c: seen.append(c.__name__ if kind == "c_call" else kind))
                 work()
                 sys.setprofile(None)
-                counts.append(events.count("call") - 1)
+                counts.append((seen.count("call") - 1, sum(map(seen.count, SYSTEM))))
             return sorted(counts)[10]
 
-        print(*map(calls, (lambda: client.get("a"), lambda: client.put("a", b"1"), transaction)))
-        print(*(name in sys.modules for name in ("zmq", "asyncio", "ssl")))
+        works = [lambda: client.get("c"), lambda: client.put("a", b"1"), lambda: client.increment("n")]
+        counts = list(map(calls, [*works, transaction]))
+        print(json.dumps([*counts, [name for name in ("zmq", "asyncio", "ssl") if name in sys.modules]]))
     """
-    said = subprocess.check_output([sys.executable, "-c", program, sidecar.url], text=True).split()
-    get, put, transaction = map(int, said[:3])
-    assert get <= 14
-    assert put <= 20
-    assert transaction <= 130
-    assert said[3:] == ["False"] * 3
+    said = subprocess.check_output([sys.executable, "-c", program, sidecar.url])
+    *counts, loaded = json.loads(said)
+    python_calls, system_calls = zip(*counts, strict=True)
+    assert all(map(operator.le, python_calls, (7, 18, 36, 90))), python_calls
+    assert system_calls == (3, 3, 3, 15)
+    assert loaded == []
 
 
 @pytest.mark.parametrize("sidecar", ["call"], indirect=True)
-def test_a_large_value_is_received_without_a_copy(sidecar):
+def test_a_large_value_is_sent_and_received_without_a_copy(sidecar):
     value = bytes(range(256)) * 40_000
     with aft.Client(sidecar.url, deadline=60) as client:
-        client.put("large", value)
         tracemalloc.start()
+        client.put("large", value)
+        client.run(lambda txn: txn.put_many({"small": b"1", "large": value}))
+        assert tracemalloc.get_traced_memory()[1] < 0.2 * len(value)
         found = client.get("large")
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()

@@ -4,6 +4,7 @@ import pickle
 import threading
 
 from aft import _session
+from aft._protocol import Request
 from aft._session import CUMULATIVE, INCARNATIONS_MAX, RECENT_MAX, Session, in_session
 from aft._wire import aft_pb2 as wire
 
@@ -67,3 +68,22 @@ def test_a_session_survives_pickle():
     assert named(pickle.loads(pickle.dumps(session)).commits()) == set(range(1, 20))
     carried = pickle.loads(pickle.dumps(in_session("order-17", session)))
     assert (carried, named(carried.commits)) == ("order-17", set(range(1, 20)))
+
+
+def test_the_own_node_gets_one_token_for_its_commits():
+    session = Session()
+    for number in [*range(1, 100), 101, 100]:
+        session.add(commit(number), is_local=True)
+    short = Request.FromString(session.fields(is_local=True)).after
+    assert (len(short), named(short)) == (1, set(range(1, 102)))
+    assert tuple(Request.FromString(session.fields(is_local=False)).after) == session.commits()
+
+
+def test_the_own_node_gets_a_commit_of_another_node_by_name(monkeypatch):
+    session = Session()
+    session.add(commit(7, "other"))
+    session.add(commit(1), is_local=True)
+    assert commit(7, "other") in Request.FromString(session.fields(is_local=True)).after
+    monkeypatch.setattr(_session, "RECENT_S", -1)
+    tokens = map(wire.CommitToken.FromString, Request.FromString(session.fields(is_local=True)).after)
+    assert {(one.incarnation, one.number) for one in tokens} == {("other", 7), ("a", 1)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -160,6 +161,27 @@ def test_nobody_answers(ipc_dir: Path, responder: Responder) -> None:
         assert caught.value.sent
         assert "AFT_IPC_DIR" in caught.value.hint
         assert client.get("a") is None
+
+
+@pytest.mark.parametrize("calls", [BATCHED], indirect=True)
+def test_frequent_signals_do_not_extend_a_deadline(ipc_dir: Path, responder: Responder) -> None:
+    is_over, waiting = threading.Event(), threading.get_ident()
+
+    def disturb() -> None:
+        while not is_over.wait(0.002):
+            signal.pthread_kill(waiting, signal.SIGUSR1)
+
+    earlier = signal.signal(signal.SIGUSR1, lambda *_: None)
+    with aft.Client(ipc_dir, deadline=SOON * 3) as client, ThreadPoolExecutor(1) as pool:
+        client.get("a")
+        responder.next(Kind.GET, nothing)
+        pool.submit(disturb)
+        try:
+            with pytest.raises(aft.SidecarUnavailable, match="did not answer within"):
+                client.get("a")
+        finally:
+            is_over.set()
+    signal.signal(signal.SIGUSR1, earlier)
 
 
 def test_a_lost_answer_to_a_commit_is_asked_for_again(ipc_dir: Path, responder: Responder) -> None:

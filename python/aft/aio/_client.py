@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
 from types import TracebackType
@@ -146,7 +145,7 @@ class AsyncClient(Generic[V]):
             # A subclass may have overridden only that method.
             return (await self.get_many([key]))[key]
         settings, request = self._settings, get_step(checked_key(key))
-        if _telemetry.API in sys.modules:
+        if _telemetry.is_on():
             request += _trace_field()
         try:
             answer = await self._driver.exchange(request, settings.deadline_s, value_or_reply)
@@ -164,7 +163,7 @@ class AsyncClient(Generic[V]):
         if not distinct:
             return {}
         request = get_many_step(distinct)
-        if _telemetry.API in sys.modules:
+        if _telemetry.is_on():
             request += _trace_field()
         try:
             reply = await self._driver.transact(request, settings.deadline_s)
@@ -240,7 +239,7 @@ class AsyncClient(Generic[V]):
                 check_sizes(self._driver.transport, values, size, settings.deadline_s)
             )
         fields = put_step([(key, bytes(value), lifetime) for key, value in values.items()])
-        if _telemetry.API in sys.modules:
+        if _telemetry.is_on():
             fields.append(_trace_field())
         request = joined(fields)
         try:
@@ -303,13 +302,9 @@ class AsyncClient(Generic[V]):
         An increment with an ``id`` counts once, however often it is tried. The same id with another key
         or amount raises ``IdReused``. ``id``, ``scope`` and ``deadline`` are those of `run`.
         """
-        transport, options = (
-            self._driver.transport,
-            Options(id, scope, (), self._guarded_isolation(), deadline=deadline),
-        )
-        add = _operations.increment(
-            self._settings, transport, checked_key(key), by, lifetime_of(ttl, None, keep_ttl), options
-        )
+        transport, options = self._driver.transport, Options(id, scope, deadline=deadline)
+        lifetime = lifetime_of(ttl, None, keep_ttl)
+        add = _operations.increment(self._settings, transport, checked_key(key), by, lifetime, options)
         if transport.limits is not None:
             # This sidecar lets the increments of a key take turns.
             return await self._driver.drive(add)

@@ -359,7 +359,7 @@ class AsyncTransactionScope(Generic[V]):
             )
         span, driver = None, self._driver
         try:
-            if _telemetry.API in sys.modules:
+            if _telemetry.is_on():
                 span = self._span = _telemetry.begin_span(
                     "aft.step" if self._hands_on else "aft.transaction"
                 )
