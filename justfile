@@ -29,6 +29,10 @@ quickstart:
 figures:
     scripts/figures
 
+# Measures aft beside its peers, and writes docs/performance.md.
+benchmark:
+    scripts/benchmark
+
 # Show the documentation as a site
 site:
     scripts/site serve

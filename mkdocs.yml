@@ -34,14 +34,7 @@ nav:
       - Load balancer: docs/load-balancer.md
       - Compatibility: docs/compatibility.md
       - Security: SECURITY.md
-      - Scaling: docs/scaling.md
-      - Measurements:
-          - Overview: docs/measurements/README.md
-          - docs/measurements/latency.md
-          - docs/measurements/scaling.md
-          - docs/measurements/garbage.md
-          - docs/measurements/python.md
-          - docs/measurements/soak.md
+      - Performance: docs/performance.md
   - Reference:
       - Configuration: docs/configuration.md
       - Errors: docs/errors.md

@@ -67,7 +67,7 @@ WAIT_MAX_S = 60.0
 """The longest wait for a running attempt that a sidecar takes, in seconds."""
 
 TURN_TRIES_MAX = 10
-"""So many conflicts are retried without a pause: the sidecar lets those who have lost take turns."""
+"""Number of conflicts that are retried without a pause: the sidecar lets the losers take turns."""
 
 
 def settings_for(

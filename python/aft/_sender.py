@@ -192,6 +192,9 @@ class Sender:
         # A parallel function may write any key, and the sidecar must see the reads to notice that.
         if self.branch or self._sidecar.limits is None or time.monotonic() >= self._send_at_s:
             return {}
+        if not self.name:
+            # The first read begins the attempt.
+            return {}
         own = self.written.keys() & keys
         found = {key: self._read[key] for key in keys if key in self._read and key not in own}
         for key, value, lifetime, _ in self._buffer[::-1] if own else ():

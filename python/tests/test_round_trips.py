@@ -57,10 +57,10 @@ def test_the_round_trips_of_the_blocking_client(sidecar):
             write(txn)
 
     def read_again(txn):
+        assert txn.get("b") == txn.get("b") == b"1"
         txn.put("own", b"1")
         txn.delete("a")
         assert txn.get_many(["own", "a"]) == {"own": b"1", "a": None}
-        assert txn.get("b") == txn.get("b") == b"1"
         # A missing key may appear.
         assert txn.get("none") is txn.get("none") is None
         txn.put("b", b"2")

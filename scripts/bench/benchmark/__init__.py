@@ -1,0 +1,8 @@
+"""The code of `scripts/benchmark`, which measures aft beside what programs do without it.
+
+- `table` is the main command, and `rows` lists what it measures.
+- `on_redis`, `on_disk`, `ways_in` and `memory` have the rows. `work` has their transactions.
+- `rig` and `servers` start processes, and `timing` lets aft and its peer take turns.
+- `figure` is a result. `pages` and `picture` write results into the manual.
+- `rivals` and `client_costs` are further commands, which only print.
+"""

@@ -1,0 +1,73 @@
+"""Writes results between the marks in docs/performance.md and in README.md."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+import platform
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+from benchmark import picture
+from benchmark.figure import Figure, Results, lines_of
+
+PAGE = "docs/performance.md"
+PICTURE = "docs/pictures/performance.svg"
+
+HEADLINES = {
+    "paper": "Two writes and four reads on Redis, from Python: {own}, and {peer} without guarantees.",
+    "paper-far": "The same with Redis 0.5 ms away: {own}, and {peer} without guarantees.",
+    "transfer": "A transfer that takes effect once: {own}, and {peer} with `WATCH` and `MULTI`.",
+}
+
+
+def write(root: Path, results: Results, program: str) -> None:
+    """Write the table, the picture and the headlines."""
+    _replace(root / PAGE, "\n".join(["", *_table(results), "", _machine(program), ""]))
+    _replace(root / "README.md", "\n".join(_headlines(results)))
+    picture.draw(results, root / PICTURE)
+
+
+def _replace(page: Path, text: str) -> None:
+    before, opening, rest = page.read_text().partition("<!-- figures -->\n")
+    _, closing, after = rest.partition("<!-- /figures -->")
+    if not closing:
+        raise RuntimeError(f"{page} lacks the marks <!-- figures --> and <!-- /figures -->")
+    page.write_text(f"{before}{opening}{text}\n{closing}{after}")
+
+
+def _table(results: Results) -> Iterator[str]:
+    yield "| measure | aft | peer | its result | aft ÷ peer | on one core |"
+    yield "| --- | ---: | --- | ---: | ---: | ---: |"
+    for figure, on_one in lines_of(results):
+        ratio = _score(figure) if figure.peer else ""
+        peer = figure.peer_title, figure.amount(figure.peer)
+        cells = (figure.title, figure.amount(figure.own), *peer, ratio, _score(on_one) if on_one else "")
+        yield f"| {' | '.join(cells)} |"
+
+
+def _score(figure: Figure) -> str:
+    return f"{figure.score:.2f}" if figure.peer else figure.amount(figure.own)
+
+
+def _headlines(results: Results) -> Iterator[str]:
+    for name, text in HEADLINES.items():
+        for figure in results["all"].get(name, ()):
+            yield "- " + text.format(own=figure.amount(figure.own), peer=figure.amount(figure.peer))
+
+
+def _machine(program: str) -> str:
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    processor = model[1] if model else platform.machine()
+    redis = re.findall(r"v=(\S+)", subprocess.check_output(["redis-server", "--version"], text=True))
+    version = subprocess.check_output([program, "--version"], text=True).split()[1]
+    libraries = ", ".join(
+        f"{title} {importlib.metadata.version(name)}"
+        for name, title in (("redis", "redis-py"), ("hiredis", "hiredis"), ("psycopg", "psycopg"))
+    )
+    return (
+        f"Machine: {len(os.sched_getaffinity(0))} cores of {processor}. aft {version}, "
+        f"Redis {redis[0]}, Python {platform.python_version()}, {libraries}."
+    )

@@ -1,0 +1,101 @@
+"""What a row measures with: the program, a directory, and servers that end with the row."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import aft
+
+from benchmark import servers
+from benchmark.timing import FORK, Effort
+
+ROOT = Path(__file__).resolve().parents[3]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
+
+
+class Rig(contextlib.ExitStack):
+    """The servers of one row."""
+
+    def __init__(self, program: str, effort: Effort) -> None:
+        super().__init__()
+        self.program = program
+        self.effort = effort
+        self.place = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="aft-bench-")))
+        self.sidecars: list[subprocess.Popen[bytes]] = []
+
+    def sidecar(self, *options: str) -> aft.Client:
+        """Start a sidecar. Its client also works in the processes of a crowd."""
+        directory = self.place / f"ipc{len(self.sidecars)}"
+        self.sidecars.append(self.enter_context(servers.sidecar(self.program, directory, *options)))
+        return self.enter_context(aft.Client(directory, deadline=60))
+
+    def redis(self) -> str:
+        """Start a Redis that keeps its data in memory. Returns its URL."""
+        return self.enter_context(servers.redis(self.place))
+
+    def on_redis(self, url: str, *options: str) -> aft.Client:
+        """Start a sidecar on a Redis."""
+        return self.sidecar("--storage=redis", f"--redis-url={url}", *options)
+
+    def nodes(self, url: str, count: int) -> list[aft.Client]:
+        """Start a cluster on a Redis, and wait until transactions can move between its nodes."""
+        addresses = [f"127.0.0.{2 + number}" for number in range(count)]
+        offset, clients = 12_000 + os.getpid() % 1000 * 10, []
+        for own in addresses:
+            peers = ",".join(f"{other}:{offset}" for other in addresses if other != own)
+            clients.append(self.on_redis(url, f"--ip={own}", f"--port-offset={offset}", f"--peer={peers}"))
+
+        def visit_all(id: str) -> aft.Uncommitted[None]:  # noqa: A002
+            with clients[0].step(id=id) as txn:
+                txn.put("visited", b"")
+            for client in clients[1:]:
+                with client.step(txn.token) as txn:
+                    txn.get("visited")
+            return aft.Uncommitted(None, txn.token)
+
+        clients[0].run_dag(visit_all)
+        return clients
+
+    def serve(self, listener: socket.socket, handle: Callable[[socket.socket], None]) -> None:
+        """Let another process handle each connection in a thread."""
+
+        def accept() -> None:
+            while True:
+                threading.Thread(target=handle, args=listener.accept()[:1], daemon=True).start()
+
+        with listener:
+            process = FORK.Process(target=accept, daemon=True)
+            process.start()
+        self.callback(process.join)
+        self.callback(process.kill)
+
+    def delayed(self, url: str, delay_s: float) -> str:
+        """Give the URL of a relay to a Redis. Each request waits in the relay."""
+
+        def copy(source: socket.socket, sink: socket.socket, pause_s: float) -> None:
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with contextlib.suppress(OSError):
+                while received := source.recv(1 << 18):
+                    if pause_s:
+                        time.sleep(pause_s)
+                    sink.sendall(received)
+                sink.shutdown(socket.SHUT_RDWR)
+
+        def relay(client: socket.socket) -> None:
+            server = socket.create_connection(("127.0.0.1", urlsplit(url).port))
+            threading.Thread(target=copy, args=(server, client, 0), daemon=True).start()
+            copy(client, server, delay_s)
+
+        listener = socket.create_server(("127.0.0.1", 0))
+        port = listener.getsockname()[1]
+        self.serve(listener, relay)
+        return f"redis://127.0.0.1:{port}"

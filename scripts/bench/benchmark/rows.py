@@ -1,0 +1,53 @@
+"""Lists the rows, and measures one in a process of its own."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+
+from benchmark import memory, on_disk, on_redis, ways_in
+from benchmark.figure import Figure
+from benchmark.rig import Rig
+from benchmark.timing import FORK, Effort
+
+ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
+    row.__name__.replace("_", "-"): row
+    for row in (
+        on_redis.paper,
+        on_redis.paper_crowd,
+        on_redis.paper_far,
+        on_redis.anomalies,
+        on_redis.chain,
+        on_redis.transfer,
+        on_redis.typescript,
+        on_redis.counter,
+        on_redis.hot_key,
+        on_disk.embedded,
+        on_disk.postgres,
+        ways_in.get,
+        ways_in.large,
+        ways_in.grpc_transfer,
+        ways_in.http,
+        ways_in.grpc,
+        memory.key_memory,
+        memory.freed_memory,
+    )
+}
+
+UNTIMED = ("anomalies", "key-memory", "freed-memory")
+"""These rows measure no time, so one number of cores is enough."""
+
+
+def measure(name: str, program: str, effort: Effort, on_one_core: bool) -> list[Figure]:
+    """Measure a row. The threads that it leaves, such as those of gRPC, end with its process."""
+    with ProcessPoolExecutor(1, FORK) as pool:
+        return pool.submit(_measure_here, name, program, effort, on_one_core).result()
+
+
+def _measure_here(name: str, program: str, effort: Effort, on_one_core: bool) -> list[Figure]:
+    if on_one_core:
+        # All servers inherit this.
+        os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
+    with Rig(program, effort) as rig:
+        return ROWS[name](rig)

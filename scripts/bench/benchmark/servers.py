@@ -1,0 +1,130 @@
+"""Starts the servers of a measurement, and runs `aft bench`."""
+
+from __future__ import annotations
+
+import contextlib
+import glob
+import json
+import os
+import pwd
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+READY_WITHIN_S = 60
+
+
+def bench(aft: str, *arguments: str) -> Any:
+    """Run a benchmark of the program, and return its results."""
+    done = subprocess.run([aft, "bench", *arguments, "--json"], capture_output=True, check=False)
+    if done.returncode != 0:
+        raise RuntimeError(f"{shlex.join(done.args)} has failed: {done.stderr.decode(errors='replace')}")
+    return json.loads(done.stdout)
+
+
+def workload(aft: str, *options: str) -> dict[str, dict[str, Any]]:
+    """Run `aft bench workload`, and return the results by way."""
+    print(shlex.join([aft, "bench", "workload", *options]), file=sys.stderr)
+    return {way["way"]: way for way in bench(aft, "workload", *options)["ways"]}
+
+
+def through(rival: str, where: str) -> list[str]:
+    """The options that run the transactions in `scripts/bench/rivals.py`."""
+    program = [sys.executable, str(Path(__file__).parents[1] / "rivals.py"), rival, where]
+    return ["--over", "program", "--program", shlex.join(program)]
+
+
+@contextlib.contextmanager
+def sidecar(aft: str, directory: Path, *options: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a sidecar with its sockets in a directory."""
+    command = [aft, "sidecar", f"--ipc-dir={directory}", "--admin=127.0.0.1:0", "--log=error", *options]
+    with _running(command, subprocess.PIPE) as process:
+        if process.stdout is None or not process.stdout.readline().startswith(b"ready"):
+            raise RuntimeError(f"{shlex.join(command)} has not started")
+        yield process
+
+
+@contextlib.contextmanager
+def redis(directory: Path) -> Iterator[str]:
+    """Run a Redis server, and yield its URL."""
+    port = free_port()
+    options = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), "--save", ""]
+    with _running(["redis-server", *options], subprocess.DEVNULL):
+        _wait_until(lambda: _is_open(port), "Redis")
+        yield f"redis://127.0.0.1:{port}"
+
+
+@contextlib.contextmanager
+def postgres() -> Iterator[str]:
+    """Run a PostgreSQL server that syncs its commits, and yield its URL."""
+    found = shutil.which("initdb") or max(glob.glob("/usr/lib/postgresql/*/bin/initdb"), default="")
+    if not found:
+        raise RuntimeError("PostgreSQL is not installed: the program initdb is missing")
+    initdb, port = Path(found).resolve(), free_port()
+    with tempfile.TemporaryDirectory(prefix="aft-postgres-") as place:
+        owner: dict[str, Any] = {"cwd": place}
+        if os.geteuid() == 0:
+            # The server refuses to run as root.
+            user = pwd.getpwnam("daemon")
+            os.chown(place, user.pw_uid, user.pw_gid)
+            owner |= {"user": user.pw_uid, "group": user.pw_gid}
+        create = [str(initdb), "--pgdata=data", "--auth=trust", "--username=bench", "--no-sync"]
+        subprocess.run([*create, "--encoding=UTF8"], stdout=subprocess.DEVNULL, check=True, **owner)
+        listen = ["-h", "127.0.0.1", "-p", str(port), "-k", place]
+        command = [str(initdb.with_name("postgres")), "-D", "data", *listen]
+        with subprocess.Popen(command, stderr=subprocess.DEVNULL, **owner) as server:
+            try:
+                state = Path(place, "data/postmaster.pid")
+                _wait_until(
+                    lambda: state.exists() and "ready" in state.read_text().split(), "PostgreSQL"
+                )
+                yield f"postgres://bench@127.0.0.1:{port}/postgres"
+            finally:
+                server.send_signal(signal.SIGQUIT)
+
+
+@contextlib.contextmanager
+def s3() -> Iterator[str]:
+    """Run a server of S3 for tests, and yield its URL. Later programs have its credentials."""
+    port = free_port()
+    os.environ.update(AWS_ACCESS_KEY_ID="test", AWS_SECRET_ACCESS_KEY="test")
+    settings = ["BIND_HOST=127.0.0.1", f"GATEWAY_PORT={port}", "SERVICES=s3", "LOG_LEVEL=WARNING"]
+    with _running(["env", *settings, "ministack"], subprocess.DEVNULL):
+        _wait_until(lambda: _is_open(port), "ministack")
+        yield f"http://127.0.0.1:{port}"
+
+
+def free_port() -> int:
+    """Find a port of the loopback address that no server uses."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return int(probe.getsockname()[1])
+
+
+def _wait_until(is_ready: Callable[[], bool], name: str) -> None:
+    until = time.monotonic() + READY_WITHIN_S
+    while not is_ready():
+        if time.monotonic() > until:
+            raise RuntimeError(f"{name} has not started")
+        time.sleep(0.05)
+
+
+def _is_open(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextlib.contextmanager
+def _running(command: list[str], output: int) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(command, stdout=output) as process:
+        try:
+            yield process
+        finally:
+            process.kill()

@@ -1,0 +1,64 @@
+"""The transactions that the rows share, and their keys."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import random
+import uuid
+from collections.abc import Iterator
+
+import aft
+
+KEYS = [f"item/{rank}" for rank in range(1, 1001)]
+ACCOUNTS = [f"account/{number}" for number in range(1000)]
+VALUE = os.urandom(4096)
+
+_DRAWS = 20_000
+"""Keys are drawn ahead, so that the draw is no part of a measured time."""
+
+
+def popular_keys() -> Iterator[str]:
+    """Give keys without end, by Zipf's law."""
+    weights = [1 / rank for rank in range(1, len(KEYS) + 1)]
+    return itertools.cycle(random.choices(KEYS, weights, k=_DRAWS))
+
+
+def paper_transaction(client: aft.Client, keys: Iterator[str]) -> None:
+    """Run two functions in one transaction. Each writes once and reads twice."""
+    with client.transaction() as txn:
+        paper_function(txn, keys)
+        paper_function(txn, keys)
+
+
+def paper_function(txn: aft.Transaction, keys: Iterator[str]) -> None:
+    """Write once, and read twice."""
+    txn.put(next(keys), VALUE)
+    txn.get(next(keys))
+    txn.get(next(keys))
+
+
+def two_accounts() -> list[str]:
+    """Choose the payer and the payee of a transfer."""
+    return random.sample(ACCOUNTS, 2)
+
+
+def new_id() -> str:
+    """Name a transfer, as the id of an event would."""
+    return uuid.uuid4().hex
+
+
+def _pay(txn: aft.Transaction) -> None:
+    payer, payee = two_accounts()
+    balances = {key: int(value or 0) for key, value in txn.get_many((payer, payee)).items()}
+    txn.put_many({payer: b"%d" % (balances[payer] - 1), payee: b"%d" % (balances[payee] + 1)})
+
+
+def transfer(client: aft.Client) -> None:
+    """Move one unit between two accounts, and lose no update."""
+    client.run(_pay, isolation="update-atomic")
+
+
+def transfer_once(client: aft.Client) -> None:
+    """Do the same, once under a new id."""
+    client.run(_pay, id=new_id(), isolation="update-atomic")
