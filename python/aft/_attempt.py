@@ -152,7 +152,7 @@ class Attempt(Sender):
         """Read distinct keys."""
         self._check_running()
         is_written = not self.written.keys().isdisjoint(keys)
-        found = self._known(keys) if is_written or self._read else {}
+        found = self._known(keys) if self._read else {}
         if len(found) < len(keys):
             asked = [key for key in keys if key not in found] if found else keys
             step = get_step(asked[0]) if len(asked) == 1 else get_many_step(asked)

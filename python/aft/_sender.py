@@ -4,7 +4,7 @@ Writes wait in a buffer. The beginning goes with the first read, and the writes 
 write goes at once if a limit might refuse it, if a read needs it, or if the sidecar should see that the
 attempt is alive. A sidecar without the batched request gets each operation at once.
 
-Reads are repeatable. So a value that was just read, or that waits in the buffer, needs no request.
+Reads are repeatable. So after the first read, a value that was read or that waits needs no request.
 """
 
 from __future__ import annotations
@@ -191,9 +191,6 @@ class Sender:
         """Give the values for which a read needs no request."""
         # A parallel function may write any key, and the sidecar must see the reads to notice that.
         if self.branch or self._sidecar.limits is None or time.monotonic() >= self._send_at_s:
-            return {}
-        if not self.name:
-            # The first read begins the attempt.
             return {}
         own = self.written.keys() & keys
         found = {key: self._read[key] for key in keys if key in self._read and key not in own}

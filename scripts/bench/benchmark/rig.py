@@ -52,7 +52,9 @@ class Rig(contextlib.ExitStack):
         offset, clients = 12_000 + os.getpid() % 1000 * 10, []
         for own in addresses:
             peers = ",".join(f"{other}:{offset}" for other in addresses if other != own)
-            clients.append(self.on_redis(url, f"--ip={own}", f"--port-offset={offset}", f"--peer={peers}"))
+            clients.append(
+                self.on_redis(url, f"--ip={own}", f"--port-offset={offset}", f"--peer={peers}")
+            )
 
         def visit_all(id: str) -> aft.Uncommitted[None]:  # noqa: A002
             with clients[0].step(id=id) as txn:

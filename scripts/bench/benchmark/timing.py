@@ -80,9 +80,9 @@ class Crowd:
     @property
     def per_s(self) -> float:
         """The median throughput of the rounds."""
+        rounds: list[Sequence[Turn]] = list(zip(*self.turns, strict=True))
         return statistics.median(
-            sum(turn.calls for turn in turns) / max(turn.took_s for turn in turns)
-            for turns in zip(*self.turns, strict=True)
+            sum(turn.calls for turn in turns) / max(turn.took_s for turn in turns) for turns in rounds
         )
 
     @property
