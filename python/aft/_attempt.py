@@ -23,12 +23,14 @@ from aft._encoding import (
     put_step,
 )
 from aft._flows import Settings
+from aft._process import NOTED_PID
 from aft._protocol import (
     BUFFER_BYTES_MAX,
     BUFFER_KEYS_MAX,
     CHECKED_BYTES_MIN,
     DELETION,
     WRITE_BYTES,
+    Answer,
     Flow,
     Lifetime,
     Reply,
@@ -39,14 +41,14 @@ from aft._protocol import (
     checked_amount,
     checked_key,
     checked_name,
+    decoded_values,
     distinct_keys,
     encoded_writes,
     error_of,
     shielded,
     ttl_of,
-    values_of,
 )
-from aft._sender import RUNNING, Phase, Sender
+from aft._sender import COMMITTED, ENDING, RUNNING, Phase, Sender
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec, decoded, encoded
 from aft.errors import (
@@ -66,6 +68,7 @@ from aft.tokens import (
     as_tuple,
     attempt_of_commit,
     commits_of,
+    session_of,
     session_of_commit,
     tokens_of_one_transaction,
 )
@@ -107,7 +110,7 @@ class Attempt(Sender):
     @property
     def has_committed(self) -> bool:
         """Whether the transaction id has taken effect."""
-        return self.phase is Phase.COMMITTED
+        return self.phase is COMMITTED
 
     def give_up(self) -> None:
         """End the attempt of a function that has failed, so that a task of it begins nothing later."""
@@ -121,8 +124,8 @@ class Attempt(Sender):
             untold_id = self.id if id_of_attempt(self.name) is None else ""
             commits, level = commits_of(self._session), self._isolation.isolation
             return Token(self.name, self.node, commits, untold_id, level, self.traceparent)
-        if self.phase is Phase.COMMITTED:
-            own = Token(commits=(self._commit_token,) if self._commit_token else ())
+        if self.phase is COMMITTED:
+            own = session_of(self._commit_token)
             return Token.merge((*self._session, own)) if self._session else own
         if self.phase is RUNNING:
             why = "still runs here: take its token after the `with` block"
@@ -156,15 +159,8 @@ class Attempt(Sender):
         if len(found) < len(keys):
             asked = [key for key in keys if key not in found] if found else keys
             step = get_step(asked[0]) if len(asked) == 1 else get_many_step(asked)
-            read = values_of((yield from self._send([step], is_written)).results[-1])
-            if len(read) == 1 and (value := read.get(asked[0])) is not None:
-                self.note_read(asked[0], value)
-            found = found | read if found else read
-        if codec is not BYTES:
-            return {
-                key: None if (data := found[key]) is None else decoded(codec, key, data) for key in keys
-            }
-        return found if len(keys) == 1 else {key: found[key] for key in keys}
+            found |= self._values_in((yield from self._send([step], is_written)))
+        return decoded_values({key: found[key] for key in keys}, codec)
 
     def ttl(self, key: str) -> Flow[float | None]:
         """Read the rest of a key's lifetime."""
@@ -330,40 +326,73 @@ class Attempt(Sender):
             self._session += tuple(Token(commits=branch.commits) for branch in branches)
         if not self._sending.acquire(False):
             yield from self._wait_for_sender()
+        request = self._sealed(branches, result)
+        if until is None:
+            until = self.settings.clock() + self.settings.commit_deadline_s
         try:
-            self.phase = Phase.ENDING
+            reply: Reply = yield request, _flows.outcome_wait_s(self.settings, until)
+        except AftError as error:
+            return (yield from self._decide(request, error, until))
+        return reply if self.note_commit(reply) else (yield from self._decide(request, reply, until))
+
+    def plain_commit(self) -> Sendable | None:
+        """Give the commit without a result, if it needs no flow. `note_commit` must get the answer."""
+        if (
+            self.phase is not RUNNING
+            or self._pid != NOTED_PID[0]
+            or self._doubtful_writes
+            or self._doubtful_calls
+            or (self.id and not self.name)
+            or not self._sending.acquire(False)
+        ):
+            return None
+        return self._sealed((), None)
+
+    def _sealed(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
+        """Take no more writes, and give the commit. The caller has acquired `_sending`."""
+        try:
+            self.phase = ENDING
             request = self._commit = self._commit or self._commit_request(branches, result)
+            return request
         finally:
             self._sending.release()
-        settings = self.settings
-        if until is None:
-            until = settings.clock() + settings.commit_deadline_s
-        try:
-            reply: Reply = yield request, _flows.outcome_wait_s(settings, until)
-        except AftError as error:
-            reply = yield from self._decide(parsed(request), error, until)
-        else:
-            if reply.HasField("error") or reply.replayed:
-                reply = yield from self._decide(parsed(request), reply, until)
+
+    def note_commit(self, answer: Answer) -> bool:
+        """Take the answer to a commit, if it is a plain success."""
+        if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
+            return False
+        self._note_committed(answer, answer.token, self._sidecar.is_local)
+        return True
+
+    def _note_committed(self, reply: Reply, token: bytes, is_local: bool) -> None:
         if not self.name:
             self._sidecar.keep_id(reply.next_id)
             self._note_reply(reply)
-        self._commit_token, self.phase, is_replay = reply.token, Phase.COMMITTED, reply.replayed
-        if is_replay and session_of_commit(reply.token) is None:
-            self._commit_token = b""
-        settings.session.add(self._commit_token, self._sidecar.is_local and not is_replay)
-        return reply
+        self._commit_token, self.phase = token, COMMITTED
+        self.settings.session.add(token, is_local)
 
-    def _decide(self, request: Request, first: Reply | AftError | None, until: float) -> Flow[Reply]:
+    def leave_after(self, request: Sendable, answer: Answer, until: float) -> Flow[None]:
+        """End a ``with`` block after an answer to `plain_commit` that is no plain success."""
+        try:
+            if isinstance(answer, BaseException) and not isinstance(answer, AftError):
+                raise answer
+            yield from self._decide(request, answer, until)
+        except GeneratorExit:
+            raise
+        except BaseException as refused:
+            yield from self._abort_quietly(refused)
+            raise
+
+    def _decide(self, sent: Sendable, first: Reply | AftError | None, until: float) -> Flow[Reply]:
         """Find the outcome of a commit whose ``first`` answer is no plain success."""
-        self._commit = request
+        request = self._commit = parsed(sent)
         try:
             while True:
                 try:
                     reply = yield from _flows.decide(self.settings, request, self.id, until, first)
                     if reply.HasField("error") or reply.replayed:
                         self._check_is_winner(reply)
-                    return reply
+                    break
                 except RetryableError as error:
                     wait_s = self._pause_for_restart(error)
                 yield wait_s
@@ -372,6 +401,9 @@ class Attempt(Sender):
             self.phase = Phase.UNKNOWN if isinstance(error, OutcomeUnknown) else Phase.ABORTED
             self._commit_error = error
             raise
+        wrote_nothing = reply.replayed and session_of_commit(reply.token) is None
+        self._note_committed(reply, b"" if wrote_nothing else reply.token, is_local=False)
+        return reply
 
     def _commit_request(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
         end = COMMIT
@@ -383,7 +415,12 @@ class Attempt(Sender):
             self.tell_id()
             end += WANTS_ID
         elif self.stores_result:
-            end += field(ONCE, self._once_in_use().SerializeToString())
+            is_unchanged = self._once_field and self.once is not None and self.once.id == self.id
+            end += (
+                self._once_field
+                if is_unchanged
+                else field(ONCE, self._once_in_use().SerializeToString())
+            )
         writes = self._buffer_step(len(self._buffer)) if self._buffer else ()
         return joined([self._address(), *writes, end])
 
@@ -504,7 +541,7 @@ class Attempt(Sender):
 
     def _check_not_committed(self, failure: BaseException) -> None:
         """Raise if the function has sent a commit before its ``failure``."""
-        if self.phase is Phase.COMMITTED:
+        if self.phase is COMMITTED:
             why = f"the function has committed, and failed then: {failure}"
             raise AlreadyCommitted(why, self.id, self.token) from failure
         if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit is not None:

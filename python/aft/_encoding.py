@@ -102,8 +102,8 @@ def get_step(key: str) -> bytes:
 
 def get_many_step(keys: Iterable[str]) -> bytes:
     """Make the step that reads keys."""
-    names = b"".join([b"\x0a%b%b" % (varint(len(name)), name) for name in map(str.encode, keys)])
-    return field(STEP, b"\x0a%b%b" % (varint(len(names)), names))
+    names = b"".join([field(b"\x0a", key.encode()) for key in keys])
+    return field(STEP, field(b"\x0a", names))
 
 
 def put_step(writes: Iterable[tuple[str, bytes, Mapping[str, Any]]]) -> list[bytes]:
@@ -111,14 +111,14 @@ def put_step(writes: Iterable[tuple[str, bytes, Mapping[str, Any]]]) -> list[byt
     parts, size = [b""], 0
     for key, value, lifetime in writes:
         name = key.encode()
-        fields = b"\x0a%b%b\x12%b" % (varint(len(name)), name, varint(len(value)))
+        fields = b"\x0a" + varint(len(name)) + name + b"\x12" + varint(len(value))
         if lifetime:
             fields = v1.Change(**lifetime).SerializeToString() + fields
-        head = b"\x0a%b%b" % (varint(len(fields) + len(value)), fields)
+        head = b"\x0a" + varint(len(fields) + len(value)) + fields
         parts += head, value
         size += len(head) + len(value)
     length = varint(size)
-    parts[0] = b"\x1a%b\x1a%b" % (varint(1 + len(length) + size), length)
+    parts[0] = STEP + varint(1 + len(length) + size) + b"\x1a" + length
     return parts
 
 

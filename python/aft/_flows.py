@@ -90,6 +90,11 @@ class Settings:
     #: Copies of the settings, such as those for another codec, share the session.
     session: Session = field(default_factory=Session)
 
+    @property
+    def first_outcome_s(self) -> float:
+        """How long to wait for the first answer to a commit."""
+        return self.outcome_s if self.outcome_s < self.commit_deadline_s else self.commit_deadline_s
+
     def level(self, isolation: str | None) -> Level:
         """Check the isolation that a call names, or give the default."""
         return self.isolation if isolation is None else Level.parse(isolation)

@@ -186,7 +186,7 @@ class Options:
 
     def session(self) -> tuple[Token, ...]:
         """Give the sessions that the transaction reads."""
-        return as_tuple(self.after)
+        return () if self.after == () else as_tuple(self.after)
 
     def brought(self) -> tuple[bytes, ...]:
         """Give the commits that the id has brought from the caller of `run_dag`."""
@@ -203,6 +203,7 @@ def _digest(fingerprint: str | bytes) -> bytes:
 def begin(settings: Settings, sidecar: Sidecar, level: Level, options: Options) -> Flow[Attempt]:
     """Begin a transaction now, so that the block does not run if its id has taken effect."""
     attempt = Attempt(settings, sidecar, level, options.session())
+    attempt.traceparent = _telemetry.traceparent()
     attempt.once, attempt.after = options.once(), (*options.brought(), *attempt.after)
     yield from options.mend_id(settings, attempt.once)
     wait_s = checked_wait(options.wait)
@@ -470,7 +471,7 @@ class _Run:
                 has_run, began = True, settings.clock()
                 value = yield from attempt.run(self._in_block(attempt), self._until)
                 token = attempt.token if attempt.has_committed else None
-                return Result(attempt.tell_id(), value, False, self._failures + 1, token)
+                return results.result_of_run(attempt.tell_id(), value, self._failures + 1, token)
             except GeneratorExit:
                 raise
             except BaseException as error:
@@ -492,6 +493,7 @@ class _Run:
     def _new_attempt(self) -> Attempt:
         attempt = Attempt(self._settings, self._sidecar, self._level, self._after)
         attempt.once, attempt.waits_until, attempt.stays = self._once, self._until, True
+        attempt.traceparent = _telemetry.traceparent()
         if self._options.id is not None:
             attempt.stores_result, attempt.serializer = True, self._options.serializer
             attempt.after = (*self._options.brought(), *attempt.after)

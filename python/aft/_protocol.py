@@ -7,6 +7,9 @@ A *flow* is a generator without input or output. It yields *effects*, and receiv
 - a function of the user: the result is what the function returns or raises.
 
 The blocking client, the asyncio client and the in-memory sidecar run the same flows.
+
+Flows cost more time than a request to a local sidecar. So a client sends the usual requests of a
+transaction itself, and starts a flow only for an answer that is no plain success.
 """
 
 from __future__ import annotations
@@ -53,6 +56,8 @@ Request: TypeAlias = v1.TransactRequest
 Reply: TypeAlias = v1.TransactResponse
 Effect: TypeAlias = tuple[Sendable, float] | float | Callable[[], Any]
 Flow: TypeAlias = Generator[Effect, Any, T]
+Answer: TypeAlias = Reply | BaseException
+"""What came of a request that was sent without a flow."""
 Lifetime: TypeAlias = Mapping[str, Any]
 """The fields of a change that say how long its key keeps the value."""
 
@@ -84,6 +89,9 @@ BUFFER_KEYS_MAX = 1000
 
 WRITE_BYTES = 256
 """What a write may count against the sidecar's limits beyond its key and its value."""
+
+SILENCE_MAX_S = 0.25
+"""A get or a put makes a request if the sidecar has heard nothing of the attempt for so long."""
 
 OPERATION_BYTES_MAX = 1024
 
@@ -177,7 +185,7 @@ class Bounds:
 
     def __init__(self, limits: v1.LimitsResponse) -> None:
         self.isolation = limits.isolation
-        self.idle_s = limits.idle_ms / 1000
+        self.silence_s = min(limits.idle_ms / 16_000 or SILENCE_MAX_S, SILENCE_MAX_S)
         self.keys_max = limits.keys_max
         self.value_bytes_max = limits.value_bytes_max
         self.message_bytes_max = limits.message_bytes_max
@@ -350,6 +358,13 @@ def values_of(result: v1.StepResult, codec: Codec[Any] = BYTES) -> dict[str, Any
         else:
             found[key] = None
     return found
+
+
+def decoded_values(found: dict[str, bytes | None], codec: Codec[Any]) -> dict[str, Any]:
+    """Give the values of keys' bytes."""
+    if codec is BYTES:
+        return found
+    return {key: None if data is None else decoded(codec, key, data) for key, data in found.items()}
 
 
 def value_in(reply: Reply, id: str | None = None, attempt: str | None = None) -> bytes | None:  # noqa: A002

@@ -13,15 +13,17 @@ import enum
 import functools
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from aft import _flows, _telemetry
+from aft import _flows
 from aft._encoding import (
     ATTEMPT,
     BEGIN,
     ISOLATIONS,
     ONCE,
+    TRACEPARENT,
+    Encoded,
     field,
     get_many_step,
     get_step,
@@ -32,7 +34,10 @@ from aft._flows import Settings
 from aft._process import NOTED_PID, pid
 from aft._protocol import (
     DELETION,
+    SILENCE_MAX_S,
+    UNLIMITED,
     WRITE_BYTES,
+    Answer,
     Bounds,
     Flow,
     Lifetime,
@@ -61,11 +66,11 @@ KEPT_KEYS_MAX = 64
 KEPT_VALUE_BYTES_MAX = 16 << 10
 """A larger value is not kept for repeated reads."""
 
+FEW_WRITES_MAX = 16
+"""The most writes of one call that are buffered one by one. If one cannot wait, all are made again."""
+
 PLAIN_KEY_LENGTH_MAX = 128
 """Each store takes a key of this many characters. The sidecar judges a longer key at once."""
-
-SILENCE_MAX_S = 0.25
-"""A get or a put makes a request if the sidecar has heard nothing of the attempt for so long."""
 
 BUSY_PAUSE_S = 0.0005
 """Pause between two looks whether another thread or task has sent the beginning or the buffer."""
@@ -82,8 +87,8 @@ class Phase(enum.Enum):
     HANDED_ON = "was handed on"
 
 
-RUNNING = Phase.RUNNING
-"""A global name is found faster than the member of an enum."""
+# A global name is found faster than the member of an enum.
+RUNNING, ENDING, COMMITTED = Phase.RUNNING, Phase.ENDING, Phase.COMMITTED
 
 
 class Sender:
@@ -96,6 +101,7 @@ class Sender:
     name = ""
     """The attempt id. Empty until the attempt has begun."""
     node = ""
+    traceparent = ""
     branch = 0
     """Tells the requests of this function from those of parallel functions. 0 in the first function."""
     phase = Phase.RUNNING
@@ -116,6 +122,8 @@ class Sender:
     """From this time on, each get and put makes a request."""
     _name_field = b""
     """Names the attempt in a request."""
+    _once_field = b""
+    """`once`, as the beginning has sent it."""
     stays = False
     """Whether it is known that no other node continues the attempt."""
 
@@ -125,7 +133,6 @@ class Sender:
         #: The isolation of the commit. Some operations need more than the caller chose at the start.
         self._isolation = isolation
         self._pid = NOTED_PID[0] or pid()
-        self.traceparent = _telemetry.traceparent()
         #: Writes that the sidecar does not have, each with its time. New ones are only appended.
         self._buffer: list[tuple[str, bytes, Lifetime, float]] = []
         #: Says of each written key whether its last write here was a delete.
@@ -187,6 +194,54 @@ class Sender:
             self._read[key] = value
         return value
 
+    def plain_request(self, keys: Sequence[str]) -> bytes | None:
+        """Give the request that reads keys, if it needs no flow. It begins the attempt if necessary.
+
+        `note_values` must get the answer.
+        """
+        if (
+            self._read
+            or self.phase is not RUNNING
+            or self._pid != NOTED_PID[0]
+            or (self.written and not self.written.keys().isdisjoint(keys))
+        ):
+            return None
+        step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)
+        if not self.name:
+            if not self._sending.acquire(False):
+                return None
+            if not self.name:
+                return self._beginning(0.0) + step
+            self._sending.release()
+        return self._address() + step
+
+    def note_values(self, request: bytes, answer: Answer) -> dict[str, bytes | None] | None:
+        """Take the answer to `plain_request`. Gives ``None`` if `values_after` has to take it."""
+        if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
+            return None
+        if request[0] == BEGIN[0]:
+            if self.id or self.phase is not RUNNING:
+                return None
+            self._note_reply(answer)
+            self._sending.release()
+        return self._values_in(answer)
+
+    def values_after(self, request: bytes, answer: Answer) -> Flow[dict[str, Any]]:
+        """Go on after an answer to `plain_request` that is no plain success."""
+        try:
+            return self._values_in((yield from self._await_reply(request, 0, 0.0, answer)))
+        finally:
+            if request[0] == BEGIN[0]:
+                self._sending.release()
+
+    def _values_in(self, reply: Reply) -> dict[str, bytes | None]:
+        found = values_of(reply.results[-1])
+        if len(found) == 1:
+            for key, value in found.items():
+                if value is not None:
+                    self.note_read(key, value)
+        return found
+
     def _known(self, keys: Sequence[str]) -> dict[str, bytes | None]:
         """Give the values for which a read needs no request."""
         # A parallel function may write any key, and the sidecar must see the reads to notice that.
@@ -230,6 +285,19 @@ class Sender:
             self._check_running()
         return True
 
+    def buffers_all(self, writes: Mapping[str, Any], codec: Codec[Any]) -> bool:
+        """Do what `buffers` does with a few writes. Otherwise the caller gives all of them to `put`."""
+        if type(writes) is not dict or not 0 < len(writes) <= FEW_WRITES_MAX:
+            return False
+        try:
+            for key, value in writes.items():
+                if not self.buffers(key, value, UNLIMITED, codec):
+                    return False
+        except AftError:
+            # `put` raises the error again, and notes that the transaction must not commit.
+            return False
+        return True
+
     def _has_room(self, limits: Bounds, value: bytes, size: int) -> bool:
         """Whether a further write fits into the buffer, into one request, and into the transaction."""
         return (
@@ -259,32 +327,37 @@ class Sender:
             if self.name and not steps:
                 return Reply()
             request = joined([self._address(wait_s), *steps, end])
-            while True:
-                try:
-                    reply: Reply = yield request, self.settings.deadline_s + wait_s
-                    if not (reply.HasField("error") or reply.replayed):
-                        break
-                    raise self._failure_in(reply)
-                except BaseException as error:
-                    is_answered = isinstance(error, AftError) and not isinstance(
-                        error, SidecarUnavailable
-                    )
-                    if writes and self.name and not is_answered:
-                        # The writes may still arrive, and after later ones.
-                        self._doubtful_writes[object()] = error
-                    pause_s = self._pause_for_restart(error)
-                yield pause_s
-            begins, told_id = not self.name, "" if self.name else self.id
-            self._note_reply(reply, writes)
-            if (told_id and told_id != self.id) or (begins and self.phase is Phase.ABORTED):
-                yield from self._abort_quietly(None)
-                raise TransactionAborted(
-                    "the transaction was aborted while it began", told_id or self.id
-                )
-            return reply
+            return (yield from self._await_reply(request, writes, wait_s))
         finally:
             if is_exclusive:
                 self._sending.release()
+
+    def _await_reply(
+        self, request: Encoded, writes: int, wait_s: float, first: Answer | None = None
+    ) -> Flow[Reply]:
+        """Send a request with some writes of the buffer. ``first`` is its answer if it was sent."""
+        while True:
+            answer, first = first, None
+            try:
+                if isinstance(answer, BaseException):
+                    raise answer
+                reply: Reply = answer or (yield request, self.settings.deadline_s + wait_s)
+                if not (reply.HasField("error") or reply.replayed):
+                    break
+                raise self._failure_in(reply)
+            except BaseException as error:
+                is_answered = isinstance(error, AftError) and not isinstance(error, SidecarUnavailable)
+                if writes and self.name and not is_answered:
+                    # The writes may still arrive, and after later ones.
+                    self._doubtful_writes[object()] = error
+                pause_s = self._pause_for_restart(error)
+            yield pause_s
+        begins, told_id = not self.name, "" if self.name else self.id
+        self._note_reply(reply, writes)
+        if (told_id and told_id != self.id) or (begins and self.phase is Phase.ABORTED):
+            yield from self._abort_quietly(None)
+            raise TransactionAborted("the transaction was aborted while it began", told_id or self.id)
+        return reply
 
     def _pause_for_restart(self, error: BaseException) -> float:
         """Give the pause before a beginning is sent to the next sidecar. Raises any other error."""
@@ -324,19 +397,24 @@ class Sender:
 
     def _address(self, wait_s: float = 0.0) -> bytes:
         """Give the fields with which a request names the attempt, or begins it."""
-        fields = self._name_field if self.name else self._beginning(wait_s)
+        if not self.name:
+            return self._beginning(wait_s)
+        fields = self._name_field + ISOLATIONS[self._isolation]
         if self.branch or self.traceparent:
             fields += Request(branch=self.branch, traceparent=self.traceparent).SerializeToString()
-        return fields + ISOLATIONS[self._isolation]
+        return fields
 
     def _beginning(self, wait_s: float) -> bytes:
-        fields = _waiting_begin(int(wait_s * 1000)) if wait_s else BEGIN
+        fields = (_waiting_begin(int(wait_s * 1000)) if wait_s else BEGIN) + ISOLATIONS[self._isolation]
         if self.once is not None:
-            fields += field(ONCE, self.once.SerializeToString())
+            self._once_field = field(ONCE, self.once.SerializeToString())
+            fields += self._once_field
+        if self.traceparent:
+            fields += field(TRACEPARENT, self.traceparent.encode())
         if self.after:
             after = _flows.session_for(self.settings, self.after)
             return fields + Request(after=after).SerializeToString()
-        return fields + self.settings.session.fields(self._sidecar.is_local and self.stays)
+        return fields + self.settings.session.fields(self.stays and self._sidecar.is_local)
 
     def _note_name(self, name: str) -> None:
         self._name_field = field(ATTEMPT, name.encode())
@@ -354,8 +432,7 @@ class Sender:
 
     def _note_request(self) -> None:
         limits = self._sidecar.limits
-        silence_s = SILENCE_MAX_S if limits is None else limits.idle_s / 16 or SILENCE_MAX_S
-        self._send_at_s = time.monotonic() + min(silence_s, SILENCE_MAX_S)
+        self._send_at_s = time.monotonic() + (SILENCE_MAX_S if limits is None else limits.silence_s)
 
     def _abort_quietly(self, error: BaseException | None) -> Flow[None]:
         # Only the process that began the attempt may end it.

@@ -28,7 +28,7 @@ INCARNATIONS_MAX = 8
 """The most incarnations with a cumulative token. The one that has been unused longest is left out."""
 
 CUMULATIVE = 2
-"""The timestamp in a cumulative token: see docs/calls.md."""
+"""The timestamp in a cumulative token: see docs/api.md."""
 
 _AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
 """Makes a token cumulative if it is appended: the last value of a field counts."""

@@ -88,9 +88,18 @@ class Uncommitted(Generic[T]):
         object.__setattr__(self, "tokens", as_tuple(self.tokens))
 
 
+def result_of_run(id: str, value: T, attempts: int, token: Token | None) -> Result[T]:  # noqa: A002
+    """Make the result of a function that has run. The constructor of a frozen class is slow."""
+    result: Result[T] = object.__new__(Result)
+    result.__dict__.update(
+        id=id, value=value, replayed=False, attempts=attempts, token=token, joined=False, has_value=True
+    )
+    return result
+
+
 def checked_serializer(serializer: Serializer | None) -> Serializer | None:
     """Return the option ``serializer``, or raise if it has no meaning."""
-    if serializer is not None and serializer not in tuple(_FORMATS):
+    if serializer is not None and serializer not in _NAMES:
         names = ", ".join(map(repr, _FORMATS))
         raise InvalidRequest(
             f"serializer is {quoted(serializer)}, and must be one of {names}, or None to store nothing"
@@ -199,4 +208,5 @@ _FORMATS = {
     "pickle": _Format(v1.RESULT_FORMAT_PICKLE, lambda value: bytes(PICKLE.encode(value)), PICKLE.decode),
     "bytes": _Format(v1.RESULT_FORMAT_BYTES, _bytes_of, bytes),
 }
+_NAMES = tuple(_FORMATS)
 _WITHOUT_VALUE = (v1.RESULT_FORMAT_NOT_STORED, v1.RESULT_FORMAT_PENDING, v1.RESULT_FORMAT_GONE)

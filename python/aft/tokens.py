@@ -193,11 +193,18 @@ def attempt_of_commit(commit: bytes) -> str:
     return wire.CommitToken.FromString(commit).id
 
 
+def session_of(commit: bytes) -> Token:
+    """Make the token of one commit, or of none. The constructor of a frozen class is slow."""
+    token = object.__new__(Token)
+    token.__dict__["commits"] = (commit,) if commit else ()
+    return token
+
+
 def session_of_commit(commit: bytes) -> Token | None:
     """Make a session token for a commit; ``None`` if the commit wrote nothing."""
     parsed = wire.CommitToken.FromString(commit)
     wrote_nothing = not parsed.node and parsed.timestamp <= 1
-    return None if wrote_nothing else Token(commits=(commit,))
+    return None if wrote_nothing else session_of(commit)
 
 
 def encoded_for_start(commit: bytes) -> str:

@@ -11,7 +11,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft import _protocol, _sender
+from aft import _protocol
 from aft._encoding import parsed
 from tests.responder import until
 from tests.sidecar import BINARY, Sidecar
@@ -125,7 +125,7 @@ def test_the_buffer_is_bounded(start):
 def test_a_put_after_a_silence_reaches_the_sidecar(start):
     with start().transaction() as txn:
         txn.get("a")
-        time.sleep(_sender.SILENCE_MAX_S)
+        time.sleep(_protocol.SILENCE_MAX_S)
         txn.put("a", b"1")
         assert txn._attempt._buffer == []
 

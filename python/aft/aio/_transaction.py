@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import sys
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
@@ -13,11 +13,19 @@ from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 from aft import _operations, _telemetry
 from aft._attempt import Attempt
 from aft._collections import Scanner
-from aft._encoding import value_or_reply
+from aft._encoding import Sendable, value_or_reply
 from aft._flows import Settings
 from aft._nesting import Block, EntryStack, entry_stack
 from aft._operations import Options
-from aft._protocol import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
+from aft._protocol import (
+    UNLIMITED,
+    Answer,
+    Lifetime,
+    checked_key,
+    decoded_values,
+    distinct_keys,
+    lifetime_of,
+)
 from aft.aio._transports import AsyncDriver
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
 from aft.errors import InvalidRequest, UnexpectedValue, WrongType, about_key, quoted
@@ -101,7 +109,7 @@ class AsyncTransaction(Generic[V]):
         attempt = self._attempt
         request = attempt.plain_read(checked_key(key))
         if request is None:
-            value: V | None = (await self._driver.drive(attempt.get((key,), self._codec)))[key]
+            value: V | None = (await self._read((key,)))[key]
         else:
             answer = await self._driver.exchange(request, attempt.settings.deadline_s, value_or_reply)
             data: Any = attempt.note_read(key, answer)
@@ -110,7 +118,22 @@ class AsyncTransaction(Generic[V]):
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
         """Read several keys in one round trip."""
-        return await self._driver.drive(self._attempt.get(distinct_keys(keys), self._codec))
+        return await self._read(distinct_keys(keys))
+
+    async def _read(self, keys: Sequence[str]) -> dict[str, Any]:
+        attempt = self._attempt
+        request = attempt.plain_request(keys) if keys else None
+        if request is None:
+            return await self._driver.drive(attempt.get(keys, self._codec))
+        answer: Answer
+        try:
+            answer = await self._driver.transact(request, attempt.settings.deadline_s)
+        except BaseException as error:
+            answer = error
+        found = attempt.note_values(request, answer)
+        if found is None:
+            found = await self._driver.drive(attempt.values_after(request, answer))
+        return found if self._codec is BYTES else decoded_values(found, self._codec)
 
     async def ttl(self, key: str) -> float | None:
         """Give a key's time to live in seconds: ``math.inf`` if it has no end, ``None`` if missing."""
@@ -177,6 +200,9 @@ class AsyncTransaction(Generic[V]):
         If the call raises, the sidecar may hold some of the writes, and the transaction refuses to
         commit.
         """
+        is_plain = ttl is None and expires_at is None and not keep_ttl
+        if is_plain and self._attempt.buffers_all(writes, self._codec):
+            return
         await self._driver.drive(
             self._attempt.put(writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec)
         )
@@ -405,13 +431,28 @@ class AsyncTransactionScope(Generic[V]):
         is_abandoned = isinstance(error, GeneratorExit) and entry is not None
         block.close(has_failed=error is not None and not is_abandoned)
         try:
-            await self._driver.drive(block.attempt.leave(error, self._hands_on))
+            request = block.attempt.plain_commit() if error is None and not self._hands_on else None
+            if request is None:
+                await self._driver.drive(block.attempt.leave(error, self._hands_on))
+            else:
+                await self._commit(block.attempt, request)
         except BaseException as refused:
             if span is not None:
                 _telemetry.end_span(span, block.attempt.tell_id(), refused)
             raise
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
+
+    async def _commit(self, attempt: Attempt, request: Sendable) -> None:
+        settings = self._settings
+        until = settings.clock() + settings.commit_deadline_s
+        answer: Answer
+        try:
+            answer = await self._driver.transact(request, settings.first_outcome_s)
+        except BaseException as error:
+            answer = error
+        if not attempt.note_commit(answer):
+            await self._driver.drive(attempt.leave_after(request, answer, until))
 
     def __del__(self) -> None:
         # The block was entered and can never end, so later calls must not join its transaction.
