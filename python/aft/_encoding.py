@@ -146,7 +146,7 @@ def value_or_reply(message: bytes) -> bytes | v1.TransactResponse:
         try:
             tag, low, high = message[at - 3 : at]
         except ValueError:
-            tag = 0
+            tag = low = high = 0
         if tag == 0x12 and low & high < 0x80:
             # The size of the value has one byte or two.
             at, end = (at - 1, at - 1 + low) if low < 0x80 else (at, at + (high << 7) + low - 0x80)

@@ -207,13 +207,15 @@ class Sender:
         ):
             return None
         step = get_step(keys[0]) if len(keys) == 1 else get_many_step(keys)
-        if not self.name:
-            if not self._sending.acquire(False):
-                return None
-            if not self.name:
-                return self._beginning(0.0) + step
+        if self.name:
+            return self._address() + step
+        if not self._sending.acquire(False):
+            return None
+        if self._name_field:
+            # Another thread has begun the attempt meanwhile.
             self._sending.release()
-        return self._address() + step
+            return None
+        return self._beginning(0.0) + step
 
     def note_values(self, request: bytes, answer: Answer) -> dict[str, bytes | None] | None:
         """Take the answer to `plain_request`. Gives ``None`` if `values_after` has to take it."""

@@ -366,16 +366,16 @@ class LocalTransport(Transport):
         return self.exchange(message, within_s, _decode_reply)
 
     def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+        channels = self._channels.by_pid.get(NOTED_PID[0]) or self._channels.get()
         try:
-            channels = self._channels.by_pid[NOTED_PID[0]]
             channel, is_new = channels.batching.pop(), False
-        except LookupError:
-            is_new = True
-        if is_new:
-            channels, until = self._channels.get(), time.monotonic() + within_s
-            if (connected := self._connect(channels, message, until)) is None:
+        except IndexError:
+            channel, is_new = None, True
+        if channel is None:
+            until = time.monotonic() + within_s
+            if (channel := self._connect(channels, message, until)) is None:
                 return spell_out(self, parsed(message), within_s)
-            channel, connected.limits = connected, self.limits
+            channel.limits = self.limits
             within_s = max(until - time.monotonic(), _ipc.SOCKET_WAIT_MIN_S)
         try:
             reply = channel.call(message, within_s, decode)

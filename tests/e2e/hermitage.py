@@ -79,6 +79,8 @@ class Session:
         self.has_scanned = any(one.has_scanned for one in before)
 
     def get(self, key):
+        # The sidecar, and not the client, has to answer a repeated read.
+        self.txn._attempt._read.clear()
         value = self.txn.get(self.table.prefix + key)
         return None if value is None else int(value)
 
