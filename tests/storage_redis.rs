@@ -877,16 +877,23 @@ async fn what_the_original_left_is_read() {
             redis::cmd("SET").arg(name).arg(value).query_async(&mut connection).await;
         done.expect("SET");
     };
-    for (name, value) in original::writes_of("x/y") {
+    let under_plain_names = [
+        original::record("p", 3, &["plain", "overwritten"]),
+        original::plain_version("plain", "p", 3),
+        original::plain_version("overwritten", "uncommitted", 4),
+    ];
+    for (name, value) in original::writes_of("x/y").into_iter().chain(under_plain_names) {
         set(name, value).await;
     }
     let store = open(RedisOptions { original: true, ..options(&server.url()) }).await;
     assert!(store.profile().has_plain_keys);
-    let keys = ["x/y", "none"].map(|key| Key::parse(key).expect("a key"));
+    let keys = ["x/y", "none", "plain", "overwritten"].map(|key| Key::parse(key).expect("a key"));
     let found = store.plain_values(&keys).await.expect("plain");
     let value = found[0].as_ref().expect("a value");
     assert_eq!((&value.value[..], value.timestamp, value.published), (&b"b"[..], 7, false));
     assert_eq!(found[1], None);
+    assert_eq!(found[2].as_ref().map(|plain| &plain.value[..]), Some(&b"p"[..]));
+    assert_eq!(found[3], None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,6 +34,9 @@ pub struct BackupArgs {
     /// Directory for the copy: new, empty, or that of an interrupted backup
     #[arg(value_name = "DIR")]
     directory: PathBuf,
+    /// Copy a store although the copy lacks the values that other programs, such as the original AFT, have written
+    #[arg(long)]
+    commits_only: bool,
     /// Print the totals as JSON
     #[arg(long)]
     json: bool,
@@ -67,6 +70,9 @@ pub struct CheckArgs {
 #[derive(Args)]
 #[command(after_long_help = MOVE_EXAMPLES, mut_args(store::hide_unrelated))]
 pub struct ExportArgs {
+    /// Copy a store although the copy lacks the values that other programs, such as the original AFT, have written
+    #[arg(long)]
+    commits_only: bool,
     /// Print the totals as JSON, on standard error
     #[arg(long)]
     json: bool,
@@ -97,8 +103,11 @@ const MOVE_EXAMPLES: &str = "Examples:
   gunzip < store.aft.gz | aft import --data-dir /var/lib/aft";
 
 pub fn backup(args: BackupArgs) -> ExitCode {
-    run(args.store, |config, progress| transfer::backup(config, &args.directory, progress))
-        .map_or_else(|failed| failed, |totals| report("copied", &totals, args.json))
+    run(args.store, |config, progress| {
+        transfer::backup(config, args.commits_only, &args.directory, progress)
+            .inspect(|_| warn_of_unlisted(config))
+    })
+    .map_or_else(|failed| failed, |totals| report("copied", &totals, args.json))
 }
 
 pub fn import(args: ImportArgs) -> ExitCode {
@@ -119,7 +128,13 @@ pub fn export(args: ExportArgs) -> ExitCode {
         return ExitCode::from(EXIT_USAGE);
     }
     let out = BufWriter::with_capacity(BUFFER_BYTES, io::stdout());
-    match run(args.store, |config, progress| transfer::export(config, out, progress)) {
+    match run(args.store, |config, progress| {
+        transfer::export(config, args.commits_only, out, progress).inspect(|_| {
+            if !args.json {
+                warn_of_unlisted(config)
+            }
+        })
+    }) {
         Ok(totals) if args.json => output::print_beside(serde_json::json!(totals)),
         Ok(totals) => output::print_beside(summary("exported", &totals)),
         Err(failed) => return failed,
@@ -150,6 +165,15 @@ pub fn check(args: CheckArgs) -> ExitCode {
         }
     }
     if found.problems == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DAMAGED) }
+}
+
+/// A value in Anna that no sidecar has ever read leaves no trace.
+fn warn_of_unlisted(config: &Config) {
+    if config.store.kind == StorageKind::Anna {
+        output::print_beside(
+            "the copy has only commits: Anna cannot list the values that other programs have written",
+        );
+    }
 }
 
 /// Refuses an option of another store than the chosen one. A sidecar ignores such an option. These commands would then read

@@ -27,6 +27,11 @@ pub fn record(id: &str, timestamp: i64, keys: &[&str]) -> (String, Vec<u8>) {
     (format!("transactions/{id}-{timestamp}"), record.encode_to_vec())
 }
 
+/// A version as the original's node for Cloudburst stored it: under the plain key.
+pub fn plain_version(key: &str, id: &str, timestamp: i64) -> (String, Vec<u8>) {
+    (key.to_owned(), version(key, id, timestamp, id.into()).1)
+}
+
 /// Three writes of a key. The last one was not committed, so the value is `b` with timestamp 7.
 pub fn writes_of(key: &str) -> Vec<(String, Vec<u8>)> {
     let written = |id: &str, timestamp| version(key, id, timestamp, id.into());

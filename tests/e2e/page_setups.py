@@ -117,7 +117,7 @@ def _load_balancer(terminal: Terminal) -> Iterator[None]:
 def _from_the_original(terminal: Terminal) -> Iterator[None]:
     value = aft_pb2.KeyValuePair(key="greeting", value=b"hello from the original", tid="t", timestamp=7)
     record = aft_pb2.TransactionRecord(id="t", timestamp=7, status="COMMITTED", writeSet=["greeting"])
-    for name, message in (("data/greeting/7/t", value), ("transactions/t-7", record)):
+    for name, message in (("greeting", value), ("transactions/t-7", record)):
         command = ["redis-cli", "-u", terminal.here(REDIS), "-x", "SET", name]
         subprocess.run(command, input=message.SerializeToString(), capture_output=True, check=True)
     yield

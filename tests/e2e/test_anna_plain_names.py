@@ -7,9 +7,11 @@ import threading
 import time
 from collections.abc import Callable
 
+import aft
 from aft._wire import anna_pb2
 
 from anna import IP, Reader, Server, ours
+from cluster import Cluster
 from daemon import Daemon, until
 from wire import ABORTED, COMMITTED, Raw
 
@@ -37,6 +39,37 @@ def test_a_committed_value_is_published_as_a_pair_on_request(
         other = until(lambda: store.pair(b))
         assert (other.value, other.timestamp, other.mark) == (b"", pair.timestamp, pair.mark)
         assert executor.payloads([a])[a].timestamp == pair.timestamp
+
+
+def test_a_value_that_has_ended_leaves_its_plain_name(
+    sidecar: Daemon, store: Reader, prefix: str
+) -> None:
+    expiring, deleted, own = prefix + "expiring", prefix + "deleted", f"_aft.{prefix}"
+    with aft.Client(sidecar.ipc, deadline=60) as client:
+        client.put_many({expiring: b"old", deleted: b"v", own: b"v"})
+        store.until_published({expiring: b"old", deleted: b"v"})
+        client.put(expiring, b"v", ttl=0.5)
+        client.delete(deleted)
+    until(lambda: store.lww(expiring) is None and store.lww(deleted) is None)
+    assert store.lww(own) is None
+
+
+@ours
+def test_another_node_publishes_the_commit_of_a_dead_one(
+    cluster_of: Callable[..., Cluster], server: Server, store: Reader, prefix: str
+) -> None:
+    dying, _ = cluster_of(2)
+    dying.raw.write({prefix + "first": b"v"})
+    attempt = dying.raw.start().id
+    dying.raw.put({prefix: b"v"}, attempt)
+    # The names of the commit have been looked up by then, and the plain key has not.
+    for _ in range(2):
+        until(lambda: dying.daemon.counter("aft_store_operations_open") == 0)
+    server.misbehave(lost_factors=1)
+    assert dying.raw.commit(attempt).status == COMMITTED
+    dying.daemon.kill()
+    server.misbehave()
+    store.until_published({prefix: b"v"}, 60)
 
 
 def test_the_plain_name_of_a_key_never_goes_back(sidecar: Daemon, store: Reader, prefix: str) -> None:

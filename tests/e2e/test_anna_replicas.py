@@ -188,6 +188,21 @@ def test_one_dies_and_comes_back_empty(
     read_everywhere(pair, written)
 
 
+def test_a_sidecar_is_not_ready_while_anna_serves_no_new_names(
+    replicas: Replicas, start: Callable[..., Daemon]
+) -> None:
+    """Anna's routing asks a single storage node about each new name."""
+    pair = Pair(replicas, start, "any")
+    replicas.two.misbehave(lost_factors=0.5)
+    replicas.one.kill()
+    for daemon in pair.sidecars.values():
+        until(lambda daemon=daemon: "new names" in daemon.readiness()["checks"]["store"], 60)  # type: ignore[misc]
+    replicas.one.start()
+    replicas.two.misbehave()
+    for daemon in pair.sidecars.values():
+        until(lambda daemon=daemon: daemon.readiness()["ready"], 60)  # type: ignore[misc]
+
+
 def test_history_through_deaths(replicas: Replicas, start: Callable[..., Daemon], prefix: str) -> None:
     """No confirmed write is lost. While both servers answer, both have each write."""
     pair = Pair(replicas, start, "living")

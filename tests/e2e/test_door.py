@@ -36,6 +36,18 @@ def test_steps_see_the_writes_before_them(door):
     assert door.entry("a/3").timestamp_ns == reply.timestamp_ns
 
 
+def test_a_value_of_a_known_version_is_not_sent_again(door):
+    old = door.do(put("changed"), put("same")).timestamp_ns
+    new = door.do(put("changed", b"new")).timestamp_ns
+    entries = door.do(get("changed", "same", "missing", known_versions=[old, old, 0])).results[0].entries
+    assert [(one.HasField("value"), one.timestamp_ns) for one in entries] == [
+        (True, new),
+        (False, old),
+        (False, 0),
+    ]
+    assert door.ask(get("changed", "same", known_versions=[old])).error.code == "INVALID"
+
+
 def test_only_a_handed_out_id_skips_the_look_at_the_store_and_only_once(daemon, door):
     once = {"id": door.do(wants_id=True).next_id, "is_generated": True}
     first = door.do(put("k", b"1"), once=once, **BOTH)

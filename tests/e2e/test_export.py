@@ -11,6 +11,7 @@ from pathlib import Path
 
 import aft
 import pytest
+from aft._wire import anna_pb2
 
 from anna import Reader, Server, storage
 from daemon import BINARY, Daemon, run, until
@@ -208,6 +209,30 @@ def test_a_key_whose_deletion_has_left_the_store_stays_missing(
         with aft.Client(later.ipc, deadline=60) as client:
             assert client.run(lambda txn: txn.get("deleted")).value is None
             assert dict(client.items()) == {"partner": b"2"}
+
+
+@pytest.mark.parametrize("of_whom", ["the original AFT", "other programs"])
+def test_a_copy_that_would_lack_plain_values_of_anna_is_refused(
+    serve: Callable[..., Daemon], server: Server, store: Reader, place: Path, of_whom: str
+) -> None:
+    daemon = serve()
+    with Raw(daemon.ipc) as raw:
+        raw.write({"committed": b"v"})
+        if of_whom == "the original AFT":
+            store.put(
+                "Transactions",
+                anna_pb2.SET,
+                anna_pb2.SetValue(values=[b"transactions/t-7"]).SerializeToString(),
+            )
+        else:
+            store.put_object("foreign", b"v")
+            assert raw.get("foreign") == {"foreign": b"v"}
+    assert daemon.terminate(60) == 0
+    for copy in (["export"], ["backup", str(place / "copy")]):
+        refused = command(*copy, *storage(server))
+        assert (refused.returncode, refused.stdout) == (1, b"")
+        assert of_whom in refused.stderr.decode()
+        assert command(*copy, "--commits-only", *storage(server)).returncode == 0
 
 
 def test_a_value_that_anna_has_lost_is_not_taken_for_deleted(

@@ -2,6 +2,7 @@
 //!
 //! - follow the commit log, for the commits of other nodes;
 //! - run the store's regular maintenance;
+//! - keep the plain keys up to date;
 //! - take over the logs of dead processes;
 //! - report the cached keys to the store.
 
@@ -20,6 +21,7 @@ use aft_storage::{LogPosition, LogScope, Storage};
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// The same pause while a client waits for the log.
 const FOLLOW_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const PLAIN_KEYS_PAUSE: Duration = Duration::from_secs(1);
 const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
 
 /// Starts all tasks. `position` is the position in the log up to which the node has read it. `report_each` is the time
@@ -33,6 +35,7 @@ pub(super) fn start(
 ) {
     runtime.spawn(follow(store.clone(), worker.clone(), position));
     runtime.spawn(maintain(store.clone()));
+    runtime.spawn(maintain_plain_keys(store.storage.clone()));
     runtime.spawn(recover_dead_logs(store.storage.clone(), worker.clone()));
     if let Some(each) = report_each {
         runtime.spawn(report(store.storage.clone(), worker.clone(), each));
@@ -80,6 +83,15 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
             let rest = FOLLOW_INTERVAL.saturating_sub(FOLLOW_INTERVAL_MIN);
             _ = timeout(rest, worker.log_scan_wanted()).await;
         }
+    }
+}
+
+async fn maintain_plain_keys(store: Arc<dyn Storage>) {
+    let clock = Clock::start();
+    let mut error_log = LogOnChange::new("cannot keep the plain keys up to date");
+    while store.profile().has_plain_keys {
+        sleep(PLAIN_KEYS_PAUSE).await;
+        error_log.note(store.maintain_plain_keys(clock.now().wall_ns).await);
     }
 }
 

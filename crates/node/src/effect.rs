@@ -72,15 +72,8 @@ pub enum StoreRequest {
     Collect(Arc<Garbage>),
     /// Run one step of a sweep, which deletes old garbage in a part of the store.
     Sweep(Sweep),
-    /// Publish a committed value under its plain key.
-    Publish {
-        /// The user key.
-        key: Key,
-        /// The committed version that is published.
-        version: Version,
-        /// The value of that version.
-        value: Bytes,
-    },
+    /// Publish the values of a commit under their plain keys.
+    Publish(CommitBatch),
 }
 
 /// How an attempt ended on this node.

@@ -28,9 +28,7 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         }
         StoreRequest::Collect(garbage) => StoreResult::Done(store.collect(&garbage).await),
         StoreRequest::Sweep(sweep) => StoreResult::Swept(store.sweep(&sweep).await),
-        StoreRequest::Publish { key, version, value } => {
-            StoreResult::Published(store.publish(&key, &version, &value).await)
-        }
+        StoreRequest::Publish(batch) => StoreResult::Published(store.publish_commit(&batch).await),
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) enum Step {
     Get {
         keys: Vec<(String, Key)>,
         content_types: bool,
+        known_versions: Vec<u64>,
     },
     Scan(Scan),
     Put(Vec<Change>),
@@ -168,10 +169,13 @@ impl<'a> Steps<'a> {
 
     fn step(&self, step: v1::Step) -> Result<Step, Failure> {
         Ok(match step.step {
-            Some(Sent::Get(v1::Get { keys, content_types })) => {
+            Some(Sent::Get(v1::Get { keys, content_types, known_versions })) => {
+                if ![0, keys.len()].contains(&known_versions.len()) {
+                    return Err(invalid("step", "known_versions needs one version for each key"));
+                }
                 let keys =
                     keys.into_iter().map(|key| self.readable(&key).map(|stored| (key, stored)));
-                Step::Get { keys: keys.collect::<Result<_, _>>()?, content_types }
+                Step::Get { keys: keys.collect::<Result<_, _>>()?, content_types, known_versions }
             }
             Some(Sent::Scan(scan)) => Step::Scan(self.scan(scan)?),
             Some(Sent::Put(v1::Put { changes })) => Step::Put(
@@ -315,8 +319,11 @@ impl<'a> Work<'a> {
         for (at, step) in steps.iter().enumerate() {
             let mut result = StepResult::default();
             match step {
-                Step::Get { keys, content_types } => {
+                Step::Get { keys, content_types, known_versions } => {
                     result.entries = self.get(keys, *content_types).await?;
+                    for (entry, known) in result.entries.iter_mut().zip(known_versions) {
+                        entry.value.take_if(|_| *known != 0 && *known == entry.timestamp_ns);
+                    }
                 }
                 Step::Scan(scan) => result = self.scan(scan).await?,
                 Step::Put(changes) => self.put(changes).await?,

@@ -193,8 +193,10 @@ impl World<'_> {
                 self.newest_is_there("a sweep");
                 StoreResult::Swept(Ok(swept))
             }
-            StoreRequest::Publish { key, version, value } => {
-                self.store.publish_now(&key, &version, &value);
+            StoreRequest::Publish(CommitBatch { commit, values, .. }) => {
+                for (written, value) in commit.keys.iter().zip(&values) {
+                    self.store.publish_now(&written.key, &commit.version, value);
+                }
                 StoreResult::Published(Ok(()))
             }
         };

@@ -337,6 +337,25 @@ pub trait Storage: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Publishes all values of a commit.
+    async fn publish_commit(&self, batch: &CommitBatch) -> Result<(), StorageError> {
+        for (written, value) in batch.commit.keys.iter().zip(&batch.values) {
+            self.publish(&written.key, &batch.commit.version, value).await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps the plain keys up to date: publishes what dead processes have left unpublished, and removes the values that have
+    /// expired by `wall_ns`. A sidecar runs this about once per second.
+    async fn maintain_plain_keys(&self, _wall_ns: u64) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// Says what the store is known to hold beside commits, if it cannot list these plain values.
+    async fn unlisted_values(&self) -> Result<Option<&'static str>, StorageError> {
+        Ok(None)
+    }
+
     /// Returns the plain value of each key, in the order of the keys. The entry is `None` if a key has no plain value.
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {
         Ok(vec![None; keys.len()])

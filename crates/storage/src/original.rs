@@ -4,6 +4,8 @@
 //! - each version under `data/<key>/<timestamp>/<id>`, as a `KeyValuePair`, and
 //! - each commit under `transactions/<id>-<timestamp>`, as a `TransactionRecord`. It found the records by listing them.
 //!
+//! Its node for Cloudburst stored a key without "funcs" under the plain key instead, where each write replaced the last one.
+//!
 //! A version is valid only if its record exists.
 //!
 //! The sidecar serves the newest of these values like plain values that other programs wrote: each counts as older than
@@ -81,13 +83,38 @@ impl Newest {
     /// Decodes the newest value of a key from the bytes that are stored under [`Self::name_of`].
     pub fn value(&self, key: &Key, stored: Bytes) -> Option<PlainValue> {
         let named = self.0.get(key.as_str())?;
-        let pair = KeyValuePair::decode(stored).ok()?;
-        let is_it = pair.key == key.as_str() && pair.tid == named.id;
-        is_it.then(|| PlainValue {
-            timestamp: u64::try_from(named.timestamp).unwrap_or(0),
-            value: pair.value,
-            lattice: LatticeType::Lww,
-            published: false,
-        })
+        let pair = pair_of(key, stored).filter(|pair| pair.tid == named.id)?;
+        Some(plain_value(named.timestamp, pair.value))
     }
+
+    /// Reads the newest committed value of a key. `get` returns the bytes that are stored under a name.
+    pub async fn read<E, F>(
+        &self,
+        key: &Key,
+        get: impl Fn(String) -> F,
+    ) -> Result<Option<PlainValue>, E>
+    where
+        F: Future<Output = Result<Option<Bytes>, E>>,
+    {
+        let Some(name) = self.name_of(key) else { return Ok(None) };
+        if let Some(value) = get(name).await?.and_then(|stored| self.value(key, stored)) {
+            return Ok(Some(value));
+        }
+        let Some(pair) = get(key.to_string()).await?.and_then(|stored| pair_of(key, stored)) else {
+            return Ok(None);
+        };
+        // Timestamps are those of the starts, so the last writer need not have the newest record.
+        let record = get(record_name(&pair.tid, pair.timestamp)).await?;
+        let has_committed = record.is_some_and(|stored| committed(&stored).is_some());
+        Ok(has_committed.then(|| plain_value(pair.timestamp, pair.value)))
+    }
+}
+
+fn pair_of(key: &Key, stored: Bytes) -> Option<KeyValuePair> {
+    KeyValuePair::decode(stored).ok().filter(|pair| pair.key == key.as_str())
+}
+
+fn plain_value(timestamp: i64, value: Bytes) -> PlainValue {
+    let timestamp = u64::try_from(timestamp).unwrap_or(0);
+    PlainValue { timestamp, value, lattice: LatticeType::Lww, published: false }
 }

@@ -1,7 +1,7 @@
 //! Commits, and decides outcomes without writes.
 
 use aft_core::{Commit, Outcome, Timestamp, TransactionId};
-use aft_storage::{CommitBatch, Storage, StorageError, codec};
+use aft_storage::{CommitBatch, StorageError, codec};
 use aft_wire::LogState;
 use aft_wire::lattice::Lattice;
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use super::kv::KeyValue;
 use super::log::FlushPoint;
 use super::pack::{self, DecodedOutcome};
 use super::paxos::{self, ConsensusState, ProposeError};
+use super::publish;
 use super::tombstones::tombstone;
 
 /// Maximum number of concurrent writes of out-of-line values for one commit.
@@ -22,7 +23,7 @@ const LARGE_VALUES_AT_ONCE: usize = 8;
 impl<K: KeyValue> AnnaStore<K> {
     pub(super) async fn commit_batch(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         codec::check(&batch)?;
-        if let Some(why) = self.commit_refusal() {
+        if let Some(why) = self.name_conflict() {
             return Err(StorageError::Refused(why));
         }
         let writer = &batch.commit.version.writer;
@@ -39,8 +40,12 @@ impl<K: KeyValue> AnnaStore<K> {
         // A commit that was collected in the meantime needs no log entry.
         let is_there = |commit: &Commit| commit.keys.len() == batch.commit.keys.len();
         let is_own = |commit: &Commit| commit.version.writer == *writer && is_there(commit);
-        self.log
-            .mark_decided(writer, matches!(&outcome, Outcome::Committed(commit) if is_own(commit)));
+        let took_effect = matches!(&outcome, Outcome::Committed(commit) if is_own(commit));
+        self.log.mark_decided(writer, took_effect);
+        if took_effect && publish::is_urgent(&batch) {
+            // After a failure, the node's own request publishes the commit, and reports what is wrong.
+            let _ = self.publish_own(&batch).await;
+        }
         Ok(outcome)
     }
 
@@ -75,8 +80,7 @@ impl<K: KeyValue> AnnaStore<K> {
     ) -> Result<Outcome, StorageError> {
         let found = DecodedOutcome::decode(id, stored)?;
         if let Some(commit) = found.commit().filter(|commit| !commit.keys.is_empty()) {
-            let keys: Vec<_> = commit.keys.iter().map(|written| &written.key).collect();
-            self.publish_all(&commit.version, &keys).await?;
+            self.publish_stored(commit, |_| true).await?;
             let flush_point = self.log.append(commit, LogState::Published);
             self.flush_log(flush_point).await?;
         }

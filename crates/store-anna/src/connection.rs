@@ -56,7 +56,11 @@ impl KeyValue for Connection {
     }
 
     fn is_read_only(&self) -> bool {
-        self.acks == Acks::All && self.client.counters().replicas_given_up > 0
+        self.acks == Acks::All && self.silent_threads() > 0
+    }
+
+    fn silent_threads(&self) -> u64 {
+        self.client.counters().replicas_given_up
     }
 
     fn warm_up(&self, key: &str) {

@@ -47,6 +47,11 @@ pub trait KeyValue: Send + Sync + 'static {
         false
     }
 
+    /// Number of storage threads that do not answer, and that reads do without.
+    fn silent_threads(&self) -> u64 {
+        0
+    }
+
     /// Announces that a key will be used soon. The implementation may look up in advance what it needs for the key.
     fn warm_up(&self, _key: &str) {}
 

@@ -15,7 +15,8 @@
 //! - **Deletion** writes an empty value with a greater timestamp. Anna treats an empty value as no value.
 //! - **Garbage collection** (`compact.rs`) writes a tombstone before it reduces an outcome (`tombstones.rs`), because
 //!   Anna cannot list old objects. A sweep of this incarnation's log finds garbage that was not collected (`sweep.rs`).
-//! - **Plain keys** (`plain.rs`) contain the newest committed value of each key, for other programs.
+//! - **Plain keys** (`plain.rs`) contain the newest committed value of each key, for other programs (`publish.rs`), or
+//!   values of these programs (`foreign.rs`).
 //!
 //! A later incarnation takes over the logs of the earlier ones (`recover.rs`). Other nodes take over the logs of nodes
 //! that do not come back (`adopt.rs`). The backend reads the data of the original AFT where it is (`original.rs`).
@@ -35,6 +36,7 @@
 //! | `aft~nodes` | the nodes (a set) |
 //! | `aft~a~<node>` | the lease: which incarnation of a node is alive |
 //! | `aft~format` | the number of this format (the object's timestamp) |
+//! | `aft~foreign` | exists if a sidecar has met a value of another program |
 //! | a user key | the newest committed value of the key ([`PublishedForm`]), or a value of another program |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -42,6 +44,7 @@ mod adopt;
 mod commit;
 mod compact;
 mod connection;
+mod foreign;
 mod format;
 mod ids;
 mod inspect;
@@ -52,9 +55,11 @@ mod log;
 mod names;
 mod objects;
 mod original;
+mod outage;
 mod pack;
 mod paxos;
 mod plain;
+mod publish;
 mod read;
 mod recover;
 mod registration;
@@ -69,6 +74,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::{join, join4};
 use parking_lot::Mutex;
 
 pub use connection::Connection;
@@ -79,17 +85,20 @@ pub use names::{RESERVED, is_head, is_promise, outcome_id};
 pub use plain::{Publication, PublishedForm};
 
 use adopt::Sightings;
-use aft_core::{Commit, Key, Outcome, TransactionId, Version};
+use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::{
     CommitBatch, Garbage, LatticeType, LogPage, LogPosition, LogScope, PlainValue, Profile,
     Storage, StorageError, StoreMetric, Sweep, Swept, Together, Usage,
 };
 use aft_wire::lattice::Lattice;
+use foreign::Foreign;
 use ids::Ids;
 use log::Log;
 use names::LogName;
 use original::Original;
+use outage::Outage;
 use paxos::Proposer;
+use publish::Duties;
 use registration::Registration;
 use sweep::SweepCursor;
 use tombstones::TombstoneList;
@@ -122,6 +131,8 @@ pub struct AnnaOptions {
     pub collects: bool,
     /// Maximum number of commits in one bucket of a log. Default: 64.
     pub bucket_entries: usize,
+    /// Most bytes of large foreign values that stay in memory until [`Storage::maintain_plain_keys`] runs. Default: 0.
+    pub foreign_bytes_max: usize,
 }
 
 impl Default for AnnaOptions {
@@ -134,6 +145,7 @@ impl Default for AnnaOptions {
             write_delay_max: Duration::ZERO,
             collects: true,
             bucket_entries: 64,
+            foreign_bytes_max: 0,
         }
     }
 }
@@ -147,6 +159,10 @@ pub struct AnnaStore<K> {
     registration: Registration,
     ids: Ids,
     original: Original,
+    foreign: Mutex<Foreign>,
+    /// `None` if the store is only read.
+    duties: Option<Mutex<Duties>>,
+    outage: Mutex<Outage>,
     tombstones: TombstoneList,
     /// Held during a compaction of the log, so that only one runs at a time.
     compacting: tokio::sync::Mutex<()>,
@@ -180,6 +196,7 @@ impl<K: KeyValue> AnnaStore<K> {
         let store = Self {
             dead: Mutex::new(dead),
             after_crash,
+            duties: Some(Mutex::default()),
             is_readable: AtomicBool::new(true),
             ..Self::open_to_read(kv, options)
         };
@@ -208,6 +225,9 @@ impl<K: KeyValue> AnnaStore<K> {
             registration: Registration::default(),
             ids: Ids::default(),
             original: Original::default(),
+            foreign: Mutex::default(),
+            duties: None,
+            outage: Mutex::default(),
             compacting: tokio::sync::Mutex::default(),
             sweep_cursor: Mutex::default(),
             followed: AtomicU64::new(0),
@@ -243,13 +263,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     fn commit_refusal(&self) -> Option<String> {
-        self.is_taken_over().then(|| {
-            format!(
-                "another sidecar uses the name {} on this store and has taken over the log of this \
-                 sidecar; stop one of the two sidecars and restart the other one",
-                self.options.node
-            )
-        })
+        self.name_conflict().or_else(|| self.outage.lock().cause.clone())
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
@@ -275,7 +289,9 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     ) -> Result<LogPage, StorageError> {
         self.ensure_readable().await?;
         let skip = (scope == LogScope::Others).then_some(&self.log.name);
-        let (page, is_whole) = read::commits_since(&self.proposer, position, skip).await?;
+        let read::Found { page, is_whole, unpublished } =
+            read::commits_since(&self.proposer, position, skip).await?;
+        self.watch(&page.commits, unpublished);
         self.lacks_commits.store(!is_whole, Ordering::Relaxed);
         self.followed.fetch_add(u64::from(page.end), Ordering::Relaxed);
         Ok(page)
@@ -324,18 +340,35 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         version: &Version,
         value: &Bytes,
     ) -> Result<(), StorageError> {
-        let put = self.put_plain(key, version, value).await;
-        if let Err(StorageError::Unsuitable(why)) = &put {
-            tracing::warn!(
-                event = "anna.not_published",
-                "cannot publish the value of {key} as a plain value: {why}"
-            );
-        }
-        put?;
-        match self.log.published(&version.writer) {
+        publish::unless_unsuitable(key, self.put_plain(key, version, value).await)?;
+        match self.log.published(&version.writer, 1) {
             Some(flush_point) => self.log.flush(&*self.kv, flush_point).await,
             None => Ok(()),
         }
+    }
+
+    async fn publish_commit(&self, batch: &CommitBatch) -> Result<(), StorageError> {
+        if publish::is_urgent(batch) && self.log.is_published(&batch.commit.version.writer) {
+            return Ok(());
+        }
+        self.publish_own(batch).await
+    }
+
+    async fn maintain_plain_keys(&self, wall_ns: u64) -> Result<(), StorageError> {
+        self.foreign.lock().forget_values();
+        // The marks in this log tell other nodes that they need not publish its commits.
+        let (marks, others, expired, foreign) = join4(
+            self.log.flush_all(&*self.kv),
+            self.publish_for_others(),
+            self.empty_expired(Timestamp(wall_ns)),
+            self.mark_foreign(),
+        )
+        .await;
+        marks.and(others).and(expired).and(foreign)
+    }
+
+    async fn unlisted_values(&self) -> Result<Option<&'static str>, StorageError> {
+        self.known_foreign().await
     }
 
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {
@@ -363,7 +396,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {
-        self.keep_registered().await?;
+        join(self.keep_registered(), self.probe_new_names()).await.0?;
         self.tombstones.flush(&*self.kv).await
     }
 
@@ -384,10 +417,13 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         }
         let value = Lattice::from_payload(lattice, payload.clone());
         let value = value.map_err(|error| StorageError::Refused(error.to_string()))?;
+        self.foreign.lock().meet();
         self.kv.put(key.as_str(), value).await
     }
 
     async fn close(&self) {
+        // If this write fails, the next sidecar that meets a foreign value leaves the mark.
+        let _ = self.mark_foreign().await;
         if self.log.flush_all(&*self.kv).await.is_ok() && !self.ids.anything_sent() {
             let own = self.options.incarnation.clone();
             // If this write fails, the next incarnation only waits longer before it takes over the log.

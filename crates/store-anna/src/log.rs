@@ -193,12 +193,12 @@ impl Log {
         state.mark(writer, position, mark);
     }
 
-    /// Records that one key of a commit is published as a plain value. If this was the last change to a closed bucket,
+    /// Records that this many keys of a commit are published as plain values. If this was the last change to a closed bucket,
     /// returns the flush point of the bucket; the caller should then flush it.
-    pub(super) fn published(&self, writer: &AttemptId) -> Option<FlushPoint> {
+    pub(super) fn published(&self, writer: &AttemptId, keys: usize) -> Option<FlushPoint> {
         let state = &mut *self.state.lock();
         let position = state.positions.get_mut(writer)?;
-        position.unpublished = position.unpublished.saturating_sub(1);
+        position.unpublished = position.unpublished.saturating_sub(keys);
         let position = *position;
         if position.unpublished > 0 {
             return None;
@@ -208,6 +208,12 @@ impl Log {
         let flush_point =
             FlushPoint { bucket: position.flush_point.bucket, generation: bucket.generation };
         bucket.is_final().then_some(flush_point)
+    }
+
+    /// Whether the log has a live entry of a commit that waits for no publication.
+    pub(super) fn is_published(&self, writer: &AttemptId) -> bool {
+        let state = self.state.lock();
+        !state.positions.contains_key(writer) && state.alive.contains_key(&hash(writer.as_str()))
     }
 
     /// Marks the log entry of a collected commit as dead. Returns whether the log had a live entry of the commit.

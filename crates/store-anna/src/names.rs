@@ -26,6 +26,9 @@ pub(super) const NODES: &str = "aft~nodes";
 /// The number of the store's format (the object's timestamp).
 pub(super) const FORMAT: &str = "aft~format";
 
+/// Exists if a sidecar has met a value of another program.
+pub(super) const FOREIGN: &str = "aft~foreign";
+
 const OUTCOME: &str = "aft~o~";
 const PROMISE: &str = "aft~b~";
 const HEAD: &str = "aft~h~";
@@ -94,6 +97,11 @@ pub(super) fn node_logs(node: &str) -> String {
 /// The lease object of a node: the incarnation that last claimed the node name.
 pub(super) fn lease(node: &str) -> String {
     format!("aft~a~{node}")
+}
+
+/// A name under which nothing is ever stored. A read shows whether Anna answers for a new name.
+pub(super) fn probe(log: &LogName, round: u64, number: usize) -> String {
+    format!("aft~p~{log}~{round}~{number}")
 }
 
 /// Names a log: the node and the incarnation that write it.

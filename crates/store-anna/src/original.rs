@@ -20,7 +20,7 @@ use aft_storage::{LatticeType, PlainValue, StorageError};
 use aft_wire::KeyValuePair;
 
 /// The set with the names of all records.
-const TRANSACTIONS: &str = "Transactions";
+pub(super) const TRANSACTIONS: &str = "Transactions";
 /// Keys that contain this text have no plain value.
 const UNPUBLISHED: &str = "funcs";
 
@@ -41,9 +41,9 @@ impl Original {
             return Ok(None);
         }
         let versions = self.versions.get_or_try_init(|| read_records(kv)).await?;
-        let Some(name) = versions.name_of(key) else { return Ok(None) };
-        let stored = lww(kv.get(&name).await?)?;
-        Ok(stored.and_then(|(_, stored)| versions.value(key, stored)))
+        let get =
+            |name: String| async move { Ok(lww(kv.get(&name).await?)?.map(|(_, stored)| stored)) };
+        versions.read(key, get).await
     }
 }
 

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::names::RESERVED;
 use super::original;
 use aft_anna::client::KEY_BYTES_MAX;
-use aft_core::{Key, Version};
+use aft_core::{Key, Timestamp, Version};
 use aft_storage::{PlainValue, codec};
 use aft_wire::KeyValuePair;
 use aft_wire::anna::{LatticeType, StringSet};
@@ -24,6 +24,8 @@ use aft_wire::lattice::Lattice;
 const CACHED_KEYS_MAX: usize = 50_000;
 /// Common prefix of the names that Anna uses for itself.
 const ANNAS_OWN: &str = "ANNA_METADATA";
+/// Common prefix of the keys in which the sidecar and its clients keep their own data.
+const SIDECARS_OWN: &str = "_aft.";
 /// The beginning of a mark: the tag of the protobuf field 2047, its length of 12 bytes, and a constant.
 const MARK_PREFIX: &[u8] = b"\xfa\x7f\x0caft1";
 
@@ -50,7 +52,9 @@ impl Publication {
     /// Whether committed values of this key are published.
     pub fn covers(&self, key: &Key) -> bool {
         let begins = |prefix: &str| key.as_str().starts_with(prefix);
-        may_be_written(key) && !self.except.iter().any(|prefix| begins(prefix))
+        may_be_written(key)
+            && !begins(SIDECARS_OWN)
+            && !self.except.iter().any(|prefix| begins(prefix))
     }
 }
 
@@ -92,6 +96,11 @@ pub(super) fn published(
         }
     };
     Lattice::Lww { timestamp, value: value.into() }
+}
+
+/// The plain object of a key without a value. Anna reads it as missing.
+pub(super) fn emptied(at: Timestamp) -> Lattice {
+    Lattice::Lww { timestamp: at.0, value: Bytes::new() }
 }
 
 /// The end of a value in the form [`PublishedForm::Bytes`]. The mark depends on key and timestamp. So a copy that

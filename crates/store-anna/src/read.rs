@@ -21,6 +21,7 @@ use super::names::{self, LogName};
 use super::objects::{read_max, read_message, string_set};
 use super::pack::DecodedOutcome;
 use super::paxos::{ConsensusState, Proposer};
+use super::publish::Place;
 use super::together;
 use aft_core::{AttemptId, Commit, TransactionId};
 use aft_storage::{LogPage, LogPosition, StorageError, codec, position};
@@ -80,6 +81,8 @@ impl Extent {
 #[derive(Default)]
 struct Part {
     commits: Vec<Arc<Commit>>,
+    /// The commits whose entries are not marked as published.
+    unpublished: Vec<Arc<Commit>>,
     seen: Seen,
     /// Whether the bucket will not change any more.
     finished: bool,
@@ -91,16 +94,25 @@ struct Part {
 #[derive(Default)]
 struct News {
     commits: Vec<Arc<Commit>>,
+    unpublished: Vec<(Place, Arc<Commit>)>,
     damaged: u64,
 }
 
-/// Returns the next commits after a position, and whether the log could be read completely up to there. `skip` is a log
-/// to leave out.
+/// What a reader has found.
+pub(super) struct Found {
+    pub(super) page: LogPage,
+    /// Whether the log could be read completely up to the end of the page.
+    pub(super) is_whole: bool,
+    /// The commits of the page whose entries are not marked as published.
+    pub(super) unpublished: Vec<(Place, Arc<Commit>)>,
+}
+
+/// Returns the next commits after a position. `skip` is a log to leave out.
 pub(super) async fn commits_since(
     proposer: &Proposer<impl KeyValue>,
     position: &LogPosition,
     skip: Option<&LogName>,
-) -> Result<(LogPage, bool), StorageError> {
+) -> Result<Found, StorageError> {
     let mut position: Position = position::decode_json(position)?;
     let logs = logs(&*proposer.kv).await?;
     let names: Vec<_> = logs.iter().map(|(log, _)| log.to_string()).collect();
@@ -124,8 +136,8 @@ pub(super) async fn commits_since(
     let next = position::encode_json(&position)?;
     let mut seen = position.logs.values().flat_map(|cursor| cursor.unfinished.values());
     let is_whole = seen.all(|seen| seen.damaged == 0);
-    let News { commits, damaged } = news;
-    Ok((LogPage { commits, next, end, damaged }, is_whole))
+    let News { commits, unpublished, damaged } = news;
+    Ok(Found { page: LogPage { commits, next, end, damaged }, is_whole, unpublished })
 }
 
 /// Returns all logs with the ranges of their buckets.
@@ -201,6 +213,8 @@ async fn advance(
         }
         let part = part.unwrap_or_default();
         news.commits.extend(part.commits);
+        news.unpublished
+            .extend(part.unpublished.into_iter().map(|one| ((log.clone(), number), one)));
         news.damaged += part.damaged;
         if part.finished {
             cursor.unfinished.remove(&number);
@@ -259,9 +273,14 @@ async fn read_bucket(
     let states = join_all(entries.iter().map(|(_, entry)| resolve(proposer, entry))).await;
     let mut part = Part::default();
     part.seen.entries = bucket.entries.len();
-    for ((index, _), state) in entries.into_iter().zip(states) {
+    for ((index, entry), state) in entries.into_iter().zip(states) {
         match state {
-            Ok(Resolved::Committed(commit)) => part.commits.push(commit),
+            Ok(Resolved::Committed(commit)) => {
+                if entry.state() != LogState::Published {
+                    part.unpublished.push(commit.clone());
+                }
+                part.commits.push(commit);
+            }
             Ok(Resolved::Void) => {}
             Ok(Resolved::Open | Resolved::Contested(_)) => part.seen.open.push(index),
             Err(StorageError::Damaged(why)) => {

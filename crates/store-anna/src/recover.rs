@@ -108,17 +108,15 @@ impl<K: KeyValue> AnnaStore<K> {
             }
         }
         for (number, (commit, state)) in contents.live.iter().enumerate() {
-            let is_live =
-                |key: &&Key| is_ahead(commit) || newest.get(key) == Some(&&commit.version);
-            let live: Vec<_> =
-                commit.keys.iter().map(|written| &written.key).filter(is_live).collect();
+            let is_live = |key: &Key| is_ahead(commit) || newest.get(key) == Some(&&commit.version);
+            let has_live_key = commit.keys.iter().any(|written| is_live(&written.key));
             // With garbage collection, superseded commits are copied as well: a sweep finds a version only if its
             // commit is in a log.
-            if live.is_empty() && !self.options.collects {
+            if !has_live_key && !self.options.collects {
                 continue;
             }
             if *state != LogState::Published {
-                self.publish_all(&commit.version, &live).await?;
+                self.publish_stored(commit, is_live).await?;
             }
             self.log.append(commit, LogState::Published);
             if number % COPIED_AT_ONCE == 0 {

@@ -40,8 +40,15 @@ pub(super) struct Registration {
 }
 
 impl<K: KeyValue> AnnaStore<K> {
-    pub(super) fn is_taken_over(&self) -> bool {
-        self.registration.is_taken_over.load(Ordering::Relaxed)
+    /// Why this incarnation must not commit, if another one has taken over its log.
+    pub(super) fn name_conflict(&self) -> Option<String> {
+        self.registration.is_taken_over.load(Ordering::Relaxed).then(|| {
+            format!(
+                "another sidecar uses the name {} on this store and has taken over the log of this \
+                 sidecar; stop one of the two sidecars and restart the other one",
+                self.options.node
+            )
+        })
     }
 
     /// Registers this incarnation's log, so that other nodes find the log. Also stores the number of the format.

@@ -67,24 +67,6 @@ impl<K: KeyValue> AnnaStore<K> {
         }
     }
 
-    /// Publishes values of a commit as plain values.
-    pub(super) async fn publish_all(
-        &self,
-        version: &Version,
-        keys: &[&Key],
-    ) -> Result<(), StorageError> {
-        let wanted: Vec<_> = keys.iter().map(|key| ((*key).clone(), version.clone())).collect();
-        for ((key, _), value) in wanted.iter().zip(self.read_versions(&wanted).await?) {
-            let Some(value) = value else { continue };
-            match self.put_plain(key, version, &value).await {
-                // The plain key contains a value of another lattice type, which the sidecar must not change.
-                Ok(()) | Err(StorageError::Unsuitable(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
     pub(super) async fn put_plain(
         &self,
         key: &Key,
@@ -102,6 +84,17 @@ impl<K: KeyValue> AnnaStore<K> {
         if !plain::may_be_read(key) {
             return Ok(None);
         }
+        if let Some(kept) = self.foreign.lock().kept(key) {
+            return Ok(Some(kept));
+        }
+        let found = self.fetch_plain(key).await?;
+        if let Some(plain) = &found {
+            self.foreign.lock().found(key, plain, self.options.foreign_bytes_max);
+        }
+        Ok(found)
+    }
+
+    async fn fetch_plain(&self, key: &Key) -> Result<Option<PlainValue>, StorageError> {
         let Some(lattice) = self.kv.get(key.as_str()).await? else {
             return self.original.unpublished(&*self.kv, key).await;
         };

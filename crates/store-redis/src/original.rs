@@ -17,12 +17,10 @@ impl RedisStore {
     /// The values that the original AFT stored for `keys`, in the same order.
     pub(super) async fn original_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>> {
         let newest = self.original.get_or_try_init(|| self.read_records()).await?;
-        let found = keys.iter().map(async |key| {
-            let Some(name) = newest.name_of(key) else { return Ok(None) };
-            let stored = self.server.strings(&[name]).await?.pop().flatten();
-            Ok::<_, Fault>(stored.and_then(|stored| newest.value(key, stored)))
-        });
-        try_join_all(found).await
+        let get = |name| async move {
+            Ok::<_, Fault>(self.server.strings(&[name]).await?.pop().flatten())
+        };
+        try_join_all(keys.iter().map(|key| newest.read(key, get))).await
     }
 
     /// Finds the latest version of each key in the data of the original AFT.

@@ -9,7 +9,7 @@ use clap::{ArgAction, Args, ValueEnum};
 
 use super::{StoreConfig, StoreError};
 use aft_ops::options::ConfigError;
-use aft_ops::units::seconds;
+use aft_ops::units::{bytes_or_none, seconds};
 
 /// Options of the store in Anna.
 #[derive(Debug, Clone, Args)]
@@ -48,6 +48,12 @@ pub struct Anna {
     #[arg(id = "anna-unpublished", long = "anna-unpublished", value_name = "PREFIX,...", default_value = "funcs:",
           value_delimiter = ',', action = ArgAction::Append)]
     pub unpublished: Vec<String>,
+    /// Memory for values of 256 KiB or more that other programs have written to Anna; 0 reads them anew each time
+    ///
+    /// The sidecar keeps such a value for about a second, and so sees a change that much later.
+    #[arg(id = "anna-foreign-bytes-max", long = "anna-foreign-bytes-max", value_name = "SIZE", default_value = "256MiB",
+          value_parser = bytes_or_none)]
+    pub foreign_bytes_max: usize,
     /// Longest time after which a write of a dead sidecar may still reach Anna
     ///
     /// After a crash, the next incarnation takes over the old log when this time has passed.
@@ -166,6 +172,7 @@ mod with_client {
             publication: Publication { except: unpublished.cloned().collect(), form },
             collects: config.collects,
             write_delay_max: anna.lands_within,
+            foreign_bytes_max: anna.foreign_bytes_max,
             ..AnnaOptions::default()
         };
         let open = async || AnnaStore::open(kv.clone(), options.clone()).await;

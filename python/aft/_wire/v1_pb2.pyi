@@ -188,12 +188,14 @@ class Failure(_message.Message):
     def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
-    __slots__ = ["content_types", "keys"]
+    __slots__ = ["content_types", "keys", "known_versions"]
     CONTENT_TYPES_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_VERSIONS_FIELD_NUMBER: _ClassVar[int]
     content_types: bool
     keys: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, keys: _Optional[_Iterable[str]] = ..., content_types: bool = ...) -> None: ...
+    known_versions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, keys: _Optional[_Iterable[str]] = ..., content_types: bool = ..., known_versions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ["attempt", "keys"]

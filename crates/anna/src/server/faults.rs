@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Faults of a server. By default there are none. Fractions are probabilities from 0 to 1, applied to each request,
 /// reply or key separately.
@@ -26,6 +27,9 @@ pub struct Misbehaviour {
     pub no_servers: bool,
     /// Whether all requests are lost.
     pub silent: bool,
+    /// Fraction of the new keys for which routing never answers. Anna's routing does so while the one storage node is dead that
+    /// has the replication factors of these keys.
+    pub lost_factors: f64,
     /// Seed of the random numbers. With the same seed, requests in the same order meet the same faults. If a change of
     /// misbehaviour names no seed, the server continues with its present random numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -49,6 +53,12 @@ pub enum MisbehaviourError {
 }
 
 impl Misbehaviour {
+    /// Whether the replication factor of a key cannot be looked up. The answer is the same each time.
+    pub(super) fn has_lost_factor(&self, key: &str) -> bool {
+        self.lost_factors > 0.0
+            && Rng::with_seed(xxh3_64_with_seed(key.as_bytes(), 1)).f64() < self.lost_factors
+    }
+
     /// Checks that every value is within its bounds.
     pub fn check(&self) -> Result<(), MisbehaviourError> {
         let fractions = [
@@ -57,6 +67,7 @@ impl Misbehaviour {
             ("twice", self.twice),
             ("reorder", self.reorder),
             ("wrong_thread", self.wrong_thread),
+            ("lost_factors", self.lost_factors),
         ];
         for (name, value) in fractions {
             if !(0.0..=1.0).contains(&value) {

@@ -230,7 +230,8 @@ impl Server {
             Some(no_servers(request))
         } else {
             let router = self.routers.get_mut(number);
-            router.and_then(|router| router.answer(request, &self.placement))
+            router
+                .and_then(|router| router.answer(request, &self.placement, self.faults.settings()))
         };
         if let Some(answer) = answer.filter(|_| !to.is_empty()) {
             self.unsettled.push(Reply { to, message: answer.encode_to_vec() });

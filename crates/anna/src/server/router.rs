@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use super::faults::Misbehaviour;
 use super::placement::{Placement, Replicas};
 use super::protocol::is_metadata;
 use aft_wire::anna::key_address_response::KeyAddress;
@@ -24,11 +25,13 @@ impl Router {
         &mut self,
         request: KeyAddressRequest,
         placement: &Placement,
+        misbehaviour: &Misbehaviour,
     ) -> Option<KeyAddressResponse> {
         let is_unseen =
             |key: &&String| !key.is_empty() && !is_metadata(key) && !self.seen.contains(*key);
         let first_unseen = request.keys.iter().find(is_unseen).cloned();
         let keys = match first_unseen {
+            Some(key) if misbehaviour.has_lost_factor(&key) => return None,
             Some(key) => {
                 self.seen.insert(key.clone());
                 vec![key]

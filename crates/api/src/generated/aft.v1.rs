@@ -366,6 +366,10 @@ pub struct Get {
     /// The entries have content types.
     #[prost(bool, tag = "2")]
     pub content_types: bool,
+    /// Empty, or for each key the version whose value the client has already; 0 for none. An entry of that version has its
+    /// `timestamp_ns`, and no value.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub known_versions: ::prost::alloc::vec::Vec<u64>,
 }
 /// Lists one page of the keys that begin with a prefix and have a value. A page may be short, and even empty, without
 /// being the last one.

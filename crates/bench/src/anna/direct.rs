@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::runtime::Handle;
 
@@ -155,9 +154,7 @@ impl Direct {
         let watch = Stopwatch::start();
         self.store.commit(batch.clone()).await.map_err(cannot("commit"))?;
         let timings = watch.stop(COMMIT);
-        let values = batch.commit.keys.iter().zip(&batch.values);
-        let published = values.map(|(of, value)| self.store.publish(&of.key, version, value));
-        try_join_all(published).await.map_err(cannot("publish a value"))?;
+        self.store.publish_commit(&batch).await.map_err(cannot("publish a value"))?;
         Ok(timings)
     }
 

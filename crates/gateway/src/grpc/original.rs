@@ -53,7 +53,7 @@ impl Aft for Service {
     ) -> Result<Response<AftKeyRequest>, Status> {
         let (caller, AftKeyRequest { tid, pairs }) = opened(request)?;
         let keys = pairs.into_iter().map(|pair| pair.key).collect();
-        let get = Step::Get(Get { keys, content_types: false });
+        let get = Step::Get(Get { keys, ..Get::default() });
         let entries = caller.read(place(required(tid.clone())?).request([get])).await?.entries;
         let pair = |Entry { key, value, .. }| match value {
             Some(value) => Ok(KeyPair { key, value }),

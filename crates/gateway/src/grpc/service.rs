@@ -60,7 +60,7 @@ impl Aft for Service {
         request: Request<v1::GetRequest>,
     ) -> Result<Response<v1::GetResponse>, Status> {
         let (caller, v1::GetRequest { attempt, keys }) = opened(request)?;
-        let get = Step::Get(v1::Get { keys, content_types: false });
+        let get = Step::Get(v1::Get { keys, ..v1::Get::default() });
         let entries = caller.read(place(attempt).request([get])).await?.entries;
         Ok(Response::new(v1::GetResponse { entries }))
     }

@@ -185,7 +185,7 @@ async fn read_keys(
     Keys { keys, reserved }: Keys,
 ) -> Result<Response, Problem> {
     check_count(keys.len())?;
-    let get = Step::Get(Get { keys, content_types: false });
+    let get = Step::Get(Get { keys, ..Get::default() });
     let (result, bytes) = take(caller, Place { attempt, reserved }, get).await?;
     let value = |Entry { key, value, expires_ms, .. }| KeyValue {
         key,

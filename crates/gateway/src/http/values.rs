@@ -214,7 +214,7 @@ async fn read(
     key: &str,
     check: Option<Check>,
 ) -> Result<Entry, Error> {
-    let get = Step::Get(Get { keys: vec![key.to_owned()], content_types: true });
+    let get = Step::Get(Get { keys: vec![key.to_owned()], content_types: true, ..Get::default() });
     let request = place.request(check.map(Step::Check).into_iter().chain([get]));
     Ok(caller.read(request).await?.entries.pop().unwrap_or_default())
 }

@@ -1,11 +1,11 @@
 //! The choice of the versions that a get reads. A choice is made within one step, and changes nothing but the read set.
 
 use std::collections::BTreeMap;
-use std::hash::BuildHasher;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
+use super::foreign_hashes;
 use super::forgotten_keys::ForgottenSearch;
 use super::get::Get;
 use crate::attempts::{Attempt, READS_MAX};
@@ -254,7 +254,7 @@ impl Chooser<'_> {
                 let found = get.plain.get(key).cloned().flatten();
                 let value = match other_lattice(key, &get.txn, &found)? {
                     Some(value) => value,
-                    None => self.read_foreign(key, found, reads)?,
+                    None => self.read_foreign(get, key, found, reads)?,
                 };
                 Ok(Some(Chosen::Here(value)))
             }
@@ -353,13 +353,14 @@ impl Chooser<'_> {
     /// Reads the plain value of a key that has no committed version to read.
     fn read_foreign(
         &self,
+        get: &Get,
         key: &Key,
         found: Option<PlainValue>,
         reads: &mut ReadSet,
     ) -> Result<ReadValue, ChooseError> {
         // A value that a sidecar has published is a committed version, not a foreign value.
         let foreign = found.filter(|plain| !plain.published);
-        let pin = foreign.as_ref().map(pin_of);
+        let pin = foreign.as_ref().map(|plain| pin_of(plain, get.plain_hashes.get(key)));
         if let Some(Pinned::Foreign(before)) = reads.pinned(key)
             && pin.as_ref() != Some(before)
         {
@@ -408,9 +409,8 @@ fn other_lattice(
 }
 
 /// Identifies a foreign value by timestamp and hash, because it has no version of its own.
-fn pin_of(plain: &PlainValue) -> ForeignPin {
-    // The seed is fixed because the hash is sent to other nodes.
-    let hash = FixedState::with_seed(0).hash_one(&plain.value[..]);
+fn pin_of(plain: &PlainValue, hash: Option<&u64>) -> ForeignPin {
+    let hash = hash.copied().unwrap_or_else(|| foreign_hashes::hash(&plain.value));
     ForeignPin { timestamp: plain.timestamp, hash }
 }
 

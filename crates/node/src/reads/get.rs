@@ -43,6 +43,8 @@ pub(crate) struct Get {
     pub(super) elsewhere: Map<Key, Write>,
     /// Plain values that were looked up for this get; none for a key without a plain value.
     pub(super) plain: Map<Key, Option<PlainValue>>,
+    /// The hashes of the large ones.
+    pub(super) plain_hashes: BTreeMap<Key, u64>,
     /// Keys whose latest version was looked up in the store, each with the newest version known at that time. The index
     /// may have evicted the key since.
     pub(super) latest_versions: Map<Key, Option<Arc<Commit>>>,
@@ -77,6 +79,7 @@ impl Get {
             keys,
             elsewhere: Map::with_hasher(hasher.clone()),
             plain: Map::with_hasher(hasher.clone()),
+            plain_hashes: BTreeMap::new(),
             latest_versions: Map::with_hasher(hasher.clone()),
             suspects: Vec::new(),
             fetched: Map::with_hasher(hasher.clone()),
@@ -357,6 +360,10 @@ impl Reads {
             if plain.is_none() {
                 self.absent.note(key.clone(), turn.now.elapsed);
             }
+            let hash = plain
+                .as_ref()
+                .and_then(|plain| self.foreign_hashes.of_large(&plain.value, turn.now.elapsed));
+            get.plain_hashes.extend(hash.map(|hash| (key.clone(), hash)));
             get.plain.insert(key, plain);
         }
         self.choose(turn, txns, get);

@@ -3,6 +3,7 @@
 mod buffered_read;
 mod choice;
 mod counts;
+mod foreign_hashes;
 mod forgotten_keys;
 mod get;
 mod merge;
@@ -31,6 +32,7 @@ pub(crate) struct Reads {
     hasher: FixedState,
     /// Plain keys for which the store had no value a short time ago.
     absent: Absent,
+    foreign_hashes: foreign_hashes::ForeignHashes,
     pub(crate) store_ops: StoreOps<ReadContinuation>,
     /// Gets that wait for values from other nodes.
     pending_gets: Map<u64, PendingGet>,
@@ -47,6 +49,7 @@ impl Reads {
     ) -> Self {
         Self {
             absent: Absent::new(config.absent_ttl, hasher),
+            foreign_hashes: Default::default(),
             store_ops: StoreOps::new(hasher),
             pending_gets: Map::with_hasher(hasher.clone()),
             aborted: 0,

@@ -338,11 +338,11 @@ impl Transactions {
     fn keep_values(&mut self, turn: &mut Turn<'_>, batch: &CommitBatch) {
         for (written, value) in batch.commit.keys.iter().zip(&batch.values) {
             let (key, version) = (written.key.clone(), batch.commit.version.clone());
-            self.replication.values.insert(key.clone(), version.clone(), value.clone());
-            if self.config.plain_keys {
-                let request = StoreRequest::Publish { key, version, value: value.clone() };
-                self.store_ops.send(turn, request, StoreContinuation::Publish, None);
-            }
+            self.replication.values.insert(key, version, value.clone());
+        }
+        if self.config.plain_keys {
+            let request = StoreRequest::Publish(batch.clone());
+            self.store_ops.send(turn, request, StoreContinuation::Publish, None);
         }
     }
 }

@@ -12,7 +12,7 @@ pub(super) fn with_steps(steps: impl IntoIterator<Item = Kind>) -> TransactReque
 }
 
 pub(super) fn get(keys: impl IntoIterator<Item = String>) -> Kind {
-    Kind::Get(v1::Get { keys: keys.into_iter().collect(), content_types: false })
+    Kind::Get(v1::Get { keys: keys.into_iter().collect(), ..v1::Get::default() })
 }
 
 /// A request about an id, without an attempt.

@@ -56,3 +56,100 @@ async fn a_protobuf_parser_skips_the_mark() {
     publish(&store, &batch("w", 5, &[("k", message.encode_to_vec().into())])).await;
     assert_eq!(TransactionRecord::decode(stored(&kv, "k")), Ok(message));
 }
+
+const ANSWER: &str = "_aft.cloudburst/answer";
+
+fn has_plain(kv: &Objects, key: &str) -> bool {
+    read(&kv.map.lock(), key).is_some()
+}
+
+fn ending(mut batch: CommitBatch, expires: u64) -> CommitBatch {
+    let keys = batch
+        .commit
+        .keys
+        .iter()
+        .map(|one| WrittenKey { expires: Timestamp(expires), ..one.clone() });
+    batch.commit =
+        Arc::new(Commit::new(batch.commit.version.clone(), keys.collect(), "127.0.0.1".into()));
+    batch
+}
+
+async fn maintain(store: &AnnaStore<Objects>, wall_ns: u64) {
+    for _ in 0..3 {
+        store.maintain_plain_keys(wall_ns).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_future_is_published_after_the_other_writes_by_any_node() {
+    let kv = Arc::new(Objects::default());
+    let (writer, other) = (open_as(&kv, "n1", "1").await, open_as(&kv, "n2", "1").await);
+    let call =
+        batch("w", 5, &[(ANSWER, "future".into()), ("future", "f".into()), ("k", "v".into())]);
+    writer.commit(call.clone()).await.unwrap();
+    log(&other).await;
+    *kv.refused.lock() = Some("k");
+    assert!(writer.publish_commit(&call).await.is_err());
+    other.maintain_plain_keys(0).await.unwrap();
+    other.maintain_plain_keys(0).await.unwrap();
+    assert!(other.maintain_plain_keys(0).await.is_err());
+    assert!(!has_plain(&kv, "future"));
+    *kv.refused.lock() = None;
+    other.maintain_plain_keys(0).await.unwrap();
+    assert_eq!(["k", "future", ANSWER].map(|key| has_plain(&kv, key)), [true, true, false]);
+}
+
+#[tokio::test]
+async fn a_living_node_publishes_alone_and_once() {
+    let kv = Arc::new(Objects::default());
+    let (writer, other) = (open_as(&kv, "n1", "1").await, open_as(&kv, "n2", "1").await);
+    let call = batch("w", 5, &[(ANSWER, Bytes::new()), ("k", "v".into())]);
+    writer.commit(call.clone()).await.unwrap();
+    assert!(has_plain(&kv, "k"), "a direct response follows the publication");
+    writer.publish_commit(&call).await.unwrap();
+    log(&other).await;
+    maintain(&writer, 0).await;
+    maintain(&other, 0).await;
+    assert_eq!(kv.puts.lock().iter().filter(|name| *name == "k").count(), 1);
+}
+
+#[tokio::test]
+async fn any_node_empties_a_plain_key_whose_value_has_ended() {
+    let kv = Arc::new(Objects::default());
+    let (writer, other) = (open_as(&kv, "n1", "1").await, open_as(&kv, "n2", "1").await);
+    let keys = ["deleted", "expired", "renewed"];
+    let first = ending(batch("a", 10, &keys.map(|key| (key, "v".into()))), 100);
+    let deletion = ending(batch("b", 20, &[("deleted", Bytes::new())]), 0);
+    for batch in [&first, &deletion, &batch("c", 30, &[("renewed", "w".into())])] {
+        writer.commit(batch.clone()).await.unwrap();
+        writer.publish_commit(batch).await.unwrap();
+    }
+    log(&other).await;
+    maintain(&other, 99).await;
+    assert_eq!(keys.map(|key| has_plain(&kv, key)), [false, true, true]);
+    maintain(&other, 100).await;
+    writer.publish_commit(&first).await.unwrap();
+    assert_eq!(keys.map(|key| has_plain(&kv, key)), [false, false, true]);
+}
+
+#[tokio::test]
+async fn a_large_foreign_value_is_kept_until_the_next_maintenance() {
+    let kv = Arc::new(Objects::default());
+    let store =
+        open_with(&kv, AnnaOptions { foreign_bytes_max: 1 << 20, ..options("n1", "1") }).await;
+    assert_eq!(store.unlisted_values().await, Ok(None));
+    let sizes = [("small", 1), ("large", 1 << 20), ("beyond the limit", 1 << 20)];
+    let mut read = Vec::new();
+    for byte in [1, 2] {
+        for (key, size) in sizes {
+            kv.put(key, Lattice::Lww { timestamp: 1, value: vec![byte; size].into() })
+                .await
+                .unwrap();
+            read.push(plain(&store, key).await.0[0]);
+        }
+    }
+    assert_eq!(read, [1, 1, 1, 2, 1, 2]);
+    maintain(&store, 0).await;
+    assert_eq!(plain(&store, "large").await.0[0], 2);
+    assert!(store.unlisted_values().await.unwrap().is_some());
+}

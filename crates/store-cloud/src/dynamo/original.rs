@@ -94,11 +94,7 @@ impl Original {
 impl PlainSource for Original {
     async fn values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {
         let newest = self.newest.get_or_try_init(|| self.read_records()).await?;
-        let found = keys.iter().map(async |key| {
-            let Some(name) = newest.name_of(key) else { return Ok(None) };
-            Ok::<_, StorageError>(self.read(name).await?.and_then(|value| newest.value(key, value)))
-        });
-        try_join_all(found).await
+        try_join_all(keys.iter().map(|key| newest.read(key, |name| self.read(name)))).await
     }
 }
 

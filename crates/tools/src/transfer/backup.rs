@@ -22,6 +22,7 @@ use aft_stores::StorageKind;
 /// Copies the configured store into `directory`, which is new, empty, or holds an unfinished backup.
 pub fn backup(
     config: &Config,
+    commits_only: bool,
     directory: &Path,
     progress: impl FnMut(&Totals),
 ) -> Result<Totals, TransferError> {
@@ -30,7 +31,7 @@ pub fn backup(
     if checkpoint.is_none() && has_files(directory) {
         return Err(TransferError::Occupied(directory.to_owned()));
     }
-    let source = Source::to_copy(config, checkpoint.as_deref().unwrap_or_default())?;
+    let source = Source::to_copy(config, checkpoint.as_deref().unwrap_or_default(), commits_only)?;
     if checkpoint.is_none() {
         mark.set("")?;
     }

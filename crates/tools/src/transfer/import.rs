@@ -160,13 +160,7 @@ fn expect(commit: &Commit, stored: Option<Outcome>) -> Result<(), TransferError>
 /// Makes the values readable for programs that use the store without a sidecar.
 async fn publish(store: &dyn Storage, batch: &CommitBatch) -> Result<(), StorageError> {
     if store.profile().has_plain_keys {
-        for (written, value) in batch.commit.keys.iter().zip(&batch.values) {
-            match patiently(|| store.publish(&written.key, &batch.commit.version, value)).await {
-                // The store has logged why. The value is committed all the same.
-                Ok(()) | Err(StorageError::Unsuitable(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
+        patiently(|| store.publish_commit(batch)).await?;
     }
     Ok(())
 }

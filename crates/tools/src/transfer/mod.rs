@@ -75,6 +75,12 @@ pub enum TransferError {
          out --{0}-original to copy without them"
     )]
     Original(&'static str),
+    /// The source has plain values that it cannot list. Holds what they are.
+    #[error(
+        "a copy would lack {0}, because Anna cannot list them; write the keys that you need once through a sidecar, and add \
+         --commits-only"
+    )]
+    Unlisted(&'static str),
     /// The destination has another outcome for an id. Holds the id.
     #[error(
         "the new store has other data for the transaction id {0}, so it is no copy of this source; begin again with an empty \

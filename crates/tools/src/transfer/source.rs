@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::log_walk::LogWalk;
 use super::{Item, TransferError, handout};
-use crate::offline::{OfflineError, OpenStore};
+use crate::offline::{OfflineError, OpenStore, patiently};
 use aft_config::Config;
 use aft_stores::StorageKind;
 
@@ -12,12 +12,20 @@ use aft_stores::StorageKind;
 pub(super) struct Source {
     // Declared first: the items must be dropped before their store is closed.
     items: Box<dyn Iterator<Item = Item>>,
-    _store: Option<Arc<OpenStore>>,
+    store: Option<Arc<OpenStore>>,
 }
 
 impl Source {
-    /// Opens a store as [`open`](Self::open) does, unless a copy would lack keys that its sidecars read.
-    pub(super) fn to_copy(config: &Config, checkpoint: &str) -> Result<Self, TransferError> {
+    /// Opens a store as [`open`](Self::open) does, unless a copy would lack keys that its sidecars read. With `commits_only`, the
+    /// user does without these keys.
+    pub(super) fn to_copy(
+        config: &Config,
+        checkpoint: &str,
+        commits_only: bool,
+    ) -> Result<Self, TransferError> {
+        if commits_only {
+            return Self::open(config, checkpoint);
+        }
         let store = &config.store;
         let has_original = match store.kind {
             StorageKind::Redis => store.redis.original,
@@ -28,7 +36,14 @@ impl Source {
         if has_original {
             return Err(TransferError::Original(store.kind.name()));
         }
-        Self::open(config, checkpoint)
+        let source = Self::open(config, checkpoint)?;
+        if let Some(store) = &source.store {
+            let unlisted = store.block_on(patiently(|| store.storage.unlisted_values()));
+            if let Some(what) = unlisted.map_err(TransferError::of_source)? {
+                return Err(TransferError::Unlisted(what));
+            }
+        }
+        Ok(source)
     }
 
     /// `checkpoint` is empty, or comes from an earlier snapshot of an embedded store.
@@ -36,7 +51,7 @@ impl Source {
         let store = match OpenStore::to_read(config) {
             Err(OfflineError::InUse(_)) => {
                 let items = handout::request(&config.store.data_dir, checkpoint)?;
-                return Ok(Self { items: Box::new(items), _store: None });
+                return Ok(Self { items: Box::new(items), store: None });
             }
             opened => Arc::new(opened?),
         };
@@ -47,7 +62,7 @@ impl Source {
             }
             None => Box::new(LogWalk::begin(store.clone())?),
         };
-        Ok(Self { items, _store: Some(store) })
+        Ok(Self { items, store: Some(store) })
     }
 }
 

@@ -162,6 +162,8 @@ struct Get {
     keys: Vec<String>,
     #[serde(default)]
     content_types: bool,
+    #[serde(default, deserialize_with = "counted")]
+    known_versions: Vec<Number>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -363,8 +365,10 @@ impl StoredResult {
 impl Step {
     fn into_message(self) -> Result<v1::Step, Error> {
         let step = match self {
-            Self::Get(Get { keys, content_types }) => {
-                step::Step::Get(v1::Get { keys, content_types })
+            Self::Get(Get { keys, content_types, known_versions }) => {
+                let known_versions =
+                    known_versions.into_iter().map(Number::unsigned).collect::<Result<_, _>>()?;
+                step::Step::Get(v1::Get { keys, content_types, known_versions })
             }
             Self::Scan(Scan { prefix, start_after, limit, values, bytes_max }) => {
                 step::Step::Scan(v1::Scan { prefix, start_after, limit, values, bytes_max })

@@ -84,6 +84,7 @@ impl SimulatedStore for Anna {
             write_delay_max: LANDS_WITHIN,
             collects: self.collects,
             bucket_entries: BUCKET_ENTRIES,
+            ..AnnaOptions::default()
         };
         let rng = Mutex::new(Rng::with_seed(0));
         let kv = Flawed { connection, flaw: self.flaw, rng };

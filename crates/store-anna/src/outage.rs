@@ -1,0 +1,49 @@
+//! Finds out whether Anna still serves new names while one of its nodes is dead.
+//!
+//! Anna asks one storage node for the replication factor of a name before it serves that name for the first time. No other node has
+//! this factor. Every commit needs new names. So commits can fail while all known names, and with them the logs, can still be read.
+
+use futures_util::future::join_all;
+
+use super::kv::KeyValue;
+use super::{AnnaStore, names};
+
+/// Number of new names in a probe. One of ten nodes is met with a probability of 97 %.
+const NAMES: usize = 32;
+
+/// The result of the last probe.
+#[derive(Default)]
+pub(super) struct Outage {
+    /// Number of silent storage threads at the last probe.
+    silent: u64,
+    /// Makes the names new. Anna remembers each name that it has served, so they change only with `silent`.
+    round: u64,
+    /// Why commits fail. `None` if Anna serves new names.
+    pub(super) cause: Option<String>,
+}
+
+impl Outage {
+    /// The round of the probe that is due, if there is one.
+    fn next_round(&mut self, silent: u64) -> Option<u64> {
+        let has_changed = std::mem::replace(&mut self.silent, silent) != silent && silent > 0;
+        self.round += u64::from(has_changed && self.cause.is_none());
+        (has_changed || self.cause.is_some()).then_some(self.round)
+    }
+}
+
+impl<K: KeyValue> AnnaStore<K> {
+    /// Reads new names after a storage thread has fallen silent, until Anna answers for all of them.
+    pub(super) async fn probe_new_names(&self) {
+        let Some(round) = self.outage.lock().next_round(self.kv.silent_threads()) else { return };
+        let names: Vec<_> =
+            (0..NAMES).map(|number| names::probe(&self.log.name, round, number)).collect();
+        let answers = join_all(names.iter().map(|name| self.kv.get(name))).await;
+        let unanswered = answers.iter().filter(|answer| answer.is_err()).count();
+        self.outage.lock().cause = (unanswered > 0).then(|| {
+            format!(
+                "a storage node of Anna is silent, and Anna does not answer for {unanswered} of {NAMES} new names; each commit needs \
+                 new names, so start that node, or remove it from Anna's cluster"
+            )
+        });
+    }
+}
