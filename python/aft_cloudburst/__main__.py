@@ -2,13 +2,14 @@
 
 import argparse
 import os
+import runpy
 import sys
 from importlib import import_module
 
 from . import _executor, _scheduler
 from ._errors import UnknownCloudburst
 from ._sidecar import Sidecar
-from ._store import Store, replace_ipc_client
+from ._store import Outside, Store, replace_ipc_client
 from ._variants import load
 
 _ROLES = {"executor": _executor.serve, "scheduler": _scheduler.serve}
@@ -16,9 +17,13 @@ _DEADLINE_MAX_S = 3600
 
 
 def main(program: str = "python -m aft_cloudburst") -> None:
-    """Run an executor or a scheduler of the Cloudburst that Python finds."""
-    options = _parser(program).parse_args()
-    store = Store(Sidecar(options.ipc_dir), options.deadline)
+    """Run an executor, a scheduler or a client program of the Cloudburst that Python finds."""
+    if sys.argv[1:2] == ["client"]:
+        _run_client(program)
+        return
+    options = _options(program)
+    outside = Outside(options.outside_function, tuple(options.outside_prefix))
+    store = Store(Sidecar(options.ipc_dir), options.deadline, outside)
     replace_ipc_client(store)
     # Cloudburst's start script restarts an executor after each exit status but 1.
     try:
@@ -33,12 +38,33 @@ def main(program: str = "python -m aft_cloudburst") -> None:
         f"{options.role} of Cloudburst ({cloudburst.variant}), sidecar in {options.ipc_dir}\n"
     )
     sys.stderr.flush()
-    _ROLES[options.role](cloudburst, store, conf)
+    _ROLES[options.role](cloudburst, store, conf, options)
+
+
+def _run_client(program: str) -> None:
+    """Run a program as Python does. The import of this package has changed Cloudburst's client."""
+    del sys.argv[:2]
+    if not sys.argv or not os.path.isfile(sys.argv[0]):
+        sys.exit(f"usage: {program} client PROGRAM.py [ARGUMENT...]")
+    sys.path.insert(0, os.path.dirname(os.path.abspath(sys.argv[0])))
+    runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+def _options(program: str) -> argparse.Namespace:
+    parser = _parser(program)
+    options = parser.parse_args()
+    if options.role == "executor" and options.client_id is not None:
+        parser.error("--client-id is an option of the scheduler")
+    if options.role == "scheduler" and (options.outside_function or options.outside_prefix):
+        parser.error("--outside-function and --outside-prefix are options of the executor")
+    return options
 
 
 def _parser(program: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog=program, description="Run Cloudburst so that each call is one transaction of aft."
+        prog=program,
+        description="Run Cloudburst so that each call is one transaction of aft.",
+        epilog=f"`{program} client PROGRAM.py [ARGUMENT...]` runs a client whose put_object commits.",
     )
     parser.add_argument("role", choices=sorted(_ROLES), help="the process of Cloudburst to run")
     parser.add_argument(
@@ -59,7 +85,26 @@ def _parser(program: str) -> argparse.ArgumentParser:
         type=_seconds,
         default=60.0,
         help="how long a call is retried after its first failure, and how long a function waits for "
-        "the value of a reference (default: 60)",
+        "a missing key (default: 60)",
+    )
+    parser.add_argument(
+        "--outside-function",
+        metavar="NAME",
+        action="append",
+        default=[],
+        help="executor: each get and put of this function is a transaction of its own; may be repeated",
+    )
+    parser.add_argument(
+        "--outside-prefix",
+        metavar="PREFIX",
+        action="append",
+        default=[],
+        help="executor: the same for each key with this prefix; may be repeated",
+    )
+    parser.add_argument(
+        "--client-id",
+        choices=["call", "client"],
+        help="scheduler: what client_id names. A call takes effect once for each id (default: call)",
     )
     return parser
 

@@ -1,4 +1,4 @@
-"""A connection to the sidecar's socket ``call``: see docs/calls.md."""
+"""A connection to the sidecar's socket ``call``."""
 
 import os
 import select
@@ -7,7 +7,7 @@ import struct
 import threading
 from typing import Dict, Optional
 
-from ._errors import TemporaryError
+from ._errors import SidecarAway
 
 _REQUEST = struct.Struct(">IIB")
 _REPLY = struct.Struct(">II")
@@ -22,7 +22,7 @@ class Connection:
         self._by_pid: Dict[int, _Stream] = {}
 
     def ask(self, kind: int, message: bytes, timeout_s: float) -> bytes:
-        """Return the reply to a request. Raises ``TemporaryError`` if there is no reply."""
+        """Return the reply to a request. Raises ``SidecarAway`` if there is no reply."""
         pid = os.getpid()
         stream = self._by_pid.get(pid) or self._by_pid.setdefault(pid, _Stream(self._path))
         return stream.ask(kind, message, timeout_s)
@@ -38,13 +38,13 @@ class _Stream:
         self._lock = threading.Lock()
 
     def ask(self, kind: int, message: bytes, timeout_s: float) -> bytes:
-        """Return the reply to a request. Raises ``TemporaryError`` if there is no reply."""
+        """Return the reply to a request. Raises ``SidecarAway`` if there is no reply."""
         with self._lock:
             try:
                 return self._exchange(self._connected(timeout_s), kind, message)
             except OSError as error:
                 self._close()
-                raise TemporaryError(f"no sidecar answers at {self._path}: {error}") from None
+                raise SidecarAway(f"no sidecar answers at {self._path}: {error}") from None
             except BaseException:
                 self._close()
                 raise
@@ -56,7 +56,8 @@ class _Stream:
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             self._socket.settimeout(timeout_s)
             self._socket.connect(self._path)
-        self._socket.settimeout(timeout_s)
+        if self._socket.gettimeout() != timeout_s:
+            self._socket.settimeout(timeout_s)
         return self._socket
 
     @staticmethod

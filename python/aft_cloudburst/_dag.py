@@ -2,29 +2,76 @@
 
 import logging
 import time
-from typing import Any, Dict, List, Sequence
+from typing import Any, Dict, List, Optional, Sequence
 
 from ._errors import AlreadyCommitted, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._plan import COMMITTED, FAILED, RETRY, RUNNING, STATES, Handover, Plan
-from ._sidecar import Attempt
-from ._sink import BEGIN, Sink, Step
-from ._store import Store
+from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, STATES, Handover, Plan
+from ._session import encode
+from ._sidecar import Sidecar
+from ._sink import Sink, Step
+from ._transaction import Transaction
 from ._variants import Cloudburst
+from ._watcher import Watcher
 
 #: Each function passes the text of an error on, so the text has a limit.
 _ERROR_CHARACTERS_MAX = 10_000
+_NO_PLAN = Plan(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
 _log = logging.getLogger("aft_cloudburst")
+
+
+class _Part:
+    """The work of one function for one call."""
+
+    def __init__(self, sidecar: Sidecar, step: Step, triggers: List[Any]) -> None:
+        self.step = step
+        self.name: str = step.schedule.target_function
+        # Arguments follow the order of the DAG's connections, and not the order of arrival.
+        self.triggers = [
+            one for source in step.schedule.triggers for one in triggers if one.source == source
+        ]
+        self.branches = [Handover.of(trigger) for trigger in self.triggers]
+        before = _joined(self.branches)
+        self.transaction = Transaction(sidecar, step.plan, before)
+        #: Why the function does not run, or has failed.
+        self.failure: Optional[Handover] = None if before.state == RUNNING else before
+
+    def arguments(self) -> List[Any]:
+        """List the caller's arguments for the function, and then the results of its predecessors."""
+        given = self.step.schedule.arguments[self.name].values
+        return [*given, *(value for trigger in self.triggers for value in trigger.arguments.values[:-1])]
+
+    def fail(self, error: BaseException) -> None:
+        """End the attempt after an error."""
+        self.transaction.end("abort")
+        self.step = self.step._replace(plan=self.transaction.plan)
+        text = f"{self.name}: {describe(error)}"[:_ERROR_CHARACTERS_MAX]
+        if isinstance(error, AlreadyCommitted):
+            result = None if error.result is None else encode(error.result)
+            self.failure = Handover(COMMITTED, [encode(error.token)], text=result)
+        elif isinstance(error, TemporaryError):
+            self.failure = Handover(RETRY, text=text)
+        else:
+            _log.error("the function %s has failed", self.name, exc_info=error)
+            self.failure = Handover(FAILED, text=text)
 
 
 class DagCalls:
     """The functions of DAGs on one executor."""
 
-    def __init__(self, cloudburst: Cloudburst, store: Store, functions: Functions) -> None:
+    def __init__(
+        self,
+        cloudburst: Cloudburst,
+        sidecar: Sidecar,
+        functions: Functions,
+        sink: Sink,
+        watcher: Watcher,
+    ) -> None:
         self._cloudburst = cloudburst
-        self._sidecar = store.sidecar
+        self._sidecar = sidecar
         self._functions = functions
-        self._sink = Sink(cloudburst, store, functions)
+        self._sink = sink
+        self._watcher = watcher
 
     def execute(
         self,
@@ -37,75 +84,89 @@ class DagCalls:
         runtimes: Dict[str, List[float]],
         _cache: Any,
         schedulers: Sequence[str],
-        _batching: bool,
+        batching: bool,
     ) -> List[bool]:
         """Replace Cloudburst's ``exec_dag_function``. ``True`` makes Cloudburst forget a schedule."""
-        for schedule, triggers in zip(schedules, trigger_sets):
-            step = Step(schedule, Plan.decode(schedule.client_id), pushers, schedulers)
-            # Arguments follow the order of the DAG's connections, and not the order of arrival.
-            ordered = [one for source in schedule.triggers for one in triggers if one.source == source]
+        parts = [
+            self._enter(
+                Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers),
+                triggers,
+            )
+            for schedule, triggers in zip(schedules, trigger_sets)
+        ]
+        results = self._run_batch([part for part in parts if part.failure is None], function, library)
+        run = self._functions.run_in_batch_of_one if batching else self._functions.run
+        for part in parts:
             try:
-                if self._step(step, ordered, function, library):
-                    runtimes.setdefault(schedule.dag.name, []).append(time.time() - schedule.start_time)
-            except Exception:
-                # An example is a response address that ZeroMQ refuses.
-                _log.exception("the caller of the DAG %s gets no answer", schedule.dag.name)
+                if part.failure is None:
+                    if part not in results:
+                        arguments = self._functions.load(part.arguments())
+                        results[part] = run(part.name, function, part.transaction, arguments, library)
+                    self._leave(part, results[part], runtimes)
+            except FUNCTION_ERRORS as error:
+                part.fail(error)
+            if part.failure is not None:
+                self._pass_on(part, part.failure)
         return [True] * len(schedules)
 
-    def _step(self, step: Step, triggers: List[Any], function: Any, library: Any) -> bool:
-        """Run the function, or pass a failure on. Returns whether the DAG has committed here."""
-        schedule = step.schedule
-        name = schedule.target_function
-        followers = [link.sink for link in schedule.dag.connections if link.source == name]
-        handover = self._enter(step, triggers)
-        trigger = self._cloudburst.messages.DagTrigger(id=schedule.id, source=name)
-        if handover.state == RUNNING:
-            attempt = Attempt(handover.attempt, handover.node)
-            try:
-                result = self._functions.run(attempt, function, _arguments(step, triggers), library)
-                if not followers:
-                    serialized = self._cloudburst.serializer.dump(result)
-                    self._sink.commit(step, attempt, serialized)
-                elif name not in step.plan.earlier_sinks:
-                    trigger = self._cloudburst.call._construct_trigger(schedule.id, name, result)
-            except FUNCTION_ERRORS as error:
-                self._sidecar.abort(attempt)
-                handover = _failure(name, error)
-        if followers:
-            self._send(step, trigger, handover, followers)
-        elif handover.state == RUNNING:
-            self._sink.send(step, serialized)
-            return True
-        else:
-            self._sink.conclude(step, handover)
-        return False
-
-    def _enter(self, step: Step, triggers: List[Any]) -> Handover:
-        """Begin the attempt, or continue it on this node."""
-        name = step.schedule.target_function
-        if triggers[0].source != BEGIN or name in step.plan.later_sources:
-            return self._join(name, [Handover.of(trigger) for trigger in triggers])
+    def _enter(self, step: Step, triggers: List[Any]) -> _Part:
+        """Merge the branches before a function. The first source may have to begin the attempt."""
+        part, plan = _Part(self._sidecar, step, triggers), step.plan
+        is_first = part.triggers[0].source == BEGIN and part.name not in plan.later_sources
         try:
-            if step.plan.refusal:
-                raise Refused(step.plan.refusal)
-            handover = Handover(RUNNING, *self._sidecar.begin(step.plan.transaction_id))
+            if is_first and plan.refusal:
+                raise Refused(plan.refusal)
+            if is_first and (plan.transaction_id or plan.has_branches):
+                part.transaction.open()
+            elif part.failure is None:
+                part.transaction.join(part.branches)
         except Exception as error:
-            handover = _failure(name, error)
-        begin = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=BEGIN)
-        self._send(step, begin, handover, step.plan.later_sources)
-        return handover
+            part.fail(error)
+        if is_first and plan.later_sources:
+            begin = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=BEGIN)
+            self._send(step, begin, part.failure or part.transaction.handover(), plan.later_sources)
+        return part
 
-    def _join(self, name: str, handovers: List[Handover]) -> Handover:
-        decisive = max(handovers, key=lambda handover: STATES.index(handover.state))
-        if decisive.state != RUNNING:
-            return decisive
+    def _run_batch(self, parts: List[_Part], function: Any, library: Any) -> Dict[_Part, Any]:
+        """Run a function once for several calls, if that is possible."""
+        if len(parts) < 2:
+            return {}
+        transactions = [part.transaction for part in parts]
+        arguments = (self._functions.load(part.arguments()) for part in parts)
+        return dict(
+            zip(
+                parts,
+                self._functions.run_batch(parts[0].name, function, transactions, arguments, library)
+                or (),
+            )
+        )
+
+    def _leave(self, part: _Part, result: Any, runtimes: Dict[str, List[float]]) -> None:
+        """Hand the result to the next functions, or commit."""
+        step, schedule = part.step, part.step.schedule
+        followers = _followers(part)
+        if not followers:
+            self._sink.commit(step, part.transaction, self._cloudburst.serializer.dump(result))
+            runtimes.setdefault(schedule.dag.name, []).append(time.time() - schedule.start_time)
+            return
+        passed = () if part.name in step.plan.earlier_sinks else result
+        trigger = self._cloudburst.call._construct_trigger(schedule.id, part.name, passed)
+        handover = part.transaction.hand_over()
+        self._send(step, trigger, handover, followers)
+        if step.plan.has_branches and part.transaction.is_here:
+            self._watcher.keep_branch(handover.attempt)
+
+    def _pass_on(self, part: _Part, failure: Handover) -> None:
+        step, followers = part.step, _followers(part)
         try:
-            for branch in dict.fromkeys(Attempt(one.attempt, one.node) for one in handovers):
-                here = self._sidecar.continue_here(branch)
-        except TemporaryError as error:
-            self._sidecar.abort(branch)
-            return _failure(name, error)
-        return Handover(RUNNING, *here)
+            if followers:
+                trigger = self._cloudburst.messages.DagTrigger(id=step.schedule.id, source=part.name)
+                self._send(step, trigger, failure, followers)
+            else:
+                self._sink.conclude(step, failure)
+        except Exception:
+            # An example is a response address that ZeroMQ refuses.
+            _log.exception("the caller of the DAG %s gets no answer", step.schedule.dag.name)
 
     def _send(self, step: Step, trigger: Any, handover: Handover, targets: Sequence[str]) -> None:
         handover.append_to(trigger)
@@ -115,17 +176,15 @@ class DagCalls:
             step.pushers.get(endpoint).send(trigger.SerializeToString())
 
 
-def _arguments(step: Step, triggers: List[Any]) -> List[Any]:
-    """List the caller's arguments for the function, and then the results of its predecessors."""
-    given = step.schedule.arguments[step.schedule.target_function].values
-    return [*given, *(value for trigger in triggers for value in trigger.arguments.values[:-1])]
+def _followers(part: _Part) -> List[str]:
+    return [link.sink for link in part.step.schedule.dag.connections if link.source == part.name]
 
 
-def _failure(name: str, error: BaseException) -> Handover:
-    if isinstance(error, AlreadyCommitted):
-        return Handover(COMMITTED, text=error.session)
-    text = f"{name}: {describe(error)}"[:_ERROR_CHARACTERS_MAX]
-    if isinstance(error, TemporaryError):
-        return Handover(RETRY, text=text)
-    _log.error("the function %s has failed", name, exc_info=error)
-    return Handover(FAILED, text=text)
+def _joined(branches: List[Handover]) -> Handover:
+    if len(branches) == 1:
+        return branches[0]
+    decisive = max(branches, key=lambda branch: STATES.index(branch.state))
+    if decisive.state != RUNNING:
+        return decisive
+    after = list(dict.fromkeys(token for branch in branches for token in branch.after))
+    return decisive._replace(after=after, has_written=any(branch.has_written for branch in branches))

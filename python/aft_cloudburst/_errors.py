@@ -1,5 +1,7 @@
 """The errors of this package. Each class stands for one reaction."""
 
+from typing import Optional
+
 
 class UnknownCloudburst(Exception):
     """Cloudburst is missing, or this package does not know the variant."""
@@ -9,18 +11,28 @@ class TemporaryError(Exception):
     """The attempt has no effect, and a new attempt may succeed."""
 
 
+class SidecarAway(TemporaryError):
+    """The sidecar of this machine is dead or drains, so another executor should take the work."""
+
+
 class Refused(Exception):
     """The request has no effect, and would fail again."""
 
 
-class OutcomeUnknown(Exception):
-    """The commit was sent, and its outcome did not become known in time."""
+class OtherLattice(Refused):
+    """A key has a set, or another value that no transaction can read. The attempt goes on."""
+
+
+class OutcomeUnknown(TemporaryError):
+    """A commit may have taken effect. Only a new attempt under the same id is safe."""
 
 
 class AlreadyCommitted(Exception):
     """Another attempt at the transaction id has taken effect."""
 
-    def __init__(self, session: str) -> None:
+    def __init__(self, token: bytes, result: Optional[bytes]) -> None:
         super().__init__("the call has taken effect before")
-        #: The session token of the commit, as a start request takes it. May be empty.
-        self.session = session
+        #: The session token of the commit. May be empty.
+        self.token = token
+        #: The result that the sidecar has stored with the commit, if it has one.
+        self.result = result

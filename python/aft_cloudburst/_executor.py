@@ -1,22 +1,43 @@
 """The executor: Cloudburst's own main loop, with calls that run as transactions."""
 
+from argparse import Namespace
 from typing import Any
 
+from ._answers import Answers
 from ._dag import DagCalls
 from ._functions import Functions
+from ._link import Link
+from ._sidecar import Sidecar
 from ._single import SingleCalls
+from ._sink import Sink
 from ._store import Store
 from ._variants import Cloudburst
+from ._watcher import Watcher
 
 
-def serve(cloudburst: Cloudburst, store: Store, conf: Any) -> None:
+def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's executor."""
-    server, own = cloudburst.server, conf["executor"]
-    functions = Functions(cloudburst, store)
-    cloudburst.call._resolve_ref_normal = functions.resolve_references
+    server, own, sidecar = cloudburst.server, conf["executor"], store.sidecar
+    schedulers, thread = own["scheduler_ips"], int(own["thread_id"])
+    location = f"{conf['ip']}:{thread}"
+    link, watcher = (
+        Link(schedulers, location),
+        Watcher(Sidecar(options.ipc_dir), store, schedulers, location),
+    )
+
+    def on_away() -> None:
+        if not watcher.is_away:
+            watcher.is_away = True
+            link.tell_away()
+
+    sidecar.on_away, store.on_commit = on_away, link.tell_commit
+    store.follow_forks()
+    functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
+    cloudburst.call._resolve_ref_normal = functions.references.resolve
     # The main loop has imported these names, so they are replaced in its module.
-    server.exec_function = SingleCalls(cloudburst, store, functions).execute
-    server.exec_dag_function = DagCalls(cloudburst, store, functions).execute
+    server.exec_function = SingleCalls(cloudburst, store, functions, answers).execute
+    sink = Sink(cloudburst, store, answers)
+    server.exec_dag_function = DagCalls(cloudburst, sidecar, functions, sink, watcher).execute
     # In local mode, Cloudburst would bypass the sidecar.
     server.AnnaTcpClient = lambda *_, **__: store
-    server.executor(conf["ip"], conf["mgmt_ip"], own["scheduler_ips"], int(own["thread_id"]))
+    server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)

@@ -1,26 +1,20 @@
-"""Runs one function of a user inside an attempt."""
+"""Loads and runs the functions of users."""
 
-import logging
-import time
-from typing import Any, Callable, Dict, Iterable, List, Optional, TypeVar
+import types
+from typing import Any, Dict, Iterable, List, Optional, Sequence, Set
 
-from ._errors import Refused, TemporaryError
-from ._retries import retry
-from ._sidecar import Attempt, Write
-from ._store import Store
+from ._errors import Refused
+from ._references import References
+from ._retries import poll
+from ._store import NeedsOwnRun, Store, lattice_of
+from ._transaction import Transaction
 from ._variants import AFT_SUPPORT, Cloudburst
-
-T = TypeVar("T")
 
 #: What a function may raise without ending the executor.
 FUNCTION_ERRORS = (Exception, SystemExit)
 
-_POLL_S = 0.005
 #: How long a new function may need to reach this node from the scheduler's node.
 _FUNCTION_ARRIVES_S = 3.0
-#: How long an error waits for the sidecar. The call's own deadline may be over, or be short.
-_ERROR_DEADLINE_S = 60.0
-_log = logging.getLogger("aft_cloudburst")
 
 
 class Functions:
@@ -29,62 +23,82 @@ class Functions:
     def __init__(self, cloudburst: Cloudburst, store: Store) -> None:
         self._cloudburst = cloudburst
         self._store = store
+        self.references = References(store, cloudburst.serializer)
+        #: The arguments that aft-support demands after those of master.
+        self._tags = [store.start()] if cloudburst.variant == AFT_SUPPORT else []
+        #: The batching functions that have used the store.
+        self._unbatched: Set[str] = set()
 
     def find(self, name: str, library: Any) -> Any:
-        """Load a registered function. Returns ``None`` if there is none."""
+        """Load a registered function, or return ``None``. Does not wait for a sidecar."""
+
+        def get(key: str, **_: Any) -> Dict[str, Any]:
+            return {key: lattice_of(self._store.sidecar.get([key])[0])}
+
         self._tag(library)
-        retrieve = self._cloudburst.executor_utils.retrieve_function
-        wait_s = min(_FUNCTION_ARRIVES_S, self._store.deadline_s)
-        return _poll(lambda: retrieve(name, self._store, library), wait_s)
-
-    def run(self, attempt: Attempt, function: Any, arguments: Iterable[Any], library: Any) -> Any:
-        """Call a function with serialized arguments, and return its result."""
-        loaded = [self._cloudburst.serializer.load(argument) for argument in arguments]
-        execute = self._cloudburst.call._exec_func_normal
-        with self._store.inside(attempt):
-            return execute(self._store, function, loaded, library, {}, *self._tag(library))
-
-    def resolve_references(self, references: List[Any], *_: Any) -> Dict[str, Any]:
-        """Read references in the attempt. Cloudburst's own cache outlives transactions."""
-        keys = [reference.key for reference in references]
-        found: Dict[str, Any] = {}
-
-        def is_complete() -> bool:
-            found.update(self._store.get([key for key in keys if found.get(key) is None]))
-            return all(value is not None for value in found.values())
-
-        if not _poll(is_complete, self._store.deadline_s):
-            missing = next(key for key in keys if found[key] is None)
-            raise Refused(f"the reference {missing!r} has no value after {self._store.deadline_s:g} s")
-        load = self._cloudburst.serializer.load_lattice
-        return {
-            one.key: load(found[one.key]) if one.deserialize else found[one.key].reveal()
-            for one in references
-        }
-
-    def error_result(self, text: str, code: Optional[int] = None) -> bytes:
-        """Serialize the tuple by which Cloudburst reports an error to a caller."""
-        messages = self._cloudburst.messages
-        response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
-        result: bytes = self._cloudburst.serializer.dump(
-            (f"ERROR: {text}", response.SerializeToString())
+        retrieve, kvs = self._cloudburst.executor_utils.retrieve_function, types.SimpleNamespace(get=get)
+        return poll(
+            lambda: retrieve(name, kvs, library), min(_FUNCTION_ARRIVES_S, self._store.deadline_s)
         )
-        return result
 
-    def store_error(self, key: str, result: bytes) -> None:
-        """Write an error where the caller waits for the result. Waits for a sidecar that restarts."""
+    def load(self, arguments: Iterable[Any]) -> List[Any]:
+        """Decode arguments."""
+        return [self._cloudburst.serializer.load(argument) for argument in arguments]
+
+    def run(
+        self, name: str, function: Any, transaction: Transaction, arguments: List[Any], library: Any
+    ) -> Any:
+        """Call a function, and return its result."""
+        execute = self._cloudburst.call._exec_func_normal
+        self._tag(library)
         try:
-            retry(lambda: self._store.sidecar.put([Write(key, result)], None), _ERROR_DEADLINE_S)
-        except (TemporaryError, Refused) as error:
-            _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
+            with self._store.inside(name, transaction):
+                return execute(self._store, function, arguments, library, {}, *self._tags)
+        except FUNCTION_ERRORS:
+            self.references.forget()
+            raise
 
-    def _tag(self, library: Any) -> List[Any]:
-        """Give the library of aft-support the tag that it demands. Returns the tag as an argument."""
-        if self._cloudburst.variant != AFT_SUPPORT:
-            return []
-        tag = self._store.start()
-        library.set_txn(tag)
-        return [tag]
+    def run_in_batch_of_one(
+        self, name: str, function: Any, transaction: Transaction, arguments: List[Any], library: Any
+    ) -> Any:
+        """Call a batching function for one call."""
+        results = _listed(self.run(name, function, transaction, [[one] for one in arguments], library))
+        if not results:
+            raise Refused("a batching function must return one result for each call")
+        return results[0]
+
+    def run_batch(
+        self,
+        name: str,
+        function: Any,
+        transactions: Sequence[Transaction],
+        arguments: Iterable[List[Any]],
+        library: Any,
+    ) -> Optional[List[Any]]:
+        """Call a batching function once for several calls, or return ``None`` if each needs its own run.
+
+        No get or put can be given to one of the calls, and no failure either.
+        """
+        if name in self._unbatched:
+            return None
+        try:
+            rows = [
+                self.run_in_batch_of_one(name, _row_of, transaction, own, library)
+                for transaction, own in zip(transactions, arguments)
+            ]
+            with self._store.inside(name, *transactions):
+                results = _listed(function(library, *map(list, zip(*rows))))
+        except NeedsOwnRun:
+            self._unbatched.add(name)
+            return None
+        except FUNCTION_ERRORS:
+            self.references.forget()
+            return None
+        return results if len(results) == len(rows) else None
+
+    def _tag(self, library: Any) -> None:
+        for tag in self._tags:
+            library.set_txn(tag)
 
 
 def describe(error: BaseException) -> str:
@@ -92,11 +106,10 @@ def describe(error: BaseException) -> str:
     return str(error) if isinstance(error, Exception) and str(error) else repr(error)
 
 
-def _poll(look: Callable[[], T], within_s: float) -> T:
-    """Return the first true result of ``look``, or the last result when the time is over."""
-    until = time.monotonic() + within_s
-    while True:
-        found = look()
-        if found or time.monotonic() >= until:
-            return found
-        time.sleep(_POLL_S)
+def _row_of(_library: Any, *columns: List[Any]) -> List[Any]:
+    """Stand in for a batching function, to get the arguments of a call with their references read."""
+    return [[column[0] for column in columns]]
+
+
+def _listed(results: Any) -> List[Any]:
+    return results if isinstance(results, list) else [results]

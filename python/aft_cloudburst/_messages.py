@@ -10,30 +10,66 @@ from google.protobuf import descriptor_pb2, message_factory
 #: For each message, the name, number and type of its fields. A type with ``*`` is repeated.
 Schema = Dict[str, List[Tuple[str, int, str]]]
 
-RUNNING, COMMITTED, ABORTED = 0, 1, 2
-NO_ERROR, KEY_DNE, LATTICE, RETRY, INVALID = 0, 1, 4, 16, 17
-LWW = 1
+RESULT_FORMAT_BYTES, RESULT_FORMAT_NOT_STORED = 2, 5
 
 SCHEMA: Schema = {
-    "TransactionTag": [
-        ("id", 1, "string"),
-        ("status", 2, "int32"),
-        ("address", 3, "string"),
-        ("error", 16, "int32"),
-        ("detail", 17, "string"),
-        ("token", 18, "bytes"),
+    "TransactRequest": [
+        ("attempt", 1, "string"),
+        ("begin", 2, "Begin"),
+        ("steps", 3, "*Step"),
+        ("commit", 4, "Commit"),
+        ("abort", 5, "Mark"),
+        ("once", 9, "Once"),
+        ("after", 11, "*bytes"),
+        ("from_node", 12, "string"),
+        ("wants_limits", 15, "bool"),
+        ("reserved", 17, "bool"),
     ],
-    "CommitToken": [("id", 1, "string")],
-    "MetadataRequest": [("tid", 1, "string"), ("address", 3, "string")],
-    "CommitRequest": [("tid", 1, "string")],
-    "KeyValuePair": [("key", 1, "string"), ("value", 2, "bytes")],
-    "LWWValue": [("timestamp", 1, "uint64"), ("value", 2, "bytes")],
+    "Begin": [],
+    "Mark": [],
+    "Once": [("id", 1, "string"), ("fingerprint", 4, "bytes")],
+    "Step": [("get", 1, "Get"), ("put", 3, "Put")],
+    "Get": [("keys", 1, "*string"), ("known_versions", 3, "*fixed64")],
+    "Put": [("changes", 1, "*Change")],
+    "Change": [("key", 1, "string"), ("value", 2, "bytes"), ("ttl_ms", 3, "uint64")],
+    "Commit": [("result", 1, "StoredResult")],
+    "StoredResult": [("format", 1, "int32"), ("value", 2, "bytes")],
+    "TransactResponse": [
+        ("error", 1, "Failure"),
+        ("results", 3, "*StepResult"),
+        ("attempt", 4, "string"),
+        ("id", 5, "string"),
+        ("node", 6, "string"),
+        ("token", 7, "bytes"),
+        ("timestamp_ns", 8, "uint64"),
+        ("replayed", 9, "bool"),
+        ("result", 10, "StoredResult"),
+        ("limits", 12, "LimitsResponse"),
+    ],
+    "Failure": [("code", 1, "string"), ("reason", 2, "string"), ("detail", 3, "string")],
+    "StepResult": [("entries", 1, "*Entry")],
+    "Entry": [
+        ("key", 1, "string"),
+        ("value", 2, "bytes"),
+        ("timestamp_ns", 3, "uint64"),
+        ("lattice", 6, "uint32"),
+    ],
+    "LimitsResponse": [("idle_ms", 11, "uint64")],
+    "CommitToken": [
+        ("id", 1, "string"),
+        ("node", 2, "string"),
+        ("incarnation", 3, "string"),
+        ("number", 4, "uint64"),
+        ("timestamp", 5, "uint64"),
+    ],
+    "TransactionTag": [("id", 1, "string")],
+    # Without its key: Cloudburst tries this on each value, and protobuf logs each key that is no UTF-8.
+    "KeyValuePair": [("value", 2, "bytes")],
     "KeyTuple": [
         ("key", 1, "string"),
         ("lattice_type", 2, "int32"),
         ("error", 3, "int32"),
         ("payload", 4, "bytes"),
-        ("ttl_ms", 16, "uint64"),
     ],
     "KeyRequest": [("tuples", 2, "*KeyTuple")],
     "KeyResponse": [("tuples", 2, "*KeyTuple"), ("error", 4, "int32"), ("detail", 16, "string")],
@@ -42,7 +78,8 @@ SCHEMA: Schema = {
 
 def _classes(package: str, schema: Schema) -> Dict[str, Any]:
     kinds = descriptor_pb2.FieldDescriptorProto
-    file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto3")
+    # In protobuf 3.6, only this syntax tells an empty value from none.
+    file = descriptor_pb2.FileDescriptorProto(name=f"{package}.proto", package=package, syntax="proto2")
     for message_name, fields in schema.items():
         message = file.message_type.add(name=message_name)
         for name, number, written in fields:
@@ -58,11 +95,14 @@ def _classes(package: str, schema: Schema) -> Dict[str, Any]:
 
 
 _CLASSES = _classes("aft_cloudburst", SCHEMA)
-CommitRequest = _CLASSES["CommitRequest"]
 CommitToken = _CLASSES["CommitToken"]
+Entry = _CLASSES["Entry"]
 KeyRequest = _CLASSES["KeyRequest"]
 KeyResponse = _CLASSES["KeyResponse"]
+KeyTuple = _CLASSES["KeyTuple"]
 KeyValuePair = _CLASSES["KeyValuePair"]
-LWWValue = _CLASSES["LWWValue"]
-MetadataRequest = _CLASSES["MetadataRequest"]
 TransactionTag = _CLASSES["TransactionTag"]
+TransactRequest = _CLASSES["TransactRequest"]
+TransactResponse = _CLASSES["TransactResponse"]
+#: A field that Cloudburst's ``FunctionCall`` lacks. Appended to that message, it carries the plan.
+Note = _classes("aft_cloudburst_note", {"Note": [("text", 2000, "string")]})["Note"]

@@ -1,71 +1,138 @@
-"""What schedulers and executors tell each other about a DAG, inside Cloudburst's own messages."""
+"""What schedulers and executors tell each other about a call, inside Cloudburst's own messages."""
 
 import hashlib
 import json
-from typing import Any, NamedTuple, Sequence
+import time
+from typing import Any, NamedTuple, Optional, Sequence
 
-_PLAN_PREFIX = "aft1:"
+from . import _messages as wire
+from ._retries import pause_s
 
+_PLAN_PREFIX = "aft2:"
+
+#: The source of the trigger that starts a source of a DAG.
+BEGIN = "BEGIN"
 #: The states of a `Handover`. At a join, the state that comes last in this list counts.
 STATES = RUNNING, RETRY, FAILED, COMMITTED = "running", "retry", "failed", "committed"
 
 
 def transaction_id(*parts: str) -> str:
-    """Derive a transaction id that needs no escaping."""
-    return "cloudburst-" + hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]
+    """Derive a transaction id that needs no escaping. Release 0.2.0 has begun with the same id."""
+    return f"cloudburst-{hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:32]}-0"
 
 
 class Plan(NamedTuple):
-    """How one call of a DAG runs as a transaction. The plan travels in ``DagSchedule.client_id``."""
+    """How one try of a call runs. The plan of a DAG travels in ``DagSchedule.client_id``."""
 
+    #: The address of the scheduler that places the next try. Empty if that scheduler lacks the command.
+    scheduler: str = ""
+    #: The id under which the call takes effect once. Empty if each try takes a new id.
     transaction_id: str = ""
-    #: Whether the caller has chosen the id, and so may call again.
-    is_repeatable: bool = False
+    #: The digest of the arguments, if the caller has chosen the id.
+    fingerprint: str = ""
+    #: Whether functions of the DAG run in parallel.
+    has_branches: bool = False
     #: The sources that get the attempt from the first source.
     later_sources: Sequence[str] = ()
     #: The sinks that the last sink waits for. The last sink does not get their results.
     earlier_sinks: Sequence[str] = ()
     #: Why the DAG cannot run. Empty if it can.
     refusal: str = ""
-    #: The number of tries that have failed.
+    #: The number of tries that have failed. The fields below are valid after a failure.
     failures: int = 0
-    #: When the first try failed, and when this try began, on the monotonic clock of the last sink. Valid
-    #: after a failure.
+    #: The schedule id of the first try.
+    call_id: str = ""
+    #: When the first try failed, and when this try began, on the wall clock: tries change machines.
     first_failed_at: float = 0.0
     began_at: float = 0.0
+    #: How long the scheduler holds this try back.
+    pause_s: float = 0.0
+    #: Whether the commit of an earlier try may have taken effect.
+    is_in_doubt: bool = False
+    #: The direct response of that try, if the store lacks it.
+    unsent_result: Optional[str] = None
+
+    @property
+    def name(self) -> str:
+        """The transaction id, without the number that `transaction_id` has appended."""
+        return self.transaction_id.rpartition("-")[0] if self.fingerprint else self.transaction_id
 
     def encode(self) -> str:
-        return _PLAN_PREFIX + json.dumps(self._asdict())
+        return _PLAN_PREFIX + json.dumps(self)
 
     @staticmethod
-    def decode(text: str) -> "Plan":
-        """Read a plan. Any other text gives a plan that refuses the DAG."""
+    def decode(text: str) -> Optional["Plan"]:
+        """Read a plan. Returns ``None`` for any other text."""
         try:
             if text.startswith(_PLAN_PREFIX):
-                return Plan(**json.loads(text[len(_PLAN_PREFIX) :]))
+                return Plan(*json.loads(text[len(_PLAN_PREFIX) :]))
         except (ValueError, TypeError):
             pass
-        return Plan(refusal="start the scheduler with `python -m aft_cloudburst scheduler`, too")
+        return None
+
+    def next_try(self, deadline_s: float) -> Optional["Plan"]:
+        """Plan the try after this one. Returns ``None`` if the time is over."""
+        now = time.time()
+        first_failed_at, began_at = (
+            (self.first_failed_at, self.began_at) if self.failures else (now, now)
+        )
+        left_s = first_failed_at + deadline_s - now
+        if left_s <= 0:
+            return None
+        failures = self.failures + 1
+        pause = min(pause_s(failures, now - began_at), left_s)
+        return self._replace(
+            failures=failures, first_failed_at=first_failed_at, began_at=now + pause, pause_s=pause
+        )
+
+    def giving_up(self, why: str) -> str:
+        """Word the error after the last try."""
+        doubt = "; the call may have taken effect" if self.is_in_doubt else ""
+        return f"gave up after {self.failures + 1} tries{doubt}: {why}"
 
 
 class Handover(NamedTuple):
-    """The state of the transaction after a function. It is the last argument of each trigger."""
+    """The state of the transaction between two functions. It is the last argument of each trigger."""
 
-    state: str
-    #: The attempt, and the node on which the function ran. Valid in the state RUNNING.
+    state: str = RUNNING
+    #: The session tokens of the commits that the call must read.
+    after: Sequence[str] = ()
+    #: The attempt, and the node on which it ran last. Empty until a function needs an attempt.
     attempt: str = ""
     node: str = ""
-    #: The reason of a failure, or the session token in the state COMMITTED.
-    text: str = ""
+    has_written: bool = False
+    #: The reason of a failure. In the state COMMITTED: the stored result, if there is one.
+    text: Optional[str] = None
 
     def append_to(self, trigger: Any) -> None:
-        trigger.arguments.values.add(body=json.dumps(self._asdict()).encode())
+        trigger.arguments.values.add(body=json.dumps(self).encode())
 
     @staticmethod
     def of(trigger: Any) -> "Handover":
         """Read the handover of a trigger. A trigger without one gives the state FAILED."""
         try:
-            return Handover(**json.loads(trigger.arguments.values[-1].body))
+            return Handover(*json.loads(trigger.arguments.values[-1].body.decode()))
         except (IndexError, ValueError, TypeError):
             why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"
             return Handover(FAILED, text=why)
+
+
+class Note(NamedTuple):
+    """The plan and the session tokens of the call of a single function."""
+
+    plan: Plan = Plan()
+    after: Sequence[str] = ()
+
+    def encode(self) -> bytes:
+        """Give the bytes to append to a ``FunctionCall``. They replace an earlier note."""
+        encoded: bytes = wire.Note(text=json.dumps(self)).SerializeToString()
+        return encoded
+
+    @staticmethod
+    def of(call: bytes) -> "Note":
+        """Read the note of a serialized ``FunctionCall``. A call without one gives an empty note."""
+        try:
+            plan, after = json.loads(wire.Note.FromString(call).text)
+            return Note(Plan(*plan), after)
+        except (ValueError, TypeError):
+            return Note()

@@ -17,6 +17,7 @@ def repair_serializer() -> None:
     """Make Cloudburst's serializer usable. Call this before the first import of Cloudburst's client.
 
     - The branch aft-support imports a message of the original AFT, which a checkout does not contain.
+      With the original's message, protobuf logs an error for nearly each value.
     - pyarrow 12 has no ``serialize``. Arrays and data frames are then pickled, so clients and executors
       must be on the same side of that version.
     """
@@ -24,6 +25,8 @@ def repair_serializer() -> None:
         messages = sys.modules[_AFT_MESSAGES] = types.ModuleType(_AFT_MESSAGES)
         vars(messages)["KeyValuePair"] = wire.KeyValuePair
     module = import_module("cloudburst.shared.serializer")
+    if hasattr(module, "KeyValuePair"):
+        vars(module)["KeyValuePair"] = wire.KeyValuePair
     if not hasattr(module.pa, "serialize"):
         module.Serializer._dump_numpy = lambda _, array: pickle.dumps(array)
         module.Serializer._load_numpy = lambda _, data: pickle.loads(data) if data else data

@@ -11,6 +11,7 @@ T = TypeVar("T")
 _FIRST_PAUSE_S = 0.02
 _PAUSE_MAX_S = 3.0
 _DOUBLINGS_MAX = 8
+_POLL_S = 0.005
 # Functions may seed the module's generator. All executors would then pause alike.
 _random = random.SystemRandom()
 
@@ -40,3 +41,13 @@ def retry(action: Callable[[], T], deadline_s: float) -> T:
             if now >= until:
                 raise
         time.sleep(min(pause_s(failures, now - began), until - now))
+
+
+def poll(look: Callable[[], T], within_s: float) -> T:
+    """Return the first true result of ``look``, or the last result when the time is over."""
+    until = time.monotonic() + within_s
+    while True:
+        found = look()
+        if found or time.monotonic() >= until:
+            return found
+        time.sleep(_POLL_S)

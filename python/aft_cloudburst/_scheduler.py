@@ -1,65 +1,180 @@
-"""The scheduler: gives each call of a DAG a plan, one first source and one last sink."""
+"""The scheduler: gives each call a plan, and each DAG one first source and one last sink."""
 
-import functools
-import uuid
-from typing import Any, Dict, Optional
+import hashlib
+import types
+from argparse import Namespace
+from typing import Any, Dict, List, NamedTuple, Optional, Tuple
 
-from ._plan import Plan, transaction_id
+from ._client import PUT_OBJECT, STORED_AT
+from ._dispatcher import Dispatcher, Start
+from ._errors import Refused
+from ._link import PORT
+from ._placement import avoiding, pin_elsewhere
+from ._plan import Handover, Note, Plan, transaction_id
 from ._repairs import repair_policy
+from ._session import encode
 from ._store import Store
 from ._variants import Cloudburst
 
 
-def serve(cloudburst: Cloudburst, _store: Store, conf: Any) -> None:
+def serve(cloudburst: Cloudburst, _store: Store, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's scheduler."""
     repair_policy()
     server, own = cloudburst.server, conf["scheduler"]
-    server.call_dag = functools.partial(_call_dag, cloudburst.messages, server.call_dag)
+    dispatcher = Dispatcher(cloudburst.utils.BIND_ADDR_TEMPLATE % PORT)
+    calls = _Calls(cloudburst, dispatcher, conf["ip"], ids_name_calls=options.client_id != "client")
+    server.call_dag, server.call_function = calls.call_dag, calls.call_function
+    policy = server.DefaultCloudburstSchedulerPolicy
+    server.DefaultCloudburstSchedulerPolicy = lambda *given, **named: avoiding(
+        policy(*given, **named), dispatcher.presence
+    )
     server.scheduler(conf["ip"], conf["mgmt_ip"], own["routing_address"], own["policy"])
 
 
-def _call_dag(
-    messages: Any,
-    original: Any,
-    call: Any,
-    pushers: Any,
-    dags: Dict[str, Any],
-    policy: Any,
-    request_id: Optional[str] = None,
-) -> Any:
-    dag = messages.Dag()
-    dag.CopyFrom(dags[call.name][0])
-    names = [function.name for function in dag.functions]
-    sinks = [name for name in names if all(link.source != name for link in dag.connections)]
-    # Only one function can commit, and only after all others have ended.
-    for sink in sinks[:-1]:
-        dag.connections.add(source=sink, sink=sinks[-1])
-    sources = [name for name in names if all(link.sink != name for link in dag.connections)]
-    plan = Plan(
-        transaction_id=transaction_id("dag", call.name, call.client_id or uuid.uuid4().hex),
-        is_repeatable=bool(call.client_id),
-        later_sources=sources[1:],
-        earlier_sinks=sinks[:-1],
-        refusal=_refusal(messages, call, dag),
-    )
-    call.client_id = plan.encode()
-    # A refusal travels to the sink, which answers the caller. Each function passes the refusal on once.
-    call.consistency = messages.NORMAL
-    for function in dag.functions:
-        function.ClearField("type")
-    return original(call, pushers, {call.name: (dag, sources[:1])}, policy, request_id)
+class _Shape(NamedTuple):
+    """A DAG as the executors run it."""
+
+    registered: Any
+    dag: Any
+    first_source: str
+    plan: Plan
+    encoded_plan: str
 
 
-def _refusal(messages: Any, call: Any, dag: Any) -> str:
-    if call.consistency != messages.NORMAL:
-        return "transactions replace causal consistency; call the DAG with the consistency NORMAL"
-    for function in dag.functions:
-        if function.batching:
-            return (
-                f"a batch of {function.name} would mix transactions; register the DAG without batching"
-            )
-        if function.type == messages.MULTIEXEC:
-            return (
-                f"{function.name} would run before its branches end; register it without invalid results"
-            )
-    return ""
+class _Outbox:
+    """Stands in for Cloudburst's sockets, and holds back the last message, which starts the call."""
+
+    def __init__(self, pushers: Any) -> None:
+        self._pushers = pushers
+        self._endpoint = ""
+        self.last: Optional[Tuple[str, bytes]] = None
+
+    def get(self, endpoint: str) -> "_Outbox":
+        self._endpoint = endpoint
+        return self
+
+    def send(self, message: bytes) -> None:
+        if self.last is not None:
+            self._pushers.get(self.last[0]).send(self.last[1])
+        self.last = self._endpoint, message
+
+
+class _Calls:
+    """Wraps Cloudburst's two functions that place calls."""
+
+    def __init__(
+        self, cloudburst: Cloudburst, dispatcher: Dispatcher, ip: str, ids_name_calls: bool
+    ) -> None:
+        self._messages = cloudburst.messages
+        self._call_dag, self._call_function = cloudburst.server.call_dag, cloudburst.server.call_function
+        self._dispatcher = dispatcher
+        self._ip = ip
+        self._ids_name_calls = ids_name_calls
+        self._shapes: Dict[str, _Shape] = {}
+
+    def call_function(self, socket: Any, pushers: Any, policy: Any) -> None:
+        request = socket.recv()
+        call = self._messages.FunctionCall.FromString(request)
+        if call.name == PUT_OBJECT:
+            socket.send(self._put_object(call).SerializeToString())
+            return
+        plan, outbox = Note.of(request).plan._replace(scheduler=self._ip), _Outbox(pushers)
+        responses: List[bytes] = []
+        self._call_function(
+            types.SimpleNamespace(recv=lambda: request, send=responses.append), outbox, policy
+        )
+        if outbox.last is not None:
+            endpoint, message = outbox.last
+            start = Start(endpoint, lambda after: message + Note(plan, after).encode())
+            self._dispatcher.start(pushers, start, plan.pause_s)
+        socket.send(responses[0])
+
+    def call_dag(
+        self,
+        call: Any,
+        pushers: Any,
+        dags: Dict[str, Any],
+        policy: Any,
+        request_id: Optional[str] = None,
+    ) -> Any:
+        shape = self._shape(call.name, dags)
+        plan = Plan.decode(call.client_id)
+        if plan is None:
+            plan = self._first_plan(call, shape.plan)
+        else:
+            # Executors match triggers by the schedule id, so each try needs its own.
+            request_id = f"{plan.call_id}#{plan.failures}"
+        call.client_id = shape.encoded_plan if plan is shape.plan else plan.encode()
+        # A refusal travels through each function to the sink, which answers the caller.
+        call.consistency = self._messages.NORMAL
+        pin_elsewhere(policy, self._dispatcher.presence, shape.dag)
+        outbox = _Outbox(pushers)
+        response = self._call_dag(
+            call, outbox, {call.name: (shape.dag, [shape.first_source])}, policy, request_id
+        )
+        if outbox.last is not None:
+            endpoint, trigger = outbox.last
+            start = Start(endpoint, lambda after: trigger + self._first_handover(after))
+            self._dispatcher.start(pushers, start, plan.pause_s)
+        return response
+
+    def _first_handover(self, after: List[str]) -> bytes:
+        trigger = self._messages.DagTrigger()
+        Handover(after=after).append_to(trigger)
+        encoded: bytes = trigger.SerializeToString()
+        return encoded
+
+    def _first_plan(self, call: Any, plan: Plan) -> Plan:
+        if call.consistency != self._messages.NORMAL:
+            why = "transactions replace causal consistency; call the DAG with the consistency NORMAL"
+            return plan._replace(refusal=why)
+        if call.client_id and self._ids_name_calls:
+            once = transaction_id("dag", call.name, call.client_id)
+            return plan._replace(transaction_id=once, fingerprint=_fingerprint(call))
+        return plan
+
+    def _shape(self, name: str, dags: Dict[str, Any]) -> _Shape:
+        shape = self._shapes.get(name)
+        if shape is None or shape.registered is not dags[name][0]:
+            self._shapes = {other: one for other, one in self._shapes.items() if other in dags}
+            shape = self._shapes[name] = self._new_shape(dags[name][0])
+        return shape
+
+    def _new_shape(self, registered: Any) -> _Shape:
+        dag, refusal = self._messages.Dag(), ""
+        dag.CopyFrom(registered)
+        for function in dag.functions:
+            if function.type == self._messages.MULTIEXEC:
+                refusal = f"{function.name} would run before its branches end; "
+                refusal += "register it without invalid results"
+                function.ClearField("type")
+        names = [function.name for function in dag.functions]
+        sinks = [name for name in names if all(link.source != name for link in dag.connections)]
+        # Only one function can commit, and only after all others have ended.
+        for sink in sinks[:-1]:
+            dag.connections.add(source=sink, sink=sinks[-1])
+        sources = [name for name in names if all(link.sink != name for link in dag.connections)]
+        plan = Plan(
+            scheduler=self._ip,
+            has_branches=len({link.sink for link in dag.connections}) < len(dag.connections),
+            later_sources=sources[1:],
+            earlier_sinks=sinks[:-1],
+            refusal=refusal,
+        )
+        return _Shape(registered, dag, sources[0], plan, plan.encode())
+
+    def _put_object(self, call: Any) -> Any:
+        try:
+            key, value = (argument.body for argument in call.arguments.values)
+            timestamp = self._dispatcher.put(key.decode(), value)
+        except (Refused, ValueError) as error:
+            return self._messages.GenericResponse(success=False, response_id=f"{STORED_AT}{error}")
+        return self._messages.GenericResponse(success=True, response_id=f"{STORED_AT}{timestamp}")
+
+
+def _fingerprint(call: Any) -> str:
+    digest = hashlib.sha256()
+    for name in sorted(call.function_args):
+        for value in call.function_args[name].values:
+            digest.update(f"{name!r} {value.type} {len(value.body)} ".encode() + value.body)
+    return encode(digest.digest())

@@ -1,39 +1,29 @@
-"""The requests to the sidecar, and the meaning of their replies."""
+"""The requests to the sidecar, and the meaning of their failures."""
 
-import base64
-import contextlib
 import os
-from typing import Any, Dict, Iterable, NamedTuple, Optional
+from typing import Any, Callable, List, Sequence
 
 from . import _messages as wire
 from ._connection import Connection
-from ._errors import AlreadyCommitted, OutcomeUnknown, Refused, TemporaryError
-from ._retries import retry
+from ._errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
+from ._session import decode
 
-_START, _GET, _PUT, _CONTINUE, _COMMIT, _ABORT = range(1, 7)
-#: The sidecar answers within 4 s, and a commit within 10 s.
-_ANSWER_S, _OUTCOME_S = 5.0, 11.0
-#: An abort only frees memory, so its answer is not worth a long wait.
-_ABORT_S = 1.0
-_SUCCESSORS_MAX = 1024
-#: The refusal of a request whose transaction id has taken effect begins with this text.
-_COMMITTED_ALREADY = "the transaction has committed already"
-
-
-class Attempt(NamedTuple):
-    """An attempt, and the node on which it runs."""
-
-    id: str
-    node: str
-
-
-class Write(NamedTuple):
-    """A value to write."""
-
-    key: str
-    value: bytes
-    #: How long the key keeps the value, in milliseconds. 0 if the value stays.
-    ttl_ms: int = 0
+_PUT, _TRANSACT = 3, 8
+#: The sidecar answers within 4 s, and a commit within 10 s. A replay may take 4 s more.
+ANSWER_S, OUTCOME_S = 9.0, 15.0
+#: Anna's numbers for a value that the store will never take.
+_ANNA_REFUSALS = (4, 17)
+_BY_CODE = {
+    "ABORTED": TemporaryError,
+    # The beginning of the next attempt gets the result of that commit.
+    "ALREADY_COMMITTED": TemporaryError,
+    "OUTCOME_UNKNOWN": OutcomeUnknown,
+    "OVERLOADED": TemporaryError,
+    "SIDECAR_UNAVAILABLE": SidecarAway,
+    "STORE_TIMEOUT": TemporaryError,
+    "STORE_UNAVAILABLE": TemporaryError,
+}
+_BY_REASON = {"lifetime": Refused, "no_such_peer": TemporaryError, "other_lattice": OtherLattice}
 
 
 class Sidecar:
@@ -41,110 +31,56 @@ class Sidecar:
 
     def __init__(self, ipc_dir: str) -> None:
         self._connection = Connection(os.path.join(ipc_dir, "call"))
+        #: Called when a request finds that the sidecar is away.
+        self.on_away: Callable[[], None] = lambda: None
 
-    def begin(self, transaction_id: str) -> Attempt:
-        """Begin an attempt at an id, or at its first successor whose outcome is not ABORTED.
-
-        All processes use the same successors, and only after ABORTED. So the call takes effect once.
-        """
-        for number in range(_SUCCESSORS_MAX):
-            tag = self._tag(_START, f"~{transaction_id}-{number}".encode(), _ANSWER_S)
-            if tag.status == wire.COMMITTED:
-                raise _already_committed(tag)
-            if tag.status == wire.RUNNING or tag.error == wire.INVALID:
-                return _attempt_of(tag)
-        raise Refused(f"{_SUCCESSORS_MAX} tries under this client_id were aborted; use another one")
-
-    def begin_after(self, session: str) -> Attempt:
-        """Begin a new transaction that reads the commit of a session token."""
-        return _attempt_of(self._tag(_START, f"~~{session}".encode() if session else b"", _ANSWER_S))
-
-    def continue_here(self, attempt: Attempt) -> Attempt:
-        """Continue an attempt on this node, and merge its branch with the branch that is here."""
-        request = wire.MetadataRequest(tid=attempt.id, address=attempt.node)
-        reply = self._connection.ask(_CONTINUE, request.SerializeToString(), _ANSWER_S)
-        node, *failure = reply.decode().split("~", 2)
-        if failure:
-            # The start of the next attempt finds out if the transaction has committed.
-            raise TemporaryError(f"cannot continue from the node {attempt.node}: {failure[-1]}")
-        return Attempt(attempt.id, node)
-
-    def get(self, keys: Iterable[str], attempt: Optional[Attempt]) -> Dict[str, Any]:
-        """Read keys. Each result is an ``LWWValue``, or ``None`` if the key is missing."""
-        request = wire.KeyRequest()
-        for key in dict.fromkeys(keys):
-            request.tuples.add(key=key)
-        values: Dict[str, Any] = {}
-        for found in self._keys(_GET, request, attempt):
-            if found.error == wire.KEY_DNE:
-                values[found.key] = None
-            elif found.lattice_type == wire.LWW:
-                values[found.key] = wire.LWWValue.FromString(found.payload)
-            else:
-                raise Refused(f"the key {found.key!r} has no last-writer-wins value")
-        return values
-
-    def put(self, writes: Iterable[Write], attempt: Optional[Attempt]) -> None:
-        """Write keys. Without an attempt, the write is a transaction of its own."""
-        request = wire.KeyRequest()
-        for key, value, ttl_ms in writes:
-            payload = wire.LWWValue(value=value).SerializeToString()
-            request.tuples.add(key=key, lattice_type=wire.LWW, payload=payload, ttl_ms=ttl_ms)
-        self._keys(_PUT, request, attempt)
-
-    def commit(self, attempt: Attempt, deadline_s: float) -> None:
-        """Commit, and repeat the request until the outcome is known. Returns if the attempt has won."""
-        request = wire.CommitRequest(tid=attempt.id).SerializeToString()
-
-        def decide() -> Any:
-            tag = self._tag(_COMMIT, request, _OUTCOME_S)
-            if tag.status == wire.RUNNING and tag.error not in (wire.RETRY, wire.INVALID):
-                raise TemporaryError(tag.detail)
-            return tag
-
+    def ask(self, request: Any, timeout_s: float = ANSWER_S) -> Any:
+        """Send a ``TransactRequest``. Returns the response, or raises its failure."""
         try:
-            tag = retry(decide, deadline_s)
-        except TemporaryError as error:
-            raise OutcomeUnknown(f"the call may have taken effect: {error}") from None
-        if tag.status != wire.COMMITTED:
-            raise _failure(tag.error, tag.detail)
-        if wire.CommitToken.FromString(tag.token).id not in ("", attempt.id):
-            raise _already_committed(tag)
+            answer = self._connection.ask(_TRANSACT, request.SerializeToString(), timeout_s)
+            response = wire.TransactResponse.FromString(answer)
+            if response.HasField("error"):
+                raise _error_of(response.error)
+        except SidecarAway:
+            self.on_away()
+            raise
+        return response
 
-    def abort(self, attempt: Attempt) -> None:
-        """Abort an attempt. Without an answer, the sidecar's time-out ends the attempt."""
-        with contextlib.suppress(TemporaryError):
-            self._connection.ask(_ABORT, f"{attempt.id}~".encode(), _ABORT_S)
+    def get(
+        self, keys: Sequence[str], after: Sequence[str] = (), known: Sequence[int] = ()
+    ) -> List[Any]:
+        """Read keys in a transaction of their own, which sees the commits of ``after``."""
+        request = wire.TransactRequest(after=map(decode, after))
+        add_get(request, keys, known)
+        return list(self.ask(request).results[0].entries)
 
-    def _tag(self, kind: int, message: bytes, timeout_s: float) -> Any:
-        return wire.TransactionTag.FromString(self._connection.ask(kind, message, timeout_s))
+    def put(self, key: str, value: bytes) -> Any:
+        """Write a key in a transaction of its own. Returns the response."""
+        request = wire.TransactRequest()
+        request.steps.add().put.changes.add(key=key, value=value)
+        return self.ask(request, OUTCOME_S)
 
-    def _keys(self, kind: int, request: Any, attempt: Optional[Attempt]) -> Any:
-        if not request.tuples:
-            return []
-        if attempt is not None:
-            request.tuples.add(key="TRANSACTION_ID", payload=attempt.id.encode())
-        answer = self._connection.ask(kind, request.SerializeToString(), _ANSWER_S)
+    def merge(self, key: str, lattice_type: int, payload: bytes) -> None:
+        """Let the store merge a value, such as a set. The batched request has no step for this."""
+        request = wire.KeyRequest()
+        request.tuples.add(key=key, lattice_type=lattice_type, payload=payload)
+        answer = self._connection.ask(_PUT, request.SerializeToString(), ANSWER_S)
         reply = wire.KeyResponse.FromString(answer)
-        for error in [reply.error, *(one.error for one in reply.tuples)]:
-            if error not in (wire.NO_ERROR, wire.KEY_DNE):
-                raise _failure(error, reply.detail)
-        return reply.tuples
+        for error in filter(None, [reply.error, *(one.error for one in reply.tuples)]):
+            raise (Refused if error in _ANNA_REFUSALS else TemporaryError)(reply.detail)
 
 
-def _attempt_of(tag: Any) -> Attempt:
-    if tag.status != wire.RUNNING or tag.error != wire.NO_ERROR or not tag.id:
-        raise _failure(tag.error, tag.detail)
-    return Attempt(tag.id, tag.address)
+def add_get(request: Any, keys: Sequence[str], known: Sequence[int]) -> None:
+    """Add a step that reads keys. An entry of a version in ``known`` comes without its value."""
+    get = request.steps.add().get
+    get.keys.extend(keys)
+    get.known_versions.extend(known)
 
 
-def _failure(error: int, detail: str) -> Exception:
-    if detail.startswith(_COMMITTED_ALREADY):
-        # The start of the next attempt gets the session token of that commit.
-        return TemporaryError(detail)
-    kind = Refused if error in (wire.INVALID, wire.LATTICE) else TemporaryError
-    return kind(detail or f"the sidecar answered with the error code {error}")
-
-
-def _already_committed(tag: Any) -> AlreadyCommitted:
-    return AlreadyCommitted(base64.urlsafe_b64encode(tag.token).decode().rstrip("="))
+def _error_of(failure: Any) -> Exception:
+    if failure.code == "ID_REUSED":
+        return Refused(
+            "a call with other arguments has taken effect under this client_id; "
+            "give each call an id of its own, or start the schedulers with --client-id client"
+        )
+    return (_BY_REASON.get(failure.reason) or _BY_CODE.get(failure.code, Refused))(failure.detail)

@@ -1,14 +1,15 @@
 """Runs the call of a single function as one transaction."""
 
 import logging
+import time
 from typing import Any, Dict, Optional
 
-from ._errors import AlreadyCommitted, Refused
+from ._answers import Answers
+from ._errors import AlreadyCommitted, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
-from ._plan import transaction_id
-from ._retries import retry
-from ._sidecar import Write
+from ._plan import Handover, Note, Plan
 from ._store import Store
+from ._transaction import Transaction
 from ._variants import Cloudburst
 
 _log = logging.getLogger("aft_cloudburst")
@@ -17,40 +18,64 @@ _log = logging.getLogger("aft_cloudburst")
 class SingleCalls:
     """The calls of single functions on one executor."""
 
-    def __init__(self, cloudburst: Cloudburst, store: Store, functions: Functions) -> None:
+    def __init__(
+        self, cloudburst: Cloudburst, store: Store, functions: Functions, answers: Answers
+    ) -> None:
         self._cloudburst = cloudburst
         self._store = store
         self._functions = functions
+        self._answers = answers
 
     def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, loaded: Dict[str, Any]) -> None:
         """Replace Cloudburst's ``exec_function``."""
+        message = socket.recv()
+        call, (plan, after) = (
+            self._cloudburst.messages.FunctionCall.FromString(message),
+            Note.of(message),
+        )
+        next_try: Optional[Plan] = plan
+        while next_try is not None:
+            transaction = Transaction(self._store.sidecar, next_try, Handover(after=after))
+            next_try = None
+            try:
+                self._try(call, transaction, library, loaded)
+            except AlreadyCommitted as replay:
+                self._answers.tell_replay(replay.token)
+            except TemporaryError as error:
+                transaction.end("abort")
+                next_try = self._retry(call, transaction.plan, str(error))
+            except FUNCTION_ERRORS as error:
+                transaction.end("abort")
+                _log.exception("the function %s has failed", call.name)
+                self._answers.put(plan, call.response_key, self._answers.error(describe(error)))
+
+    def _try(self, call: Any, transaction: Transaction, library: Any, loaded: Dict[str, Any]) -> None:
         messages = self._cloudburst.messages
-        call = messages.FunctionCall.FromString(socket.recv())
-        try:
-            if call.consistency != messages.NORMAL:
-                raise Refused("transactions replace causal consistency; use the consistency NORMAL")
-            function = loaded.get(call.name) or self._functions.find(call.name, library)
-            if function is None:
-                self._fail(call, f"no function has the name {call.name}", messages.FUNC_NOT_FOUND)
-                return
-            loaded[call.name] = function
-            retry(lambda: self._try(call, function, library), self._store.deadline_s)
-        except AlreadyCommitted:
-            _log.info("the call with the result %s has taken effect before", call.response_key)
-        except FUNCTION_ERRORS as error:
-            _log.exception("the function %s has failed", call.name)
-            self._fail(call, describe(error))
+        if call.consistency != messages.NORMAL:
+            raise Refused("transactions replace causal consistency; use the consistency NORMAL")
+        function = loaded.get(call.name) or self._functions.find(call.name, library)
+        if function is None:
+            error = self._answers.error(f"no function has the name {call.name}", messages.FUNC_NOT_FOUND)
+            self._answers.put(transaction.plan, call.response_key, error)
+            return
+        loaded[call.name] = function
+        if transaction.plan.transaction_id:
+            transaction.open()
+        arguments = self._functions.load(call.arguments.values)
+        result = self._functions.run(call.name, function, transaction, arguments, library)
+        self._answers.commit_future(
+            transaction, call.response_key, self._cloudburst.serializer.dump(result)
+        )
 
-    def _try(self, call: Any, function: Any, library: Any) -> None:
-        sidecar = self._store.sidecar
-        attempt = sidecar.begin(transaction_id("function", call.name, call.response_key))
-        try:
-            result = self._functions.run(attempt, function, call.arguments.values, library)
-            sidecar.put([Write(call.response_key, self._cloudburst.serializer.dump(result))], attempt)
-        except BaseException:
-            sidecar.abort(attempt)
-            raise
-        sidecar.commit(attempt, self._store.deadline_s)
-
-    def _fail(self, call: Any, text: str, code: Optional[int] = None) -> None:
-        self._functions.store_error(call.response_key, self._functions.error_result(text, code))
+    def _retry(self, call: Any, failed: Plan, why: str) -> Optional[Plan]:
+        """Hand the call back to the scheduler. Returns the next try if no other executor is free."""
+        plan = failed.next_try(self._store.deadline_s)
+        if plan is None:
+            self._answers.put(failed, call.response_key, self._answers.error(failed.giving_up(why)))
+            return None
+        _log.warning("try %d of the function %s has failed: %s", plan.failures, call.name, why)
+        again = call.SerializeToString() + Note(plan).encode()
+        if self._answers.call_again(plan, self._cloudburst.ports.FUNC_CALL_PORT, again):
+            return None
+        time.sleep(plan.pause_s)
+        return plan

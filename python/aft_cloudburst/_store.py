@@ -2,72 +2,119 @@
 
 import contextlib
 import logging
+import os
 import sys
 import types
 import uuid
 from importlib import import_module
-from typing import Any, Dict, Iterator, List, Optional
+from typing import Any, Callable, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple, TypeVar
 
 from . import _messages as wire
 from ._errors import Refused, TemporaryError
+from ._polling import Polling
 from ._retries import retry
-from ._sidecar import Attempt, Sidecar, Write
+from ._sidecar import Sidecar
+from ._transaction import Transaction
 
+T = TypeVar("T")
+
+#: The scheduler reads such keys every few seconds, and can do without them.
+_ANNAS_OWN = "ANNA_METADATA"
 _log = logging.getLogger("aft_cloudburst")
+
+
+class Outside(NamedTuple):
+    """What works outside of transactions."""
+
+    functions: Sequence[str] = ()
+    prefixes: Tuple[str, ...] = ()
+
+
+class _Run:
+    """One run of a function."""
+
+    def __init__(self, name: str, transactions: Sequence[Transaction], polling: Polling) -> None:
+        self.name = name
+        #: The calls that the function serves. A batch has several.
+        self.transactions = transactions
+        self.polling = polling
+        #: The first error after which the call must not commit.
+        self.failure: Optional[Exception] = None
+
+
+class NeedsOwnRun(Exception):
+    """A function of a batch uses the store, and so must run once for each call."""
 
 
 class Store:
     """Replaces Cloudburst's ``AnnaIpcClient``.
 
-    An executor runs one function at a time. While a function runs, all gets and puts belong to its
-    attempt. At other times, each get or put is a transaction of its own.
+    An executor runs one function at a time. While a function runs, its gets and puts belong to its
+    transaction. At other times, each get or put is a transaction of its own.
     """
 
-    def __init__(self, sidecar: Sidecar, deadline_s: float) -> None:
+    def __init__(self, sidecar: Sidecar, deadline_s: float, outside: Outside) -> None:
         self.sidecar = sidecar
         self.deadline_s = deadline_s
-        self._attempt: Optional[Attempt] = None
-        #: The first error after which the attempt must not commit.
-        self._failure: Optional[Exception] = None
+        self._outside = outside
+        #: Called with the session token of each put that a function makes outside of its transaction.
+        self.on_commit: Callable[[bytes], None] = lambda _: None
+        self._run: Optional[_Run] = None
         #: The ``txn_id`` of the last get that failed outside of a function.
         self._unread: Optional[str] = None
 
     @contextlib.contextmanager
-    def inside(self, attempt: Attempt) -> Iterator[None]:
-        """Send gets and puts to an attempt. Raises their failure, even if the function has caught it."""
-        self._attempt, self._failure = attempt, None
+    def inside(self, name: str, *transactions: Transaction) -> Iterator[None]:
+        """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
+        run = self._run = _Run(name, transactions, Polling(name, self.deadline_s))
         try:
             yield
         finally:
-            self._attempt = None
-            self._raise_failure()
+            self._run = None
+            if run.failure is not None:
+                raise run.failure
+
+    def running(self) -> Sequence[Transaction]:
+        """List the transactions of the function that runs now."""
+        run = self._run
+        return run.transactions if run else ()
 
     def get(self, keys: Any, txn_id: Optional[str] = None) -> Dict[str, Any]:
         """Read one key or a list of keys. ``None`` stands for a missing key."""
-        wanted = _as_list(keys)
-        if self._attempt is not None:
-            with self._noting(TemporaryError):
-                return _lattices(self.sidecar.get(wanted, self._attempt))
+        wanted, run = _as_list(keys), self._run
+        if run is not None:
+            found = {key: lattice_of(entry) for key, entry in self.entries(wanted, {}).items()}
+            run.polling.note(
+                [key for key in wanted if found[key] is None and not self._is_outside(run, key)]
+            )
+            return {key: found[key] for key in wanted}
         try:
-            return _lattices(retry(lambda: self.sidecar.get(wanted, None), self.deadline_s))
+            deadline_s = 0 if all(key.startswith(_ANNAS_OWN) for key in wanted) else self.deadline_s
+            return {
+                one.key: lattice_of(one) for one in retry(lambda: self.sidecar.get(wanted), deadline_s)
+            }
         except (TemporaryError, Refused) as error:
             # An exception would end the process. Cloudburst's own client returns None, too.
             _log.error("cannot read %s: %s", wanted, error)
             self._unread = txn_id
             return dict.fromkeys(wanted)
 
+    def entries(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        """Read keys for the function that runs. An entry of the version in ``known`` has no value."""
+        return self._in_run(TemporaryError, lambda run: self._read(run, keys, known))
+
     def put(self, keys: Any, values: Any, txn_id: Optional[str] = None) -> Dict[str, bool]:
         """Write one lattice value or a list of them. The result says which keys were written."""
         names, lattices = _as_list(keys), _as_list(values)
-        if self._attempt is not None:
-            with self._noting(Exception):
-                self.sidecar.put(_writes(names, lattices), self._attempt)
+        if self._run is not None:
+            self._in_run(Exception, lambda run: self._write(run, names, lattices))
             return dict.fromkeys(names, True)
         try:
             # A scheduler would replace its list of functions after it has failed to read the list.
             if txn_id is not None and txn_id == self._unread:
                 raise Refused("the read before this write has failed")
-            retry(lambda: self.sidecar.put(_writes(names, lattices), None), self.deadline_s)
+            for key, lattice in _pairs(names, lattices):
+                self._put_alone(key, lattice)
         except (TemporaryError, Refused) as error:
             _log.error("cannot write %s: %s", names, error)
             return dict.fromkeys(names, False)
@@ -80,19 +127,71 @@ class Store:
     def commit(self, tag: Any) -> None:
         """Do nothing, because each put outside of a function has committed by itself."""
 
-    @contextlib.contextmanager
-    def _noting(self, fatal: type) -> Iterator[None]:
-        self._raise_failure()
+    def follow_forks(self) -> None:
+        """Let the children of functions use their library. Python 3.6 has no hook for a fork."""
+        original = os.fork
+
+        def fork() -> int:
+            run = self._run
+            # The function learns of a failure at its end. A child may need no library at all.
+            with contextlib.suppress(Exception):
+                self._in_run(Exception, lambda run: _only(run).before_fork())
+            pid = original()
+            if pid == 0 and run is not None:
+                run.transactions[0].in_child()
+                # The sockets to the schedulers belong to the parent.
+                self.on_commit, self.sidecar.on_away = lambda _: None, lambda: None
+            return pid
+
+        os.fork = fork
+
+    def _in_run(self, fatal: type, action: Callable[[_Run], T]) -> T:
+        run = self._run
+        if run is None:
+            raise Refused("the function has ended")
+        if run.failure is not None:
+            raise run.failure
         try:
-            yield
+            return action(run)
         except Exception as error:
-            if isinstance(error, fatal):
-                self._failure = error
+            if isinstance(error, (fatal, NeedsOwnRun)):
+                run.failure = error
             raise
 
-    def _raise_failure(self) -> None:
-        if self._failure is not None:
-            raise self._failure
+    def _is_outside(self, run: _Run, key: str) -> bool:
+        return run.name in self._outside.functions or key.startswith(self._outside.prefixes)
+
+    def _read(self, run: _Run, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        transaction = _only(run)
+        outside = [key for key in keys if self._is_outside(run, key)]
+        found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
+        if outside:
+            versions = [known.get(key, 0) for key in outside]
+            entries = retry(
+                lambda: self.sidecar.get(outside, transaction.after, versions), self.deadline_s
+            )
+            found.update(zip(outside, entries))
+        return found
+
+    def _write(self, run: _Run, keys: List[str], lattices: List[Any]) -> None:
+        transaction = _only(run)
+        for key, lattice in _pairs(keys, lattices):
+            if not _is_last_writer_wins(lattice):
+                _merge(self.sidecar, key, lattice)
+            elif self._is_outside(run, key):
+                token = self._put_alone(key, lattice)
+                transaction.must_read(token)
+                self.on_commit(token)
+            else:
+                transaction.put(key, lattice.reveal())
+
+    def _put_alone(self, key: str, lattice: Any) -> bytes:
+        """Write a key at once, and return the session token."""
+        if not _is_last_writer_wins(lattice):
+            retry(lambda: _merge(self.sidecar, key, lattice), self.deadline_s)
+            return b""
+        token: bytes = retry(lambda: self.sidecar.put(key, lattice.reveal()), self.deadline_s).token
+        return token
 
 
 def replace_ipc_client(store: Store) -> None:
@@ -102,28 +201,36 @@ def replace_ipc_client(store: Store) -> None:
     sys.modules[module.__name__] = module
 
 
+def lattice_of(entry: Any) -> Any:
+    """Make Anna's lattice of an ``Entry``. Returns ``None`` for an entry without a value."""
+    if not entry.HasField("value"):
+        return None
+    if not entry.lattice:
+        return sys.modules["anna.lattices"].LWWPairLattice(entry.timestamp_ns, entry.value)
+    stored = wire.KeyTuple(lattice_type=entry.lattice, payload=entry.value)
+    return import_module("anna.base_client").BaseAnnaClient._deserialize(None, stored)
+
+
+def _only(run: _Run) -> Transaction:
+    if len(run.transactions) > 1:
+        raise NeedsOwnRun
+    return run.transactions[0]
+
+
 def _as_list(one_or_many: Any) -> List[Any]:
     return one_or_many if isinstance(one_or_many, list) else [one_or_many]
 
 
-def _lattice_class() -> Any:
-    return import_module("anna.lattices").LWWPairLattice
-
-
-def _lattices(values: Dict[str, Any]) -> Dict[str, Any]:
-    lattice = _lattice_class()
-    return {
-        key: None if found is None else lattice(found.timestamp, found.value)
-        for key, found in values.items()
-    }
-
-
-def _writes(keys: List[str], lattices: List[Any]) -> List[Write]:
+def _pairs(keys: List[str], lattices: List[Any]) -> Iterator[Tuple[str, Any]]:
     if len(keys) != len(lattices):
         raise Refused(f"a put has {len(keys)} keys and {len(lattices)} values")
-    for key, lattice in zip(keys, lattices):
-        if not isinstance(lattice, _lattice_class()):
-            raise Refused(
-                f"a transaction cannot write a {type(lattice).__name__} to {key!r}; use a list for a set"
-            )
-    return [Write(key, lattice.reveal()) for key, lattice in zip(keys, lattices)]
+    return zip(keys, lattices)
+
+
+def _is_last_writer_wins(lattice: Any) -> bool:
+    return isinstance(lattice, sys.modules["anna.lattices"].LWWPairLattice)
+
+
+def _merge(sidecar: Sidecar, key: str, lattice: Any) -> None:
+    message, lattice_type = lattice.serialize()
+    sidecar.merge(key, lattice_type, message.SerializeToString())

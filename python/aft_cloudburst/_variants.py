@@ -38,13 +38,14 @@ _OF_ROLE: Dict[str, Signatures] = {
         "executor.server.exec_dag_function": "pusher_cache, kvs, trigger_sets, function, schedules, "
         "user_library, dag_runtimes, cache, schedulers, batching",
         "executor.utils.get_continuation_address": "schedulers",
-        "scheduler.utils.get_queue_address": "ip, tid",
-        "utils.get_dag_predecessors": "dag, fname",
         "utils.get_dag_trigger_address": "address",
     },
     "scheduler": {
         "scheduler.server.scheduler": "ip, mgmt_ip, route_addr, policy_type",
         "scheduler.server.call_dag": "call, pusher_cache, dags, policy, request_id",
+        "scheduler.server.call_function": "func_call_socket, pusher_cache, policy",
+        "scheduler.server.DefaultCloudburstSchedulerPolicy": "pin_accept_socket, pusher_cache, "
+        "kvs_client, ip, policy, random_threshold, local",
     },
 }
 
@@ -57,7 +58,8 @@ class Cloudburst(NamedTuple):
     server: Any
     call: Any
     executor_utils: Any
-    scheduler_utils: Any
+    #: The module with the ports of the scheduler.
+    ports: Any
     utils: Any
     messages: Any
     serializer: Any
@@ -74,7 +76,7 @@ def load(role: str) -> Cloudburst:
             server=_module(f"{role}.server"),
             call=_module("executor.call"),
             executor_utils=_module("executor.utils"),
-            scheduler_utils=_module("scheduler.utils"),
+            ports=import_module("cloudburst.shared.utils"),
             utils=_module("utils"),
             messages=import_module("cloudburst.shared.proto.cloudburst_pb2"),
             serializer=import_module("cloudburst.shared.serializer").Serializer(),

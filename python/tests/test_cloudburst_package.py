@@ -5,8 +5,9 @@ from __future__ import annotations
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
-from aft._wire import aft_pb2, anna_pb2
+from aft._wire import aft_pb2, anna_pb2, v1_pb2
 from aft_cloudburst import _messages
 
 
@@ -19,12 +20,14 @@ def test_the_package_needs_no_more_than_python_3_6() -> None:
 
 
 def test_the_messages_are_those_of_the_proto_files() -> None:
+    def named(name: str) -> Any:
+        return next(getattr(one, name) for one in (v1_pb2, aft_pb2, anna_pb2) if hasattr(one, name))
+
     for name in _messages.SCHEMA:
-        whole = (getattr(aft_pb2, name, None) or getattr(anna_pb2, name)).DESCRIPTOR
         for field in _messages._CLASSES[name].DESCRIPTOR.fields:
-            expected = whole.fields_by_name[field.name]
+            expected = named(name).DESCRIPTOR.fields_by_name[field.name]
             kind = field.TYPE_INT32 if expected.enum_type else expected.type
             assert (field.number, field.type) == (expected.number, kind), field.full_name
     for name, number in vars(_messages).items():
         if name.isupper() and isinstance(number, int):
-            assert number == getattr(aft_pb2 if hasattr(aft_pb2, name) else anna_pb2, name), name
+            assert number == named(name), name

@@ -132,7 +132,9 @@ class Dag:
 class Cloudburst:
     """A scheduler, executors, sidecars and a store. The test is the caller."""
 
-    def __init__(self, installation: Installation, cleanup: contextlib.ExitStack) -> None:
+    def __init__(
+        self, installation: Installation, cleanup: contextlib.ExitStack, *sidecars: str
+    ) -> None:
         if EXTERNAL:
             pytest.skip("Cloudburst needs a loopback address for each node")
         self.installation, self._cleanup = installation, cleanup
@@ -141,25 +143,43 @@ class Cloudburst:
         machines = on_this_machine(2)
         #: The address of the scheduler and of the store. Cloudburst's ports are fixed.
         self.ip = machines[0][0]
-        server = Server(ip=self.ip, offset="0", routing_threads=4)
+        self.environment["STANDIN_SCHEDULER"] = self.ip
+        self.server = server = Server(ip=self.ip, offset="0", routing_threads=4)
         cleanup.callback(server.kill)
-        self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1")
+        self.nodes = Cluster(self._launch, server, machines, "--anna-lands-within", "1", *sidecars)
         cleanup.callback(self.nodes.close)
         self.store = cleanup.enter_context(Reader(server.routing))
         self._processes: dict[Path, subprocess.Popen[bytes]] = {}
         self._responses = self.store.context.socket(zmq.PULL)
         self._response_port = self._responses.bind_to_random_port("tcp://127.0.0.1")
 
-    def start(self, *options: str, executors: int = 2, is_local: bool = True) -> None:
+    def start(
+        self,
+        *options: str,
+        executors: int = 2,
+        is_local: bool = True,
+        of_scheduler: Sequence[str] = (),
+        of_executors: Sequence[str] = (),
+    ) -> None:
         """Start Cloudburst. Only in local mode can an executor hold several functions."""
         conf = {"mgmt_ip": None if is_local else self.ip}
         places = [(self.nodes[thread % 2], thread) for thread in range(executors)]
         self.environment["STANDIN_EXECUTORS"] = " ".join(f"{node.name}:{n}" for node, n in places)
         own = {"routing_address": self.ip, "policy": "locality"}
-        self._run("scheduler", {**conf, "ip": self.ip, "scheduler": own}, self.nodes[0].daemon, options)
+        self._run(
+            "scheduler",
+            {**conf, "ip": self.ip, "scheduler": own},
+            self.nodes[0].daemon,
+            [*options, *of_scheduler],
+        )
         for node, thread in places:
             executor = {"scheduler_ips": [self.ip], "thread_id": thread}
-            self._run("executor", {**conf, "ip": node.name, "executor": executor}, node.daemon, options)
+            self._run(
+                "executor",
+                {**conf, "ip": node.name, "executor": executor},
+                node.daemon,
+                [*options, *of_executors],
+            )
         if is_local:
             self._wait_for(executors)
 
@@ -181,6 +201,10 @@ class Cloudburst:
         log = self.place / "scheduler0/log_scheduler.txt"
         return self._checked(set(re.findall(r"executor (\S+)", log.read_text() if log.exists() else "")))
 
+    def logs(self) -> str:
+        """All that the executors have printed or logged."""
+        return "".join(log.read_text() for log in self.place.glob("executor*/log*"))
+
     def function(self, name: str = "") -> str:
         """Register `functions.obey`, under the keys of both variants."""
         name = name or uuid.uuid4().hex
@@ -189,9 +213,9 @@ class Cloudburst:
             self.store.put_object(prefix + name, value)
         return name
 
-    def dag(self, links: str, **member: Any) -> Dag:
+    def dag(self, links: str, name: str = "", **member: Any) -> Dag:
         """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d."""
-        dag = Dag(uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
+        dag = Dag(name or uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
         message = messages().Dag(name=dag.name)
         for letter in dag.letters:
             message.functions.add(name=self.function(dag.name + letter), **member)
@@ -228,10 +252,18 @@ class Cloudburst:
 
     def run_directly(self, call: Any) -> Any:
         """Call a DAG, and wait for its direct response."""
+        self.submit_directly(call)
+        return self.response()
+
+    def submit_directly(self, call: Any) -> None:
+        """Call a DAG, and ask for a direct response."""
         call.response_address = f"tcp://127.0.0.1:{self._response_port}"
         if call.continuation.name:
             call.continuation.call.response_address = call.response_address
         self.submit(call)
+
+    def response(self) -> Any:
+        """Wait for the next direct response."""
         until(lambda: self._checked(self._responses.poll(100)), PATIENCE_S)
         return load(self._responses.recv())
 
@@ -265,10 +297,30 @@ class Cloudburst:
         self._cleanup.callback(process.kill)
 
 
+def error_of(result: Any) -> str:
+    """The text of Cloudburst's error tuple."""
+    text, response = result
+    assert not messages().GenericResponse.FromString(response).success
+    assert text.startswith("ERROR: ")
+    return str(text)
+
+
+def runs(notes: Path) -> int:
+    """How often a step has noted a run in this file."""
+    return len(notes.read_text().splitlines()) if notes.exists() else 0
+
+
+def gate(place: Path) -> Steps:
+    """Steps that note a run in `arrived`, and then wait for the file `open`."""
+    return [["note", str(place / "arrived")], ["wait for", str(place / "open")]]
+
+
 @contextlib.contextmanager
-def running(installation: Installation, *options: str, **how: Any) -> Iterator[Cloudburst]:
+def running(
+    installation: Installation, *options: str, of_sidecars: Sequence[str] = (), **how: Any
+) -> Iterator[Cloudburst]:
     """Run Cloudburst with these options of aft's command."""
     with contextlib.ExitStack() as cleanup:
-        cloudburst = Cloudburst(installation, cleanup)
+        cloudburst = Cloudburst(installation, cleanup, *of_sidecars)
         cloudburst.start(*options, **how)
         yield cloudburst

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Any
 import pytest
 
 from cloudburst_cluster import (
+    FILES,
     OLD_PYTHON,
     PATIENCE_S,
     Cloudburst,
@@ -20,8 +22,11 @@ from cloudburst_cluster import (
     Steps,
     checkout,
     dump,
-    messages,
+    error_of,
+    gate,
+    load,
     running,
+    runs,
 )
 from daemon import until
 
@@ -47,13 +52,6 @@ def cloudburst(request: pytest.FixtureRequest) -> Iterator[Cloudburst]:
         yield started
 
 
-def error_of(result: Any) -> str:
-    text, response = result
-    assert not messages().GenericResponse.FromString(response).success
-    assert text.startswith("ERROR: ")
-    return str(text)
-
-
 def assert_uncommitted(cloudburst: Cloudburst, *keys: str) -> None:
     """A commit would have come before the answer to the caller, on one of the nodes."""
     for node in cloudburst.nodes:
@@ -65,15 +63,6 @@ def aborts(cloudburst: Cloudburst) -> float:
     return sum(node.daemon.counter(re.escape(name)) for node in cloudburst.nodes)
 
 
-def runs(notes: Path) -> int:
-    return len(notes.read_text().splitlines()) if notes.exists() else 0
-
-
-def gate(place: Path) -> Steps:
-    """Steps that note a run in `arrived`, and then wait for the file `open`."""
-    return [["note", str(place / "arrived")], ["wait for", str(place / "open")]]
-
-
 def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefix: str) -> None:
     future = cloudburst.single([["put", prefix, 7], ["get", prefix]])
     assert cloudburst.result(future)["read"] == {prefix: 7}
@@ -83,13 +72,17 @@ def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefi
 
 @pytest.mark.parametrize(
     ("step", "text"),
-    [(["raise", "no luck"], "no luck"), (["exit"], "SystemExit"), (["try to put", "s", {1}], "Set")],
+    [
+        (["raise", "no luck"], "no luck"),
+        (["exit"], "SystemExit"),
+        (["try to put", "_aft.results/x", 1], "reserved"),
+    ],
     ids=["raises", "exits", "ignores a failed put"],
 )
 def test_a_function_that_fails_has_no_effect(
     cloudburst: Cloudburst, prefix: str, step: list[object], text: str
 ) -> None:
-    steps, before = [["put", prefix, 1], step], aborts(cloudburst)
+    steps, before = [["count", prefix], step], aborts(cloudburst)
     assert text in error_of(cloudburst.result(cloudburst.single(steps)))
     assert text in error_of(cloudburst.run(cloudburst.dag("ab").call({"a": steps})))
     assert_uncommitted(cloudburst, prefix)
@@ -174,7 +167,7 @@ def test_a_call_takes_effect_once_for_each_client_id(
 
     def call(number: int, client_id: str = "order/17 ~ä", **fields: Any) -> Any:
         steps: dict[str, Steps] = {
-            "a": [["note", str(tmp_path / "notes")], ["put", f"{prefix}{number}", 1]],
+            "a": [["note", str(tmp_path / "notes")], ["count", f"{prefix}{number}"]],
             "c": [["return", number] if number else ["raise", "no luck"]],
         }
         return dag.call(steps, client_id=client_id, **fields)
@@ -182,18 +175,29 @@ def test_a_call_takes_effect_once_for_each_client_id(
     assert "no luck" in error_of(cloudburst.run(call(0))), "a failed call leaves the id open"
     assert cloudburst.run(call(1)) == 1
     ran = runs(tmp_path / "notes")
-    assert cloudburst.run(call(2)) == 1
-    assert cloudburst.run(call(3, output_key=prefix + "output")) == 1
-    assert cloudburst.run_directly(call(4)) == 1
+    assert cloudburst.run(call(1)) == 1
+    assert cloudburst.run(call(1, output_key=prefix + "output")) == 1
+    assert cloudburst.run_directly(call(1)) == 1
+    assert "--client-id client" in error_of(cloudburst.run(call(2)))
+    assert "other arguments" in error_of(cloudburst.run_directly(call(3)))
     assert runs(tmp_path / "notes") == ran
     assert cloudburst.run(call(5, "another id")) == 5
-    assert_uncommitted(cloudburst, *(f"{prefix}{number}" for number in (0, 2, 3, 4)))
+    assert_uncommitted(cloudburst, *(f"{prefix}{number}" for number in (0, 2, 3)))
 
 
-def test_calls_with_one_client_id_at_once_have_one_answer(cloudburst: Cloudburst, prefix: str) -> None:
-    dag, keys = cloudburst.dag("ab bc"), [f"{prefix}{number}" for number in range(4)]
+def test_a_large_result_is_replayed(cloudburst: Cloudburst) -> None:
+    dag, large = cloudburst.dag("a"), "x" * (2 << 20)
+    for _ in range(2):
+        assert cloudburst.run_directly(dag.call({"a": [["return", large]]}, client_id="one")) == large
+
+
+def test_calls_with_one_client_id_at_once_have_one_effect(cloudburst: Cloudburst, prefix: str) -> None:
+    dag, keys = cloudburst.dag("ab bc"), [f"{prefix}{number % 2}" for number in range(4)]
     calls = [dag.call({"a": [["count", key]], "c": [["return", key]]}, client_id="one") for key in keys]
-    (winner,) = {cloudburst.result(future) for future in [cloudburst.submit(call) for call in calls]}
+    results = [cloudburst.result(future) for future in [cloudburst.submit(call) for call in calls]]
+    (winner,) = {result for result in results if isinstance(result, str)}
+    for key, result in zip(keys, results, strict=True):
+        assert result == winner if key == winner else "other arguments" in error_of(result)
     assert cloudburst.result(winner) == 1
     assert_uncommitted(cloudburst, *(key for key in keys if key != winner))
 
@@ -210,11 +214,86 @@ def test_a_continuation_is_a_transaction_of_its_own(cloudburst: Cloudburst, pref
     assert cloudburst.run(call(prefix, ["get", prefix + "2"], client_id="x"))["inputs"][0]["inputs"] == [
         8
     ]
-    replayed = cloudburst.run_directly(call(prefix, ["raise", "ran again"], client_id="x"))
+    replayed = cloudburst.run_directly(call(prefix, ["get", prefix + "2"], client_id="x"))
     assert replayed["read"] == {prefix + "2": 1}
     assert "no luck" in error_of(cloudburst.run(call(prefix + "failed", ["raise", "no luck"])))
     assert cloudburst.result(prefix + "failed1") == 1
     assert_uncommitted(cloudburst, prefix + "failed2")
+
+
+def test_the_next_call_and_the_caller_read_the_writes_of_a_call(
+    cloudburst: Cloudburst, prefix: str
+) -> None:
+    # Two DAGs in a row are on different nodes.
+    dags = [cloudburst.dag("a"), cloudburst.dag("a")]
+    for number in range(1, 19):
+        # Anna takes longer for a large value than for a result.
+        steps: Steps = [["count", prefix], ["put", f"{prefix}large{number}", "x" * 300_000]]
+        call = dags[number % 2].call({"a": steps})
+        if number % 3 == 0:
+            cloudburst.result(cloudburst.single(steps))
+        else:
+            (cloudburst.run if number % 3 == 1 else cloudburst.run_directly)(call)
+        assert cloudburst.store.lww(f"{prefix}large{number}")
+        stored = cloudburst.store.lww(prefix)
+        assert stored
+        assert load(stored.value) == number
+
+
+def test_sets_are_merged_outside_of_the_transaction(cloudburst: Cloudburst, prefix: str) -> None:
+    plain, dag = prefix + "plain", cloudburst.dag("ab")
+    failing: Steps = [["put", prefix, {1}], ["raise", "no luck"]]
+    assert "no luck" in error_of(cloudburst.result(cloudburst.single(failing)))
+    steps: dict[str, Steps] = {
+        "a": [["get", prefix], ["put", plain, 0], ["put", prefix, {2, 3}]],
+        "b": [["get", plain], ["get", prefix]],
+    }
+    read = cloudburst.run(dag.call(steps))["read"]
+    assert (sorted(read[prefix]), read[plain]) == ([1, 2, 3], 0)
+    assert sorted(cloudburst.result(cloudburst.single([], Reference(prefix)))["inputs"][0]) == [1, 2, 3]
+
+
+def test_a_child_of_a_function_writes_in_its_transaction(cloudburst: Cloudburst, prefix: str) -> None:
+    call = cloudburst.dag("ab").call({"a": [["put in child", prefix, 1]]})
+    assert isinstance(cloudburst.run_directly(call), dict)
+    assert cloudburst.result(prefix) == 1
+
+
+def test_a_large_reference_is_decoded_once_for_each_version(cloudburst: Cloudburst, prefix: str) -> None:
+    dag = cloudburst.dag("a")
+
+    def compare() -> tuple[bool, str]:
+        call = dag.call({"a": [["compare input"]]})
+        call.function_args[dag.name + "a"].values.append(dump(Reference(prefix)))
+        _, is_same, first = cloudburst.run_directly(call)
+        return is_same, first
+
+    for timestamp, letter in [(1, "a"), (2, "b"), (2, "c")]:
+        cloudburst.store.put_lww(prefix, timestamp, dump(letter * 300_000).SerializeToString())
+        until(lambda letter=letter: compare() == (True, letter), PATIENCE_S)  # type: ignore[misc]
+    for letter in "de":
+        cloudburst.result(cloudburst.single([["put", prefix, letter * 300_000]]))
+        assert [compare(), compare()] == [(False, letter), (True, letter)]
+    assert "protobuf" not in cloudburst.logs()
+
+
+@pytest.mark.parametrize("how", ["command", "import", "raw"])
+def test_put_object_wins_through_the_adapter(cloudburst: Cloudburst, prefix: str, how: str) -> None:
+    cloudburst.result(cloudburst.single([["put", prefix, "old"]]))
+    program, installation = str(FILES / "programs/put_object.py"), cloudburst.installation
+    if how == "raw":
+        cloudburst.store.put_object(prefix, dump("new").SerializeToString())
+    else:
+        importing = [installation.python, "-c", "import aft_cloudburst, put_object"]
+        command = installation.command("client", program) if how == "command" else importing
+        arguments = [*command, cloudburst.ip, prefix, "new"]
+        printed = subprocess.check_output(
+            arguments, env=cloudburst.environment, text=True, timeout=PATIENCE_S
+        )
+        assert printed == "True new\n"
+    for _ in cloudburst.nodes:
+        read = cloudburst.result(cloudburst.single([["get", prefix]]))["read"]
+        assert read == {prefix: "old" if how == "raw" else "new"}
 
 
 def test_what_no_transaction_can_run_is_refused(cloudburst: Cloudburst, prefix: str) -> None:

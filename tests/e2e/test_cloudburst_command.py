@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import zmq
 
 from cloudburst_cluster import (
     FILES,
@@ -79,12 +80,12 @@ def test_the_caller_learns_what_was_not_there_in_time(prefix: str) -> None:
         # On a busy machine, the short deadline can end a call for another reason.
         until(lambda: is_answered(prefix, cloudburst.single([], Reference(prefix))), PATIENCE_S)
         until(lambda: is_answered("no function", cloudburst.single([], name=prefix)), PATIENCE_S)
-        batched = cloudburst.dag("ab", batching=True)
-        assert "without batching" in cloudburst.run_directly(batched.call({}))[0]
-        until(lambda: isinstance(cloudburst.run_directly(dag.call({})), dict), PATIENCE_S)
+        polls = [["poll", prefix]]
+        until(lambda: is_answered("--outside-function", cloudburst.single(polls)), PATIENCE_S)
+        assert "--outside-prefix" in cloudburst.logs()
         for node in cloudburst.nodes:
             node.daemon.kill()
-        text, _ = cloudburst.run_directly(dag.call({}))
+        text, _ = cloudburst.run_directly(dag.call({"a": [["get", prefix]]}))
         assert "gave up after" in text
         assert "no sidecar answers" in text
 
@@ -92,6 +93,10 @@ def test_the_caller_learns_what_was_not_there_in_time(prefix: str) -> None:
 def test_a_dag_from_a_scheduler_without_the_command_is_refused(prefix: str) -> None:
     with running(Installation(), is_local=False) as cloudburst:
         name, executor = cloudburst.function(), f"tcp://{cloudburst.nodes[0].name}"
+        with cloudburst.store.context.socket(zmq.REQ) as pin:
+            pin.connect(f"{executor}:4000")
+            pin.send(messages().Member(name=name).SerializeToString())
+            assert pin.poll(PATIENCE_S * 1000)
         step = {"id": prefix, "target_function": name}
         schedule = messages().DagSchedule(
             dag={"functions": [{"name": name}]}, triggers=["BEGIN"], **step
@@ -118,5 +123,6 @@ def test_a_program_with_cloudbursts_own_client() -> None:
         *["[90, 10]"] * 3,
         "ERROR: deposit: too much",
         "[85, 15]",
+        "[2, 20]",
         "[0, 2, 4, 6]",
     ]

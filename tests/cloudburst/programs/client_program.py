@@ -36,4 +36,6 @@ for _ in range(3):
     print(connection.call_dag("pay", {"withdraw": [10]}, client_id="order 1").get())
 print(connection.call_dag("pay", {"withdraw": [60]}).get()[0])
 print(connection.call_dag("pay", {"withdraw": [5]}).get())
+connection.put_object("alice", 7)
+print(connection.call_dag("pay", {"withdraw": [5]}).get())
 print(double(CloudburstReference("array", True)).get().tolist())

@@ -5,30 +5,57 @@ import os
 import sys
 import time
 
+#: The inputs of the last call in this process.
+_last_inputs = []
+
 
 def obey(library, orders, *inputs):
+    if isinstance(orders, list):
+        results = [obey(library, *call) for call in zip(orders, *inputs)]
+        return [dict(result, batch=len(orders)) for result in results]
     read = {}
     for verb, *words in orders["steps"]:
-        if verb == "put":
-            library.put(*words)
-        elif verb == "try to put":
-            with contextlib.suppress(Exception):
-                library.put(*words)
-        elif verb == "get":
-            read[words[0]] = library.get(words[0])
-        elif verb == "count":
-            library.put(words[0], (library.get(words[0]) or 0) + 1)
-        elif verb == "note":
-            with open(words[0], "a") as notes:
-                notes.write("ran\n")
-        elif verb == "wait for":
-            while not os.path.exists(words[0]):
-                time.sleep(0.01)
-        elif verb == "raise":
-            raise ValueError(words[0])
-        elif verb == "exit":
-            sys.exit(3)
-        elif verb == "return":
+        if verb == "return":
             return words[0]
+        if verb == "compare input":
+            is_same = bool(_last_inputs) and _last_inputs[0] is inputs[0]
+            _last_inputs[:] = inputs
+            return os.getpid(), is_same, inputs[0][0]
+        _take_step(library, read, verb, words)
     where = {"ip": library.executor_ip, "process": os.getpid()}
     return {"name": orders.get("name"), "read": read, "inputs": list(inputs), **where}
+
+
+def _take_step(library, read, verb, words):
+    if verb == "put":
+        library.put(*words)
+    elif verb == "try to put":
+        with contextlib.suppress(Exception):
+            library.put(*words)
+    elif verb == "put in child":
+        child = os.fork()
+        if not child:
+            library.put(*words)
+            os._exit(0)
+        os.waitpid(child, 0)
+    elif verb == "get":
+        read[words[0]] = library.get(words[0])
+    elif verb == "poll":
+        while read.get(words[0]) is None:
+            read[words[0]] = library.get(words[0])
+    elif verb == "count":
+        library.put(words[0], (library.get(words[0]) or 0) + 1)
+    elif verb == "note":
+        with open(words[0], "a") as notes:
+            notes.write("ran\n")
+    elif verb == "wait for":
+        while not os.path.exists(words[0]):
+            time.sleep(0.01)
+    elif verb == "compute":
+        until = time.monotonic() + words[0]
+        while time.monotonic() < until:
+            time.sleep(0.01)
+    elif verb == "raise":
+        raise ValueError(words[0])
+    elif verb == "exit":
+        sys.exit(3)

@@ -1,9 +1,11 @@
 import json
+import os
 
 import zmq
 
-EXECUTE_PORT, QUEUE_PORT, TRIGGER_PORT = 4020, 4030, 4040
-CALL_FUNCTION_PORT, CREATE_DAG_PORT, CALL_DAG_PORT, CONTINUATION_PORT = 5002, 5004, 5005, 5011
+PIN_PORT, EXECUTE_PORT, QUEUE_PORT, TRIGGER_PORT, CONTINUATION_PORT = 4000, 4020, 4030, 4040, 5011
+#: Cloudburst listens on all addresses. Tests that run at once need one each.
+BIND_ADDR_TEMPLATE = f"tcp://{os.environ.get('STANDIN_SCHEDULER')}:%d"
 
 
 def load_conf(filename):

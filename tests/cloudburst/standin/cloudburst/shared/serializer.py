@@ -1,5 +1,6 @@
 import importlib
 import pickle
+import time
 
 from anna.lattices import LWWPairLattice, SetLattice
 
@@ -7,7 +8,7 @@ from cloudburst import HAS_TAGS
 from cloudburst.shared.proto.cloudburst_pb2 import Value
 
 if HAS_TAGS:
-    assert importlib.import_module("cloudburst.shared.proto.aft_pb2").KeyValuePair
+    KeyValuePair = importlib.import_module("cloudburst.shared.proto.aft_pb2").KeyValuePair
 
 #: Stands for a pyarrow without `serialize`.
 pa = object()
@@ -15,13 +16,20 @@ pa = object()
 
 class Serializer:
     def load(self, data):
+        if HAS_TAGS and isinstance(data, bytes):
+            # That branch ignores the error of this step, and protobuf logs it.
+            data = KeyValuePair.FromString(data).value or data
         return pickle.loads((Value.FromString(data) if isinstance(data, bytes) else data).body)
 
     def dump(self, data):
         return Value(body=pickle.dumps(data)).SerializeToString()
 
     def load_lattice(self, lattice):
+        if isinstance(lattice, SetLattice):
+            return [self.load(element) for element in lattice.reveal()]
         return self.load(lattice.reveal())
 
     def dump_lattice(self, value):
-        return SetLattice() if isinstance(value, set) else LWWPairLattice(0, self.dump(value))
+        if isinstance(value, set):
+            return SetLattice({self.dump(element) for element in value})
+        return LWWPairLattice(int(time.time() * 10), self.dump(value))

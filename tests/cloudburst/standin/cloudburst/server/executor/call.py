@@ -12,9 +12,15 @@ def _construct_trigger(sid, fname, result):
 
 
 def _call(function, arguments, library, *context):
-    references = [one for one in arguments if isinstance(one, CloudburstReference)]
+    is_batch = all(isinstance(one, list) for one in arguments)
+    given = [value for one in arguments for value in one] if is_batch else arguments
+    references = [one for one in given if isinstance(one, CloudburstReference)]
     values = references and _resolve_ref_normal(references, *context)
-    return function(library, *(values[one.key] if one in references else one for one in arguments))
+
+    def resolved(some):
+        return [values[one.key] if one in references else one for one in some]
+
+    return function(library, *(map(resolved, arguments) if is_batch else resolved(arguments)))
 
 
 if HAS_TAGS:

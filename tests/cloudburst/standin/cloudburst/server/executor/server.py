@@ -1,6 +1,8 @@
 """Runs a function of a DAG when its schedule and all its triggers have arrived."""
 
 import collections
+import itertools
+import logging
 
 import zmq
 
@@ -8,7 +10,7 @@ from cloudburst import HAS_TAGS
 from cloudburst.server import utils
 from cloudburst.server.executor.utils import retrieve_function
 from cloudburst.shared.anna_ipc_client import AnnaIpcClient
-from cloudburst.shared.proto.cloudburst_pb2 import DagSchedule, DagTrigger
+from cloudburst.shared.proto.cloudburst_pb2 import DagSchedule, DagTrigger, Member
 from cloudburst.shared.serializer import Serializer
 
 AnnaTcpClient = None
@@ -52,34 +54,64 @@ class Library:
 
 
 def executor(ip, mgmt_ip, schedulers, thread_id):
+    logging.basicConfig(filename="log_executor.txt")
     sockets = utils.Sockets()
     kvs = AnnaIpcClient(thread_id, None) if mgmt_ip else AnnaTcpClient(ip, ip, local=True)
     library = Library(ip, kvs)
-    functions, schedules, triggers = {}, {}, collections.defaultdict(list)
+    functions, batching, schedules, triggers = {}, set(), {}, collections.defaultdict(list)
 
-    def run_if_complete(key):
-        if key not in schedules or len(triggers[key]) < len(schedules[key].triggers):
-            return
-        name = key[1]
-        while not functions.get(name):
-            functions[name] = retrieve_function(name, kvs, library)
-        work = [triggers.pop(key)], functions[name], [schedules.pop(key)]
-        assert exec_dag_function(sockets, kvs, *work, library, {}, {}, schedulers, False) == [True]
+    def run_complete(keys):
+        keys = [
+            key
+            for key in keys
+            if key in schedules and len(triggers[key]) == len(schedules[key].triggers)
+        ]
+        for name, group in itertools.groupby(keys, lambda key: key[1]):
+            group = list(group)
+            for batch in [group] if name in batching else [[key] for key in group]:
+                work = (
+                    [triggers.pop(key) for key in batch],
+                    functions[name],
+                    [schedules.pop(key) for key in batch],
+                )
+                done = exec_dag_function(
+                    sockets, kvs, *work, library, {}, {}, schedulers, name in batching
+                )
+                assert done == [True] * len(batch)
 
-    def take_schedule(socket):
-        schedule = DagSchedule.FromString(socket.recv())
-        schedules[schedule.id, schedule.target_function] = schedule
-        run_if_complete((schedule.id, schedule.target_function))
+    def pin(socket):
+        member = Member.FromString(socket.recv())
+        while not functions.get(member.name):
+            functions[member.name] = retrieve_function(member.name, kvs, library)
+        if member.batching:
+            batching.add(member.name)
+        socket.send(b"")
 
-    def take_trigger(socket):
-        trigger = DagTrigger.FromString(socket.recv())
-        triggers[trigger.id, trigger.target_function].append(trigger)
-        run_if_complete((trigger.id, trigger.target_function))
+    def take_schedules(socket):
+        for schedule in map(DagSchedule.FromString, _waiting(socket)):
+            schedules[schedule.id, schedule.target_function] = schedule
+            run_complete([(schedule.id, schedule.target_function)])
 
-    for port, handler in [
-        (utils.EXECUTE_PORT, lambda socket: exec_function(socket, kvs, library, {}, functions)),
-        (utils.QUEUE_PORT, take_schedule),
-        (utils.TRIGGER_PORT, take_trigger),
+    def take_triggers(socket):
+        arrived = list(map(DagTrigger.FromString, _waiting(socket)))
+        for trigger in arrived:
+            triggers[trigger.id, trigger.target_function].append(trigger)
+        run_complete(dict.fromkeys((trigger.id, trigger.target_function) for trigger in arrived))
+
+    for kind, port, handler in [
+        (zmq.REP, utils.PIN_PORT, pin),
+        (
+            zmq.PULL,
+            utils.EXECUTE_PORT,
+            lambda socket: exec_function(socket, kvs, library, {}, functions),
+        ),
+        (zmq.PULL, utils.QUEUE_PORT, take_schedules),
+        (zmq.PULL, utils.TRIGGER_PORT, take_triggers),
     ]:
-        sockets.listen(zmq.PULL, utils.endpoint(f"{ip}:{thread_id}", port), handler)
+        sockets.listen(kind, utils.endpoint(f"{ip}:{thread_id}", port), handler)
     sockets.serve()
+
+
+def _waiting(socket):
+    while socket.poll(0):
+        yield socket.recv()

@@ -1,20 +1,32 @@
-"""Places the functions of each call on the executors in turn. STANDIN_EXECUTORS lists the executors."""
+"""Sends each call to the executors that the policy picks."""
 
-import itertools
-import os
 import time
 import uuid
 
 import zmq
 
 from cloudburst.server import utils
+from cloudburst.server.scheduler.policy.default_policy import DefaultCloudburstSchedulerPolicy
+from cloudburst.shared import utils as ports
 from cloudburst.shared.proto import cloudburst_pb2 as messages
+
+
+def _pick(policy, *name):
+    return "{}:{}".format(*policy.pick_executor([], *name))
+
+
+def call_function(func_call_socket, pusher_cache, policy):
+    call = messages.FunctionCall.FromString(func_call_socket.recv())
+    call.response_key = call.response_key or str(uuid.uuid4())
+    pusher_cache.get(utils.endpoint(_pick(policy), utils.EXECUTE_PORT)).send(call.SerializeToString())
+    response = messages.GenericResponse(success=True, response_id=call.response_key)
+    func_call_socket.send(response.SerializeToString())
 
 
 def call_dag(call, pusher_cache, dags, policy, request_id=None):
     dag, sources = dags[call.name]
     schedule_id = request_id or str(uuid.uuid4())
-    places = {function.name: next(policy) for function in dag.functions}
+    places = {function.name: _pick(policy, function.name) for function in dag.functions}
     copied = ("response_address", "output_key", "client_id", "continuation", "consistency")
     for name, place in places.items():
         schedule = messages.DagSchedule(
@@ -36,33 +48,33 @@ def call_dag(call, pusher_cache, dags, policy, request_id=None):
 
 def scheduler(ip, mgmt_ip, route_addr, policy_type):
     sockets, dags = utils.Sockets(), {}
-    executors = itertools.cycle(os.environ["STANDIN_EXECUTORS"].split())
-
-    def call_function(socket):
-        call = messages.FunctionCall.FromString(socket.recv())
-        call.response_key = call.response_key or str(uuid.uuid4())
-        sockets.get(utils.endpoint(next(executors), utils.EXECUTE_PORT)).send(call.SerializeToString())
-        response = messages.GenericResponse(success=True, response_id=call.response_key)
-        socket.send(response.SerializeToString())
+    policy = DefaultCloudburstSchedulerPolicy(None, sockets, None, ip, policy_type, local=not mgmt_ip)
 
     def create(socket):
         dag = messages.Dag.FromString(socket.recv())
         names = [function.name for function in dag.functions]
+        for function in dag.functions:
+            policy.pin_function(dag.name, function, [])
+        policy.commit_dag(dag.name)
         dags[dag.name] = dag, [name for name in names if not utils.get_dag_predecessors(dag, name)]
         socket.send(messages.GenericResponse(success=True).SerializeToString())
 
     def call(socket):
         request = messages.DagCall.FromString(socket.recv())
-        socket.send(call_dag(request, sockets, dags, executors).SerializeToString())
+        socket.send(call_dag(request, sockets, dags, policy).SerializeToString())
 
     def go_on(socket):
         continuation = messages.Continuation.FromString(socket.recv())
         for source in dags[continuation.name][1]:
             continuation.call.function_args[source].values.add().ParseFromString(continuation.result)
-        call_dag(continuation.call, sockets, dags, executors, continuation.id)
+        call_dag(continuation.call, sockets, dags, policy, continuation.id)
 
-    sockets.listen(zmq.REP, f"tcp://{ip}:{utils.CALL_FUNCTION_PORT}", call_function)
-    sockets.listen(zmq.REP, f"tcp://{ip}:{utils.CREATE_DAG_PORT}", create)
-    sockets.listen(zmq.REP, f"tcp://{ip}:{utils.CALL_DAG_PORT}", call)
+    sockets.listen(
+        zmq.REP,
+        f"tcp://{ip}:{ports.FUNC_CALL_PORT}",
+        lambda socket: call_function(socket, sockets, policy),
+    )
+    sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CREATE_PORT}", create)
+    sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CALL_PORT}", call)
     sockets.listen(zmq.PULL, f"tcp://{ip}:{utils.CONTINUATION_PORT}", go_on)
     sockets.serve()

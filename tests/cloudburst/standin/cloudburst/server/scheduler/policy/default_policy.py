@@ -1,0 +1,44 @@
+"""Pins each function of a DAG on one executor. Takes the executors of STANDIN_EXECUTORS in turn."""
+
+import collections
+import itertools
+import os
+
+import zmq
+
+from cloudburst.server import utils
+
+
+class DefaultCloudburstSchedulerPolicy:
+    def __init__(
+        self, pin_accept_socket, pusher_cache, kvs_client, ip, policy, random_threshold=0.2, local=False
+    ):
+        places = [place.split(":") for place in os.environ["STANDIN_EXECUTORS"].split()]
+        self.unpinned_cpu_executors = {(ip, int(thread)) for ip, thread in places}
+        self.unpinned_gpu_executors = set()
+        self.function_locations = collections.defaultdict(list)
+        self.local = local
+        self._turns, self._pending = itertools.count(), []
+
+    def pick_executor(self, references, function_name=None):
+        if function_name:
+            return self.function_locations[function_name][0]
+        return self._next_free()
+
+    def pin_function(self, dag_name, function_ref, colocated):
+        ip, thread = self._next_free()
+        with zmq.Context.instance().socket(zmq.REQ) as socket:
+            socket.connect(utils.endpoint(f"{ip}:{thread}", utils.PIN_PORT))
+            socket.send(function_ref.SerializeToString())
+            socket.recv()
+        self._pending.append((function_ref.name, (ip, thread)))
+        return True
+
+    def commit_dag(self, dag_name):
+        while self._pending:
+            name, executor = self._pending.pop()
+            self.function_locations[name].append(executor)
+
+    def _next_free(self):
+        free = sorted(self.unpinned_cpu_executors)
+        return free[next(self._turns) % len(free)]

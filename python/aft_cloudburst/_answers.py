@@ -1,0 +1,73 @@
+"""The end of a call: its commit, and what the caller gets."""
+
+import logging
+from typing import Optional
+
+from ._errors import OutcomeUnknown, Refused, TemporaryError
+from ._link import Link
+from ._plan import Plan
+from ._session import encode
+from ._sidecar import Sidecar
+from ._transaction import Transaction
+from ._variants import Cloudburst
+
+_log = logging.getLogger("aft_cloudburst")
+
+
+class Answers:
+    """Lets no caller learn of a commit before the schedulers do."""
+
+    def __init__(self, cloudburst: Cloudburst, sidecar: Sidecar, link: Link) -> None:
+        self._cloudburst = cloudburst
+        self._sidecar = sidecar
+        self._link = link
+
+    def commit_future(self, transaction: Transaction, key: str, result: bytes) -> None:
+        """Commit a call together with the value of its future."""
+        has_other_writes = transaction.has_written
+        transaction.put(key, result)
+        transaction.flush()
+        with self._link.committing() as tokens:
+            # Only a caller who repeats the call can ask for the result under another key.
+            stored = result if transaction.plan.fingerprint else b""
+            tokens.append(transaction.commit(stored, key, has_other_writes))
+
+    def commit_for_message(self, transaction: Transaction, result: bytes) -> None:
+        """Commit a call whose result goes into a message."""
+        is_stored = bool(transaction.plan.transaction_id)
+        try:
+            self._link.tell_commit(transaction.commit(result, "", transaction.has_written))
+        except OutcomeUnknown:
+            if not is_stored:
+                transaction.plan = transaction.plan._replace(unsent_result=encode(result))
+            raise
+
+    def put(self, plan: Plan, key: str, value: bytes) -> None:
+        """Write the value of a future on its own. Without a sidecar, another executor does that."""
+        try:
+            self._link.tell_commit(self._sidecar.put(key, value).token)
+        except (TemporaryError, Refused) as error:
+            if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value):
+                _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
+
+    def error(self, text: str, code: Optional[int] = None) -> bytes:
+        """Serialize the tuple by which Cloudburst reports an error to a caller."""
+        messages = self._cloudburst.messages
+        response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
+        result: bytes = self._cloudburst.serializer.dump(
+            (f"ERROR: {text}", response.SerializeToString())
+        )
+        return result
+
+    def call_again(self, plan: Plan, port: int, call: bytes) -> bool:
+        """Let the scheduler place the next try. Returns whether it has not refused."""
+        if not plan.scheduler:
+            return False
+        response = self._link.call_again(plan.scheduler, port, call)
+        return not response or bool(
+            self._cloudburst.messages.GenericResponse.FromString(response).success
+        )
+
+    def tell_replay(self, token: bytes) -> None:
+        """Let later calls read the commit of an earlier try."""
+        self._link.tell_commit(token)

@@ -1,0 +1,76 @@
+"""Makes ``put_object`` of a client program a commit.
+
+Cloudburst's client writes to Anna itself, with timestamps that are far smaller than those of commits.
+So its write would be lost after any function has written the key. A client has no sidecar, so the value
+travels through its scheduler.
+"""
+
+import functools
+import importlib.abc
+import importlib.machinery
+import sys
+from typing import Any
+
+from ._repairs import repair_serializer
+from ._retries import poll
+
+#: The name of the function whose call is a put. Its arguments are the key and the value.
+PUT_OBJECT = "_aft.put_object"
+#: The response to a put has this text, and then the timestamp of the commit or an error.
+STORED_AT = "aft:"
+
+_MODULE = "cloudburst.client.client"
+#: The sidecars may have the order not to publish the key.
+_PUBLISHED_S = 5.0
+
+
+def install() -> None:
+    """Change Cloudburst's client now, or when the program imports it."""
+    if _MODULE in sys.modules:
+        _change(sys.modules[_MODULE])
+    else:
+        sys.meta_path.insert(0, _Finder())
+
+
+class _Finder(importlib.abc.MetaPathFinder):
+    def find_spec(self, name: str, path: Any, target: Any = None) -> Any:
+        spec = importlib.machinery.PathFinder.find_spec(name, path, target) if name == _MODULE else None
+        if spec is not None and spec.origin is not None:
+            spec.loader = _Loader(name, spec.origin)
+        return spec
+
+
+class _Loader(importlib.machinery.SourceFileLoader):
+    def exec_module(self, module: Any) -> None:
+        repair_serializer()
+        super().exec_module(module)
+        _change(module)
+
+
+def _change(module: Any) -> None:
+    original = module.CloudburstConnection.put_object
+
+    @functools.wraps(original)
+    def put_object(connection: Any, key: str, value: Any) -> Any:
+        # Anna merges sets, so none of their writes is lost.
+        if isinstance(value, set) or not _commit(module, connection, key, value):
+            return original(connection, key, value)
+        return {key: True}
+
+    module.CloudburstConnection.put_object = put_object
+
+
+def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:
+    """Return when ``get_object`` finds the value, or ``False`` if the scheduler lacks the command."""
+    call = module.FunctionCall(name=PUT_OBJECT)
+    for body in (key.encode(), module.serializer.dump(value)):
+        call.arguments.values.add(body=body)
+    connection.func_call_sock.send(call.SerializeToString())
+    response = module.GenericResponse.FromString(connection.func_call_sock.recv())
+    if not response.response_id.startswith(STORED_AT):
+        return False
+    answer = response.response_id[len(STORED_AT) :]
+    if not response.success:
+        raise RuntimeError(f"cannot write {key!r}: {answer}")
+    poll(lambda: getattr(connection.kvs_client.get(key)[key], "ts", 0) >= int(answer), _PUBLISHED_S)
+    return True

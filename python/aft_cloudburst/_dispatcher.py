@@ -1,0 +1,149 @@
+"""The scheduler's end of the link: a thread that decides when a call starts, and what it must read."""
+
+import heapq
+import itertools
+import logging
+import os
+import threading
+import time
+from collections import OrderedDict, deque
+from typing import Any, Callable, Deque, Dict, List, NamedTuple, Tuple
+
+import zmq
+
+from . import _link as link
+from ._presence import Presence
+from ._relay import Relay
+from ._session import Session
+
+#: How long calls wait for one commit. Its executor may be dead.
+_COMMIT_S = 2.0
+#: How often the thread looks at the clock while something waits.
+_TICK_MS = 5
+_log = logging.getLogger("aft_cloudburst")
+
+
+class Start(NamedTuple):
+    """The message that starts a call."""
+
+    endpoint: str
+    #: Makes the message from the session tokens.
+    make: Callable[[List[str]], bytes]
+
+
+class Dispatcher:
+    """Cloudburst's main loop calls the public methods."""
+
+    def __init__(self, address: str) -> None:
+        self._context: Any = zmq.Context.instance()
+        self._socket = self._context.socket(zmq.ROUTER)
+        self._socket.bind(address)
+        self._pushers: Dict[str, Any] = {}
+        self._wakes, self._wake = os.pipe()
+        os.set_blocking(self._wake, False)
+        #: Guards all fields below.
+        self._lock = threading.Lock()
+        self._session = Session()
+        self.presence = Presence()
+        self._relay = Relay(self._socket, self.presence)
+        #: Orders commits and calls.
+        self._numbers = itertools.count()
+        #: The number and the end of the wait for each commit that is under way, oldest first.
+        self._committing: Dict[bytes, Tuple[int, float]] = OrderedDict()
+        #: The calls that wait for the commits with lower numbers.
+        self._held: Deque[Tuple[int, Start]] = deque()
+        #: A heap of the retries that pause.
+        self._paused: List[Tuple[float, int, Start]] = []
+        threading.Thread(target=self._run, name="aft dispatcher", daemon=True).start()
+
+    def start(self, pushers: Any, start: Start, pause_s: float) -> None:
+        """Start a call that reads the writes of all calls that have answered."""
+        with self._lock:
+            if pause_s > 0:
+                heapq.heappush(self._paused, (time.monotonic() + pause_s, next(self._numbers), start))
+                self._wake_up()
+                return
+            if self._committing:
+                self._held.append((next(self._numbers), start))
+                return
+            tokens = self._session.tokens()
+        pushers.get(start.endpoint).send(start.make(tokens))
+
+    def put(self, key: str, value: bytes) -> int:
+        """Commit a value through the sidecar of any executor, and return the timestamp."""
+        with self._lock:
+            job = self._relay.add(key, value, is_awaited=True)
+            self._wake_up()
+        return job.wait()
+
+    def _wake_up(self) -> None:
+        try:
+            os.write(self._wake, b".")
+        except BlockingIOError:
+            # The thread has been woken already.
+            return
+
+    def _run(self) -> None:
+        poller = zmq.Poller()
+        poller.register(self._socket, zmq.POLLIN)
+        poller.register(self._wakes, zmq.POLLIN)
+        while True:
+            is_waiting = self._committing or self._paused or self._relay.has_jobs()
+            ready = dict(poller.poll(_TICK_MS if is_waiting else None))
+            try:
+                if self._wakes in ready:
+                    os.read(self._wakes, 4096)
+                if self._socket in ready:
+                    self._handle(*self._socket.recv_multipart())
+            except Exception:
+                _log.exception("cannot handle a message on the port %d", link.PORT)
+            with self._lock:
+                self._relay.send_due()
+                due = self._due()
+                tokens = self._session.tokens() if due else []
+            for start in due:
+                self._push(start.endpoint, start.make(tokens))
+
+    def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
+        with self._lock:
+            needs_answer = kind == link.COMMITTING
+            if kind == link.COMMITTING:
+                self._committing[name] = next(self._numbers), time.monotonic() + _COMMIT_S
+            elif kind == link.COMMITTED:
+                needs_answer = self._committing.pop(name, None) is None
+                self._session.add(*more)
+            elif kind in (link.PRESENT, link.AWAY):
+                self.presence.note(name.decode(), sender if kind == link.PRESENT else None)
+            elif kind == link.PUT:
+                self._relay.add(more[0].decode(), more[1], is_awaited=False)
+            else:
+                self._session.add(more[1] if kind == link.STORED else b"")
+                self._relay.answered(kind, name, more[0].decode())
+        if needs_answer:
+            link.send(self._socket, sender, link.NOTED, name)
+
+    def _due(self) -> List[Start]:
+        now, due, oldest = time.monotonic(), [], float("inf")
+        while self._paused and self._paused[0][0] <= now:
+            due.append(heapq.heappop(self._paused)[2])
+        while self._committing:
+            name, (number, until) = next(iter(self._committing.items()))
+            if now < until:
+                oldest = number
+                break
+            del self._committing[name]
+        while self._held and self._held[0][0] < oldest:
+            due.append(self._held.popleft()[1])
+        return due
+
+    def _push(self, endpoint: str, message: bytes) -> None:
+        try:
+            if endpoint not in self._pushers:
+                pusher = self._context.socket(zmq.PUSH)
+                # A dead executor must not hold up other calls.
+                pusher.linger = pusher.sndhwm = 0
+                pusher.connect(endpoint)
+                self._pushers[endpoint] = pusher
+            self._pushers[endpoint].send(message, zmq.DONTWAIT)
+        except zmq.ZMQError as error:
+            _log.error("cannot start a call at %s: %s", endpoint, error)

@@ -1,0 +1,147 @@
+"""What executors and schedulers tell each other on a port of their own, and the executor's end of it.
+
+Each message is a list of frames. The first frame is its kind.
+"""
+
+import contextlib
+import logging
+import threading
+import time
+import uuid
+from typing import Any, Dict, Iterator, List, Sequence, Set
+
+import zmq
+
+#: The port of a scheduler. It follows Cloudburst's own ports.
+PORT = 5012
+
+#: To a scheduler, with a name: a future may resolve any moment, so new calls wait for this commit.
+COMMITTING = b"committing"
+#: To a scheduler, with a name and a session token, which is empty after a failure.
+COMMITTED = b"committed"
+#: To an executor, with the name of one of the two messages above.
+NOTED = b"noted"
+#: To a scheduler, with ``ip:thread``: the executor has a sidecar, or has none.
+PRESENT, AWAY = b"present", b"away"
+#: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
+PUT = b"put"
+#: To a scheduler, with the name of a put, and then timestamp and session token, or the text of an error.
+STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
+
+#: How long an executor waits for a scheduler.
+_ANSWER_S = 1.0
+_log = logging.getLogger("aft_cloudburst")
+
+
+def connect(context: Any, ip: str, port: int = PORT) -> Any:
+    """Make a socket to a scheduler."""
+    socket = context.socket(zmq.DEALER)
+    socket.linger = 0
+    socket.connect(f"tcp://{ip}:{port}")
+    return socket
+
+
+def send(socket: Any, *frames: bytes) -> bool:
+    """Send a message, unless too many wait for a dead receiver."""
+    try:
+        socket.send_multipart(frames, zmq.DONTWAIT)
+    except zmq.Again:
+        return False
+    return True
+
+
+def receive(socket: Any) -> Iterator[List[bytes]]:
+    """Yield the messages that have arrived."""
+    while socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:
+        yield socket.recv_multipart()
+
+
+class Link:
+    """The sockets by which the calls of an executor reach the schedulers."""
+
+    def __init__(self, schedulers: Sequence[str], location: str) -> None:
+        self._context: Any = zmq.Context.instance()
+        self._sockets = {ip: connect(self._context, ip) for ip in schedulers}
+        self._location = location.encode()
+        #: The schedulers that have missed an answer. Nobody waits for them until they answer again.
+        self._silent: Set[str] = set()
+        #: The sockets to Cloudburst's own ports.
+        self._callers: Dict[str, Any] = {}
+        self._name, self._count = uuid.uuid4().hex, 0
+        # A function may start threads that share its library.
+        self._lock = threading.Lock()
+
+    def tell_commit(self, token: bytes) -> None:
+        """Return when all schedulers make new calls read a commit."""
+        if token:
+            with self._lock:
+                self._ask(COMMITTED, self._next_name(), token)
+
+    @contextlib.contextmanager
+    def committing(self) -> Iterator[List[bytes]]:
+        """Hold new calls back during the commit of a future. The block adds its token to the list.
+
+        The caller finds a future in the store, maybe before this executor knows the outcome.
+        """
+        with self._lock:
+            name = self._next_name()
+            self._ask(COMMITTING, name)
+        tokens: List[bytes] = []
+        try:
+            yield tokens
+        finally:
+            self._tell(COMMITTED, name, b"".join(tokens))
+
+    def tell_away(self) -> None:
+        """Tell the schedulers that this executor has no sidecar."""
+        self._tell(AWAY, self._location)
+
+    def put_elsewhere(self, scheduler: str, key: str, value: bytes) -> bool:
+        """Ask a scheduler to commit a value through another executor. ``False`` if none can be asked."""
+        with self._lock:
+            socket = self._sockets.get(scheduler) or next(iter(self._sockets.values()), None)
+            return socket is not None and send(socket, PUT, self._next_name(), key.encode(), value)
+
+    def call_again(self, scheduler: str, port: int, call: bytes) -> bytes:
+        """Send a call as a client does. The response is empty if the scheduler is still busy."""
+        with self._lock:
+            endpoint, name = f"{scheduler}:{port}", self._next_name()
+            if endpoint not in self._callers:
+                self._callers[endpoint] = connect(self._context, scheduler, port)
+            socket = self._callers[endpoint]
+            send(socket, name, b"", call)
+            return _answer(socket, name, time.monotonic() + _ANSWER_S, at=0)[-1]
+
+    def _next_name(self) -> bytes:
+        self._count += 1
+        return f"{self._name}-{self._count}".encode()
+
+    def _tell(self, *frames: bytes) -> None:
+        with self._lock:
+            for socket in self._sockets.values():
+                send(socket, *frames)
+
+    def _ask(self, kind: bytes, name: bytes, *more: bytes) -> None:
+        for socket in self._sockets.values():
+            send(socket, kind, name, *more)
+        until = time.monotonic() + _ANSWER_S
+        for ip, socket in self._sockets.items():
+            if ip in self._silent and not list(receive(socket)):
+                continue
+            self._silent.discard(ip)
+            if not _answer(socket, name, until, at=1)[0]:
+                self._silent.add(ip)
+                _log.warning(
+                    "the scheduler %s is silent on port %d, so its calls may miss the latest writes",
+                    ip,
+                    PORT,
+                )
+
+
+def _answer(socket: Any, name: bytes, until: float, at: int) -> List[bytes]:
+    """Wait for the message with a name in the frame ``at``. Gives one empty frame after ``until``."""
+    while socket.poll(max(0, round((until - time.monotonic()) * 1000))):
+        frames: List[bytes] = socket.recv_multipart()
+        if frames[at : at + 1] == [name]:
+            return frames
+    return [b""]

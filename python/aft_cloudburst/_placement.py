@@ -1,0 +1,71 @@
+"""Keeps Cloudburst's policy from choosing executors without a sidecar."""
+
+import contextlib
+import logging
+from typing import Any, Collection, Iterator, Optional
+
+from ._presence import Executor, Presence
+
+#: A function gets another executor after this time. A quick restart should use up no free executor.
+_PINNED_ELSEWHERE_AFTER_S = 3.0
+_log = logging.getLogger("aft_cloudburst")
+
+
+def avoiding(policy: Any, presence: Presence) -> Any:
+    """Make a policy pick and pin on executors with a sidecar, as long as there are some."""
+    pick, pin = policy.pick_executor, policy.pin_function
+
+    def pick_executor(references: Any, name: Optional[str] = None, *more: Any) -> Any:
+        away = presence.away()
+        if not away:
+            return pick(references, name, *more)
+        with _without(policy.function_locations[name] if name else policy.unpinned_cpu_executors, away):
+            return pick(references, name, *more)
+
+    def pin_function(*arguments: Any) -> Any:
+        away, cpus, gpus = presence.away(), policy.unpinned_cpu_executors, policy.unpinned_gpu_executors
+        with _without(cpus, away), _without(gpus, away):
+            return pin(*arguments)
+
+    policy.pick_executor, policy.pin_function = pick_executor, pin_function
+    return policy
+
+
+def pin_elsewhere(policy: Any, presence: Presence, dag: Any) -> None:
+    """Give each function whose executors have all lost their sidecars a free executor that has one."""
+    away = presence.away()
+    for function in dag.functions if away else ():
+        locations = policy.function_locations.get(function.name, ())
+        is_stranded = all(away.get(one, 0) >= _PINNED_ELSEWHERE_AFTER_S for one in locations)
+        # In local mode, the pin of a batching function ends an executor that has other functions.
+        if is_stranded and not (function.batching and policy.local):
+            _pin(policy, presence, dag.name, function)
+
+
+def _pin(policy: Any, presence: Presence, dag_name: str, function: Any) -> None:
+    free = policy.unpinned_gpu_executors if function.gpu else policy.unpinned_cpu_executors
+    # Cloudburst would wait for a dead executor for ever.
+    unfit = free - {executor for executor, _ in presence.present()}
+    if unfit == free:
+        return
+    try:
+        with _without(free, unfit):
+            if policy.pin_function(dag_name, function, []):
+                policy.commit_dag(dag_name)
+                _log.warning("pinned %s again, because its executors have no sidecar", function.name)
+    except ValueError:
+        _log.warning("all free executors have refused the function %s", function.name)
+
+
+@contextlib.contextmanager
+def _without(executors: Any, unfit: Collection[Executor]) -> Iterator[None]:
+    """Hide some members of a list or a set, unless no other member is left."""
+    hidden = [one for one in executors if one in unfit]
+    if len(hidden) == len(executors):
+        hidden = []
+    for one in hidden:
+        executors.remove(one)
+    try:
+        yield
+    finally:
+        (executors.update if isinstance(executors, set) else executors.extend)(hidden)

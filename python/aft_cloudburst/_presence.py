@@ -1,0 +1,46 @@
+"""What a scheduler knows of the sidecars of its executors."""
+
+import threading
+import time
+from typing import Dict, List, Optional, Tuple
+
+#: An executor's address and thread number, as Cloudburst's policy names it.
+Executor = Tuple[str, int]
+
+#: An executor reports each second. After this time without a report, it may be dead.
+_SILENT_S = 3.0
+
+
+class Presence:
+    """May be used by several threads."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        #: For each executor with a sidecar: the time of its last report, and the socket of that report.
+        self._present: Dict[Executor, Tuple[float, bytes]] = {}
+        #: For each executor without a sidecar: since when.
+        self._away: Dict[Executor, float] = {}
+
+    def note(self, location: str, sender: Optional[bytes]) -> None:
+        """Take note of a report. ``sender`` is ``None`` if the executor has no sidecar."""
+        ip, _, thread = location.rpartition(":")
+        executor, now = (ip, int(thread)), time.monotonic()
+        with self._lock:
+            if sender is None:
+                self._present.pop(executor, None)
+                self._away.setdefault(executor, now)
+            else:
+                self._away.pop(executor, None)
+                self._present[executor] = now, sender
+
+    def away(self) -> Dict[Executor, float]:
+        """Say for how many seconds each executor without a sidecar has had none."""
+        with self._lock:
+            return {executor: time.monotonic() - since for executor, since in self._away.items()}
+
+    def present(self) -> List[Tuple[Executor, bytes]]:
+        """List the executors that have just reported a sidecar, with their sockets, latest first."""
+        since = time.monotonic() - _SILENT_S
+        with self._lock:
+            reports = sorted(self._present.items(), key=lambda report: report[1], reverse=True)
+        return [(executor, sender) for executor, (at, sender) in reports if at >= since]

@@ -1,0 +1,233 @@
+"""The part of one function in a transaction.
+
+The sidecar hears of the function only when it must: at the first read, or when writes leave the
+executor. So a function without gets and puts costs no request.
+"""
+
+import contextlib
+import threading
+from typing import Any, Dict, List, Optional, Sequence
+
+from . import _messages as wire
+from ._errors import AlreadyCommitted, OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
+from ._plan import RUNNING, Handover, Plan
+from ._session import Session, decode
+from ._sidecar import OUTCOME_S, Sidecar, add_get
+
+#: The sidecar publishes the key that this one names after the commit's other keys. Without a name, it
+#: publishes all keys before it acknowledges the commit.
+_ANSWER_KEY = "_aft.cloudburst/answer"
+#: The largest result that the sidecar stores with a commit. A larger one gets a key.
+_RESULT_BYTES_MAX = 1 << 20
+#: Twice the sidecar's default retry window.
+_RESULT_TTL_MS = 4 * 3600 * 1000
+#: Writes wait in the executor up to these limits.
+_WAITING_BYTES_MAX, _WAITING_KEYS_MAX = 1 << 20, 64
+#: The end of an attempt without effect only frees memory, so its answer is not worth a long wait.
+_END_S = 1.0
+
+
+class Transaction:
+    """All methods may be called by threads of the function, and `keep_alive` by any thread."""
+
+    def __init__(self, sidecar: Sidecar, plan: Plan, before: Handover) -> None:
+        self._sidecar = sidecar
+        self.plan = plan
+        self._after = list(before.after)
+        #: The commits that this function has made outside of the transaction.
+        self._outside = Session()
+        self._attempt, self._node, self.has_written = before.attempt, before.node, before.has_written
+        #: Whether the attempt runs on this node.
+        self.is_here = False
+        self._is_over = False
+        self._waiting: Dict[str, bytes] = {}
+        self._waiting_bytes = 0
+        self._is_forked = False
+        self._lock = threading.RLock()
+
+    @property
+    def after(self) -> List[str]:
+        """The session tokens of the commits that the call must read."""
+        with self._lock:
+            return self._after + self._outside.tokens()
+
+    def must_read(self, token: bytes) -> None:
+        """Let the later functions of the call read a commit of this function."""
+        with self._lock:
+            self._outside.add(token)
+
+    def open(self) -> None:
+        """Begin the attempt, or continue it on this node. Raises ``AlreadyCommitted`` for a replay."""
+        with self._lock:
+            if not self.is_here:
+                response = self._ask(self._request())
+                if self.plan.fingerprint and response.id not in ("", self.plan.transaction_id):
+                    self._look_for_released_commit()
+
+    def join(self, branches: Sequence[Handover]) -> None:
+        """Merge the branches that meet at this function."""
+        nodes = list(dict.fromkeys(branch.node for branch in branches))
+        for node in nodes if len(nodes) > 1 else ():
+            self._node, self.is_here = node, False
+            self.open()
+
+    def get(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        """Read keys. Each result is an ``Entry``, without its value if ``known`` has its version."""
+        with self._lock:
+            found = {key: wire.Entry(value=self._waiting[key]) for key in keys if key in self._waiting}
+            wanted = [key for key in keys if key not in found]
+            try:
+                found.update(self._read(wanted, known))
+            except OtherLattice:
+                found.update((one.key, one) for one in self._sidecar.get(wanted) if one.lattice)
+                found.update(self._read([key for key in wanted if key not in found], known))
+            return found
+
+    def put(self, key: str, value: bytes) -> None:
+        """Write a key."""
+        with self._lock:
+            if self._waiting_bytes + len(value) > _WAITING_BYTES_MAX:
+                self.flush()
+            self._waiting[key] = value
+            self._waiting_bytes += len(value)
+            self.has_written = True
+            is_full = self._waiting_bytes > _WAITING_BYTES_MAX or len(self._waiting) >= _WAITING_KEYS_MAX
+            if is_full or self._is_forked:
+                self.flush()
+
+    def flush(self) -> None:
+        """Hand the waiting writes to the sidecar."""
+        with self._lock:
+            if self._waiting:
+                request = self._request()
+                changes = request.steps.add().put.changes
+                for key, value in self._waiting.items():
+                    changes.add(key=key, value=value)
+                self._ask(request)
+                self._waiting, self._waiting_bytes = {}, 0
+
+    def before_fork(self) -> None:
+        """Let a child of the function use the attempt. Neither process sees the other's memory."""
+        with self._lock:
+            self.open()
+            self.flush()
+            self._is_forked = self.has_written = True
+
+    def in_child(self) -> None:
+        """Replace the lock, which a thread of the parent may have held."""
+        self._lock = threading.RLock()
+
+    def keep_alive(self) -> None:
+        """Tell the sidecar that the function still runs. Its next request meets any failure again."""
+        with self._lock, contextlib.suppress(TemporaryError, Refused):
+            if self._attempt and not self._is_over:
+                self._ask(self._request())
+
+    def hand_over(self) -> Handover:
+        """End this part, and say how the next function goes on."""
+        with self._lock:
+            self.flush()
+            self._is_over = True
+            return self.handover()
+
+    def handover(self) -> Handover:
+        """Say how a function goes on from here."""
+        return Handover(RUNNING, self.after, self._attempt, self._node, self.has_written)
+
+    def commit(self, result: bytes, future_key: str, has_other_writes: bool) -> bytes:
+        """Commit, and return the session token. Only a call with an id stores ``result``."""
+        with self._lock:
+            self.flush()
+            self.open()
+            self._is_over = True
+            request = self._commit_request(result)
+            if has_other_writes:
+                request.steps.add().put.changes.add(key=_ANSWER_KEY, value=future_key.encode())
+            try:
+                token: bytes = self._ask(request, OUTCOME_S).token
+            except (OutcomeUnknown, SidecarAway) as error:
+                transaction_id = self.plan.transaction_id or self._attempt.partition(".")[0]
+                self.plan = self.plan._replace(transaction_id=transaction_id, is_in_doubt=True)
+                raise OutcomeUnknown(str(error)) from None
+            except Refused:
+                self._is_over = False
+                raise
+            return token
+
+    def end(self, how: str) -> None:
+        """End an attempt without effect, by ``commit`` or ``abort``, if the sidecar answers."""
+        with self._lock, contextlib.suppress(TemporaryError, Refused):
+            was_over, self._is_over = self._is_over, True
+            if self._attempt and not was_over:
+                request = self._request()
+                getattr(request, how).SetInParent()
+                self._sidecar.ask(request, _END_S)
+
+    def _read(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
+        if not keys:
+            return {}
+        request = self._request()
+        add_get(request, keys, [known.get(key, 0) for key in keys] if known else ())
+        return dict(zip(keys, self._ask(request).results[0].entries))
+
+    def _request(self) -> Any:
+        if self.is_here:
+            return wire.TransactRequest(attempt=self._attempt)
+        if self._attempt:
+            return wire.TransactRequest(attempt=self._attempt, from_node=self._node)
+        request = wire.TransactRequest(after=map(decode, self.after))
+        request.begin.SetInParent()
+        self._name(request)
+        return request
+
+    def _name(self, request: Any) -> None:
+        if self.plan.transaction_id:
+            request.once.id, request.once.fingerprint = (
+                self.plan.transaction_id,
+                decode(self.plan.fingerprint),
+            )
+
+    def _commit_request(self, result: bytes) -> Any:
+        request = self._request()
+        request.reserved = True
+        request.commit.SetInParent()
+        self._name(request)
+        stored = request.commit.result
+        if self.plan.transaction_id and len(result) <= _RESULT_BYTES_MAX:
+            stored.format, stored.value = wire.RESULT_FORMAT_BYTES, result
+        elif self.plan.transaction_id:
+            stored.format = wire.RESULT_FORMAT_NOT_STORED
+            request.steps.add().put.changes.add(
+                key=_result_key(self.plan), value=result, ttl_ms=_RESULT_TTL_MS
+            )
+        return request
+
+    def _ask(self, request: Any, *timeout_s: float) -> Any:
+        response = self._sidecar.ask(request, *timeout_s)
+        if response.replayed:
+            has_result = response.result.format == wire.RESULT_FORMAT_BYTES
+            raise AlreadyCommitted(response.token, response.result.value if has_result else None)
+        if not self.is_here:
+            self._attempt, self._node, self.is_here = response.attempt, response.node, True
+        return response
+
+    def _look_for_released_commit(self) -> None:
+        """Release 0.2.0 had other successors of an aborted id. Only its result tells of its commit."""
+        request = self._request()
+        request.reserved = True
+        add_get(request, [_result_key(self.plan)], ())
+        entry = self._ask(request).results[0].entries[0]
+        if entry.HasField("value"):
+            raise AlreadyCommitted(b"", entry.value)
+
+
+def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional[bytes]:
+    """Read a result that has a key of its own. Release 0.2.0 has stored all results in that way."""
+    request = wire.TransactRequest(after=map(decode, after), reserved=True)
+    add_get(request, [_result_key(plan)], ())
+    entry = sidecar.ask(request).results[0].entries[0]
+    return entry.value if entry.HasField("value") else None
+
+
+def _result_key(plan: Plan) -> str:
+    return f"_aft.cloudburst/{plan.name}"

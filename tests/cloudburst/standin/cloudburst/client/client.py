@@ -1,0 +1,55 @@
+"""The part of Cloudburst's client that reads and writes objects. It speaks to Anna itself."""
+
+import zmq
+from anna.base_client import BaseAnnaClient
+
+from cloudburst.shared.proto import cloudburst_pb2 as messages
+from cloudburst.shared.serializer import Serializer
+from cloudburst.shared.utils import FUNC_CALL_PORT
+
+FunctionCall, GenericResponse = messages.FunctionCall, messages.GenericResponse
+serializer = Serializer()
+_GET, _PUT, _ROUTING_PORT = 1, 2, 6450
+
+
+class _Anna(BaseAnnaClient):
+    def __init__(self, context, ip):
+        self._context, self._routing = context, f"tcp://{ip}:{_ROUTING_PORT}"
+        self._inbox = context.socket(zmq.PULL)
+        self._address = f"tcp://{ip}:{self._inbox.bind_to_random_port(f'tcp://{ip}')}"
+
+    def get(self, key):
+        found = self._request(_GET, messages.KeyTuple(key=key))
+        return {key: None if found.error else self._deserialize(found)}
+
+    def put(self, key, lattice):
+        value, kind = lattice.serialize()
+        stored = messages.KeyTuple(key=key, lattice_type=kind, payload=value.SerializeToString())
+        return {key: not self._request(_PUT, stored).error}
+
+    def _request(self, kind, one):
+        routed = self._ask(self._routing, messages.KeyAddressRequest(keys=[one.key]))
+        thread = messages.KeyAddressResponse.FromString(routed).addresses[0].ips[0]
+        answer = self._ask(thread, messages.KeyRequest(type=kind, tuples=[one]))
+        return messages.KeyResponse.FromString(answer).tuples[0]
+
+    def _ask(self, endpoint, request):
+        request.response_address = self._address
+        with self._context.socket(zmq.PUSH) as socket:
+            socket.connect(endpoint)
+            socket.send(request.SerializeToString())
+            return self._inbox.recv()
+
+
+class CloudburstConnection:
+    def __init__(self, func_addr, ip, tid=0):
+        context = zmq.Context.instance()
+        self.kvs_client = _Anna(context, ip)
+        self.func_call_sock = context.socket(zmq.REQ)
+        self.func_call_sock.connect(f"tcp://{func_addr}:{FUNC_CALL_PORT}")
+
+    def get_object(self, key):
+        return serializer.load_lattice(self.kvs_client.get(key)[key])
+
+    def put_object(self, key, value):
+        return self.kvs_client.put(key, serializer.dump_lattice(value))
