@@ -25,8 +25,10 @@ class SingleCalls:
         self._store = store
         self._functions = functions
         self._answers = answers
+        #: An executor refuses each pin once Cloudburst's own cache has a function, so this one is apart.
+        self._loaded: Dict[str, Any] = {}
 
-    def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, loaded: Dict[str, Any]) -> None:
+    def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, pinned: Dict[str, Any]) -> None:
         """Replace Cloudburst's ``exec_function``."""
         message = socket.recv()
         call, (plan, after) = (
@@ -38,7 +40,7 @@ class SingleCalls:
             transaction = Transaction(self._store.sidecar, next_try, Handover(after=after))
             next_try = None
             try:
-                self._try(call, transaction, library, loaded)
+                self._try(call, transaction, library, pinned)
             except AlreadyCommitted as replay:
                 self._answers.tell_replay(replay.token)
             except TemporaryError as error:
@@ -49,16 +51,17 @@ class SingleCalls:
                 _log.exception("the function %s has failed", call.name)
                 self._answers.put(plan, call.response_key, self._answers.error(describe(error)))
 
-    def _try(self, call: Any, transaction: Transaction, library: Any, loaded: Dict[str, Any]) -> None:
+    def _try(self, call: Any, transaction: Transaction, library: Any, pinned: Dict[str, Any]) -> None:
         messages = self._cloudburst.messages
         if call.consistency != messages.NORMAL:
             raise Refused("transactions replace causal consistency; use the consistency NORMAL")
-        function = loaded.get(call.name) or self._functions.find(call.name, library)
+        function = pinned.get(call.name) or self._loaded.get(call.name)
+        function = function or self._functions.find(call.name, library)
         if function is None:
             error = self._answers.error(f"no function has the name {call.name}", messages.FUNC_NOT_FOUND)
             self._answers.put(transaction.plan, call.response_key, error)
             return
-        loaded[call.name] = function
+        self._loaded[call.name] = function
         if transaction.plan.transaction_id:
             transaction.open()
         arguments = self._functions.load(call.arguments.values)

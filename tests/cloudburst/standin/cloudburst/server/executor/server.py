@@ -87,6 +87,11 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
             batching.add(member.name)
         socket.send(b"")
 
+    def execute(socket):
+        pinned = set(functions)
+        exec_function(socket, kvs, library, {}, functions)
+        assert set(functions) == pinned, "outside of local mode, Cloudburst would refuse further pins"
+
     def take_schedules(socket):
         for schedule in map(DagSchedule.FromString, _waiting(socket)):
             schedules[schedule.id, schedule.target_function] = schedule
@@ -103,7 +108,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
         (
             zmq.PULL,
             utils.EXECUTE_PORT,
-            lambda socket: exec_function(socket, kvs, library, {}, functions),
+            execute,
         ),
         (zmq.PULL, utils.QUEUE_PORT, take_schedules),
         (zmq.PULL, utils.TRIGGER_PORT, take_triggers),
