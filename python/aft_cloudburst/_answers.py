@@ -50,9 +50,10 @@ class Answers:
             if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value):
                 _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
 
-    def error(self, text: str, code: Optional[int] = None) -> bytes:
+    def error(self, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
         """Serialize the tuple by which Cloudburst reports an error to a caller."""
         messages = self._cloudburst.messages
+        text += "; the call may have taken effect" if plan.is_in_doubt else ""
         response = messages.GenericResponse(error=messages.EXECUTION_ERROR if code is None else code)
         result: bytes = self._cloudburst.serializer.dump(
             (f"ERROR: {text}", response.SerializeToString())

@@ -117,7 +117,6 @@ class Dispatcher:
             elif kind == link.PUT:
                 self._relay.add(more[0].decode(), more[1], is_awaited=False)
             else:
-                self._session.add(more[1] if kind == link.STORED else b"")
                 self._relay.answered(kind, name, more[0].decode())
         if needs_answer:
             link.send(self._socket, sender, link.NOTED, name)

@@ -25,7 +25,7 @@ NOTED = b"noted"
 PRESENT, AWAY = b"present", b"away"
 #: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
 PUT = b"put"
-#: To a scheduler, with the name of a put, and then timestamp and session token, or the text of an error.
+#: To a scheduler, with the name of a put, and then the timestamp of its commit, or the text of an error.
 STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
 
 #: How long an executor waits for a scheduler.
@@ -122,14 +122,12 @@ class Link:
                 send(socket, *frames)
 
     def _ask(self, kind: bytes, name: bytes, *more: bytes) -> None:
+        self._silent = {ip for ip in self._silent if not list(receive(self._sockets[ip]))}
         for socket in self._sockets.values():
             send(socket, kind, name, *more)
         until = time.monotonic() + _ANSWER_S
         for ip, socket in self._sockets.items():
-            if ip in self._silent and not list(receive(socket)):
-                continue
-            self._silent.discard(ip)
-            if not _answer(socket, name, until, at=1)[0]:
+            if ip not in self._silent and not _answer(socket, name, until, at=1)[0]:
                 self._silent.add(ip)
                 _log.warning(
                     "the scheduler %s is silent on port %d, so its calls may miss the latest writes",

@@ -87,8 +87,7 @@ class Plan(NamedTuple):
 
     def giving_up(self, why: str) -> str:
         """Word the error after the last try."""
-        doubt = "; the call may have taken effect" if self.is_in_doubt else ""
-        return f"gave up after {self.failures + 1} tries{doubt}: {why}"
+        return f"gave up after {self.failures + 1} tries: {why}"
 
 
 class Handover(NamedTuple):

@@ -31,10 +31,8 @@ class SingleCalls:
     def execute(self, socket: Any, _kvs: Any, library: Any, _cache: Any, pinned: Dict[str, Any]) -> None:
         """Replace Cloudburst's ``exec_function``."""
         message = socket.recv()
-        call, (plan, after) = (
-            self._cloudburst.messages.FunctionCall.FromString(message),
-            Note.of(message),
-        )
+        call = self._cloudburst.messages.FunctionCall.FromString(message)
+        plan, after = Note.of(message)
         next_try: Optional[Plan] = plan
         while next_try is not None:
             transaction = Transaction(self._store.sidecar, next_try, Handover(after=after))
@@ -49,7 +47,7 @@ class SingleCalls:
             except FUNCTION_ERRORS as error:
                 transaction.end("abort")
                 _log.exception("the function %s has failed", call.name)
-                self._answers.put(plan, call.response_key, self._answers.error(describe(error)))
+                self._fail(call, transaction.plan, describe(error))
 
     def _try(self, call: Any, transaction: Transaction, library: Any, pinned: Dict[str, Any]) -> None:
         messages = self._cloudburst.messages
@@ -58,8 +56,9 @@ class SingleCalls:
         function = pinned.get(call.name) or self._loaded.get(call.name)
         function = function or self._functions.find(call.name, library)
         if function is None:
-            error = self._answers.error(f"no function has the name {call.name}", messages.FUNC_NOT_FOUND)
-            self._answers.put(transaction.plan, call.response_key, error)
+            self._fail(
+                call, transaction.plan, f"no function has the name {call.name}", messages.FUNC_NOT_FOUND
+            )
             return
         self._loaded[call.name] = function
         if transaction.plan.transaction_id:
@@ -74,7 +73,7 @@ class SingleCalls:
         """Hand the call back to the scheduler. Returns the next try if no other executor is free."""
         plan = failed.next_try(self._store.deadline_s)
         if plan is None:
-            self._answers.put(failed, call.response_key, self._answers.error(failed.giving_up(why)))
+            self._fail(call, failed, failed.giving_up(why))
             return None
         _log.warning("try %d of the function %s has failed: %s", plan.failures, call.name, why)
         again = call.SerializeToString() + Note(plan).encode()
@@ -82,3 +81,6 @@ class SingleCalls:
             return None
         time.sleep(plan.pause_s)
         return plan
+
+    def _fail(self, call: Any, plan: Plan, text: str, code: Optional[int] = None) -> None:
+        self._answers.put(plan, call.response_key, self._answers.error(plan, text, code))

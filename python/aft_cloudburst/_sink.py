@@ -142,7 +142,7 @@ class Sink:
 
     def _fail(self, step: Step, why: str) -> None:
         _log.error("the DAG %s has failed: %s", step.schedule.dag.name, why)
-        result = self._answers.error(why)
+        result = self._answers.error(step.plan, why)
         if step.schedule.response_address:
             step.pushers.get(step.schedule.response_address).send(result)
         else:

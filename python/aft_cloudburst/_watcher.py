@@ -62,7 +62,9 @@ class Watcher:
                         link.send(socket, link.AWAY if self.is_away else link.PRESENT, self._location)
                     self._keep_alive()
                 for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
-                    self._put(socket, *socket.recv_multipart()[1:])
+                    kind, *frames = socket.recv_multipart()
+                    if kind == link.PUT:
+                        self._put(socket, sockets, *frames)
             except Exception:
                 _log.exception("the executor's background work has failed")
 
@@ -94,11 +96,15 @@ class Watcher:
                 self._sidecar.ask(wire.TransactRequest(attempt=attempt))
                 self.keep_branch(attempt)
 
-    def _put(self, socket: Any, name: bytes, key: bytes, value: bytes) -> None:
+    def _put(
+        self, socket: Any, schedulers: Sequence[Any], name: bytes, key: bytes, value: bytes
+    ) -> None:
         try:
             response = self._sidecar.put(key.decode(), value)
         except (TemporaryError, Refused) as error:
             kind = link.REFUSED if isinstance(error, Refused) else link.NOT_STORED
             link.send(socket, kind, name, str(error).encode())
         else:
-            link.send(socket, link.STORED, name, str(response.timestamp_ns).encode(), response.token)
+            for scheduler in schedulers:
+                link.send(scheduler, link.COMMITTED, name, response.token)
+            link.send(socket, link.STORED, name, str(response.timestamp_ns).encode())

@@ -35,6 +35,11 @@ def cloudburst() -> Iterator[Cloudburst]:
         yield started
 
 
+def store_calls(cloudburst: Cloudburst, kinds: str = "commit|outcome|settle_aborted") -> float:
+    name = rf'aft_store_call_seconds_count\{{call="(?:{kinds})"\}}'
+    return sum(node.daemon.counter(name) for node in cloudburst.nodes)
+
+
 def test_a_client_id_may_name_a_client(cloudburst: Cloudburst, prefix: str) -> None:
     dag = cloudburst.dag("ab")
     steps: dict[str, Steps] = {"a": [["count", prefix]], "b": [["get", prefix]]}
@@ -107,19 +112,25 @@ def test_each_call_of_a_batch_is_a_transaction(
     assert does != "writes" or cloudburst.result(prefix + "n") == 1
 
 
+def test_a_call_learns_of_the_last_commit_from_its_node(cloudburst: Cloudburst, prefix: str) -> None:
+    dags = [cloudburst.dag("a"), cloudburst.dag("a")]
+    before = store_calls(cloudburst, "outcome")
+    for number in range(40):
+        cloudburst.run_directly(dags[number % 2].call({"a": [["count", prefix]]}))
+    assert cloudburst.result(prefix) == 40
+    # On a busy machine, some answers of the other node come too late.
+    assert store_calls(cloudburst, "outcome") - before < 30
+
+
 def test_a_call_without_writes_leaves_nothing_in_the_store(cloudburst: Cloudburst, prefix: str) -> None:
     dag, large = cloudburst.dag("ab"), "x" * 1_000_000
     cloudburst.run(dag.call({"a": [["put", prefix, 1]]}))
 
-    def store_calls() -> float:
-        name = r'aft_store_call_seconds_count\{call="(?:commit|outcome|settle_aborted)"\}'
-        return sum(node.daemon.counter(name) for node in cloudburst.nodes)
-
     steps: dict[str, Steps] = {"a": [["get", prefix]], "b": [["get", prefix], ["return", large]]}
     cloudburst.run_directly(dag.call(steps))
-    calls, size = store_calls(), cloudburst.server.status()["bytes"]
+    calls, size = store_calls(cloudburst), cloudburst.server.status()["bytes"]
     for _ in range(20):
         assert cloudburst.run_directly(dag.call(steps)) == large
     assert calls > 0
-    assert store_calls() - calls < 5
+    assert store_calls(cloudburst) - calls < 5
     assert cloudburst.server.status()["bytes"] - size < len(large)

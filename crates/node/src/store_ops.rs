@@ -67,6 +67,18 @@ impl<C> StoreOps<C> {
         continuation: C,
         within: Option<Duration>,
     ) {
+        self.send_after(turn, None, request, continuation, within);
+    }
+
+    /// Like [`send`](Self::send), but the store gets the request only if it is still open after a pause.
+    pub(super) fn send_after(
+        &mut self,
+        turn: &mut Turn<'_>,
+        pause: Option<Duration>,
+        request: StoreRequest,
+        continuation: C,
+        within: Option<Duration>,
+    ) {
         let op = turn.next_op();
         let since = turn.now.elapsed;
         let deadline = within.map(|time| turn.timers.set(since + time, Timer::Deadline(op)));
@@ -80,7 +92,10 @@ impl<C> StoreOps<C> {
             deadline,
         };
         self.open.insert(op, entry);
-        turn.effects.push(Effect::Store { op, request });
+        match pause {
+            Some(pause) => _ = turn.timers.set(since + pause, Timer::Again(op)),
+            None => turn.effects.push(Effect::Store { op, request }),
+        }
     }
 
     /// Sends a request again that the store did not confirm.

@@ -540,15 +540,14 @@ impl Gossip {
 
     /// Asks the origin of a cumulative token for the commits that have not arrived, so that a client does not wait for the
     /// next interval. A client may have changed the token, so only a known origin is asked.
-    pub(crate) fn ask_up_to(&self, turn: &mut Turn<'_>, token: &SessionToken) {
-        let Some((origin, last)) = token.place.clone().filter(|_| token.is_cumulative()) else {
-            return;
-        };
-        if let Some(heard) = self.heard.get(&origin).filter(|heard| heard.prefix < last) {
-            let (asker, first) = (self.config.address.clone(), heard.prefix + 1);
-            let resend = ResendRequest { asker, incarnation: origin.incarnation, first, last };
-            turn.send(origin.node, PeerMessage::ResendRequest(resend));
-        }
+    /// Returns how long the answer is worth a wait before the store is asked, if the origin was asked.
+    pub(crate) fn ask_up_to(&self, turn: &mut Turn<'_>, token: &SessionToken) -> Option<Duration> {
+        let (origin, last) = token.place.clone().filter(|_| token.is_cumulative())?;
+        let heard = self.heard.get(&origin).filter(|heard| heard.prefix < last)?;
+        let (asker, first) = (self.config.address.clone(), heard.prefix + 1);
+        let resend = ResendRequest { asker, incarnation: origin.incarnation, first, last };
+        turn.send(origin.node, PeerMessage::ResendRequest(resend));
+        Some(self.config.peer_timeout / 100)
     }
 
     pub(crate) fn on_resend_request(&mut self, turn: &mut Turn<'_>, asked: &ResendRequest) {

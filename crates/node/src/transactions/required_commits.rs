@@ -41,10 +41,10 @@ impl Transactions {
             return self.go_on(turn, txn, then);
         };
         let within = self.config.peer_timeout.min(self.config.time_left(turn.now, asked.at));
-        self.replication.gossip.ask_up_to(turn, &token);
+        let pause = self.replication.gossip.ask_up_to(turn, &token);
         let request = StoreRequest::Outcome(token.attempt.transaction_id());
         let continuation = StoreContinuation::RequiredCommit { attempt: txn.clone(), then, token };
-        self.store_ops.send(turn, request, continuation, Some(within));
+        self.store_ops.send_after(turn, pause, request, continuation, Some(within));
     }
 
     /// Handles a token for which a log scan was enough: the token is cumulative, or the versions of its commit have left

@@ -60,14 +60,20 @@ impl Transactions {
         let Some(first) = waiting.after.first() else {
             return self.start(turn, waiting.asked, waiting.id, waiting.required);
         };
-        self.replication.gossip.ask_up_to(turn, first);
+        let pause = self.replication.gossip.ask_up_to(turn, first);
         let request = StoreRequest::Outcome(first.attempt.transaction_id());
         if let Some(id) = &waiting.id {
             self.attempts.running.begin_opening(id);
         }
         let spent = turn.now.elapsed.saturating_sub(waiting.asked.at);
         let within = Some(self.config.request_timeout.saturating_sub(spent));
-        self.store_ops.send(turn, request, StoreContinuation::Session { waiting }, within);
+        self.store_ops.send_after(
+            turn,
+            pause,
+            request,
+            StoreContinuation::Session { waiting },
+            within,
+        );
     }
 
     /// Handles the outcome of a commit that a start request waits for.
