@@ -63,7 +63,7 @@ class Link:
         self._context: Any = zmq.Context.instance()
         self._sockets = {ip: connect(self._context, ip) for ip in schedulers}
         self._location = location.encode()
-        #: The schedulers that have missed an answer. Nobody waits for them until they answer again.
+        #: The schedulers that have missed an answer. No call waits for them until they answer again.
         self._silent: Set[str] = set()
         #: The sockets to Cloudburst's own ports.
         self._callers: Dict[str, Any] = {}

@@ -199,7 +199,7 @@ impl<K: KeyValue> AnnaStore<K> {
         (log, number): &Place,
         commits: &[Arc<Commit>],
     ) -> Result<(), StorageError> {
-        // Whoever has deleted the bucket has published its commits, or copied their entries.
+        // The node that has deleted the bucket has published its commits, or copied their entries.
         let Some(bucket) = read::bucket(&*self.kv, log, *number).await? else { return Ok(()) };
         for commit in commits {
             let mut own =
