@@ -21,6 +21,7 @@ from aft._operations import Options
 from aft._protocol import (
     CHECKED_BYTES_MIN,
     DELETION,
+    UNLIMITED,
     Lifetime,
     NeedsId,
     SidecarInfo,
@@ -192,7 +193,11 @@ class Client(Generic[V]):
             lifetime = lifetime_of(ttl, expires_at, keep_ttl)
             self._run(lambda txn: txn._put_if(key, value, expected, lifetime), Options())
         elif ttl is None and expires_at is None and not keep_ttl:
-            self.put_many({key: value})
+            is_plain = type(self) is Client and self._settings.codec is BYTES
+            if is_plain and type(value) is bytes and len(value) < CHECKED_BYTES_MIN:
+                self._commit(put_step([(checked_key(key), value, UNLIMITED)]))
+            else:
+                self.put_many({key: value})
         else:
             self.put_many(
                 {key: value}, **given(ttl=ttl, expires_at=expires_at, keep_ttl=keep_ttl or None)
@@ -236,10 +241,12 @@ class Client(Generic[V]):
             return
         if size >= CHECKED_BYTES_MIN:
             self._driver.drive(check_sizes(self._driver.transport, values, size, settings.deadline_s))
-        fields = put_step([(key, bytes(value), lifetime) for key, value in values.items()])
+        self._commit(put_step([(key, bytes(value), lifetime) for key, value in values.items()]))
+
+    def _commit(self, fields: list[bytes]) -> None:
         if _telemetry.is_on():
             fields.append(_trace_field())
-        request = joined(fields)
+        settings, request = self._settings, joined(fields)
         try:
             reply = self._driver.transport.transact(request, settings.deadline_s)
             if reply.HasField("error"):

@@ -153,7 +153,7 @@ def test_a_transaction_makes_few_calls(sidecar):
     said = subprocess.check_output([sys.executable, "-c", program, sidecar.url])
     *counts, loaded = json.loads(said)
     python_calls, system_calls = zip(*counts, strict=True)
-    assert all(map(operator.le, python_calls, (7, 18, 36, 88))), python_calls
+    assert all(map(operator.le, python_calls, (7, 15, 36, 88))), python_calls
     assert system_calls == (3, 3, 3, 15)
     assert loaded == []
 

@@ -15,6 +15,8 @@ from benchmark.rig import Rig
 
 KEYS_OF_COMMIT = 20
 MIB = 1 << 20
+FORGETS_SOON = ("--txn-timeout=4s", "--txn-lifetime=4s", "--clock-bound=1s", "--retry-window=40s")
+"""With the defaults, a deleted key would stay for more than 12 minutes."""
 
 
 def _resident_bytes(process: subprocess.Popen[bytes]) -> int:
@@ -53,13 +55,13 @@ def key_memory(rig: Rig) -> list[Figure]:
 
 def freed_memory(rig: Rig) -> list[Figure]:
     """What stays in memory after all keys were deleted."""
-    client = rig.sidecar(f"--data-dir={rig.place}/data")
-    (sidecar,) = rig.sidecars
+    client = rig.sidecar(f"--data-dir={rig.place}/data", "--sweep-each=2s", *FORGETS_SOON)
+    (sidecar,), keys = rig.sidecars, rig.effort.keys // 3
     at_start = _resident_bytes(sidecar)
-    _write(client, 0, rig.effort.keys)
+    _write(client, 0, keys)
     with_keys = _resident_bytes(sidecar)
-    _in_commits(0, rig.effort.keys, client.delete_many)
+    _in_commits(0, keys, client.delete_many)
     time.sleep(rig.effort.settle_s)
-    title = f"added memory, {rig.effort.settle_s:g} s after {rig.effort.keys:,} keys were deleted"
+    title = f"added memory, {rig.effort.settle_s:g} s after {keys:,} keys were deleted"
     left, added = (_resident_bytes(sidecar) - at_start) / MIB, (with_keys - at_start) / MIB
     return [Figure(title, "MiB", left, "before the deletes", added)]

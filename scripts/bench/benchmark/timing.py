@@ -32,12 +32,12 @@ class Effort:
     crowd_turn_s: float
     #: Number of keys by which the rows for memory let a store grow.
     keys: int
-    #: The longest wait for memory to return.
+    #: The wait for memory to return.
     settle_s: float
 
 
-FULL = Effort(rounds=5, turn_s=0.3, crowd_turn_s=0.9, keys=300_000, settle_s=20)
-SHORT = Effort(rounds=1, turn_s=0.02, crowd_turn_s=0.05, keys=2000, settle_s=0)
+FULL = Effort(rounds=5, turn_s=0.3, crowd_turn_s=0.9, keys=300_000, settle_s=30)
+SHORT = Effort(rounds=1, turn_s=0.02, crowd_turn_s=0.05, keys=600, settle_s=0)
 
 
 def _durations_s(work: Work, seconds: float) -> list[float]:
