@@ -122,8 +122,10 @@ class Attempt(Sender):
         """The token for the next function, or the session after a commit."""
         if self.phase is Phase.HANDED_ON:
             untold_id = self.id if id_of_attempt(self.name) is None else ""
-            commits, level = commits_of(self._session), self._isolation.isolation
-            return Token(self.name, self.node, commits, untold_id, level, self.traceparent)
+            commits = commits_of(self._session) if self._session else ()
+            return Token(
+                self.name, self.node, commits, untold_id, self._isolation.isolation, self.traceparent
+            )
         if self.phase is COMMITTED:
             own = session_of(self._commit_token)
             return Token.merge((*self._session, own)) if self._session else own
@@ -141,11 +143,13 @@ class Attempt(Sender):
         self.traceparent = _telemetry.traceparent_after(first.traceparent)
         # The system's random bytes differ in forked processes, too.
         self.branch = int.from_bytes(os.urandom(8), "big") | 1 << 63
-        self._isolation = strongest(self._isolation, tokens)
-        self._session = tuple([Token(commits=token.commits) for token in tokens if token.commits])
-        commits = commits_of(tokens)
-        after = _flows.session_for(self.settings, commits) if commits else ()
-        for node in dict.fromkeys(token.node for token in tokens):
+        after: Sequence[bytes] = ()
+        if len(tokens) > 1 or first.commits or first.isolation != "read-atomic":
+            self._isolation = strongest(self._isolation, tokens)
+            self._session = tuple(Token(commits=token.commits) for token in tokens)
+            if commits := commits_of(tokens):
+                after = _flows.session_for(self.settings, commits)
+        for node in dict.fromkeys([token.node for token in tokens]):
             request = Request(from_node=node, after=after)
             request.MergeFromString(self._address())
             self.node, after = (yield from _flows.continue_attempt(self.settings, request, self.id)), ()

@@ -19,6 +19,7 @@ ATTEMPT = b"\x0a"
 STEP = b"\x1a"
 ONCE = b"\x4a"
 AFTER = b"\x5a"
+BRANCH = b"\x69"
 TRACEPARENT = b"\x72"
 
 # Whole fields of a request.

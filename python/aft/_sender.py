@@ -20,6 +20,7 @@ from aft import _flows
 from aft._encoding import (
     ATTEMPT,
     BEGIN,
+    BRANCH,
     ISOLATIONS,
     ONCE,
     TRACEPARENT,
@@ -402,8 +403,10 @@ class Sender:
         if not self.name:
             return self._beginning(wait_s)
         fields = self._name_field + ISOLATIONS[self._isolation]
-        if self.branch or self.traceparent:
-            fields += Request(branch=self.branch, traceparent=self.traceparent).SerializeToString()
+        if self.branch:
+            fields += BRANCH + self.branch.to_bytes(8, "little")
+        if self.traceparent:
+            fields += field(TRACEPARENT, self.traceparent.encode())
         return fields
 
     def _beginning(self, wait_s: float) -> bytes:
