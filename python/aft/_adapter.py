@@ -100,11 +100,11 @@ _MESSAGES: dict[int, str] = {
 
 
 _DRAINING = "this sidecar is shutting down"
-"""The refusal of a sidecar that drains begins with this text: see docs/calls.md."""
+"""The refusal of a sidecar that drains begins with this text: see docs/api.md."""
 
 
 COMMITTED_ALREADY = "the transaction has committed already"
-"""The refusal of a request whose id has taken effect begins with this text: see docs/calls.md."""
+"""The refusal of a request whose id has taken effect begins with this text: see docs/api.md."""
 
 
 _DECIDE = "ask"

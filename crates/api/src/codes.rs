@@ -152,7 +152,7 @@ Every way into a sidecar names its errors by the codes on this page.
   help, the status also has a `google.rpc.RetryInfo`.
 - **HTTP:** the response is a problem (RFC 9457). Its member `code` has the code.
 - **Rust:** `Error::code`.
-- **Python:** [an exception](python-network.md#errors) for each code.
+- **Python:** [an exception](../python/README.md#errors) for each code.
 
 *Retry* says whether the transaction had no effect, and may succeed if it runs again from its beginning.
 

@@ -1,4 +1,4 @@
-//! Requests on the socket `call`. Its protocol is in `docs/calls.md`.
+//! Requests on the socket `call`. Its protocol is in `docs/api.md`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use prost::Message;
 
 /// The timestamp in the token of a commit without writes.
 const NO_WRITES: u64 = 1;
-/// The timestamp in a cumulative token: see `docs/calls.md`.
+/// The timestamp in a cumulative token: see `docs/api.md`.
 const CUMULATIVE: u64 = 2;
 
 /// Names a commit. A transaction that starts with the token reads this commit or newer versions, on any node.

@@ -160,7 +160,7 @@ pub enum Refusal {
     )]
     NotListed,
     /// The transaction id has taken effect, in this attempt or in another one. Clients recognize the beginning of the
-    /// message: see `docs/calls.md`.
+    /// message: see `docs/api.md`.
     #[error(
         "the transaction has committed already; its id has taken effect, so do not run it again"
     )]

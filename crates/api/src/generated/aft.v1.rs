@@ -571,7 +571,7 @@ pub struct Failure {
     /// A code of docs/errors.md, such as CONFLICT. It decides what the client does next.
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
-    /// Tells the causes of one code apart, such as `draining` or `buffers_full`. docs/transact.md lists them.
+    /// Tells the causes of one code apart, such as `draining` or `buffers_full`. docs/api.md lists them.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
     /// What went wrong, in words. Programs do not match this text.
