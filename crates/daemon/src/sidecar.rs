@@ -169,6 +169,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     };
     let log = log?;
     let commits = log.commits;
+    aft_allocator::return_all();
 
     let limits =
         OutboxLimits { peers_max: config.limits.reply_sockets_max, ..OutboxLimits::default() };
@@ -250,9 +251,9 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let begins_to_end = gateway.as_ref().map(gateway::Running::draining);
     let mut second_signal = drain::on_signal(&runtime, signals, handle, begins_to_end);
     runtime.spawn(reload::on_signal(hangup, file, loaded.clone(), members));
-    let (local_runtime, has_panicked) = match worker.run(local_runtime) {
-        Ok(local_runtime) => (local_runtime, false),
-        Err(WorkerError::Panicked(local_runtime)) => (local_runtime, true),
+    let has_panicked = match worker.run(local_runtime.as_ref()) {
+        Ok(()) => false,
+        Err(WorkerError::Panicked) => true,
         Err(WorkerError::Transport(error)) => return Err(error.into()),
     };
     if let Some(gateway) = gateway {

@@ -94,6 +94,10 @@ impl StoreDriver {
         self.store.storage.prefetch(id);
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// The next answer of the store, if one is ready.
     pub(super) fn next(&mut self) -> Option<Event> {
         let mut context = Context::from_waker(&self.waker);

@@ -49,6 +49,11 @@ impl NodeAddress {
         Some(format!("tcp://{}", SocketAddr::new(self.ip, port)))
     }
 
+    /// The address with the same port offset on another machine.
+    pub fn with_ip(self, ip: IpAddr) -> Self {
+        Self { ip, ..self }
+    }
+
     /// The IP address.
     pub fn ip(self) -> IpAddr {
         self.ip

@@ -201,10 +201,9 @@ impl Inbox {
         !self.is_drained.get() || !self.pulled.borrow().is_empty()
     }
 
-    /// Readable when a message arrives after [`receive`](Self::receive) found none. Polling the descriptor is much
-    /// cheaper than polling the libzmq socket, which takes several system calls per socket, ready or not.
-    pub(super) fn poll_descriptor(&self) -> zmq::PollItem<'_> {
-        zmq::PollItem::from_fd(self.descriptor, zmq::POLLIN)
+    /// Notes that the descriptor has signalled. It does not do so again before all messages are taken.
+    pub(super) fn signalled(&self) {
+        self.is_drained.set(false);
     }
 
     pub(super) fn poll_item(&self) -> zmq::PollItem<'_> {

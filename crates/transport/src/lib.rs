@@ -36,10 +36,10 @@ mod rep_server;
 mod req_client;
 mod socket_file;
 mod unix_socket;
+mod waiting;
 mod wake;
 
 use std::fmt;
-use std::os::fd::{AsRawFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,11 +53,10 @@ use joiner::Joiner;
 use limiter::ConnectionLimiter;
 pub use outbox::{DeliveryTag, DropCounts, Outbox, OutboxLimits};
 pub use parts::MessageParts;
-use poller::RuntimePoller;
+use poller::{Poller, Source};
 pub use rep_server::AnswerCounts;
 use rep_server::RepServer;
 pub use req_client::{ReqClient, ReqError};
-use tokio::runtime::Runtime;
 use unix_socket::UnixServer;
 pub use unix_socket::parse as parse_unix_requests;
 pub use unix_socket::{BadFrame, BodyTooLarge, RequestHandle, UnixEvent, UnixRequest};
@@ -175,19 +174,13 @@ impl fmt::Display for ReplyTo {
 /// larger ones.
 const JOINED_AT_ONCE_BYTES: usize = 256 << 10;
 
-/// How long to wait before checking again whether a slow peer takes more, when no event signals it.
-const RETRY: Duration = Duration::from_millis(5);
-/// How long to wait before checking again whether a new connection is established, when no event signals it.
-const RETRY_CONNECTING: Duration = Duration::from_micros(200);
-
 /// Stands for the plain Unix socket ([`Sockets::next_unix_event`]) in the list that [`Sockets::wait`] fills. All other
 /// sockets have indexes from 0.
 pub const UNIX_SOCKET_INDEX: usize = usize::MAX;
 
 /// All sockets of one thread.
 pub struct Sockets {
-    // Must be dropped first, because it polls descriptors that the other fields own.
-    poller: Option<RuntimePoller>,
+    poller: Poller,
     context: zmq::Context,
     limits: OutboxLimits,
     inboxes: Vec<Inbox>,
@@ -208,8 +201,10 @@ impl Sockets {
         let wake = Arc::new(Wake::new()?);
         limits.peers_max = limits.peers_max.min(DescriptorBudget::of_this_process().replies);
         let outbox = Outbox::new(context.clone(), limits.clone());
+        let poller = Poller::new()?;
+        poller.watch(&*wake, Source::Wake)?;
         Ok(Self {
-            poller: None,
+            poller,
             context,
             limits,
             unix_server: None,
@@ -230,8 +225,7 @@ impl Sockets {
         if endpoint.starts_with("tcp://") {
             inbox.watch_port(&self.context, &mut self.limiter)?;
         }
-        self.inboxes.push(inbox);
-        Ok(())
+        self.add(inbox)
     }
 
     /// Binds one more PULL socket to a file. The group of the file may connect, too.
@@ -241,6 +235,11 @@ impl Sockets {
         message_bytes_max: usize,
     ) -> Result<(), TransportError> {
         let inbox = Inbox::bind_file(&self.context, path, message_bytes_max, &mut self.limiter)?;
+        self.add(inbox)
+    }
+
+    fn add(&mut self, inbox: Inbox) -> Result<(), TransportError> {
+        self.poller.watch_signals(inbox.descriptor(), Source::Inbox(self.inboxes.len() as u16))?;
         self.inboxes.push(inbox);
         Ok(())
     }
@@ -267,7 +266,8 @@ impl Sockets {
         path: &Path,
         message_bytes_max: usize,
     ) -> Result<(), TransportError> {
-        self.unix_server = Some(UnixServer::bind(path, message_bytes_max, self.limits.clone())?);
+        let (limits, epoll) = (self.limits.clone(), self.poller.epoll());
+        self.unix_server = Some(UnixServer::bind(path, message_bytes_max, limits, epoll)?);
         Ok(())
     }
 
@@ -407,6 +407,7 @@ impl Sockets {
         if endpoint.starts_with("tcp://") {
             rep_server.watch_port(&self.context, endpoint, &mut self.limiter)?;
         }
+        self.poller.watch_signals(rep_server.descriptor(), Source::RepServers)?;
         self.rep_servers.push(rep_server);
         Ok(())
     }
@@ -436,83 +437,5 @@ impl Sockets {
     /// Wakes [`wait`](Self::wait) from any thread.
     pub fn waker(&self) -> Arc<Wake> {
         self.wake.clone()
-    }
-
-    /// Runs the tasks of a single-threaded runtime while this thread sleeps in [`wait`](Self::wait). Call this after
-    /// all sockets are bound.
-    pub fn attach_runtime(&mut self, runtime: Runtime) -> Result<(), TransportError> {
-        let mut poller = RuntimePoller::new(runtime);
-        let inboxes = self.inboxes.iter().map(Inbox::descriptor);
-        let rep_servers = self.rep_servers.iter().map(RepServer::descriptor);
-        let unix = self.unix_server.iter().map(UnixServer::descriptor);
-        let wake = [self.wake.as_raw_fd()];
-        let all: Vec<RawFd> =
-            wake.into_iter().chain(inboxes).chain(rep_servers).chain(unix).collect();
-        poller.watch(all)?;
-        self.poller = Some(poller);
-        Ok(())
-    }
-
-    /// Returns the runtime that [`attach_runtime`](Self::attach_runtime) took, if there is one.
-    pub fn detach_runtime(&mut self) -> Option<Runtime> {
-        self.poller.take().map(RuntimePoller::into_runtime)
-    }
-
-    /// Sleeps until there is something to do, at most for `timeout`. Then call [`Self::tick`].
-    ///
-    /// Fills `readable` with the indexes of the sockets that can be read. [`UNIX_SOCKET_INDEX`] stands for the plain
-    /// Unix socket.
-    pub fn wait(&mut self, timeout: Option<Duration>, readable: &mut Vec<usize>) {
-        readable.clear();
-        let slow = self.outbox.backlogged();
-        let unix_server = self.unix_server.iter();
-        let bound = self.inboxes.len() + self.rep_servers.len() + unix_server.len();
-        let mut items = Vec::with_capacity(bound + 1 + slow.len());
-        items.push(zmq::PollItem::from_fd(self.wake.as_raw_fd(), zmq::POLLIN));
-        items.extend(self.inboxes.iter().map(Inbox::poll_descriptor));
-        items.extend(self.rep_servers.iter().map(RepServer::poll_descriptor));
-        items.extend(unix_server.map(UnixServer::poll_descriptor));
-        items.extend(slow.iter().map(|socket| socket.as_poll_item(zmq::POLLOUT)));
-        let may_have_more = self.inboxes.iter().any(Inbox::may_have_more)
-            || self.rep_servers.iter().any(RepServer::may_have_more)
-            || self.unix_server.as_ref().is_some_and(UnixServer::may_have_more);
-        let may_have_more = may_have_more || self.joiner.is_ready();
-        let mut timeout = if may_have_more { Some(Duration::ZERO) } else { timeout };
-        if let Some(poller) = &self.poller {
-            // The poller gets no event when a slow peer can take more, or when a new connection is established.
-            let retry = if self.outbox.is_connecting() { RETRY_CONNECTING } else { RETRY };
-            let at_most =
-                if slow.is_empty() { timeout } else { Some(retry.min(timeout.unwrap_or(retry))) };
-            poller.sleep(at_most, || zmq::poll(&mut items, 0).is_ok_and(|count| count > 0));
-            timeout = Some(Duration::ZERO);
-        }
-        // Rounded up, because waking a moment before a deadline would only mean to sleep again.
-        let millis = match timeout {
-            None => -1,
-            Some(time) => time.as_micros().div_ceil(1000).min(60_000) as i64,
-        };
-        // An interrupted poll finds no event. The caller's loop waits again.
-        let _ = zmq::poll(&mut items, millis);
-        let (waked, rest) = items
-            .split_first()
-            .map_or((false, &[][..]), |(first, rest)| (first.is_readable(), rest));
-        let inboxes = self.inboxes.iter().zip(rest).enumerate();
-        readable.extend(
-            inboxes
-                .filter(|(_, (inbox, item))| inbox.may_have_more() || item.is_readable())
-                .map(|(number, _)| number),
-        );
-        let mut calls = self.unix_server.iter().zip(rest.iter().take(bound).next_back());
-        let has_unix_requests =
-            calls.any(|(unix_server, item)| unix_server.may_have_more() || item.is_readable());
-        readable.extend(has_unix_requests.then_some(UNIX_SOCKET_INDEX));
-        let some_can_take_more = rest.iter().skip(bound).any(|i| i.is_writable());
-        drop(items);
-        if waked {
-            self.wake.clear();
-        }
-        if some_can_take_more {
-            self.outbox.can_flush();
-        }
     }
 }

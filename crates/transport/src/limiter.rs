@@ -214,7 +214,7 @@ impl LimiterThread {
 
     fn wait(&self, millis: i64) {
         let mut items = vec![zmq::PollItem::from_fd(
-            std::os::fd::AsRawFd::as_raw_fd(&self.shared.wake),
+            std::os::fd::AsRawFd::as_raw_fd(&std::os::fd::AsFd::as_fd(&self.shared.wake)),
             zmq::POLLIN,
         )];
         items.extend(self.watched.iter().map(|watched| watched.events.as_poll_item(zmq::POLLIN)));

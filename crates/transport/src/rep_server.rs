@@ -122,8 +122,9 @@ impl RepServer {
         !self.is_drained.get()
     }
 
-    pub(super) fn poll_descriptor(&self) -> zmq::PollItem<'_> {
-        zmq::PollItem::from_fd(self.descriptor, zmq::POLLIN)
+    /// Notes that the descriptor has signalled. It does not do so again before all messages are taken.
+    pub(super) fn signalled(&self) {
+        self.is_drained.set(false);
     }
 }
 

@@ -1,9 +1,11 @@
 //! Wakes a thread that sleeps in poll, from any other thread. Needs no system call if the thread is awake.
 
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
 
+use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 
 /// An event descriptor, and a flag that says whether the owner may be asleep.
@@ -14,12 +16,16 @@ use rustix::event::{EventfdFlags, eventfd};
 pub struct Wake {
     descriptor: OwnedFd,
     asleep: AtomicBool,
+    /// Set if the owner sleeps in a runtime. The runtime's own tasks then wake the owner without a system call.
+    in_runtime: Mutex<Option<Waker>>,
+    is_woken: AtomicBool,
 }
 
 impl Wake {
     pub(super) fn new() -> std::io::Result<Self> {
         let descriptor = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
-        Ok(Self { descriptor, asleep: AtomicBool::new(false) })
+        let (asleep, in_runtime, is_woken) = Default::default();
+        Ok(Self { descriptor, asleep, in_runtime, is_woken })
     }
 
     /// The owner is about to sleep. From now on [`wake`](Self::wake) signals the descriptor.
@@ -34,11 +40,27 @@ impl Wake {
 
     /// Wakes the owner if it may be asleep.
     pub fn wake(&self) {
-        if self.asleep.swap(false, Ordering::SeqCst) {
+        if !self.asleep.swap(false, Ordering::SeqCst) {
+            return;
+        }
+        match &*self.in_runtime.lock() {
+            Some(owner) => {
+                self.is_woken.store(true, Ordering::SeqCst);
+                owner.wake_by_ref();
+            }
             // If the write fails, the counter is full or the call was interrupted. The descriptor is readable then, and
             // that is enough.
-            let _ = rustix::io::write(&self.descriptor, &1u64.to_ne_bytes());
+            None => drop(rustix::io::write(&self.descriptor, &1u64.to_ne_bytes())),
         }
+    }
+
+    /// Whether [`wake`](Self::wake) has woken an owner in a runtime since the last call. From now on, it wakes `owner`.
+    pub(super) fn has_woken(&self, owner: &Waker) -> bool {
+        let mut known = self.in_runtime.lock();
+        if !known.as_ref().is_some_and(|known| known.will_wake(owner)) {
+            *known = Some(owner.clone());
+        }
+        self.is_woken.swap(false, Ordering::SeqCst)
     }
 
     pub(super) fn clear(&self) {
@@ -46,9 +68,9 @@ impl Wake {
     }
 }
 
-impl AsRawFd for Wake {
-    fn as_raw_fd(&self) -> RawFd {
-        self.descriptor.as_raw_fd()
+impl AsFd for Wake {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.descriptor.as_fd()
     }
 }
 

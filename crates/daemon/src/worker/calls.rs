@@ -59,16 +59,19 @@ impl Calls {
         self.network.0.clone()
     }
 
+    pub(super) fn has_network_calls(&self) -> bool {
+        !self.network.1.is_empty()
+    }
+
     pub(super) fn waiting(&self) -> usize {
         self.open.len()
     }
 }
 
 impl Worker {
-    pub(super) fn serve_network(&mut self) -> bool {
-        let mut any = false;
-        if self.calls.network.1.is_empty() {
-            return any;
+    pub(super) fn serve_network(&mut self) {
+        if !self.calls.has_network_calls() {
+            return;
         }
         self.begin_share();
         while self.has_share() {
@@ -77,11 +80,9 @@ impl Worker {
             else {
                 break;
             };
-            any = true;
             caller.connection |= NETWORK_BIT;
             self.take(self.clock.now(), at, caller, request, Route::Network(reply));
         }
-        any
     }
 
     pub(super) fn take_local(

@@ -48,13 +48,14 @@ const STALLED_AFTER: Duration = Duration::from_millis(1_500);
 const AFTERMATH: Duration = Duration::from_millis(250);
 /// How often the worker checks that clients find the sockets.
 const LOOK_EACH: Duration = Duration::from_secs(1);
+const RETURN_MEMORY_EACH: Duration = Duration::from_secs(2);
 
 /// Why a worker has ended without a command to drain.
 pub(super) enum WorkerError {
     /// The sockets cannot be used.
     Transport(TransportError),
-    /// The node has panicked. Holds the runtime that [`Worker::run`] received.
-    Panicked(Option<Runtime>),
+    /// The node has panicked.
+    Panicked,
 }
 
 /// Owns the node and all sockets. See the [module's page](self).
@@ -89,6 +90,7 @@ pub(super) struct Worker {
     learned: VecDeque<Arc<Commit>>,
     /// Time of the next check that clients find the sockets.
     look_at: Duration,
+    return_memory_at: Duration,
     /// Whether the node has panicked. The node then gets no more events.
     has_panicked: bool,
     /// Result of the last check that clients find the sockets.
@@ -134,6 +136,7 @@ impl Worker {
             stall: None,
             learned: VecDeque::new(),
             look_at: Duration::ZERO,
+            return_memory_at: Duration::ZERO,
             has_panicked: false,
             socket_files: SocketFiles::default(),
         };
@@ -153,52 +156,66 @@ impl Worker {
         }
     }
 
-    /// Serves until the worker is drained. `local_runtime` is a runtime without threads: the worker runs its tasks, and
-    /// returns the runtime at the end.
-    pub(super) fn run(
-        mut self,
-        local_runtime: Option<Runtime>,
-    ) -> Result<Option<Runtime>, WorkerError> {
-        if let Some(runtime) = local_runtime {
-            self.sockets.attach_runtime(runtime).map_err(WorkerError::Transport)?;
-        }
+    /// Serves until the worker is drained. `local_runtime` is a runtime without threads: the worker runs its tasks.
+    pub(super) fn run(mut self, local_runtime: Option<&Runtime>) -> Result<(), WorkerError> {
         let mut readable = Vec::new();
         self.looked_at = self.clock.elapsed();
-        loop {
-            // Requests that came before the end are answered, so the worker ends only after a round without messages.
-            if self.has_panicked || self.is_overdue() || (readable.is_empty() && self.is_done()) {
-                break;
-            }
-            // Poll once with wake-ups disarmed, because store calls submitted in this round signal when they start.
-            let mut busy = self.serve_commands() | self.serve_network() | self.serve_store();
-            if !busy {
-                self.wake.may_sleep();
-                busy = self.serve_commands() | self.serve_network() | self.serve_store();
-            }
-            if self.node.take_log_scan_wish() {
-                self.log_scan_wish.notify_one();
-            }
-            let timeout = if busy || self.is_done() { Duration::ZERO } else { self.sleep_for() };
-            self.sockets.wait(Some(timeout), &mut readable);
-            self.wake.is_awake();
-            self.work.begin_round();
-            let now = self.clock.elapsed();
-            let at = self.arrival_time(now);
-            self.sockets.tick(now);
-            self.pull(&readable, at);
-            for socket in &readable {
-                match RequestKind::WITH_SOCKET.get(*socket) {
-                    Some(kind) => self.serve_socket(*kind),
-                    None if *socket == UNIX_SOCKET_INDEX => self.serve_calls(),
-                    None => self.serve_peers(*socket),
+        if let Some(runtime) = local_runtime {
+            // The worker bounds its rounds itself. The runtime's budget would hide answers of the store from it.
+            runtime.block_on(tokio::task::unconstrained(async {
+                self.sockets.enter_runtime().map_err(WorkerError::Transport)?;
+                while let Some(timeout) = self.serve_before_sleep(&readable) {
+                    self.sockets.wait_in_runtime(Some(timeout), &mut readable).await;
+                    self.serve_after_sleep(&readable);
                 }
+                Ok(())
+            }))?;
+        } else {
+            while let Some(timeout) = self.serve_before_sleep(&readable) {
+                self.sockets.wait(Some(timeout), &mut readable);
+                self.serve_after_sleep(&readable);
             }
-            self.tick();
         }
-        if self.has_panicked {
-            return Err(WorkerError::Panicked(self.sockets.detach_runtime()));
+        if self.has_panicked { Err(WorkerError::Panicked) } else { Ok(()) }
+    }
+
+    /// Serves other threads and the store. Returns how long the worker may sleep, or `None` at its end.
+    fn serve_before_sleep(&mut self, readable: &[usize]) -> Option<Duration> {
+        // Requests that came before the end are answered, so the worker ends only after a round without messages.
+        if self.has_panicked || self.is_overdue() || (readable.is_empty() && self.is_done()) {
+            return None;
         }
-        Ok(self.sockets.detach_runtime())
+        // Poll once with wake-ups disarmed, because store calls submitted in this round signal when they start.
+        self.serve_commands();
+        self.serve_network();
+        self.serve_store();
+        self.wake.may_sleep();
+        let is_busy = self.serve_store()
+            || !self.work.has_share()
+            || !self.learned.is_empty()
+            || !self.commands.is_empty()
+            || self.calls.has_network_calls();
+        if self.node.take_log_scan_wish() {
+            self.log_scan_wish.notify_one();
+        }
+        Some(if is_busy || self.is_done() { Duration::ZERO } else { self.sleep_for() })
+    }
+
+    fn serve_after_sleep(&mut self, readable: &[usize]) {
+        self.wake.is_awake();
+        self.work.begin_round();
+        let now = self.clock.elapsed();
+        let at = self.arrival_time(now);
+        self.sockets.tick(now);
+        self.pull(readable, at);
+        for socket in readable {
+            match RequestKind::WITH_SOCKET.get(*socket) {
+                Some(kind) => self.serve_socket(*kind),
+                None if *socket == UNIX_SOCKET_INDEX => self.serve_calls(),
+                None => self.serve_peers(*socket),
+            }
+        }
+        self.tick();
     }
 
     /// The arrival time of the requests that are waiting now. After a stall, as when the process was stopped, the
@@ -320,6 +337,10 @@ impl Worker {
 
     fn serve_store(&mut self) -> bool {
         let mut any = false;
+        self.work.begin_share();
+        if self.store.is_idle() {
+            return any;
+        }
         self.begin_share();
         while self.has_share() {
             let Some(event) = self.store.next() else { break };
@@ -342,17 +363,17 @@ impl Worker {
         self.handle_event(self.clock.now(), Event::CommitsInLog(some));
     }
 
-    fn serve_commands(&mut self) -> bool {
-        let mut any = false;
+    fn serve_commands(&mut self) {
+        if self.learned.is_empty() && self.commands.is_empty() {
+            return;
+        }
         self.begin_share();
         while self.has_share() {
             if !self.learned.is_empty() {
-                any = true;
                 self.serve_learned();
                 continue;
             }
             let Some(command) = self.commands.pop() else { break };
-            any = true;
             self.work.add(work::MESSAGE);
             match command {
                 Command::Status(answer) => {
@@ -401,7 +422,6 @@ impl Worker {
                 }
             }
         }
-        any
     }
 
     fn observe(&mut self) -> Observation {
@@ -424,6 +444,10 @@ impl Worker {
             self.handle_event(now, Event::Tick);
         } else if self.door.next_deadline().is_some_and(|due| due <= now.elapsed) {
             self.guarded(|worker| worker.serve_door(now));
+        }
+        if now.elapsed >= self.return_memory_at {
+            self.return_memory_at = now.elapsed + RETURN_MEMORY_EACH;
+            aft_allocator::return_unused();
         }
         if now.elapsed >= self.look_at {
             self.restore_sockets();
@@ -632,7 +656,7 @@ mod tests {
             let request = KeyRequest { tuples, ..KeyRequest::default() };
             client.call(RequestKind::Get.code(), &request.encode_to_vec())
         });
-        assert!(matches!(worker.run(None), Err(WorkerError::Panicked(None))));
+        assert!(matches!(worker.run(None), Err(WorkerError::Panicked)));
         assert_eq!(client.join().unwrap(), None, "the request gets no reply");
         assert!(!place.path().join(UNIX_SOCKET_NAME).exists());
     }

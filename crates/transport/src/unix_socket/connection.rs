@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use rustix::event::epoll::EventFlags;
+use smallvec::SmallVec;
 
 use super::super::MessageParts;
 use super::frame::{self, ANSWER_HEAD_BYTES, BadFrame, Frame, ReadBuffer};
@@ -33,7 +34,7 @@ impl Answer {
     }
 
     /// The bytes to write next.
-    fn rest(&self) -> Vec<IoSlice<'_>> {
+    fn rest(&self) -> SmallVec<[IoSlice<'_>; 4]> {
         let in_body = self.written.saturating_sub(self.head.len());
         let head = self.head.get(self.written..).filter(|rest| !rest.is_empty());
         head.into_iter().chain(self.body.rest(in_body)).take(SLICES_MAX).map(IoSlice::new).collect()
@@ -69,6 +70,8 @@ pub(super) struct Connection {
     read_at: Duration,
     /// Whether the connection is in the server's queue of ready connections.
     pub(super) is_queued: bool,
+    /// Whether the last read has found fewer bytes than it had room for.
+    pub(super) has_read_all: bool,
     /// The events that epoll reports for this connection.
     pub(super) registered_interest: EventFlags,
 }
@@ -85,6 +88,7 @@ impl Connection {
             last_progress: Duration::ZERO,
             read_at: Duration::ZERO,
             is_queued: false,
+            has_read_all: false,
             registered_interest: EventFlags::IN,
         }
     }
@@ -100,7 +104,10 @@ impl Connection {
         if !self.read_buffer.is_ready(body_bytes_max) {
             match self.read_buffer.read(&mut self.stream, scratch, body_bytes_max) {
                 Ok(0) => return Received::End,
-                Ok(_) => (self.last_progress, self.read_at) = (now, came_at),
+                Ok(bytes) => {
+                    (self.last_progress, self.read_at) = (now, came_at);
+                    self.has_read_all = bytes < scratch.len();
+                }
                 Err(error) if is_transient(error.kind()) => return Received::Nothing,
                 Err(_) => return Received::End,
             }
@@ -147,7 +154,8 @@ impl Connection {
                 self.answers.pop_front();
                 continue;
             }
-            match self.stream.write_vectored(&answer.rest()) {
+            let result = self.stream.write_vectored(&answer.rest());
+            match result {
                 Ok(bytes) => {
                     written += bytes;
                     answer.written += bytes;

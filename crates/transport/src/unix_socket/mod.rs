@@ -20,20 +20,22 @@
 mod connection;
 mod frame;
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::io::ErrorKind;
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use rustix::event::{Timespec, epoll};
+use foldhash::{HashMap, HashSet};
+use rustix::event::epoll;
 
 use super::descriptors::DescriptorBudget;
+use super::poller::Source;
 use super::socket_file::SocketFile;
 use super::{DropCounts, MessageParts, OutboxLimits, TransportError};
 use connection::{Connection, Received};
@@ -42,8 +44,6 @@ pub use frame::parse;
 pub use frame::{BadFrame, BodyTooLarge};
 pub(super) use frame::{parse_answer_head, request};
 
-/// The most events taken from epoll at once.
-const EVENTS_MAX: usize = 256;
 /// The most bytes of waiting replies that are written before requests of other clients are served.
 const WRITTEN_AT_ONCE: usize = 4 << 20;
 /// Pause between two searches for stalled connections, because each search visits all waiting connections.
@@ -54,9 +54,6 @@ const ACCEPTED_AT_ONCE: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest time between two warnings that new clients wait.
 const WARN_PAUSE: Duration = Duration::from_secs(10);
-/// The epoll data of the listener. Connection ids are never 0.
-const LISTENER: u64 = 0;
-const AT_ONCE: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
 /// Identifies a request of a client of the plain Unix socket, so that its reply can be sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -111,8 +108,14 @@ fn listen(path: &Path) -> Result<UnixListener, TransportError> {
 pub(super) struct UnixServer {
     listener: UnixListener,
     file: SocketFile,
-    /// An epoll descriptor. Readable whenever a client needs attention.
-    epoll: OwnedFd,
+    /// The poller's descriptor.
+    epoll: Arc<OwnedFd>,
+    /// What the last wait has found, and this server has not looked at yet.
+    signalled: Vec<Source>,
+    /// Whether a wait has ended since the last turns began.
+    is_new_round: bool,
+    /// Whether a connection may have bytes left that have signalled already.
+    may_have_unread: bool,
     message_bytes_max: usize,
     limits: OutboxLimits,
     connections: HashMap<u64, Connection>,
@@ -120,7 +123,7 @@ pub(super) struct UnixServer {
     next: u64,
     /// Connections that may have requests, in the order of their turns.
     ready: VecDeque<u64>,
-    /// How many connections in `ready` are served before the server asks epoll again.
+    /// How many connections in `ready` are served before the next wait.
     turns_left: usize,
     /// Connections that wait for their client, to read a reply or to finish a request.
     waiting: HashSet<u64>,
@@ -147,21 +150,24 @@ impl UnixServer {
         path: &Path,
         message_bytes_max: usize,
         limits: OutboxLimits,
+        epoll: Arc<OwnedFd>,
     ) -> Result<Self, TransportError> {
         let (file, listener) = SocketFile::publish(path, listen)?;
-        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).map_err(std::io::Error::from)?;
         let server = Self {
             listener,
             file,
             epoll,
+            signalled: Vec::new(),
+            is_new_round: false,
+            may_have_unread: false,
             message_bytes_max,
             limits,
-            connections: HashMap::new(),
+            connections: HashMap::default(),
             // Connection ids start at random, so that log lines about clients of different processes can be told apart.
             next: u64::from(Rng::new().u32(1..)) << 32,
             ready: VecDeque::new(),
             turns_left: 0,
-            waiting: HashSet::new(),
+            waiting: HashSet::default(),
             stall_check_at: None,
             queued_bytes: 0,
             held_bytes: 0,
@@ -191,8 +197,12 @@ impl UnixServer {
 
     fn watch_listener(&self, is_wanted: bool) -> std::io::Result<()> {
         if is_wanted {
-            let data = epoll::EventData::new_u64(LISTENER);
-            epoll::add(&self.epoll, &self.listener, data, epoll::EventFlags::IN)?;
+            epoll::add(
+                &self.epoll,
+                &self.listener,
+                Source::Listener.data(),
+                epoll::EventFlags::IN,
+            )?;
         } else {
             epoll::delete(&self.epoll, &self.listener)?;
         }
@@ -201,19 +211,14 @@ impl UnixServer {
 
     /// The next request or error, if there is one. `now` is the arrival time of requests that are read now.
     pub(super) fn receive(&mut self, now: Duration) -> Option<UnixEvent> {
-        let mut has_polled = false;
+        if std::mem::take(&mut self.is_new_round) {
+            // `now` and not the start of the round, because the requests served since then may have taken long.
+            self.came_at = self.stalled_since.unwrap_or(now);
+            self.take_signals();
+            self.turns_left = self.ready.len();
+        }
         loop {
-            if self.turns_left == 0 {
-                if has_polled {
-                    return None;
-                }
-                has_polled = true;
-                // `now` and not the start of the round, because the requests served since then may have taken long.
-                self.came_at = self.stalled_since.unwrap_or(now);
-                self.poll_events();
-                self.turns_left = self.ready.len();
-            }
-            self.turns_left = self.turns_left.saturating_sub(1);
+            self.turns_left = self.turns_left.checked_sub(1)?;
             let id = self.ready.pop_front()?;
             if let Some(called) = self.receive_from(id) {
                 return Some(called);
@@ -233,6 +238,8 @@ impl UnixServer {
             }
         });
         self.scratch = scratch;
+        self.may_have_unread |=
+            self.connections.get(&id).is_none_or(|connection| !connection.has_read_all);
         match received? {
             Received::Nothing => None,
             Received::End => {
@@ -251,19 +258,30 @@ impl UnixServer {
         }
     }
 
-    /// Takes the waiting events from epoll.
-    fn poll_events(&mut self) {
-        let mut events = [MaybeUninit::uninit(); EVENTS_MAX];
-        let Ok((events, _)) = epoll::wait(&self.epoll, &mut events, Some(&AT_ONCE)) else {
-            // The call was interrupted. The events are taken before the thread sleeps again.
-            return;
-        };
+    /// A wait has ended. It has reported again what is left of the one before.
+    pub(super) fn begin_round(&mut self) {
+        self.is_new_round = true;
+        self.signalled.clear();
+    }
+
+    pub(super) fn signalled(&mut self, source: Source) {
+        self.signalled.push(source);
+    }
+
+    /// Whether all reads since the last call have left no bytes behind.
+    pub(super) fn has_read_all(&mut self) -> bool {
+        !std::mem::take(&mut self.may_have_unread)
+    }
+
+    fn take_signals(&mut self) {
+        let mut signalled = std::mem::take(&mut self.signalled);
         let now = self.elapsed;
         let queued_before = self.queued_bytes;
-        for event in events {
-            match event.data.u64() {
-                LISTENER => self.accept(),
-                id if self.connections.get(&id).is_some_and(|c| c.queued() > 0) => {
+        for source in signalled.drain(..) {
+            match source {
+                Source::Connection(id)
+                    if self.connections.get(&id).is_some_and(|c| c.queued() > 0) =>
+                {
                     // epoll reports the remaining connections again.
                     if queued_before.saturating_sub(self.queued_bytes) >= WRITTEN_AT_ONCE {
                         continue;
@@ -271,9 +289,11 @@ impl UnixServer {
                     let dropped = self.with_connection(id, |connection| connection.flush(now));
                     self.drops.unreachable += dropped.unwrap_or_default() as u64;
                 }
-                id => self.queue(id),
+                Source::Connection(id) => self.queue(id),
+                _ => self.accept(),
             }
         }
+        self.signalled = signalled;
     }
 
     /// Puts a connection into the queue of ready connections.
@@ -301,7 +321,7 @@ impl UnixServer {
     }
 
     fn register(&mut self, stream: UnixStream) {
-        let data = epoll::EventData::new_u64(self.next);
+        let data = Source::Connection(self.next).data();
         let is_ready = stream.set_nonblocking(true).is_ok()
             && epoll::add(&self.epoll, &stream, data, epoll::EventFlags::IN).is_ok();
         // On an error the stream is closed here, so the client notices.
@@ -366,7 +386,7 @@ impl UnixServer {
         }
         let interest = connection.interest();
         if std::mem::replace(&mut connection.registered_interest, interest) != interest {
-            let data = epoll::EventData::new_u64(id);
+            let data = Source::Connection(id).data();
             if epoll::modify(&self.epoll, connection.as_fd(), data, interest).is_err() {
                 self.close(id);
             }
@@ -466,18 +486,9 @@ impl UnixServer {
         self.connections.len()
     }
 
-    /// Whether there may be requests that the epoll descriptor does not signal.
+    /// Whether [`receive`](Self::receive) has something to look at.
     pub(super) fn may_have_more(&self) -> bool {
-        !self.ready.is_empty()
-    }
-
-    pub(super) fn descriptor(&self) -> RawFd {
-        self.epoll.as_raw_fd()
-    }
-
-    /// Readable when a client needs attention.
-    pub(super) fn poll_descriptor(&self) -> zmq::PollItem<'_> {
-        zmq::PollItem::from_fd(self.descriptor(), zmq::POLLIN)
+        !self.ready.is_empty() || !self.signalled.is_empty()
     }
 }
 

@@ -311,6 +311,7 @@ fn a_request_came_when_it_was_looked_for() {
     let mut came_at = |sockets: &mut Sockets, now| {
         client.send(GET, b"k").unwrap();
         loop {
+            sockets.wait(Some(SOON), &mut Vec::new());
             if let Some(UnixEvent::Request(call)) = sockets.next_unix_event(now) {
                 break call.at;
             }
