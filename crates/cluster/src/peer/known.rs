@@ -8,6 +8,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use aft_node::{Address, PeerMessage};
+use aft_transport::address::NodeAddress;
 
 /// The most nodes that are remembered and are no members. The oldest one is forgotten first.
 const HEARD_MAX: usize = 256;
@@ -20,8 +21,12 @@ pub(super) struct KnownNodes {
 }
 
 impl KnownNodes {
-    pub(super) fn set_members(&mut self, members: &[Address]) {
-        self.members = members.iter().cloned().collect();
+    /// `own` is the address of this node. A member that is named by its IP alone also stands for the node there that has the same
+    /// port offset as this one: operators give all nodes one `--port-offset`, and leave it out of `--peer`.
+    pub(super) fn set_members(&mut self, own: NodeAddress, members: &[Address]) {
+        let bare = members.iter().filter_map(|member| member.parse().ok());
+        let alike = bare.map(|ip| own.with_ip(ip).to_string().into());
+        self.members = members.iter().cloned().chain(alike).collect();
     }
 
     /// Takes note of a message from another node.
