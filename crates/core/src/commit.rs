@@ -56,6 +56,7 @@ impl Commit {
     pub fn new(version: Version, mut keys: Vec<WrittenKey>, replica: Arc<str>) -> Self {
         keys.sort_by(|a, b| a.key.cmp(&b.key));
         keys.dedup_by(|a, b| a.key == b.key);
+        keys.shrink_to_fit();
         let has_expiry = keys.iter().any(|written| written.expires != Timestamp::NEVER);
         Self { version, keys, replica, has_expiry }
     }

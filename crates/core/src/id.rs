@@ -32,7 +32,7 @@ const LOOKING: &str = "look";
 const NONCE_DIGITS: usize = 16;
 
 /// A nonce: 32 random bits, and 32 check bits that follow from them. The check bits tell the id of an attempt from a
-/// transaction id that only looks like one. Clients compute them, too: see `docs/calls.md`.
+/// transaction id that only looks like one. Clients compute them, too: see `docs/api.md`.
 fn checked_nonce(random: u32) -> String {
     let check = random.wrapping_mul(0x9E37_79B1).wrapping_add(0xAF7A_77E5);
     format!("{random:08x}{check:08x}")
@@ -107,7 +107,9 @@ impl TransactionId {
 
     /// The name of the id: at most [`NAME_BYTES_MAX`] letters, digits, '_', ':', '-' and '='.
     pub fn as_str(&self) -> &str {
-        self.0.split_once('.').map_or(&self.0, |(name, _)| name)
+        // From the end, where the short nonce is. An attempt id has one dot at most.
+        let dot = self.0.bytes().rposition(|byte| byte == b'.');
+        dot.and_then(|dot| self.0.get(..dot)).unwrap_or(&self.0)
     }
 
     /// When the id was made, in nanoseconds since the Unix epoch. Only ids in the form of a UUID version 7 contain this

@@ -10,24 +10,29 @@
 //! read may report that the key did not exist then.
 
 use std::cell::Cell;
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
+use indexmap::IndexMap;
+use indexmap::map::Entry;
 use smallvec::SmallVec;
 
+use super::commit_list::CommitList;
 use super::ordered_keys::OrderedKeys;
-use super::{Commit, Key, KeyRange, Map, Timestamp, Version, WrittenKey};
+use super::{Commit, Key, KeyRange, Timestamp, Version, WrittenKey};
 
 /// Number of keys that eviction examines for each key that it may evict.
 const LOOKS_PER_EVICTION: usize = 16;
+/// A table with room for fewer keys is not worth shrinking.
+const SHRUNK_KEYS_MIN: usize = 1_024;
 
 /// The committed versions of every key, oldest first. The index holds commits, not values.
 #[derive(Debug)]
 pub struct VersionIndex {
-    keys: Map<Key, Versions>,
+    /// The entries lie side by side. A plain hash table would need about twice as much memory for its empty slots.
+    keys: IndexMap<Key, Versions, FixedState>,
     versions: usize,
     newest: Timestamp,
     /// Keys that have superseded versions, each with the newest version that was known at that time.
@@ -35,10 +40,8 @@ pub struct VersionIndex {
     /// Whether a key without an entry may have versions, because a key was evicted or the index was not loaded
     /// completely.
     has_gaps: bool,
-    /// All keys, in the order in which eviction examines them, each with the number of its place. The place of a removed
-    /// key stays for a while. It does not count, even if the key has a new place.
-    ring: VecDeque<(u64, Key)>,
-    last_place: u64,
+    /// The position of the key that eviction examines next.
+    hand: usize,
     /// Keys with a version that was deleted or expires, each with the time from which the version is old: its commit was
     /// made before that time, and it has no value any more.
     ending: BTreeSet<(Timestamp, Key)>,
@@ -51,7 +54,7 @@ pub struct VersionIndex {
 
 #[derive(Debug, Default)]
 struct Versions {
-    commits: SmallVec<[Arc<Commit>; 1]>,
+    commits: CommitList,
     /// Whether the store may have a newer version that is missing here.
     is_partial: bool,
     /// Whether older versions existed, or may have existed.
@@ -62,8 +65,8 @@ struct Versions {
     dropped_below: Timestamp,
     /// Whether the key was read since eviction last examined it.
     was_read: Cell<bool>,
-    /// Number of the key's place in the ring.
-    place: u64,
+    /// Whether the key was selected for eviction, and the caller has not decided yet.
+    is_selected: bool,
 }
 
 /// What the index knows of one key.
@@ -89,13 +92,12 @@ impl VersionIndex {
     /// Creates an empty index.
     pub fn new(hasher: &FixedState) -> Self {
         Self {
-            keys: Map::with_hasher(hasher.clone()),
+            keys: IndexMap::with_hasher(hasher.clone()),
             versions: 0,
             newest: Timestamp(0),
             superseded: Vec::new(),
             has_gaps: false,
-            ring: VecDeque::new(),
-            last_place: 0,
+            hand: 0,
             ending: BTreeSet::new(),
             ended_up_to: None,
             has_known_endings: false,
@@ -151,7 +153,7 @@ impl VersionIndex {
     fn raise_floor(&mut self, key: &Key, version: &Version) {
         let Some(known) = self.keys.get_mut(key) else { return };
         let below = known.commits.iter().take_while(|commit| commit.version < *version).count();
-        known.commits.drain(..below);
+        known.commits.take_oldest(below);
         self.versions -= below;
         known.floor = known.floor.max(version.timestamp);
     }
@@ -189,12 +191,9 @@ impl VersionIndex {
         let known = match self.keys.entry(key.clone()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(vacant) => {
-                self.last_place += 1;
-                let place = self.last_place;
-                self.ring.push_back((place, key.clone()));
                 self.ordered.insert(key);
                 let (is_partial, is_pruned) = (self.has_gaps, self.has_gaps);
-                vacant.insert(Versions { is_partial, is_pruned, place, ..Versions::default() })
+                vacant.insert(Versions { is_partial, is_pruned, ..Versions::default() })
             }
         };
         if commit.version.timestamp < known.floor {
@@ -241,12 +240,12 @@ impl VersionIndex {
         let Entry::Occupied(mut entry) = self.keys.entry(key.clone()) else { return };
         let known = entry.get_mut();
         let before = known.commits.len();
-        known.commits.retain(|commit| commit.version != *version);
+        known.commits.remove(version);
         self.versions -= before - known.commits.len();
         match &known.commits[..] {
             // An empty entry stays if only the entry says that the store may have a newer version.
             [] if self.has_gaps || !known.is_partial => {
-                entry.remove();
+                entry.swap_remove();
                 self.ordered.remove(key);
             }
             [_, .., newest] => self.superseded.push((key.clone(), newest.clone())),
@@ -352,7 +351,7 @@ impl VersionIndex {
         let older = known.commits.partition_point(|commit| commit.version < *than);
         // The newest version always stays.
         let older = older.min(known.commits.len().saturating_sub(1));
-        let dropped: SmallVec<_> = known.commits.drain(..older.min(at_most)).collect();
+        let dropped = known.commits.take_oldest(older.min(at_most));
         self.versions -= dropped.len();
         known.is_pruned |= !dropped.is_empty();
         known.dropped_below = known.dropped_below.max(than.timestamp);
@@ -389,21 +388,24 @@ impl VersionIndex {
     pub fn to_evict(&mut self, keys_max: usize, max: usize) -> Vec<(Key, Arc<Commit>)> {
         let count = self.keys.len().saturating_sub(keys_max).min(max);
         let mut found = Vec::new();
-        for _ in 0..count.saturating_mul(LOOKS_PER_EVICTION).min(self.ring.len()) {
-            if found.len() == count {
+        for _ in 0..count.saturating_mul(LOOKS_PER_EVICTION).min(self.keys.len()) {
+            let at = if self.hand < self.keys.len() { self.hand } else { 0 };
+            let Some((key, known)) = self.keys.get_index_mut(at).filter(|_| found.len() < count)
+            else {
                 break;
-            }
-            let Some((place, key)) = self.ring.pop_front() else { break };
-            let Some(known) = self.keys.get(&key).filter(|known| known.place == place) else {
-                continue;
             };
+            self.hand = at + 1;
             match &known.commits[..] {
-                [only] if !known.was_read.replace(false) => found.push((key, only.clone())),
+                _ if known.is_selected => {}
+                [only] if !known.was_read.replace(false) => {
+                    found.push((key.clone(), only.clone()));
+                    known.is_selected = true;
+                }
                 [] => {
-                    self.keys.remove(&key);
+                    self.keys.swap_remove_index(at);
                     self.note_gap();
                 }
-                _ => self.ring.push_back((place, key)),
+                _ => {}
             }
         }
         found
@@ -412,13 +414,15 @@ impl VersionIndex {
     /// Removes a key if `may_go` is true, `version` is still its only version, and the key was not read in the
     /// meantime. Returns whether the key was removed.
     pub fn evict(&mut self, key: &Key, version: &Version, may_go: bool) -> bool {
-        let Some(known) = self.keys.get(key) else { return false };
+        let Some(known) = self.keys.get_mut(key) else { return false };
         let is_same = matches!(&known.commits[..], [only] if only.version == *version);
         if !is_same || !may_go || known.was_read.get() {
-            self.ring.push_back((known.place, key.clone()));
+            known.is_selected = false;
             return false;
         }
-        self.keys.remove(key);
+        self.keys.swap_remove(key);
+        // New keys are appended, and must not be the next to go.
+        self.hand = if self.hand < self.keys.len() { self.hand } else { 0 };
         self.versions -= 1;
         self.note_gap();
         true
@@ -463,6 +467,9 @@ impl VersionIndex {
                 staying.insert(commit.version.clone());
             }
         }
+        if self.keys.capacity() > 4 * self.keys.len().max(SHRUNK_KEYS_MIN) {
+            self.keys.shrink_to(2 * self.keys.len());
+        }
         dropped
     }
 
@@ -484,11 +491,10 @@ impl VersionIndex {
         for written in &commit.keys {
             let known = self.keys.get(&written.key).map(|known| &known.commits[..]);
             if matches!(known, Some([only]) if only.version == commit.version) {
-                self.keys.remove(&written.key);
+                self.keys.swap_remove(&written.key);
                 self.ordered.remove(&written.key);
                 self.versions -= 1;
                 dropped += 1;
-                self.tidy_ring();
             }
             if let Some(end) = ends(commit, &written.key) {
                 self.ending.remove(&(end, written.key.clone()));
@@ -497,20 +503,9 @@ impl VersionIndex {
         dropped
     }
 
-    /// Examines two places of the ring, and drops those of removed keys. This is done for each removed key, so that the
-    /// ring does not grow without end.
-    fn tidy_ring(&mut self) {
-        for _ in 0..2 {
-            let Some((place, key)) = self.ring.pop_front() else { return };
-            if self.keys.get(&key).is_some_and(|known| known.place == place) {
-                self.ring.push_back((place, key));
-            }
-        }
-    }
-
     /// The known commits that delete a key or write a value that expires. A commit may occur several times.
     pub fn commits_that_may_end(&self) -> impl Iterator<Item = &Arc<Commit>> {
-        self.keys.values().flat_map(|known| &known.commits).filter(|commit| commit.may_end())
+        self.keys.values().flat_map(|known| known.commits.iter()).filter(|commit| commit.may_end())
     }
 
     /// Whether the index has ever known a key that was deleted, or whose value expires.

@@ -2,7 +2,8 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::sync::Arc;
+
+use arcstr::ArcStr;
 
 /// The longest user key, in bytes.
 pub const KEY_BYTES_MAX: usize = 32 * 1024;
@@ -20,9 +21,9 @@ pub enum KeyError {
     TooLong(usize),
 }
 
-/// A user key. Clones share the text, so a clone is cheap.
+/// A user key. Clones share the text, so a clone is cheap. A key is one word long, since each stored key costs two.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Key(Arc<str>);
+pub struct Key(ArcStr);
 
 impl Key {
     /// Checks a key that a client sent.

@@ -8,11 +8,13 @@
 pub mod buffer;
 pub mod clock;
 pub mod commit;
+mod commit_list;
 pub mod consistency;
 pub mod format;
 pub mod id;
 pub mod index;
 pub mod key;
+mod lower_bounds;
 mod ordered_keys;
 pub mod range;
 pub mod reads;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
+use super::lower_bounds::LowerBounds;
 use super::{Commit, Key, KeyRange, Map, Set, Timestamp, Version};
 
 /// A foreign value as one transaction has read it. A foreign value is a plain value that no sidecar has written.
@@ -41,7 +42,7 @@ pub struct ReadSet {
     pins: Map<Key, Pinned>,
     /// The lower bound of each key: the newest commit that wrote the key together with a version that was read. Later
     /// reads of the key must not return an older version.
-    lower_bound: Map<Key, Arc<Commit>>,
+    lower_bound: LowerBounds,
     /// Keys that were reported as missing, each with the number of its last report.
     missing: Map<Key, u64>,
     /// Keys that were shown without a value, and later with one. No single state of the store explains both reads.
@@ -76,7 +77,7 @@ impl ReadSet {
     pub fn new(hasher: &FixedState) -> Self {
         Self {
             pins: Map::with_hasher(hasher.clone()),
-            lower_bound: Map::with_hasher(hasher.clone()),
+            lower_bound: LowerBounds::new(hasher),
             missing: Map::with_hasher(hasher.clone()),
             appeared: BTreeSet::new(),
             reports: 0,
@@ -202,31 +203,14 @@ impl ReadSet {
             return;
         }
         self.walked += commit.keys.len();
-        for written in &commit.keys {
-            if written.key == key {
-                continue;
-            }
-            let newer = match self.lower_bound.get(&written.key) {
-                Some(bound) => bound.version < commit.version,
-                None => true,
-            };
-            if newer {
-                self.lower_bound.insert(written.key.clone(), commit.clone());
-            }
-        }
+        self.lower_bound.raise(&commit, Some(&key));
         self.pin(key, Pinned::Committed(commit));
     }
 
     /// Makes `commit` the lower bound of all its keys, unless they have a higher one. The caller must ensure that no
     /// earlier read conflicts with the commit.
     pub fn require(&mut self, commit: &Arc<Commit>) {
-        for written in &commit.keys {
-            let bound =
-                self.lower_bound.entry(written.key.clone()).or_insert_with(|| commit.clone());
-            if bound.version < commit.version {
-                *bound = commit.clone();
-            }
-        }
+        self.lower_bound.raise(commit, None);
     }
 
     /// Notes that `key` was read as a foreign value.
@@ -280,12 +264,8 @@ impl ReadSet {
 
     /// The keys of a range that must have a value for this transaction, because of its earlier reads.
     pub fn bound_in(&self, range: &KeyRange) -> Vec<Key> {
-        self.lower_bound
-            .keys()
-            .chain(self.pins.keys())
-            .filter(|key| range.contains(key))
-            .cloned()
-            .collect()
+        let pinned = self.pins.keys().filter(|key| range.contains(key));
+        self.lower_bound.keys_in(range).chain(pinned).cloned().collect()
     }
 
     /// Whether `key` was found to have no value, by a read of the key or by a listing.
@@ -359,7 +339,7 @@ impl ReadSet {
 
     /// The commits that the transaction has read, or that bound its reads. A commit may occur several times.
     pub fn commits(&self) -> impl Iterator<Item = &Arc<Commit>> {
-        self.pins.values().filter_map(Pinned::commit).chain(self.lower_bound.values())
+        self.pins.values().filter_map(Pinned::commit).chain(self.lower_bound.commits())
     }
 
     /// The missing keys, in key order.
@@ -398,7 +378,7 @@ impl ReadSet {
         }
         let has_value = |key: &&Key| match self.pins.get(*key) {
             Some(pinned) => self.shows(pinned, key),
-            None => self.lower_bound.get(*key).is_some_and(|bound| self.contradicts(bound, key)),
+            None => self.lower_bound.get(key).is_some_and(|bound| self.contradicts(bound, key)),
         };
         if let Some(key) = missing.iter().find(has_value) {
             return Err(key.clone());
@@ -444,6 +424,10 @@ impl ReadSet {
             (self.is_absent(key) && self.contradicts(commit, key))
                 || self.pins.get(key).is_some_and(|pin| is_older(pin, &commit.version))
         };
+        if self.listed.is_empty() && self.key_count() < commit.keys.len() {
+            let read = self.pins.keys().chain(self.missing.keys());
+            return read.filter(|key| commit.written(key).is_some() && is_torn(key)).min().cloned();
+        }
         commit.keys.iter().map(|written| &written.key).find(|key| is_torn(key)).cloned()
     }
 

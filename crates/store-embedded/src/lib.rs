@@ -28,7 +28,7 @@
 //! a new journal when the current one holds 64 MB, the next time that it writes a memtable to a data file.
 //! Neither can be configured. fjall deletes the old journal when its content is in data files. So there is
 //! one journal of up to 64 MB plus the content of a memtable, and for a short time also the journal before
-//! it.
+//! it. If the loaded data takes much memory, the start writes it to data files and opens the engine once more.
 //!
 //! # Which damage the store detects
 //!

@@ -50,6 +50,8 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Longest time for flushing when the store closes. A service manager kills a process that does not end soon.
 /// The next start reads unflushed data from the journal.
 const FLUSH_AT_END_MAX: Duration = Duration::from_secs(2);
+/// A start flushes what it has read from the journal, if that takes more memory than this.
+const RECOVERED_BYTES_MAX: u64 = 16 << 20;
 
 type WriteResult = Result<WriteReply, StorageError>;
 
@@ -215,6 +217,12 @@ impl Writer {
             machine,
         };
         writer.open_engine()?;
+        // Only a closed engine lets go of what the journal has brought. The version index is loaded next, and needs the memory.
+        if writer.engine.get().is_some_and(|engine| engine.unflushed_bytes() > RECOVERED_BYTES_MAX)
+        {
+            writer.end();
+            writer.open_engine()?;
+        }
         Ok((writer, WriterHandle { queue, waiting_bytes }, ended))
     }
 
@@ -453,7 +461,7 @@ impl Writer {
             engine,
             is_in_place: self.machine.has_store(),
             free_bytes: self.space.free_for_commits(engine.unflushed_bytes()),
-            can_delete: self.space.free() >= DELETION_BYTES_MIN,
+            can_delete: waiting.iter().any(is_deletion) && self.space.free() >= DELETION_BYTES_MIN,
             settled: HashMap::new(),
             new: Vec::new(),
             deletions: Vec::new(),
@@ -521,6 +529,10 @@ impl Writer {
         self.ack_watermark.advance(header.batch);
         Ok(())
     }
+}
+
+fn is_deletion(waiting: &QueuedRequest) -> bool {
+    matches!(waiting.request, WriteRequest::Delete(_))
 }
 
 fn is_guarded(waiting: &QueuedRequest) -> bool {

@@ -27,6 +27,9 @@ pub(super) fn is_plain(byte: u8) -> bool {
 
 /// The name of an id.
 pub(super) fn of(id: &str) -> String {
+    if id.len() <= NAME_BYTES_MAX && id.bytes().all(is_plain) {
+        return id.to_owned();
+    }
     let mut name = String::with_capacity(id.len());
     let mut readable = 0;
     for byte in id.bytes() {
@@ -52,6 +55,9 @@ pub(super) fn of(id: &str) -> String {
 
 /// Whether a text is a valid name.
 pub(super) fn is_name(text: &str) -> bool {
+    if text.bytes().all(is_plain) {
+        return true;
+    }
     let Some((readable, hash)) = text.rsplit_once([HASHED]) else {
         return unescape(text).is_some();
     };
