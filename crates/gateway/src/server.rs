@@ -26,7 +26,7 @@ use crate::caller::Caller;
 use crate::connections::{Connections, Usage};
 use crate::error::Error;
 use crate::framing::Checked;
-use crate::http::Problem;
+use crate::http::{Problem, plain_get};
 use crate::shared::Shared;
 use crate::transfer::{Received, Sent};
 use crate::{grpc, web_page};
@@ -56,6 +56,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) enum Protocol {
     Grpc,
     Http,
+}
+
+/// How a request gets its response.
+enum Way {
+    Refused(Response),
+    PlainGet(Caller, String),
+    Routed(Router, Request<Body>),
 }
 
 /// One port with its routes.
@@ -163,13 +170,21 @@ impl Port {
             let sender = aft_service::Caller { connection: usage.number, rights, is_remote: true };
             Caller::new(self.door.clone(), sender, open.clone(), request.headers())
         });
-        let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
-        request.extensions_mut().insert(caller);
-        let mut router = self.router.clone();
+        let plain_key = (self.protocol == Protocol::Http).then(|| plain_get::key_of(&request));
+        let way = match (refusal, caller, plain_key.flatten()) {
+            (Some(refusal), ..) => Way::Refused(refusal),
+            (None, Ok(caller), Some(key)) => Way::PlainGet(caller, key),
+            (None, caller, _) => {
+                let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
+                request.extensions_mut().insert(caller);
+                Way::Routed(self.router.clone(), request)
+            }
+        };
         async move {
-            let response = match refusal {
-                Some(refusal) => refusal,
-                None => router.call(request).await?,
+            let response = match way {
+                Way::Refused(refusal) => refusal,
+                Way::PlainGet(caller, key) => Box::pin(plain_get::serve(caller, key)).await,
+                Way::Routed(mut router, request) => router.call(request).await?,
             };
             Ok(response.map(|body| Sent::new(body, open)))
         }

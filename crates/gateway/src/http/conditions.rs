@@ -15,7 +15,7 @@ use super::Problem;
 use crate::error::Error;
 
 /// The headers of a request that make it depend on the version of its key.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Conditions {
     matches: Option<Tags>,
     matches_none: Option<Tags>,

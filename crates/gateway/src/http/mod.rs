@@ -7,6 +7,7 @@
 //! - `transact`: any part of a transaction in one request.
 //! - `values`: reads, writes and deletes one key. `batches`: reads, writes and lists many keys.
 //! - `transactions`: begins, continues and ends transactions. `running` finds the transaction of a request.
+//! - `plain_get`: the short way of a get without options.
 //! - `limits`: says what the sidecar can do.
 //! - `path`, `headers`, `conditions`, `range`, `once`, `body`, `json`: the parts of a request. `problem`: errors as responses.
 //! - `api`: joins each route with its description. `options` refuses what the description does not name.
@@ -22,6 +23,7 @@ mod limits;
 mod once;
 mod options;
 mod path;
+pub(crate) mod plain_get;
 mod problem;
 mod range;
 mod running;

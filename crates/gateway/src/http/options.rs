@@ -61,8 +61,7 @@ impl Obeyed {
 
     fn check_headers(&self, headers: &HeaderMap) -> Result<(), Error> {
         for name in headers.keys() {
-            let is_decisive =
-                name.as_str().starts_with("aft-") || DECISIVE.contains(&name.as_str());
+            let is_decisive = is_decisive(name);
             if is_decisive && !self.headers.iter().any(|obeyed| obeyed == name.as_str()) {
                 let why = format!(
                     "this request takes no header {name}: /openapi.json lists the headers of each request"
@@ -126,6 +125,18 @@ async fn check_head(obeyed: &Obeyed, site: &Arc<Site>, head: &mut Parts) -> Resu
     }
     obeyed.check_headers(&head.headers)?;
     Ok(obeyed.check_query(head.uri.query().unwrap_or_default())?)
+}
+
+fn is_decisive(name: &HeaderName) -> bool {
+    name.as_str().starts_with("aft-") || DECISIVE.contains(&name.as_str())
+}
+
+/// Whether a request has nothing that [`check`] looks at.
+pub(super) fn has_no_options<B>(request: &http::Request<B>) -> bool {
+    let is_option = |name: &HeaderName| {
+        is_decisive(name) || [CONTENT_TYPE, CONTENT_ENCODING, TRANSFER_ENCODING].contains(name)
+    };
+    request.uri().query().is_none() && !request.headers().keys().any(is_option)
 }
 
 fn is_list(name: &HeaderName) -> bool {

@@ -28,6 +28,8 @@ const VALUE_HEADERS: [(http::HeaderName, HeaderValue); 4] = [
     (CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; sandbox")),
     (ACCEPT_RANGES, HeaderValue::from_static("bytes")),
 ];
+/// Room for all headers of a value, so that their table grows only once.
+const HEADERS_MAX: usize = 10;
 /// How much of a key names an operation. The door compares the whole key with the steps.
 const NAME_CHARACTERS_MAX: usize = 100;
 
@@ -61,7 +63,7 @@ pub(super) fn add_to(api: Api) -> Api {
         (status = 304, description = "The client has the value already"),
         (status = 404, description = "The key has no value", body = super::problem::Details, content_type = "application/problem+json"),
     ))]
-async fn get_value(
+pub(super) async fn get_value(
     caller: Caller,
     Key(key): Key,
     conditions: Conditions,
@@ -238,6 +240,7 @@ fn value_response(entry: &Entry, range: Option<Wanted>) -> Result<Response, Erro
     let mut response =
         range.map_or_else(|| value.clone().into_response(), |part| part.part_of(value));
     if response.status().is_success() {
+        response.headers_mut().reserve(HEADERS_MAX);
         describe(entry, response.headers_mut());
         response.headers_mut().extend(VALUE_HEADERS);
     }
