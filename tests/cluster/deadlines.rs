@@ -95,7 +95,7 @@ fn time_in_the_queue_counts_for_the_deadline() {
 /// A request that runs out of time does not abort its transaction.
 #[test]
 fn a_late_get_from_another_node_fails_in_time_and_can_be_repeated() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = Cluster::without_copies(2);
     run_for_a_while(&mut cluster);
     let txn = cluster.begin(0);
     assert!(cluster.put(0, &txn, "k", "a"));
@@ -117,7 +117,7 @@ fn a_late_get_from_another_node_fails_in_time_and_can_be_repeated() {
 fn reads_from_another_node_have_a_bounded_number_of_open_requests() {
     // The harness delivers each message within the call that sends it. More keys would overflow the stack of a test.
     const KEYS: usize = 300;
-    let mut cluster = Cluster::new(2);
+    let mut cluster = Cluster::without_copies(2);
     let txn = cluster.begin(0);
     let names: Vec<String> = (0..KEYS).map(|number| format!("k{number}")).collect();
     for name in &names {

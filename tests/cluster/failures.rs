@@ -8,7 +8,7 @@ use super::harness::{Cluster, address, decided, some};
 
 /// A transaction that has written on A and on B.
 fn handed_on() -> (Cluster, aft_core::AttemptId) {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::without_copies(3);
     let txn = cluster.begin(0);
     assert!(cluster.put(0, &txn, "k", "a"));
     assert!(cluster.go_on(1, &txn, 0).is_ok());

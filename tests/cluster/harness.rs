@@ -66,6 +66,11 @@ impl Cluster {
         Self::with(nodes, NodeConfig::default())
     }
 
+    /// Nodes whose transactions take no values with them, as if all values were large.
+    pub fn without_copies(nodes: usize) -> Self {
+        Self::with(nodes, NodeConfig { carried_bytes_max: 0, ..NodeConfig::default() })
+    }
+
     pub fn with(nodes: usize, config: NodeConfig) -> Self {
         let members: Vec<_> = (0..nodes).collect();
         Self::with_members(nodes, NodeConfig { has_peers: true, ..config }, &members)
@@ -489,6 +494,35 @@ impl Cluster {
         let txn = txn.clone();
         let addresses = Vec::new();
         self.ask(number, |request_id| Event::Commit { request_id, txn, addresses, isolation })
+    }
+
+    /// Sends a commit without waiting for its answer.
+    pub fn send_commit(
+        &mut self,
+        number: usize,
+        txn: &AttemptId,
+        isolation: Isolation,
+    ) -> RequestId {
+        let (txn, addresses) = (txn.clone(), Vec::new());
+        self.send_request(number, |request_id| Event::Commit {
+            request_id,
+            txn,
+            addresses,
+            isolation,
+        })
+    }
+
+    /// Reads a key from its newest update in flight, or else as usual.
+    pub fn follow(&mut self, number: usize, txn: &AttemptId, name: &str) -> Option<String> {
+        let now = self.now();
+        match self.nodes[number].as_mut().expect("a node").follow(now, txn, key(name)) {
+            Some(read) => read.value.map(|value| String::from_utf8_lossy(&value).into_owned()),
+            None => self.get(number, txn, &[name]).expect("a value").remove(0),
+        }
+    }
+
+    pub fn is_answered(&self, request_id: RequestId) -> bool {
+        self.answers.iter().any(|(of, _)| *of == request_id)
     }
 
     /// Lists the keys that begin with a prefix and have a value, in one page.

@@ -73,6 +73,8 @@ fn absent(number: usize) -> Origin {
 /// The view of a transaction that has visited these nodes and did nothing there.
 fn view_of(visited: impl Iterator<Item = Hop>) -> TransactionView {
     TransactionView {
+        abridged_reads: Vec::new(),
+        carried: Default::default(),
         reads: Vec::new(),
         missing: Vec::new(),
         appeared: Vec::new(),

@@ -37,6 +37,7 @@ pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfi
         plain_keys: store.profile().has_plain_keys,
         request_timeout: GIVEN_UP_AFTER,
         guards: guards(config, store),
+        chains_commits: store.profile().chains_commits,
         lists_keys: store.profile().lists_keys,
         idle_max: config.transactions.txn_timeout,
         lifetime_max: config.transactions.txn_lifetime,

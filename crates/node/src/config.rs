@@ -36,6 +36,12 @@ pub struct NodeConfig {
     pub plain_keys: bool,
     /// What the store can check when it decides a commit.
     pub guards: GuardSupport,
+    /// Whether updates of one key may go to the store without waiting for each other.
+    pub chains_commits: bool,
+    /// The most bytes of written keys and values that travel with a transaction to its next node.
+    pub carried_bytes_max: usize,
+    /// A commit with more keys is only named to the next node of a transaction that has read it.
+    pub told_keys_max: usize,
     /// Whether the store can list its keys. If not, the node lists the keys of its version index.
     pub lists_keys: bool,
     /// A transaction is aborted if its client does not use it for this long.
@@ -166,6 +172,9 @@ impl Default for NodeConfig {
             node_tag: 0,
             plain_keys: false,
             guards: GuardSupport::Nothing("the store only keeps commits"),
+            chains_commits: false,
+            carried_bytes_max: 64 << 10,
+            told_keys_max: 32,
             lists_keys: false,
             idle_max: Duration::from_secs(60),
             lifetime_max: Duration::from_secs(600),

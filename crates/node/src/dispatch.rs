@@ -6,7 +6,7 @@ use super::peer::PeerMessage;
 use super::reads::{Reads, Scan};
 use super::reclaiming::GarbageCollector;
 use super::transactions::Transactions;
-use super::{Timer, Turn};
+use super::{ClientReply, Timer, Turn};
 
 /// Most timers that the node handles in one event.
 const DUE_AT_ONCE: usize = 256;
@@ -49,6 +49,7 @@ impl Parts {
         self.on_event(turn, event);
         self.expire(turn);
         let Self { transactions, garbage, .. } = self;
+        transactions.end_precedences(turn);
         garbage.make_room(turn, &mut transactions.replication);
         garbage.grace_periods.answer_due(turn, &transactions.attempts.running.epochs);
         transactions.answer_peers(turn);
@@ -119,6 +120,10 @@ impl Parts {
             Event::Commit { request_id, txn, addresses, isolation } => {
                 transactions.commit(turn, turn.pending(request_id), &txn, addresses, isolation);
             }
+            Event::Favour { request_id, precedence } => {
+                transactions.favour(turn, precedence);
+                turn.reply(request_id, ClientReply::Continued);
+            }
             Event::Abort { request_id, txn } => transactions.abort(turn, request_id, &txn),
             Event::Continue { request_id, txn, upstream } => {
                 transactions.continue_from(turn, request_id, &txn, upstream);
@@ -143,6 +148,7 @@ impl Parts {
                 garbage.grace_periods.on_request(turn, replication, request);
             }
             PeerMessage::GraceReply(answer) => garbage.grace_periods.on_reply(&answer),
+            PeerMessage::Precedence(precedence) => transactions.on_precedence(turn, precedence),
             PeerMessage::MigrationRequest(asked) => transactions.on_migration_request(turn, asked),
             PeerMessage::MigrationReply(answer) => {
                 transactions.on_migration_reply(turn, answer);
@@ -193,6 +199,8 @@ impl Parts {
     fn on_timer(&mut self, turn: &mut Turn<'_>, timer: Timer) {
         let Self { transactions, reads, garbage, .. } = self;
         match timer {
+            // Precedences are looked at after each event.
+            Timer::Precedence => {}
             Timer::Gossip => transactions.replication.gossip.end_interval(turn),
             Timer::Heartbeat => transactions.replication.gossip.heartbeat(turn),
             Timer::Collect => {

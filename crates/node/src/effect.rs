@@ -131,7 +131,7 @@ pub enum ClientReply {
         /// Session token of the commit. `None` if there is no token to show.
         token: Option<SessionToken>,
     },
-    /// Answer to a continue: the attempt may go on on this node.
+    /// Answer to a continue, and to a request for precedence: the attempt may go on on this node.
     Continued,
     /// Answer to a get, scan, put, merge or continue: the request was not carried out, for this reason.
     Refused(Refusal),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::peer::{Address, PeerMessage, SessionToken};
+use super::peer::{Address, PeerMessage, Precedence, SessionToken};
 use aft_core::{AttemptId, Commit, Key, KeyRange, Outcome, Timestamp, TransactionId, Write};
 use aft_storage::{ClockReading, KeyPage, LatticeType, PlainValue, StorageError, Swept};
 
@@ -145,6 +145,13 @@ pub enum Event {
         addresses: Vec<Address>,
         /// What the commit guarantees beyond read atomicity.
         isolation: Isolation,
+    },
+    /// The door asks for precedence for an attempt whose work has lost several conflicts.
+    Favour {
+        /// Id of this request.
+        request_id: RequestId,
+        /// The attempt, and what it needs.
+        precedence: Precedence,
     },
     /// A client aborts a running attempt.
     Abort {

@@ -71,14 +71,16 @@ pub use event::{Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, Stor
 pub use peer::{
     Address, BufferedReadReply, BufferedReadRequest, Finished, ForwardReply, ForwardRequest,
     GatherReply, GatherRequest, GossipBatch, GraceReply, GraceRequest, Holder, Hop, LoadReply,
-    LoadRequest, MigrationReply, MigrationRequest, Origin, PeerMessage, ProbeReply, ProbeRequest,
-    RecoveredCommits, RequiredCommit, ResendRequest, SessionToken, TransactionView,
+    LoadRequest, MigrationReply, MigrationRequest, Origin, PeerMessage, Precedence, ProbeReply,
+    ProbeRequest, RecoveredCommits, Reliance, RequiredCommit, ResendRequest, SessionToken,
+    TransactionView,
 };
 pub use reads::ReadCounts;
 pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};
 pub use replication::{GossipCounts, OriginStatus};
 pub use status::Status;
+pub use transactions::{PRECEDENCE_MAX, RELIANCE_MAX};
 
 /// Time without an event after which the node assumes that the machine has slept. A node with peers handles an event at
 /// least every second.

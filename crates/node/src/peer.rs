@@ -1,10 +1,11 @@
 //! The messages that nodes send to each other.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::event::Isolation;
-use aft_core::{AttemptId, Commit, Key, KeyRange, Pinned, Timestamp, Write};
+use aft_core::{AttemptId, Commit, Key, KeyRange, Pinned, Timestamp, Version, Write};
 
 /// Address of a node: `IP` or `IP:OFFSET`. In a `reply_to` field, it may also be an endpoint such as `tcp://IP:PORT`.
 pub type Address = Arc<str>;
@@ -31,6 +32,8 @@ pub enum PeerMessage {
     GraceRequest(GraceRequest),
     /// Reply to [`GraceRequest`]: the sender no longer needs these versions.
     GraceReply(GraceReply),
+    /// Asks the receiver to keep commits back that would make an attempt of the sender lose again.
+    Precedence(Precedence),
     /// Requests the state of a transaction that continues on the sender's node.
     MigrationRequest(MigrationRequest),
     /// Reply to [`MigrationRequest`].
@@ -117,12 +120,38 @@ pub struct GraceReply {
     pub number: u64,
 }
 
+/// The right of an attempt to go before younger commits of the keys on which it relies.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Precedence {
+    /// The node on which the attempt runs.
+    pub node: Address,
+    /// The favoured attempt.
+    pub attempt: AttemptId,
+    /// When the work first lost, in nanoseconds since the Unix epoch. The oldest work goes first.
+    pub since_ns: u64,
+    /// How long the precedence lasts at most. Zero ends it.
+    pub lasts: Duration,
+    /// What the work relied on in its last attempt.
+    pub reliance: Reliance,
+}
+
+/// What must not change before a transaction commits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reliance {
+    /// The guarded keys, in order.
+    pub keys: Vec<Key>,
+    /// The guarded ranges.
+    pub ranges: Vec<KeyRange>,
+}
+
 /// What a transaction has done so far on all its nodes, as one of them knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransactionView {
     /// The versions that the transaction has read. Each commit comes with its whole write set, so that the next node
     /// can respect the commit even if it did not know it.
     pub reads: Vec<(Key, Pinned)>,
+    /// Further reads, of large commits that the receiver probably knows: key, version, and the number of the commit's keys.
+    pub abridged_reads: Vec<(Key, Version, usize)>,
     /// Keys that the transaction found to have no value.
     pub missing: Vec<Key>,
     /// Keys of `reads` that the transaction had found without a value before.
@@ -135,6 +164,8 @@ pub struct TransactionView {
     pub listed: Vec<KeyRange>,
     /// Keys that the transaction has written, each with the node that holds the value.
     pub writes: Vec<(Key, Holder)>,
+    /// The values of some small `writes`, so that the next node need not ask for them.
+    pub carried: BTreeMap<Key, Write>,
     /// What the transaction did on each node that it visited.
     pub visited: Vec<Hop>,
     /// Number of nodes on the longest path that the transaction took to the sender.
@@ -191,6 +222,8 @@ pub struct MigrationRequest {
     pub number: u64,
     /// The requested transaction.
     pub attempt: AttemptId,
+    /// Whether the view may have [abridged reads](TransactionView::abridged_reads).
+    pub may_abridge: bool,
 }
 
 /// Reply to [`MigrationRequest`].

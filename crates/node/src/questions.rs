@@ -1,6 +1,8 @@
 //! What the door asks of the node between two events. The answers hold until the next event.
 
-use crate::{NewValue, Node, NodeConfig, Now, Refusal, SessionToken};
+use crate::{
+    Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal, Reliance, SessionToken,
+};
 use aft_core::{AttemptId, Key, Timestamp, TransactionId};
 
 impl Node {
@@ -12,6 +14,23 @@ impl Node {
     /// Notes an id that has just been made from random bits. Its first start on this node needs no look at the store.
     pub fn hand_out(&mut self, now: Now, id: TransactionId) {
         self.parts.transactions.hand_out_id(now.elapsed, id);
+    }
+
+    /// Lets an attempt that reads nothing else update a key without waiting for the updates in flight. Returns the value of the
+    /// newest of these, or `None` if the attempt must read the key as usual. The attempt must commit above read-atomic, and no
+    /// client may learn of the value unless it does.
+    pub fn follow(&mut self, now: Now, attempt: &AttemptId, key: Key) -> Option<ReadValue> {
+        self.parts.transactions.follow(now.elapsed, attempt, key)
+    }
+
+    /// Whether [`follow`](Self::follow) would return a value for a key.
+    pub fn can_follow(&self, now: Now, key: &Key) -> bool {
+        self.parts.transactions.can_follow(now.elapsed, key)
+    }
+
+    /// What the commit of an attempt would guard at this level.
+    pub fn reliance(&self, attempt: &AttemptId, isolation: Isolation) -> Reliance {
+        self.parts.transactions.reliance(attempt, isolation)
     }
 
     /// Whether an attempt runs on this node. If so, an [`Effect::Ended`](crate::Effect::Ended) will tell its end.

@@ -18,6 +18,8 @@ pub(super) enum Timer {
     CallAgain(u64),
     /// Give up a request to another node.
     CallDeadline(u64),
+    /// End a precedence, or the wait of a commit for one.
+    Precedence,
     /// Announce new commits to other nodes.
     Gossip,
     /// Look for garbage.

@@ -11,9 +11,10 @@ use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
 use crate::config::WAITING_BYTES_MAX;
+use crate::contest::Contest;
 use crate::failure::refused;
 use crate::outbox::{self, Topics};
-use crate::plan::{Once, Plan, Target};
+use crate::plan::{End, Once, Plan, Target};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
 use crate::turns::{Turn, Turns};
@@ -81,6 +82,7 @@ struct Remembered {
     isolation: Isolation,
     /// Duplicates wait for the end of the attempt.
     turn: Option<Turn>,
+    contest: Contest,
 }
 
 /// What one connection uses of its limits.
@@ -116,6 +118,8 @@ impl Door {
             ready: VecDeque::new(),
             timers: Timers::default(),
             questions: VecDeque::new(),
+            consultations: VecDeque::new(),
+            losses: VecDeque::new(),
             answers: Map::with_hasher(hasher.clone()),
             turns: Turns::new(),
             topics: Topics::default(),
@@ -158,7 +162,8 @@ impl Door {
                 self.waiting_bytes += plan.bytes;
                 plan.is_caught_up = plan.after.iter().all(|token| node.can_read(token));
                 let task = Task { caller, branch, ..self.new_task(asked_at) };
-                self.spawn(task.id, Some(call), transaction::run(task, plan));
+                let contest = self.contest_of(&plan);
+                self.spawn(task.id, Some(call), transaction::run(task, plan, contest));
             }
             Err(failure) => self.done.push_back((call, failure.into())),
         }
@@ -205,6 +210,14 @@ impl Door {
             }
         }
         Ok(plan)
+    }
+
+    /// What earlier requests of the attempt hold against rivals. Only the commit needs to know of earlier losses.
+    fn contest_of(&mut self, plan: &Plan) -> Contest {
+        let Target::Running { attempt, .. } = &plan.target else { return Contest::default() };
+        let Some(known) = self.attempts.get_mut(&attempt.stored) else { return Contest::default() };
+        let retry = known.contest.retry.take_if(|_| matches!(plan.end, End::Commit(_)));
+        Contest { turn: None, retry, has_turn: known.contest.turn.is_some() }
     }
 
     fn new_task(&mut self, asked_at: Duration) -> Task {
@@ -300,6 +313,10 @@ impl Door {
                 if let Some(output) = self.pose(now, node, question) {
                     return Some(output);
                 }
+            } else if let Some((task, consultation)) = state.consultations.pop_front() {
+                state.ready.push_front(task);
+                drop(state);
+                consultation(now, node);
             } else if let Some(task) =
                 state.ready.pop_front().or_else(|| state.timers.pop_due(now.elapsed))
             {
@@ -355,6 +372,12 @@ impl Door {
             known.once = left.once.or(known.once.take());
             known.isolation = known.isolation.max(left.isolation);
             known.turn = known.turn.take().or(left.turn);
+            known.contest.retry = known.contest.retry.take().or(left.contest.retry);
+            if let Some(turn) = left.contest.turn {
+                let mut state = self.shared.state.lock();
+                state.leave_to_client(&turn);
+                known.contest.turn.replace(turn).into_iter().for_each(|other| state.leave(other));
+            }
             if left.is_new && known.connection.replace(call.connection).is_none() {
                 self.change_usage(call.connection, |usage| usage.transactions += 1);
             }
@@ -370,10 +393,11 @@ impl Door {
     }
 
     fn forget(&mut self, attempt: &AttemptId) {
-        let Some(Remembered { connection, turn, .. }) = self.attempts.remove(attempt) else {
+        let Some(Remembered { connection, turn, contest, .. }) = self.attempts.remove(attempt)
+        else {
             return;
         };
-        turn.into_iter().for_each(|turn| self.shared.state.lock().leave(turn));
+        turn.into_iter().chain(contest.turn).for_each(|turn| self.shared.state.lock().leave(turn));
         if let Some(connection) = connection {
             self.change_usage(connection, |usage| usage.transactions -= 1);
         }

@@ -10,12 +10,12 @@ use crate::caller::read_only;
 use crate::config::{NAMES_MAX, RESULT_BYTES_MAX, WAIT_MAX};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
-use crate::task::Shared;
+use crate::task::{Shared, Task};
 use crate::{Caller, once, outbox, tokens};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
-use aft_core::{AttemptId, TransactionId, abbreviated};
+use aft_core::{AttemptId, Key, TransactionId, abbreviated};
 use aft_node::{Address, Isolation, Refusal, SessionToken};
 use aft_storage::GuardSupport;
 
@@ -171,6 +171,12 @@ impl Plan {
     /// Whether the request begins and commits.
     pub(crate) fn is_whole(&self) -> bool {
         matches!((&self.target, &self.end), (Target::New(_), End::Commit(_)))
+    }
+
+    /// The key of a request that only adds to it, if the store lets such requests follow each other without waiting.
+    pub(crate) fn chained_key(&self, task: &Task) -> Option<Key> {
+        let [add @ Step::Add { .. }] = &self.steps[..] else { return None };
+        add.guarded_key().filter(|_| self.is_whole() && task.shared.node.chains_commits)
     }
 
     pub(crate) fn is_repeated(&self) -> bool {

@@ -85,6 +85,12 @@ impl Step {
         }
     }
 
+    /// The keys of a get.
+    pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Key> {
+        let keys = if let Self::Get { keys, .. } = self { &keys[..] } else { &[] };
+        keys.iter().map(|(_, key)| key)
+    }
+
     /// The first key that this step puts or deletes.
     pub(crate) fn put_key(&self) -> Option<&Key> {
         let Self::Put(changes) = self else { return None };
@@ -286,13 +292,25 @@ pub(crate) struct Work<'a> {
     pub(crate) has_written: bool,
     /// The position of the check that has failed on a stored version.
     pub(crate) failed_check: Option<usize>,
+    /// The value that the only step has read from a commit in flight.
+    pub(crate) followed: Option<ReadValue>,
 }
 
 impl<'a> Work<'a> {
     pub(crate) fn new(task: &'a Task, txn: Option<&'a AttemptId>) -> Self {
         let (writes, written) = Default::default();
-        let (has_written, failed_check) = (false, None);
-        Self { task, txn, writes, written, indexed: 0, reply_bytes: 0, has_written, failed_check }
+        let (indexed, reply_bytes, has_written, failed_check, followed) = Default::default();
+        Self {
+            task,
+            txn,
+            writes,
+            written,
+            indexed,
+            reply_bytes,
+            has_written,
+            failed_check,
+            followed,
+        }
     }
 
     pub(crate) fn has_writes(&self) -> bool {
@@ -335,7 +353,10 @@ impl<'a> Work<'a> {
                     }
                 }
                 Step::Add { amount, change } => {
-                    let read = self.read_one(&change.key).await?;
+                    let read = match self.followed.take() {
+                        Some(read) => read,
+                        None => self.read_one(&change.key).await?,
+                    };
                     result.total = amount.added_to(&change.key, read.value.as_deref())?;
                     self.write(
                         change,

@@ -10,6 +10,7 @@ use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::failure::{mismatch, refused};
+use crate::losses::Losses;
 use crate::outbox::Topics;
 use crate::turns::Turns;
 use crate::{Caller, Config};
@@ -18,7 +19,7 @@ use aft_api::v1::Failure;
 use aft_core::timers::Timers;
 use aft_core::{AttemptId, Key, KeyRange, Map};
 use aft_node::{
-    Branch, ClientReply, Event, NewValue, NodeConfig, Now, ReadValue, RequestId, SessionToken,
+    Branch, ClientReply, Event, NewValue, Node, NodeConfig, Now, ReadValue, RequestId, SessionToken,
 };
 
 /// The ids of the door's requests to the node have this bit. The lower bits are the number of the task. The node has
@@ -53,10 +54,15 @@ pub(crate) struct State {
     pub(crate) ready: VecDeque<TaskId>,
     pub(crate) timers: Timers<TaskId>,
     pub(crate) questions: VecDeque<Question>,
+    pub(crate) consultations: VecDeque<(TaskId, Consultation)>,
+    pub(crate) losses: Losses,
     pub(crate) answers: Map<TaskId, Answer>,
     pub(crate) turns: Turns,
     pub(crate) topics: Topics,
 }
+
+/// A function that a task runs on the node between two events.
+pub(crate) type Consultation = Box<dyn FnOnce(Now, &mut Node) + Send>;
 
 /// The node's reply to a [`Question`], or the reason why the door has not asked.
 pub(crate) type Answer = Result<ClientReply, Failure>;
@@ -131,6 +137,18 @@ impl Task {
         let event = event(RequestId(DOOR_BIT | task.0));
         self.state().questions.push_back(Question { task, asked_at, branch, event, has_new_id });
         poll_fn(move |_| self.state().answers.remove(&task).map_or(Poll::Pending, Poll::Ready))
+    }
+
+    /// Runs a function on the node, after the events that the door has asked for so far.
+    pub(crate) async fn consult<T: Send + 'static>(
+        &self,
+        question: impl FnOnce(Now, &mut Node) -> T + Send + 'static,
+    ) -> T {
+        let answer = Arc::new(Mutex::new(None));
+        let slot = answer.clone();
+        let consultation = move |now, node: &mut Node| *slot.lock() = Some(question(now, node));
+        self.state().consultations.push_back((self.id, Box::new(consultation)));
+        poll_fn(|_| answer.lock().take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
     /// Reads keys, in an attempt or as a transaction of their own. There is one value for each key.

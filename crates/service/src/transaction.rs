@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::attempt::{Attempt, Found, Verdict};
 use crate::caller::with_nonce;
+use crate::contest::Contest;
 use crate::failure::{mismatch, refused};
 use crate::plan::{Commit, End, Once, Plan, Target, name_of};
 use crate::steps::{Step, Work};
@@ -41,6 +42,7 @@ pub(crate) struct LeftRunning {
     pub(crate) once: Option<Arc<Once>>,
     pub(crate) isolation: Isolation,
     pub(crate) turn: Option<Turn>,
+    pub(crate) contest: Contest,
 }
 
 /// A request with the reply that it has so far.
@@ -49,12 +51,22 @@ struct Request<'a> {
     plan: &'a Plan,
     reply: TransactResponse,
     left: Option<LeftRunning>,
+    contest: Contest,
 }
 
-pub(crate) async fn run(task: Task, plan: Plan) -> Done {
-    let mut request = Request { task, plan: &plan, reply: TransactResponse::default(), left: None };
+pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
+    let reply = TransactResponse::default();
+    let mut request = Request { task, plan: &plan, reply, left: None, contest };
     let result = request.serve().await;
-    let Request { task, mut reply, left, .. } = request;
+    let Request { task, mut reply, mut left, contest, .. } = request;
+    match &mut left {
+        Some(left) => left.contest = contest,
+        None => {
+            let has_lost =
+                result.as_ref().is_err_and(|why| why.error_code() == ErrorCode::Conflict);
+            task.state().end_contest(contest, has_lost);
+        }
+    }
     if let Err(mut failure) = result {
         // These codes say that nothing took effect, which only an outcome can say of the first copy.
         if plan.is_repeated()
@@ -132,13 +144,14 @@ impl Request<'_> {
         }
         let mut patience = self.task.now().elapsed + wait;
         if plan.is_whole() {
-            subjects.extend(plan.steps.iter().filter_map(Step::guarded_key).map(Subject::Key));
             patience = patience.max(self.task.asked_at + self.task.shared.node.request_timeout / 4);
         }
         let turn = self.task.take_turn(subjects, patience).await;
         if !wait.is_zero() {
             self.task.restart_deadline();
         }
+        let retry = self.task.state().take_loss(plan, self.task.caller.connection);
+        self.contest.retry = retry.map(Box::new);
         let result = self.try_until_done().await;
         match &mut self.left {
             Some(left) => left.turn = Some(turn),
@@ -188,7 +201,12 @@ impl Request<'_> {
         };
         self.reply.id = id;
         self.name(&attempt);
+        self.contest.enter(&self.task, plan, &attempt, true).await;
         let mut work = Work::new(&self.task, Some(&attempt.stored));
+        if let Some(key) = plan.chained_key(&self.task) {
+            let txn = attempt.stored.clone();
+            work.followed = self.task.consult(move |now, node| node.follow(now, &txn, key)).await;
+        }
         let taken = async {
             if let Some(failure) = checks::earlier_failure(&self.task, plan, &attempt).await? {
                 self.reply.replayed = true;
@@ -243,6 +261,7 @@ impl Request<'_> {
 
     async fn step_and_end(&mut self, attempt: &Attempt) -> Result<(), Failure> {
         let plan = self.plan;
+        self.contest.enter(&self.task, plan, attempt, false).await;
         let mut work = Work::new(&self.task, Some(&attempt.stored));
         let taken = take_steps(&self.task, plan, attempt, &mut work, &mut self.reply).await;
         let Err(failure) = taken else { return self.end(attempt, false).await };
@@ -321,6 +340,7 @@ impl Request<'_> {
                     once: plan.once.names_work().then(|| plan.once.clone()),
                     isolation: plan.isolation,
                     turn: None,
+                    contest: Contest::default(),
                 });
                 Ok(())
             }
@@ -328,7 +348,11 @@ impl Request<'_> {
     }
 
     async fn commit(&mut self, attempt: &Attempt, commit: &Commit) -> Result<(), Failure> {
+        self.contest.before_commit(&self.task, self.plan, attempt).await;
         let verdict = self.task.commit(attempt, commit, self.plan.isolation).await?;
+        if let Verdict::Aborted(failure) = &verdict {
+            self.contest.note_failure(&self.task, attempt, failure);
+        }
         self.decided(attempt, verdict).await
     }
 

@@ -7,6 +7,9 @@ use std::time::Duration;
 use crate::task::{State, Task, TaskId};
 use aft_core::{AttemptId, Key, TransactionId};
 
+/// An attempt loses its turn on a key if its client needs this long. The client may have gone.
+const CLIENT_PATIENCE: Duration = Duration::from_millis(100);
+
 /// What requests take turns on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
@@ -19,7 +22,14 @@ pub(crate) enum Subject {
 }
 
 /// For each subject, the task that has the turn and those that wait.
-pub(crate) type Turns = BTreeMap<Subject, VecDeque<TaskId>>;
+pub(crate) type Turns = BTreeMap<Subject, Queue>;
+
+#[derive(Default)]
+pub(crate) struct Queue {
+    tasks: VecDeque<TaskId>,
+    /// Since when the first task's attempt has waited for its client.
+    left_at: Option<Duration>,
+}
 
 /// The place of a task in some queues. It must be [left](State::leave).
 #[derive(Debug)]
@@ -31,40 +41,93 @@ pub(crate) struct Turn {
 impl Task {
     /// Waits for the turn on all subjects, at most until `deadline`. A task joins all queues at once, so no two tasks wait
     /// for each other.
-    pub(crate) async fn take_turn(&self, mut subjects: Vec<Subject>, deadline: Duration) -> Turn {
+    pub(crate) async fn take_turn(&self, subjects: Vec<Subject>, deadline: Duration) -> Turn {
+        self.join(subjects, deadline, VecDeque::len).await
+    }
+
+    /// Takes the next turn on a key, because the work has had a turn and has lost.
+    pub(crate) async fn take_next_turn(&self, key: Key, deadline: Duration) -> Turn {
+        self.join(vec![Subject::Key(key)], deadline, |tasks| tasks.len().min(1)).await
+    }
+
+    async fn join(
+        &self,
+        mut subjects: Vec<Subject>,
+        deadline: Duration,
+        place: fn(&VecDeque<TaskId>) -> usize,
+    ) -> Turn {
         subjects.sort_unstable();
         subjects.dedup();
         for subject in &subjects {
-            self.state().turns.entry(subject.clone()).or_default().push_back(self.id);
+            let mut state = self.state();
+            let tasks = &mut state.turns.entry(subject.clone()).or_default().tasks;
+            tasks.insert(place(tasks), self.id);
         }
         let is_first = |state: &State| {
-            let first = |subject| state.turns.get(subject).and_then(VecDeque::front);
+            let first = |subject| state.turns.get(subject).and_then(|queue| queue.tasks.front());
             subjects.iter().all(|subject| first(subject) == Some(&self.id))
         };
-        if !self.wait(deadline, is_first).await {
-            // Those that still wait now wait for this task.
-            let turns = &mut self.state().turns;
-            for subject in &subjects {
-                let queue = turns.entry(subject.clone()).or_default();
-                queue.retain(|task| *task != self.id);
-                queue.push_front(self.id);
+        while !self.wait(deadline.min(self.now().elapsed + CLIENT_PATIENCE), is_first).await {
+            let mut state = self.state();
+            if state.now.elapsed >= deadline {
+                // Those that still wait now wait for this task.
+                subjects.iter().for_each(|subject| state.put_first(subject, self.id));
+                break;
             }
+            subjects.iter().for_each(|subject| state.skip_slow_client(subject));
         }
         Turn { task: self.id, subjects }
     }
 }
 
 impl State {
+    /// Whether requests take turns on a key now.
+    pub(crate) fn is_contended(&self, key: &Key) -> bool {
+        !self.turns.is_empty() && self.turns.contains_key(&Subject::Key(key.clone()))
+    }
+
+    /// Notes that a turn stays with an attempt whose request has ended.
+    pub(crate) fn leave_to_client(&mut self, turn: &Turn) {
+        for subject in turn.subjects.iter().filter(|subject| matches!(subject, Subject::Key(_))) {
+            let queue =
+                self.turns.get_mut(subject).filter(|one| one.tasks.front() == Some(&turn.task));
+            queue.into_iter().for_each(|queue| queue.left_at = Some(self.now.elapsed));
+        }
+    }
+
     pub(crate) fn leave(&mut self, turn: Turn) {
-        for subject in turn.subjects {
-            let Some(queue) = self.turns.get_mut(&subject) else { continue };
-            if let Some(place) = queue.iter().position(|task| *task == turn.task) {
-                queue.remove(place);
-            }
-            match queue.front() {
-                Some(next) => self.ready.push_back(*next),
-                None => drop(self.turns.remove(&subject)),
-            }
+        turn.subjects.iter().for_each(|subject| self.remove(subject, turn.task));
+    }
+
+    fn put_first(&mut self, subject: &Subject, task: TaskId) {
+        let queue = self.turns.entry(subject.clone()).or_default();
+        // A turn that was left to a client ends, or it would have no end.
+        if queue.left_at.take().is_some() {
+            queue.tasks.pop_front();
+        }
+        queue.tasks.retain(|other| *other != task);
+        queue.tasks.push_front(task);
+    }
+
+    fn skip_slow_client(&mut self, subject: &Subject) {
+        let is_slow = |queue: &&Queue| {
+            queue.left_at.is_some_and(|at| self.now.elapsed >= at + CLIENT_PATIENCE)
+        };
+        if let Some(first) =
+            self.turns.get(subject).filter(is_slow).and_then(|queue| queue.tasks.front())
+        {
+            self.remove(subject, *first);
+        }
+    }
+
+    fn remove(&mut self, subject: &Subject, task: TaskId) {
+        let Some(queue) = self.turns.get_mut(subject) else { return };
+        let Some(place) = queue.tasks.iter().position(|other| *other == task) else { return };
+        queue.tasks.remove(place);
+        queue.left_at.take_if(|_| place == 0);
+        match queue.tasks.front() {
+            Some(next) => self.ready.push_back(*next),
+            None => drop(self.turns.remove(subject)),
         }
     }
 }

@@ -193,6 +193,9 @@ impl World<'_> {
             plain_keys: store
                 .map_or(self.faults.has_plain_keys, |store| store.profile().has_plain_keys),
             guards: profile.guards,
+            chains_commits: profile.chains_commits,
+            carried_bytes_max: if small { 0 } else { 100 },
+            told_keys_max: if incarnation.is_multiple_of(2) { 1 } else { 32 },
             lists_keys: profile.lists_keys,
             has_peers: self.sites.len() > 1,
             shares_store: self.follows_log(),
@@ -635,6 +638,7 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::Commit { request_id, .. }
         | Event::Abort { request_id, .. }
         | Event::Continue { request_id, .. }
+        | Event::Favour { request_id, .. }
         | Event::Merge { request_id, .. } => Some(*request_id),
         Event::CommitsInLog(_)
         | Event::StoreClock { .. }

@@ -161,16 +161,20 @@ class GraveBucket(_message.Message):
     def __init__(self, graves: _Optional[_Iterable[_Union[Grave, _Mapping]]] = ..., closed: bool = ...) -> None: ...
 
 class HeldWrite(_message.Message):
-    __slots__ = ["depth", "key", "put", "visit"]
+    __slots__ = ["depth", "expiresNs", "key", "put", "value", "visit"]
     DEPTH_FIELD_NUMBER: _ClassVar[int]
+    EXPIRESNS_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
     VISIT_FIELD_NUMBER: _ClassVar[int]
     depth: int
+    expiresNs: int
     key: str
     put: int
+    value: bytes
     visit: int
-    def __init__(self, key: _Optional[str] = ..., visit: _Optional[int] = ..., depth: _Optional[int] = ..., put: _Optional[int] = ...) -> None: ...
+    def __init__(self, key: _Optional[str] = ..., visit: _Optional[int] = ..., depth: _Optional[int] = ..., put: _Optional[int] = ..., value: _Optional[bytes] = ..., expiresNs: _Optional[int] = ...) -> None: ...
 
 class KeyClaims(_message.Message):
     __slots__ = ["claims", "floor", "latest"]
@@ -317,17 +321,39 @@ class PackedValue(_message.Message):
     value: bytes
     def __init__(self, position: _Optional[int] = ..., value: _Optional[bytes] = ..., apart: bool = ..., more: _Optional[int] = ...) -> None: ...
 
+class Precedence(_message.Message):
+    __slots__ = ["attempt", "keys", "lastsMs", "node", "ranges", "sinceNs"]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    LASTSMS_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    SINCENS_FIELD_NUMBER: _ClassVar[int]
+    attempt: str
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    lastsMs: int
+    node: str
+    ranges: _containers.RepeatedCompositeFieldContainer[ScannedRange]
+    sinceNs: int
+    def __init__(self, node: _Optional[str] = ..., attempt: _Optional[str] = ..., sinceNs: _Optional[int] = ..., lastsMs: _Optional[int] = ..., keys: _Optional[_Iterable[str]] = ..., ranges: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ...) -> None: ...
+
 class ReadVersion(_message.Message):
-    __slots__ = ["commit", "foreignHash", "foreignTimestamp", "key"]
+    __slots__ = ["commit", "foreignHash", "foreignTimestamp", "key", "namedKeys", "namedTimestamp", "namedWriter"]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     FOREIGNHASH_FIELD_NUMBER: _ClassVar[int]
     FOREIGNTIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    NAMEDKEYS_FIELD_NUMBER: _ClassVar[int]
+    NAMEDTIMESTAMP_FIELD_NUMBER: _ClassVar[int]
+    NAMEDWRITER_FIELD_NUMBER: _ClassVar[int]
     commit: int
     foreignHash: int
     foreignTimestamp: int
     key: str
-    def __init__(self, key: _Optional[str] = ..., commit: _Optional[int] = ..., foreignTimestamp: _Optional[int] = ..., foreignHash: _Optional[int] = ...) -> None: ...
+    namedKeys: int
+    namedTimestamp: int
+    namedWriter: str
+    def __init__(self, key: _Optional[str] = ..., commit: _Optional[int] = ..., foreignTimestamp: _Optional[int] = ..., foreignHash: _Optional[int] = ..., namedTimestamp: _Optional[int] = ..., namedWriter: _Optional[str] = ..., namedKeys: _Optional[int] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
     __slots__ = ["branch", "limit", "prefix", "startAfter", "tid", "traceparent", "values"]
@@ -420,7 +446,7 @@ class TransactionIdList(_message.Message):
     def __init__(self, ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TransactionList(_message.Message):
-    __slots__ = ["first", "found", "grace", "graced", "incarnation", "last", "load", "origin", "protocol", "records", "resend", "wallNs"]
+    __slots__ = ["first", "found", "grace", "graced", "incarnation", "last", "load", "origin", "precedence", "protocol", "records", "resend", "wallNs"]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     GRACED_FIELD_NUMBER: _ClassVar[int]
@@ -429,6 +455,7 @@ class TransactionList(_message.Message):
     LAST_FIELD_NUMBER: _ClassVar[int]
     LOAD_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    PRECEDENCE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     RESEND_FIELD_NUMBER: _ClassVar[int]
@@ -441,11 +468,12 @@ class TransactionList(_message.Message):
     last: int
     load: LoadRequest
     origin: str
+    precedence: Precedence
     protocol: int
     records: _containers.RepeatedCompositeFieldContainer[TransactionRecord]
     resend: bool
     wallNs: int
-    def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ...) -> None: ...
+    def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
     __slots__ = ["ageUs", "appeared", "asOfNs", "commits", "depth", "error", "expiries", "firstSay", "fresh", "held", "id", "incarnation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]

@@ -131,7 +131,9 @@ pub(super) fn record_limits(max: usize) -> Vec<FieldLimit> {
 }
 
 fn list_limits() -> Vec<FieldLimit> {
-    vec![FieldLimit::new(1, COMMITS_MAX * 2).with(record_limits(KEYS_MAX))]
+    let reliance = [5, 6].map(|field| FieldLimit::new(field, aft_node::RELIANCE_MAX));
+    let precedence = FieldLimit::new(29, 1).with(reliance.to_vec());
+    vec![FieldLimit::new(1, COMMITS_MAX * 2).with(record_limits(KEYS_MAX)), precedence]
 }
 
 /// The greatest number that a node can have reached by counting. Sums of a few such numbers do not overflow.
@@ -228,6 +230,9 @@ pub fn decode_list(message: Bytes) -> Result<PeerMessage, BadMessage> {
     let list: TransactionList = decode_as("TransactionList", message, list_limits())?;
     if let Some(asked) = &list.load {
         return decode_load_request(asked).map(PeerMessage::LoadRequest);
+    }
+    if let Some(sent) = &list.precedence {
+        return super::txn_codec::decode_precedence(sent).map(PeerMessage::Precedence);
     }
     if list.origin.is_empty() {
         return Err(BadMessage::Anonymous);

@@ -162,7 +162,7 @@ impl PeerSockets {
 
     /// Replaces the list of the other nodes.
     pub fn set_members(&mut self, members: &[Address]) {
-        self.known.set_members(members);
+        self.known.set_members(self.own, members);
     }
 
     /// Takes one message from the socket with this index, if there is one.
@@ -218,6 +218,7 @@ impl PeerSockets {
             }
             PeerMessage::GraceRequest(ask) => (Socket::Gossip, codec::encode_grace_request(ask)),
             PeerMessage::GraceReply(answer) => (Socket::Gossip, codec::encode_grace_reply(answer)),
+            PeerMessage::Precedence(asked) => (Socket::Gossip, txn_codec::encode_precedence(asked)),
             PeerMessage::MigrationRequest(asked) => {
                 let answer = answered_at(Socket::MigrationReplies);
                 (Socket::MigrationRequests, txn_codec::encode_migration_request(asked, &answer))

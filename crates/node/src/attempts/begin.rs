@@ -40,6 +40,7 @@ impl Attempts {
             unconfirmed: None,
             as_of,
             isolation: Isolation::default(),
+            chained: None,
             required: Default::default(),
         };
         self.running.insert(id, attempt);

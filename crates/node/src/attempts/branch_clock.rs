@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::peer::{Address, Holder, Hop, Origin, TransactionView};
-use aft_core::Key;
+use aft_core::{Key, Write};
 
 /// Most nodes that one transaction may visit.
 pub const NODES_MAX: usize = 1_024;
@@ -28,6 +28,10 @@ pub(crate) struct BranchClock {
     pub(crate) visited: BTreeMap<Origin, Visited>,
     /// Keys whose value is buffered on another node, each with that node.
     pub(crate) held: BTreeMap<Key, Holder>,
+    /// Copies of values on other nodes, each with the write that it is a copy of.
+    pub(super) copies: BTreeMap<Key, (Holder, Write)>,
+    /// The size of all copies that were ever kept.
+    pub(crate) carried_bytes: usize,
     /// For each key that was written on this node: the value of `puts` at the last write of the key.
     pub(crate) written: BTreeMap<Key, u64>,
     /// For each key that was written on this node: the value of `depth` at the last write. Keys with depth 0 have no
@@ -119,6 +123,12 @@ impl BranchClock {
     /// The node that buffers the attempt's value of a key. `None` if no other node does.
     pub(crate) fn holder(&self, key: &Key) -> Option<&Origin> {
         self.held.get(key).map(|holder| &holder.origin)
+    }
+
+    /// The value that another node buffers for a key, if a copy of it has come here.
+    pub(crate) fn carried(&self, key: &Key) -> Option<&Write> {
+        let (of_write, copy) = self.copies.get(key)?;
+        (self.held.get(key) == Some(of_write)).then_some(copy)
     }
 
     /// Compares `view` with this branch clock. `me` is this node.

@@ -14,10 +14,12 @@ use super::required_commits::{REQUIRED_COMMIT_BYTES, REQUIRED_COMMITS_MAX};
 use super::updates::Updates;
 use crate::effect::ClientReply;
 use crate::event::{Isolation, RequestId};
-use crate::peer::{Origin, RequiredCommit};
+use crate::peer::{Holder, Origin, RequiredCommit};
 use crate::refusal::Refusal;
 use aft_core::timers::TimerId;
-use aft_core::{AttemptId, Map, ReadSet, Timestamp, TransactionId, WriteBuffer};
+use aft_core::{
+    AttemptId, Key, Map, ReadSet, Timestamp, TransactionId, Version, Write, WriteBuffer,
+};
 use aft_storage::StorageError;
 
 /// A transaction whose read set is larger than this reads no more keys. If a transaction reads one key of a commit, all
@@ -61,6 +63,8 @@ pub(crate) struct Attempt {
     pub(crate) as_of: Timestamp,
     /// What the commit must guarantee, as the client's commit request says.
     pub(crate) isolation: Isolation,
+    /// The key whose chain the attempt has joined, and the commit in flight that it follows.
+    pub(crate) chained: Option<(Key, Option<Version>)>,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.
     pub(crate) required: BTreeMap<TransactionId, RequiredCommit>,
 }
@@ -287,6 +291,16 @@ impl RunningAttempts {
         }
     }
 
+    /// Keeps a copy of a value on another node. Its `bytes` count as buffered until the attempt ends.
+    pub(crate) fn carry(&mut self, id: &AttemptId, copy: (&Key, &Holder, &Write), bytes: usize) {
+        let (Some(attempt), (key, holder, write)) = (self.running.get_mut(id), copy) else {
+            return;
+        };
+        attempt.branch_clock.copies.insert(key.clone(), (holder.clone(), write.clone()));
+        attempt.branch_clock.carried_bytes += bytes;
+        self.buffered_bytes += bytes;
+    }
+
     /// Stops counting bytes that were counted by [`hold`](Self::hold).
     pub(crate) fn let_go(&mut self, id: &AttemptId, bytes: usize) {
         if let Some(attempt) = self.running.get_mut(id) {
@@ -309,6 +323,7 @@ impl RunningAttempts {
         let attempt = self.running.remove(id)?;
         self.epochs.leave(attempt.epoch);
         self.buffered_bytes -= attempt.writes.bytes() + attempt.held_bytes;
+        self.buffered_bytes -= attempt.branch_clock.carried_bytes;
         self.read_bytes -= attempt.read_bytes;
         let base = id.transaction_id();
         if let Some(running) = self.of_id.get_mut(&base) {

@@ -327,7 +327,7 @@ impl Chooser<'_> {
     fn own_write(&self, get: &Get, key: &Key) -> Option<Write> {
         let attempt = self.attempt?;
         match attempt.branch_clock.holder(key) {
-            Some(_) => get.elsewhere.get(key).cloned(),
+            Some(_) => get.elsewhere.get(key).or(attempt.branch_clock.carried(key)).cloned(),
             None => attempt.writes.get(key).cloned(),
         }
     }
@@ -337,7 +337,9 @@ impl Chooser<'_> {
         let Some(attempt) = self.attempt else { return Vec::new() };
         let mut wanted = BTreeMap::new();
         for key in get.keys.iter().filter(|key| !get.elsewhere.contains_key(*key)) {
-            if let Some(holder) = attempt.branch_clock.holder(key) {
+            if let Some(holder) = attempt.branch_clock.holder(key)
+                && attempt.branch_clock.carried(key).is_none()
+            {
                 wanted.insert(key.clone(), holder.clone());
             }
         }

@@ -12,12 +12,13 @@ use std::sync::Arc;
 
 use super::Transactions;
 use super::attempt_probe::SettleReason;
+use super::chains::Fate;
 use super::store_continuation::StoreContinuation;
 use crate::attempts::{Decided, FastBallotRight, Phase, Wants, committed};
 use crate::effect::{AttemptEnd, ClientReply};
 use crate::event::{Isolation, PendingRequest};
 use crate::peer::{Address, SessionToken};
-use crate::{Refusal, StoreRequest, Turn};
+use crate::{Now, Refusal, StoreRequest, Turn};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, Version, Write, WrittenKey};
 use aft_storage::{CommitBatch, StorageError};
 
@@ -30,6 +31,8 @@ pub(crate) struct Draft {
     /// Newest timestamp in the store of the written keys that this node has forgotten. `None` if the store was not
     /// asked.
     pub(super) latest_versions: Option<Timestamp>,
+    /// When the commit began to wait for work with precedence.
+    pub(super) held_since: Option<Now>,
 }
 
 impl Transactions {
@@ -121,7 +124,8 @@ impl Transactions {
             self.attempts.end_read_only(turn, txn);
             return None;
         }
-        Some(Draft { fast_ballot, writes: writes.into_iter().collect(), latest_versions: None })
+        let writes = writes.into_iter().collect();
+        Some(Draft { fast_ballot, writes, latest_versions: None, held_since: None })
     }
 
     /// Assigns the timestamp of a commit and sends the commit to the store. If the clocks allow no timestamp, the
@@ -137,12 +141,13 @@ impl Transactions {
             Ok(guards) => guards,
             Err(why) => return self.commit_not_made(turn, txn, why),
         };
+        let Some(draft) = self.hold(turn, txn, draft) else { return };
         let reads = self.attempts.get(txn).map(|attempt| &attempt.reads);
         let drawn = self.replication.assign_timestamp(
             turn.now,
             reads,
             &draft.writes,
-            draft.latest_versions.unwrap_or_default(),
+            draft.latest_versions.unwrap_or_default().max(self.followed_timestamp(txn)),
         );
         let forgotten = self.keys_to_look_up(turn, &draft, &drawn);
         if !forgotten.is_empty() {
@@ -168,6 +173,7 @@ impl Transactions {
             .for_each(|w| *self.in_flight_writes.entry(w.key.clone()).or_default() += 1);
         let continuation = StoreContinuation::Commit { attempt: txn.clone() };
         self.store_ops.send(turn, StoreRequest::Commit(batch), continuation, None);
+        self.link(turn.now.elapsed, *turn.last_op);
     }
 
     /// Keys whose latest version the node must look up in the store before it assigns the timestamp of the commit.
@@ -218,7 +224,13 @@ impl Transactions {
     }
 
     /// Notes that a commit is no longer in flight.
-    pub(super) fn end_in_flight_writes(&mut self, commit: &Commit) {
+    pub(super) fn end_in_flight_writes(
+        &mut self,
+        turn: &mut Turn<'_>,
+        commit: &Commit,
+        fate: Fate,
+    ) {
+        self.unlink(turn, commit, fate);
         for written in &commit.keys {
             if let Some(count) = self.in_flight_writes.get_mut(&written.key) {
                 *count -= 1;
@@ -239,7 +251,13 @@ impl Transactions {
     ) {
         let base = txn.transaction_id();
         self.note_outcome(turn, &base, &outcome);
-        self.end_in_flight_writes(&batch.commit);
+        let is_own =
+            matches!(&outcome, Outcome::Committed(one) if one.version == batch.commit.version);
+        self.end_in_flight_writes(
+            turn,
+            &batch.commit,
+            if is_own { Fate::Committed } else { Fate::Lost },
+        );
         let others = self.attempts.get(txn).map(|a| a.branch_clock.others()).unwrap_or_default();
         let waiters = self.attempts.forget_attempt(turn, txn);
         match &outcome {
@@ -330,7 +348,7 @@ impl Transactions {
         txn: &AttemptId,
         batch: &CommitBatch,
     ) {
-        self.end_in_flight_writes(&batch.commit);
+        self.end_in_flight_writes(turn, &batch.commit, Fate::Unknown);
         self.attempts.end_forgotten(turn, txn);
     }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Transactions;
+use super::chains::Fate;
 use super::commit::Draft;
 use super::store_continuation::StoreContinuation;
 use crate::attempts::Attempt;
@@ -118,6 +119,7 @@ impl Transactions {
                 *expected = Some(newest.version.clone());
             }
         }
+        self.guard_followed(txn, &mut guards)?;
         if !guards.ranges.is_empty() && self.config.guards != GuardSupport::KeysAndRanges {
             return Err(Refusal::RangeNotGuarded);
         }
@@ -146,6 +148,9 @@ impl Transactions {
     /// Handles a commit that the store refused because of guards: its own, or those of another commit. No copy of the request
     /// can take effect later.
     pub(super) fn guards_failed(&mut self, turn: &mut Turn<'_>, id: OpId, error: StorageError) {
+        if self.came_early(turn, id, &error) {
+            return;
+        }
         let Some(StoreOp {
             continuation: StoreContinuation::Commit { attempt },
             request: StoreRequest::Commit(batch),
@@ -154,7 +159,7 @@ impl Transactions {
         else {
             return;
         };
-        self.end_in_flight_writes(&batch.commit);
+        self.end_in_flight_writes(turn, &batch.commit, Fate::Lost);
         match error {
             StorageError::Stale(floor) => self.send_again(turn, &attempt, batch, Some(floor)),
             StorageError::Conflict(commits) => {
@@ -182,7 +187,8 @@ impl Transactions {
         let writes = keys.map(|(written, value)| {
             (written.key.clone(), Write { value, expires: written.expires })
         });
-        let draft = Draft { fast_ballot: false, writes: writes.collect(), latest_versions: floor };
+        let (writes, latest_versions) = (writes.collect(), floor);
+        let draft = Draft { fast_ballot: false, writes, latest_versions, held_since: None };
         self.send_draft(turn, txn, Some(draft));
     }
 
@@ -217,6 +223,9 @@ impl Transactions {
                 reads.pinned(key).is_some() || reads.missing_since(key).is_some()
             })
         };
+        if let Some((key, _)) = self.attempts.get(txn).and_then(|one| one.chained.as_ref()) {
+            return key.clone();
+        }
         let written = || commits.iter().flat_map(|commit| &commit.keys).map(|written| &written.key);
         written().find(was_read).or_else(|| written().next()).cloned().unwrap_or_else(Key::unknown)
     }

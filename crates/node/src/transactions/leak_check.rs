@@ -13,6 +13,8 @@ impl Transactions {
             ("requests to other nodes", self.peer_calls.len()),
             ("migration requests", self.peer_calls.hand_overs()),
             ("keys of commits in flight", self.in_flight_writes.len()),
+            ("chains", self.chains.len()),
+            ("precedences, and commits that wait for them", self.precedences.len()),
             ("probe rounds", self.probe_rounds.len()),
             ("commit requests of other nodes", self.peer_requests.len()),
             ("senders of these commit requests", self.peer_questions.len()),

@@ -5,7 +5,7 @@
 //! - the keys that it found missing;
 //! - the keys that it has written, and the nodes that hold the values.
 //!
-//! Values stay where they are until they are read or committed. If the transaction already runs here, there are two
+//! Values stay where they are until they are committed; copies of small ones travel with the view. If the transaction already runs here, there are two
 //! cases. Either two branches come together (fan-in), or the transaction has returned to a node where it was before.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,6 +92,7 @@ impl Transactions {
             asker: Some(self.config.origin()),
             number,
             attempt: txn.clone(),
+            may_abridge: tries == 0,
         });
         let within = match &then {
             AfterMigration::Reply(asked) => {
@@ -159,7 +160,9 @@ impl Transactions {
             .required
             .values()
             .map(|required| self.replication.gossip.with_commit(&me, required));
-        Ok(TransactionView {
+        let mut view = TransactionView {
+            abridged_reads: Vec::new(),
+            carried: attempt.values_to_carry(self.config.carried_bytes_max),
             reads: pins.map(|(key, pinned)| (key.clone(), pinned.clone())).collect(),
             missing: attempt.reads.missing().into_iter().cloned().collect(),
             appeared: attempt.reads.appeared().cloned().collect(),
@@ -173,7 +176,11 @@ impl Transactions {
             age: turn.now.elapsed.saturating_sub(attempt.begun),
             required: required.collect(),
             as_of: attempt.as_of,
-        })
+        };
+        if asked.may_abridge {
+            view.abridge(self.config.told_keys_max);
+        }
+        Ok(view)
     }
 
     /// Handles the view of an attempt that another node has sent.
@@ -189,11 +196,17 @@ impl Transactions {
                 let took = turn.now.elapsed.saturating_sub(call.since);
                 view.age = oldest(view.age + took);
                 let is_soon = tries < TRIES_MAX && took * (tries + 1) < ASKED_AGAIN_WITHIN;
-                if is_soon && self.may_be_too_old(turn, &attempt, &view) {
+                let is_complete = self.complete_view(&mut view);
+                if !is_complete && tries == 0
+                    || is_soon && self.may_be_too_old(turn, &attempt, &view)
+                {
                     return self.ask_for(turn, &attempt, from.node, then, tries + 1);
                 }
                 let is_merge = matches!(then, AfterMigration::Merged(_));
-                self.take_over(turn, &attempt, &from.node, *view, is_merge)
+                match is_complete {
+                    true => self.take_over(turn, &attempt, &from.node, *view, is_merge),
+                    false => Err(Refusal::NodeUnreachable(from.node)),
+                }
             }
             Err(why) => Err(Refusal::Elsewhere(from.node, why)),
         };
@@ -280,7 +293,9 @@ impl Transactions {
             // Nodes to which the attempt migrated from here earlier do not know these changes.
             attempt.branch_clock.steps += 1;
         }
-        attempt.check_burden()
+        attempt.check_burden()?;
+        self.keep_carried(txn, &view);
+        Ok(())
     }
 
     /// Whether an attempt that is unknown here may have run here before, judging by its age in this view.

@@ -4,6 +4,7 @@
 mod abort;
 mod attempt_probe;
 mod autocommit;
+mod chains;
 mod commit;
 mod finish;
 mod forward;
@@ -13,6 +14,7 @@ mod handed_out;
 mod leak_check;
 mod migration;
 mod peer_calls;
+mod precedence;
 mod required_commits;
 mod session;
 mod settle;
@@ -20,6 +22,7 @@ mod start;
 mod store_continuation;
 mod store_results;
 mod superseded_versions;
+mod view_shortcuts;
 
 use std::sync::Arc;
 
@@ -34,6 +37,7 @@ use aft_core::{IdSource, Key, Map, Set};
 
 use attempt_probe::ProbeRound;
 pub(crate) use peer_calls::{PeerCalls, PeerContinuation};
+pub use precedence::{PRECEDENCE_MAX, RELIANCE_MAX};
 use store_continuation::StoreContinuation;
 
 /// What the node must remember to decide transactions. See the [module documentation](self).
@@ -49,6 +53,8 @@ pub(crate) struct Transactions {
     pub(crate) peer_calls: PeerCalls,
     /// Keys that are written by commits in flight, each with the number of these commits.
     in_flight_writes: Map<Key, usize>,
+    chains: Map<Key, chains::Chain>,
+    precedences: precedence::Precedences,
     /// Open probes. When all nodes have answered a probe, the node settles the id as aborted or leaves it open.
     probe_rounds: Map<u64, ProbeRound>,
     /// Commits that other nodes have forwarded to this node and that are not answered yet.
@@ -71,6 +77,8 @@ impl Transactions {
             store_ops: StoreOps::new(hasher),
             peer_calls: PeerCalls::new(config.peer_timeout, seed, hasher),
             in_flight_writes: Map::with_hasher(hasher.clone()),
+            chains: Map::with_hasher(hasher.clone()),
+            precedences: Default::default(),
             probe_rounds: Map::with_hasher(hasher.clone()),
             peer_requests: Map::with_hasher(hasher.clone()),
             peer_questions: Set::with_hasher(hasher.clone()),

@@ -2,6 +2,7 @@
 //! pauses, until the deadline of the client request behind it. The node never gives up a commit.
 
 use super::Transactions;
+use super::chains::Fate;
 use super::store_continuation::StoreContinuation;
 use crate::event::{OpId, StoreResult};
 use crate::replication::nanos;
@@ -130,7 +131,7 @@ impl Transactions {
             if let Some(StoreOp { request: StoreRequest::Commit(batch), .. }) =
                 self.store_ops.close(turn, id)
             {
-                self.end_in_flight_writes(&batch.commit);
+                self.end_in_flight_writes(turn, &batch.commit, Fate::Lost);
             }
             // Another attempt of the id may have committed, and the store may have forgotten that.
             return match error {

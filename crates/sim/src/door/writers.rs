@@ -78,6 +78,9 @@ impl Writer {
             let other = Delivery::new(&line, once, line.any_site(), change, is_whole);
             line.spawn(async move { drop(other.run(None).await) });
         }
+        if is_whole && matches!(change, Change::Add { is_bare: true, .. }) {
+            self.add_beside(change);
+        }
         let first = is_whole.then(|| delivery.new_try());
         let has_id = !delivery.once.id.is_empty();
         if has_id && line.chance(25) {
@@ -89,6 +92,20 @@ impl Writer {
         }
         if has_id && delivery.once.is_generated && self.setting.has_short_window && line.chance(4) {
             line.spawn(delivery.again(first, 45_000..130_000));
+        }
+    }
+
+    /// Sends further increments at once, so that they meet in the nodes and form chains.
+    fn add_beside(&mut self, change: Change) {
+        let (line, count) = (self.line.clone(), self.line.rng().usize(..5));
+        for _ in 0..count {
+            let site = if line.chance(25) { line.any_site() } else { self.site };
+            let other = Delivery::new(&line, self.draw_once(true), site, change, true);
+            let first = Some(other.new_try());
+            if line.chance(25) {
+                line.spawn(other.clone().again(first, 0..3));
+            }
+            line.spawn(async move { drop(other.run(first).await) });
         }
     }
 

@@ -25,7 +25,7 @@ pub struct TransactionTag {
 ///
 /// A start request can carry tokens as `<reply address>~<id>~<token>`. The transaction then reads these commits or newer
 /// ones. The token is in base64 (URL alphabet, no padding). More tokens may follow, each after a `~`. The id is escaped,
-/// see docs/calls.md, and may be empty.
+/// see docs/api.md, and may be empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitToken {
     /// The attempt that committed.
@@ -228,6 +228,13 @@ pub struct ReadVersion {
     pub foreign_timestamp: u64,
     #[prost(fixed64, tag = "4")]
     pub foreign_hash: u64,
+    /// If the receiver has allowed it, a large commit is only named: by its version, and by the number of its keys.
+    #[prost(fixed64, tag = "5")]
+    pub named_timestamp: u64,
+    #[prost(string, tag = "6")]
+    pub named_writer: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "7")]
+    pub named_keys: u32,
 }
 /// A key that a running transaction has written.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -243,6 +250,12 @@ pub struct HeldWrite {
     /// The number of the transaction's put request on that node, counted from 1.
     #[prost(uint64, tag = "4")]
     pub put: u64,
+    /// A copy of the value, if it is small.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// With `value`: when it ends, in nanoseconds since the Unix epoch. Absent if it stays.
+    #[prost(fixed64, optional, tag = "6")]
+    pub expires_ns: ::core::option::Option<u64>,
 }
 /// One of these:
 ///
@@ -636,6 +649,27 @@ pub struct TransactionList {
     /// The list is a request of a load balancer. No other field is set, so older nodes ignore the list.
     #[prost(message, optional, tag = "28")]
     pub load: ::core::option::Option<LoadRequest>,
+    /// The list is about a precedence. No other field is set, so older nodes ignore the list.
+    #[prost(message, optional, tag = "29")]
+    pub precedence: ::core::option::Option<Precedence>,
+}
+/// Asks a node to keep younger commits back that write these keys, because an attempt of the sender has lost several conflicts.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Precedence {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub attempt: ::prost::alloc::string::String,
+    /// When the work first lost, in nanoseconds since the Unix epoch.
+    #[prost(fixed64, tag = "3")]
+    pub since_ns: u64,
+    /// The longest time for which commits wait. 0 ends the precedence.
+    #[prost(uint32, tag = "4")]
+    pub lasts_ms: u32,
+    #[prost(string, repeated, tag = "5")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6")]
+    pub ranges: ::prost::alloc::vec::Vec<ScannedRange>,
 }
 /// Asks a node for its load. The reply is a LoadReply.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

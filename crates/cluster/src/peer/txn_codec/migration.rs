@@ -1,6 +1,6 @@
 //! A transaction moves to another node: the request, and the state that comes back.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{
     write_token,
 };
 use crate::peer::codec::{BadMessage, at_most, decode_as, origin, record_limits};
-use aft_core::{Commit, ForeignPin, Key, KeyRange, Pinned, Timestamp, Version, abbreviated};
+use aft_core::{Commit, ForeignPin, Key, KeyRange, Pinned, Timestamp, Version, Write, abbreviated};
 use aft_node::{
     Holder, MigrationReply, MigrationRequest, NODES_MAX, Origin, PeerMessage, REQUIRED_COMMITS_MAX,
     RequiredCommit, TransactionView,
@@ -21,7 +21,7 @@ use aft_storage::{commit_of, record_of};
 use aft_wire::{HeldWrite, ReadVersion, ScannedRange, TransactionRecord};
 
 /// Encodes `<attempt id>~<reply address>`, as the original AFT does, then `~<incarnation>~<node>~<number>` to identify
-/// the sender.
+/// the sender, and `~a` if the view may be abridged.
 pub(in crate::peer) fn encode_migration_request(
     asked: &MigrationRequest,
     reply_to: &str,
@@ -29,6 +29,7 @@ pub(in crate::peer) fn encode_migration_request(
     let mut text = format!("{}~{reply_to}", asked.attempt);
     if let Some(asker) = &asked.asker {
         text.push_str(&format!("~{}~{}~{}", asker.incarnation, asker.node, asked.number));
+        text.push_str(if asked.may_abridge { "~a" } else { "" });
     }
     text.into_bytes()
 }
@@ -47,7 +48,14 @@ pub(in crate::peer) fn decode_migration_request(
         number =
             count.parse().map_err(|_| invalid(format!("the number {:?}", abbreviated(count))))?;
     }
-    Ok(PeerMessage::MigrationRequest(MigrationRequest { reply_to, asker, number, attempt }))
+    let may_abridge = parts.next() == Some("a");
+    Ok(PeerMessage::MigrationRequest(MigrationRequest {
+        reply_to,
+        asker,
+        number,
+        attempt,
+        may_abridge,
+    }))
 }
 
 pub(in crate::peer) fn encode_migration_reply(answer: &MigrationReply) -> Vec<u8> {
@@ -88,6 +96,13 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
         }
         record.reads.push(read);
     }
+    record.reads.extend(view.abridged_reads.iter().map(|(key, version, keys)| ReadVersion {
+        key: key.to_string(),
+        named_timestamp: version.timestamp.0,
+        named_writer: version.writer.to_string(),
+        named_keys: u32::try_from(*keys).unwrap_or(u32::MAX),
+        ..ReadVersion::default()
+    }));
     record.commits = commits.into_iter().map(|commit| record_of(commit)).collect();
     record.missing = view.missing.iter().map(Key::to_string).collect();
     record.appeared = view.appeared.iter().map(Key::to_string).collect();
@@ -98,12 +113,15 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
     let visits: HashMap<&Origin, u32> =
         view.visited.iter().map(|visit| &visit.origin).zip(0..).collect();
     for (key, holder) in &view.writes {
+        let copy = view.carried.get(key);
         record.write_set.push(key.to_string());
         record.held.push(HeldWrite {
             key: key.to_string(),
             visit: visits.get(&holder.origin).copied().unwrap_or(u32::MAX),
             depth: holder.depth,
             put: holder.put,
+            value: copy.map(|copy| copy.value.clone()),
+            expires_ns: copy.map(|copy| copy.expires.0).filter(|end| *end != Timestamp::NEVER.0),
         });
     }
     record.depth = view.depth;
@@ -138,7 +156,18 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     let commits = record.commits.iter().map(commit_of).collect::<Result<Vec<_>, _>>();
     let commits = commits.map_err(|error| BadMessage::BadCommit(error.to_string()))?;
     let mut reads = Vec::with_capacity(record.reads.len());
+    let mut abridged_reads = Vec::new();
     for read in &record.reads {
+        if read.named_keys > 0 {
+            let (timestamp, writer) =
+                (Timestamp(read.named_timestamp), attempt(&read.named_writer)?);
+            abridged_reads.push((
+                key(&read.key)?,
+                Version { timestamp, writer },
+                read.named_keys as usize,
+            ));
+            continue;
+        }
         let pinned = match usize::try_from(read.commit).unwrap_or(usize::MAX).checked_sub(1) {
             Some(place) => Pinned::Committed(
                 commits.get(place).cloned().ok_or_else(|| invalid("a read of a missing commit"))?,
@@ -152,7 +181,16 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     }
     let visited = record.visited.iter().map(visit).collect::<Result<Vec<_>, _>>()?;
     let mut writes = Vec::with_capacity(record.held.len());
+    let mut carried = BTreeMap::new();
     for held in &record.held {
+        if let Some(value) = &held.value {
+            // A slice would keep the whole message in memory.
+            let (value, expires) = (Bytes::copy_from_slice(value), held.expires_ns.map(Timestamp));
+            carried.insert(
+                key(&held.key)?,
+                Write { value, expires: expires.unwrap_or(Timestamp::NEVER) },
+            );
+        }
         let place = usize::try_from(held.visit).unwrap_or(usize::MAX);
         let holder = visited.get(place).ok_or_else(|| invalid("a write on a missing node"))?;
         let holder = Holder { depth: held.depth, origin: holder.origin.clone(), put: held.put };
@@ -165,6 +203,8 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     let shown = record.shown.iter().map(read_shown).collect::<Result<_, _>>()?;
     Ok(TransactionView {
         reads,
+        abridged_reads,
+        carried,
         missing: keys(&record.missing)?,
         appeared: keys(&record.appeared)?,
         own_reads: keys(&record.own_reads)?,
@@ -180,13 +220,13 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     })
 }
 
-fn write_range(range: &KeyRange) -> ScannedRange {
+pub(super) fn write_range(range: &KeyRange) -> ScannedRange {
     let text = |key: &Option<Key>| key.as_ref().map(Key::to_string).unwrap_or_default();
     let (start_after, up_to) = (text(&range.after), text(&range.up_to));
     ScannedRange { prefix: range.prefix.clone(), start_after, up_to }
 }
 
-fn read_range(range: &ScannedRange) -> Result<KeyRange, BadMessage> {
+pub(super) fn read_range(range: &ScannedRange) -> Result<KeyRange, BadMessage> {
     let (after, up_to) = (optional_key(&range.start_after)?, optional_key(&range.up_to)?);
     Ok(KeyRange { prefix: range.prefix.clone(), after, up_to })
 }

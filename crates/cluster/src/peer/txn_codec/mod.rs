@@ -11,6 +11,7 @@
 mod buffered_read;
 mod commit_calls;
 mod migration;
+mod precedence;
 #[cfg(test)]
 mod tests;
 
@@ -35,6 +36,7 @@ pub(super) use migration::{
     decode_migration_reply, decode_migration_request, encode_migration_reply,
     encode_migration_request,
 };
+pub(super) use precedence::{decode_precedence, encode_precedence};
 
 fn invalid(what: impl std::fmt::Display) -> BadMessage {
     BadMessage::Invalid(what.to_string())

@@ -30,6 +30,8 @@ fn view() -> TransactionView {
     let foreign = ForeignPin { timestamp: 7, hash: u64::MAX };
     let (first, second) = (life_of("10.0.0.7:1"), life_of("10.0.0.8"));
     TransactionView {
+        abridged_reads: vec![(key("large").unwrap(), commit(2).version.clone(), 1_000)],
+        carried: [(key("w").unwrap(), writes().remove(2))].into(),
         reads: vec![
             (key("a").unwrap(), Pinned::Committed(commit(1))),
             (key("b").unwrap(), Pinned::Committed(commit(1))),
@@ -74,7 +76,8 @@ fn handovers_come_back() {
     for asker in [None, Some(life_of("10.0.0.7:100"))] {
         let number = if asker.is_some() { 9 } else { 0 };
         let reply_to: Address = "tcp://10.0.0.7:9100".into();
-        let asked = MigrationRequest { reply_to, asker, number, attempt: attempt.clone() };
+        let (attempt, may_abridge) = (attempt.clone(), asker.is_some());
+        let asked = MigrationRequest { reply_to, asker, number, attempt, may_abridge };
         let bytes = encode_migration_request(&asked, &asked.reply_to).into();
         assert_eq!(decode_migration_request(&bytes), Ok(PeerMessage::MigrationRequest(asked)));
     }
@@ -84,6 +87,16 @@ fn handovers_come_back() {
         let bytes = encode_migration_reply(&answer);
         assert_eq!(decode_migration_reply(bytes.into()), Ok(PeerMessage::MigrationReply(answer)));
     }
+}
+
+#[test]
+fn a_precedence_comes_back() {
+    let reliance = aft_node::Reliance { keys: view().missing, ranges: view().listed };
+    let (attempt, lasts) = (AttemptId::parse("t.1").unwrap(), Duration::from_millis(30));
+    let asked =
+        aft_node::Precedence { node: "10.0.0.7".into(), attempt, since_ns: 5, lasts, reliance };
+    let decoded = crate::peer::codec::decode_list(encode_precedence(&asked).into());
+    assert_eq!(decoded, Ok(PeerMessage::Precedence(asked)));
 }
 
 #[test]

@@ -1,0 +1,87 @@
+//! How a guarded attempt gets past others that want its keys: by turns in the door, and by precedence in the node.
+
+use crate::attempt::Attempt;
+use crate::losses::Retry;
+use crate::plan::{End, Plan};
+use crate::steps::Step;
+use crate::task::{State, Task};
+use crate::turns::{Subject, Turn};
+use aft_api::ErrorCode;
+use aft_api::v1::Failure;
+use aft_core::Key;
+use aft_node::Isolation;
+
+/// What an attempt holds against its rivals. It must be [ended](State::end_contest).
+#[derive(Default)]
+pub(crate) struct Contest {
+    /// The turn on contended keys.
+    pub(crate) turn: Option<Turn>,
+    pub(crate) retry: Option<Box<Retry>>,
+    /// The attempt runs, and has a turn from an earlier request.
+    pub(crate) has_turn: bool,
+}
+
+impl Contest {
+    /// Waits until the steps of a request may read. `is_new`: the request has begun the attempt.
+    pub(crate) async fn enter(
+        &mut self,
+        task: &Task,
+        plan: &Plan,
+        attempt: &Attempt,
+        is_new: bool,
+    ) {
+        if plan.isolation == Isolation::ReadAtomic {
+            return;
+        }
+        let deadline = task.asked_at + task.shared.node.request_timeout / 4;
+        let lost = self.retry.as_ref().filter(|_| is_new).map(|retry| retry.loss.key.clone());
+        if self.turn.is_none() && !self.has_turn {
+            let keys = contended(&task.state(), plan);
+            self.turn = match lost {
+                Some(key) if !plan.is_whole() => Some(task.take_next_turn(key, deadline).await),
+                _ if keys.is_empty() => None,
+                _ => Some(task.take_turn(keys, deadline).await),
+            };
+        }
+        if let Some(retry) = self.retry.as_mut().filter(|_| is_new) {
+            Box::pin(task.favour(attempt, plan, retry)).await;
+        }
+    }
+
+    /// Prepares the commit. The next update of a chain need not wait for the store's answer.
+    pub(crate) async fn before_commit(&mut self, task: &Task, plan: &Plan, attempt: &Attempt) {
+        if let Some(retry) = &mut self.retry {
+            task.note_reliance(attempt, plan.isolation, retry).await;
+        }
+        if let Some(turn) = self.turn.take_if(|_| plan.chained_key(task).is_some()) {
+            task.state().leave(turn);
+        }
+    }
+
+    /// Counts the failure of a commit, if it is a conflict.
+    pub(crate) fn note_failure(&mut self, task: &Task, attempt: &Attempt, failure: &Failure) {
+        let before = self.retry.take().map(|retry| *retry);
+        if let (ErrorCode::Conflict, Ok(key)) = (failure.error_code(), Key::parse(&failure.key)) {
+            self.retry = Some(Box::new(task.loss(attempt, key, before).into()));
+        }
+    }
+}
+
+/// The keys on which a request takes turns. One that begins and commits does so on all that it guards. Others join only those
+/// that wait for a key already.
+fn contended(state: &State, plan: &Plan) -> Vec<Subject> {
+    if plan.is_whole() {
+        return plan.steps.iter().filter_map(Step::guarded_key).map(Subject::Key).collect();
+    }
+    let read =
+        plan.steps.iter().filter(|_| matches!(plan.end, End::None)).flat_map(Step::read_keys);
+    read.filter(|key| state.is_contended(key)).cloned().map(Subject::Key).collect()
+}
+
+impl State {
+    /// `has_lost`: the client gets a conflict, and will probably try again.
+    pub(crate) fn end_contest(&mut self, contest: Contest, has_lost: bool) {
+        contest.turn.into_iter().for_each(|turn| self.leave(turn));
+        contest.retry.filter(|_| has_lost).into_iter().for_each(|retry| self.keep_loss(retry.loss));
+    }
+}

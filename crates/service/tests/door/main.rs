@@ -1,0 +1,5 @@
+//! A door and its node on the store in memory, driven by hand.
+
+mod allocations;
+mod contention;
+mod driver;
