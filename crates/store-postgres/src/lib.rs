@@ -178,10 +178,6 @@ impl PostgresStore {
         let Reply::Log { now, last_entry, primary, rows, is_cut } = answer else {
             return Err(mismatch());
         };
-        if last_entry.is_some_and(|last| last >= now.end) {
-            let why = "the commit log was copied from another server while sidecars ran; restart this sidecar";
-            return Err(StorageError::Refused(why.to_owned()));
-        }
         // After a crash, the server may give the numbers behind the last commit again.
         let durable = now.up_to(last_entry.unwrap_or(-1));
         self.standbys.confirm_page(primary, &durable, &rows).await?;

@@ -158,116 +158,6 @@ BEGIN
 END
 $$;
 
--- Checks whether a commit may take effect now, and raises the floors of what the commit relies on. Returns NULL, or why the
--- commit must not take effect:
---
--- - 1, and the greatest floor of the written keys: the commit is not above this floor.
--- - 2, and some keys with their sizes: they have newer versions than those that the transaction has read.
---
--- Each of read_keys has the timestamp and the attempt of the version that the transaction has read: -1 and '' if it has
--- found none. In the ranges, no other key may have a value.
-CREATE FUNCTION aft.check_guards(
-    committed_at bigint, new_keys bytea[], new_long_keys bytea[],
-    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
-) RETURNS bytea LANGUAGE plpgsql AS $$
-DECLARE
-    store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
-    lock_count CONSTANT integer := cardinality(new_keys) + coalesce(cardinality(read_keys), 0);
-    has_ranges CONSTANT boolean := coalesce(cardinality(range_starts), 0) > 0;
-    key_lock bigint;
-    is_written boolean;
-    greatest_floor bigint;
-    newer_keys bytea;
-BEGIN
-    -- The locks last until the end of the transaction. Commits that write a key exclude each other, and those that rely on
-    -- the key. So each of the statements below sees all commits that matter.
-    IF has_ranges OR lock_count > 256 THEN
-        -- The server has room for a few thousand locks only, so one lock stands for all keys.
-        PERFORM pg_advisory_xact_lock(store_lock);
-    ELSE
-        PERFORM pg_advisory_xact_lock_shared(store_lock);
-        -- All commits lock in the same order, so they do not block each other.
-        FOR key_lock, is_written IN
-            SELECT hashtextextended(encode(used.key, 'hex'), store_lock), bool_or(used.to_write)
-            FROM (SELECT unnest(new_keys), true UNION ALL SELECT unnest(read_keys), false) AS used (key, to_write)
-            GROUP BY 1 ORDER BY 1
-        LOOP
-            IF is_written THEN
-                PERFORM pg_advisory_xact_lock(key_lock);
-            ELSE
-                PERFORM pg_advisory_xact_lock_shared(key_lock);
-            END IF;
-        END LOOP;
-    END IF;
-
-    SELECT max(found.floor) INTO greatest_floor FROM (
-        SELECT floor FROM aft.floors WHERE key = ANY (new_keys)
-        UNION ALL
-        SELECT floor FROM aft.range_floors JOIN unnest(new_keys, new_long_keys) AS written (key, long_key)
-            ON coalesce(written.long_key, written.key) >= range_start AND coalesce(written.long_key, written.key) < range_end
-    ) AS found;
-    IF committed_at <= greatest_floor THEN
-        RETURN '\x01'::bytea || int8send(greatest_floor);
-    END IF;
-    IF read_keys IS NULL THEN
-        RETURN NULL;
-    END IF;
-
-    SELECT string_agg(int4send(length(newer.key)) || newer.key, '' ORDER BY newer.key) INTO newer_keys FROM (
-        SELECT read.key FROM unnest(read_keys, read_timestamps, read_attempts) AS read (key, "timestamp", attempt)
-        WHERE EXISTS (
-            SELECT FROM aft.versions AS later WHERE later.key = read.key
-                AND (later."timestamp", later.attempt) > (read."timestamp", read.attempt COLLATE "C")
-        )
-        UNION
-        SELECT listed.name
-        FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end),
-            aft.list_keys(ranges.range_start, ranges.range_end, 2147483647) AS listed,
-            LATERAL (
-                SELECT expires, "timestamp" FROM aft.versions WHERE key = listed.name
-                ORDER BY "timestamp" DESC, attempt DESC LIMIT 1
-            ) AS latest
-        -- A key that was deleted later may have had a value at the place of this commit.
-        WHERE (latest.expires IS NULL OR latest.expires > committed_at OR latest."timestamp" >= committed_at)
-            AND NOT EXISTS (SELECT FROM unnest(read_keys) AS read (key) WHERE read.key = listed.name)
-        ORDER BY 1 LIMIT 100
-    ) AS newer (key);
-    IF newer_keys IS NOT NULL THEN
-        RETURN '\x02'::bytea || newer_keys;
-    END IF;
-
-    -- The new floor replaces lower ones. If another commit is replacing a floor at this moment, the floor is left to it, so
-    -- that commits that rely on the same key do not wait for each other.
-    DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM aft.floors WHERE key = ANY (read_keys) AND floor < committed_at FOR UPDATE SKIP LOCKED
-    ));
-    INSERT INTO aft.floors (key, floor)
-    SELECT read.key, committed_at FROM unnest(read_keys) AS read (key)
-    WHERE NOT EXISTS (SELECT FROM aft.floors WHERE floors.key = read.key AND floor >= committed_at)
-    ORDER BY 1
-    ON CONFLICT DO NOTHING;
-
-    IF has_ranges THEN
-        DELETE FROM aft.range_floors USING unnest(range_starts, range_ends) AS ranges (range_start, range_end)
-        WHERE range_floors.range_start = ranges.range_start AND range_floors.range_end = ranges.range_end
-            AND floor < committed_at;
-        INSERT INTO aft.range_floors (range_start, range_end, floor)
-        SELECT ranges.range_start, ranges.range_end, committed_at
-        FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end)
-        WHERE NOT EXISTS (
-            SELECT FROM aft.range_floors AS known
-            WHERE known.range_start = ranges.range_start AND known.range_end = ranges.range_end
-        );
-        -- Each commit looks at all ranges. If there are many, one range of all keys replaces them.
-        IF (SELECT count(*) FROM aft.range_floors) > 256 THEN
-            WITH replaced AS (DELETE FROM aft.range_floors RETURNING floor)
-            INSERT INTO aft.range_floors (range_start, range_end, floor) SELECT '', '\xff', max(floor) FROM replaced;
-        END IF;
-    END IF;
-    RETURN NULL;
-END
-$$;
-
 -- Returns the first keys of a range in order: the name of each key in the table versions, and the whole key.
 CREATE FUNCTION aft.list_keys(range_start bytea, range_end bytea, count_max integer) RETURNS TABLE (name bytea, whole_key bytea)
 LANGUAGE plpgsql STABLE AS $$
@@ -395,5 +285,132 @@ BEGIN
         DELETE FROM aft.range_floors USING aft.store WHERE floor < late_before AND late_before <= now_at;
     END IF;
     RETURN cardinality(forgotten);
+END
+$$;
+
+-- AMENDMENT: a store that version 0.2.0 has made gets everything from here on. That version works with these changes.
+
+-- A publication refuses deletions from a table whose rows it cannot name. The bounds are too long for a primary key.
+ALTER TABLE aft.range_floors REPLICA IDENTITY FULL;
+
+-- Checks whether a commit may take effect now, and raises the floors of what the commit relies on. Returns NULL, or why the
+-- commit must not take effect:
+--
+-- - 1, and the greatest floor of the written keys: the commit is not above this floor.
+-- - 2, and some keys with their sizes: they have newer versions than those that the transaction has read.
+--
+-- Each of read_keys has the timestamp and the attempt of the version that the transaction has read: -1 and '' if it has
+-- found none. In the ranges, no other key may have a value.
+--
+-- While another program keeps a transaction open, all replaced floors of a key stay in the index. So each statement reads the
+-- index from the greatest floor down, and stops early. The settings keep the planner from reading all floors of a small table.
+CREATE OR REPLACE FUNCTION aft.check_guards(
+    committed_at bigint, new_keys bytea[], new_long_keys bytea[],
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
+) RETURNS bytea LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    -- Commits that run at the same time leave floors behind that are about this close to each other.
+    nearby CONSTANT bigint := 20000000;
+    store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
+    lock_count CONSTANT integer := cardinality(new_keys) + coalesce(cardinality(read_keys), 0);
+    has_ranges CONSTANT boolean := coalesce(cardinality(range_starts), 0) > 0;
+    key_lock bigint;
+    is_written boolean;
+    greatest_floor bigint;
+    newer_keys bytea;
+BEGIN
+    -- The locks last until the end of the transaction. Commits that write a key exclude each other, and those that rely on
+    -- the key. So each of the statements below sees all commits that matter.
+    IF has_ranges OR lock_count > 256 THEN
+        -- The server has room for a few thousand locks only, so one lock stands for all keys.
+        PERFORM pg_advisory_xact_lock(store_lock);
+    ELSE
+        PERFORM pg_advisory_xact_lock_shared(store_lock);
+        -- All commits lock in the same order, so they do not block each other.
+        FOR key_lock, is_written IN
+            SELECT hashtextextended(encode(used.key, 'hex'), store_lock), bool_or(used.to_write)
+            FROM (SELECT unnest(new_keys), true UNION ALL SELECT unnest(read_keys), false) AS used (key, to_write)
+            GROUP BY 1 ORDER BY 1
+        LOOP
+            IF is_written THEN
+                PERFORM pg_advisory_xact_lock(key_lock);
+            ELSE
+                PERFORM pg_advisory_xact_lock_shared(key_lock);
+            END IF;
+        END LOOP;
+    END IF;
+
+    SELECT max(found.floor) INTO greatest_floor FROM (
+        SELECT top.floor FROM unnest(new_keys) AS written (key), LATERAL (
+            SELECT floor FROM aft.floors WHERE floors.key = written.key ORDER BY floor DESC LIMIT 1
+        ) AS top
+        UNION ALL
+        SELECT floor FROM aft.range_floors JOIN unnest(new_keys, new_long_keys) AS written (key, long_key)
+            ON coalesce(written.long_key, written.key) >= range_start AND coalesce(written.long_key, written.key) < range_end
+    ) AS found;
+    IF committed_at <= greatest_floor THEN
+        RETURN '\x01'::bytea || int8send(greatest_floor);
+    END IF;
+    IF read_keys IS NULL THEN
+        RETURN NULL;
+    END IF;
+
+    SELECT string_agg(int4send(length(newer.key)) || newer.key, '' ORDER BY newer.key) INTO newer_keys FROM (
+        SELECT read.key FROM unnest(read_keys, read_timestamps, read_attempts) AS read (key, "timestamp", attempt)
+        WHERE EXISTS (
+            SELECT FROM aft.versions AS later WHERE later.key = read.key
+                AND (later."timestamp", later.attempt) > (read."timestamp", read.attempt COLLATE "C")
+        )
+        UNION
+        SELECT listed.name
+        FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end),
+            aft.list_keys(ranges.range_start, ranges.range_end, 2147483647) AS listed,
+            LATERAL (
+                SELECT expires, "timestamp" FROM aft.versions WHERE key = listed.name
+                ORDER BY "timestamp" DESC, attempt DESC LIMIT 1
+            ) AS latest
+        -- A key that was deleted later may have had a value at the place of this commit.
+        WHERE (latest.expires IS NULL OR latest.expires > committed_at OR latest."timestamp" >= committed_at)
+            AND NOT EXISTS (SELECT FROM unnest(read_keys) AS read (key) WHERE read.key = listed.name)
+        ORDER BY 1 LIMIT 100
+    ) AS newer (key);
+    IF newer_keys IS NOT NULL THEN
+        RETURN '\x02'::bytea || newer_keys;
+    END IF;
+
+    -- The new floor replaces the nearest lower ones, and a sweep deletes any others. If another commit is replacing a floor at
+    -- this moment, the floor is left to it, so that commits that rely on the same key do not wait for each other.
+    DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(
+        SELECT replaced.ctid FROM unnest(read_keys) AS read (key), LATERAL (
+            SELECT floor FROM aft.floors WHERE floors.key = read.key AND floor < committed_at ORDER BY floor DESC LIMIT 1
+        ) AS top, LATERAL (
+            SELECT ctid FROM aft.floors WHERE floors.key = read.key AND floor BETWEEN top.floor - nearby AND top.floor
+            FOR UPDATE SKIP LOCKED
+        ) AS replaced
+    ));
+    INSERT INTO aft.floors (key, floor)
+    SELECT read.key, committed_at FROM unnest(read_keys) AS read (key)
+    WHERE (SELECT floor FROM aft.floors WHERE floors.key = read.key AND floor >= committed_at LIMIT 1) IS NULL
+    ORDER BY 1
+    ON CONFLICT DO NOTHING;
+
+    IF has_ranges THEN
+        DELETE FROM aft.range_floors USING unnest(range_starts, range_ends) AS ranges (range_start, range_end)
+        WHERE range_floors.range_start = ranges.range_start AND range_floors.range_end = ranges.range_end
+            AND floor < committed_at;
+        INSERT INTO aft.range_floors (range_start, range_end, floor)
+        SELECT ranges.range_start, ranges.range_end, committed_at
+        FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end)
+        WHERE NOT EXISTS (
+            SELECT FROM aft.range_floors AS known
+            WHERE known.range_start = ranges.range_start AND known.range_end = ranges.range_end
+        );
+        -- Each commit looks at all ranges. If there are many, one range of all keys replaces them.
+        IF (SELECT count(*) FROM aft.range_floors) > 256 THEN
+            WITH replaced AS (DELETE FROM aft.range_floors RETURNING floor)
+            INSERT INTO aft.range_floors (range_start, range_end, floor) SELECT '', '\xff', max(floor) FROM replaced;
+        END IF;
+    END IF;
+    RETURN NULL;
 END
 $$;

@@ -19,8 +19,8 @@ const SESSIONS_MIN: usize = 3;
 pub struct Postgres {
     /// Address of PostgreSQL: postgres://USER:PASSWORD@HOST:PORT/DATABASE
     ///
-    /// The sidecar uses the primary among several hosts (HOST1:PORT1,HOST2:PORT2). ?sslmode= is disable, prefer, require or
-    /// verify-full, and means the same as for other programs.
+    /// The sidecar uses the primary among several hosts (HOST1:PORT1,HOST2:PORT2). Parameters such as ?sslmode=, and variables
+    /// such as PGPASSWORD, mean the same as for psql.
     #[arg(
         id = "postgres-url",
         long = "postgres-url",
@@ -68,7 +68,9 @@ impl Postgres {
             return Err(refused("postgres-connections", why));
         }
         #[cfg(feature = "postgres")]
-        self.address().map_err(|why| refused("postgres-url", why))?;
+        self.address()
+            .and_then(|at| at.check_files())
+            .map_err(|why| refused("postgres-url", why))?;
         Ok(())
     }
 
@@ -76,7 +78,7 @@ impl Postgres {
     fn address(
         &self,
     ) -> Result<aft_store_postgres::client::Address, aft_store_postgres::client::UrlError> {
-        aft_store_postgres::client::Address::parse(&self.url.0)
+        aft_store_postgres::client::Address::in_environment(&self.url.0)
     }
 
     /// The servers and the schema, without user and password.
@@ -97,9 +99,12 @@ impl Postgres {
         hosts.map(|host| ("postgres-url", host)).collect()
     }
 
-    /// Whether the sidecar checks certificates.
+    /// Whether the sidecar checks certificates against those that this machine trusts.
     pub(super) fn checks_certificates(&self) -> bool {
-        self.url.0.contains("sslmode=verify-full")
+        #[cfg(feature = "postgres")]
+        return self.address().is_ok_and(|address| address.trusts_the_system());
+        #[cfg(not(feature = "postgres"))]
+        false
     }
 }
 

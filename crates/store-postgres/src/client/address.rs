@@ -1,18 +1,27 @@
-//! The address of the servers: a URL as PostgreSQL's own programs accept it.
+//! The address of the servers: a URL and variables as PostgreSQL's own programs accept them.
 
+use std::ffi::OsString;
 use std::fmt;
-use std::str::FromStr;
+use std::net::IpAddr;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{ChannelBinding, SslNegotiation};
+
+use super::parameters::{Parameters, invalid};
+use super::password_file;
+use super::tls::{MakeTls, TlsOptions};
 
 /// Most time that sent data may stay unacknowledged, or an idle connection silent, before the connection counts as dead.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Time between two tests of a silent connection.
 const TEST_INTERVAL: Duration = Duration::from_secs(2);
+/// The directory of the server's socket in the packages of Debian and Red Hat. An address without a host names it.
+const SOCKET_DIRECTORY: &str = "/var/run/postgresql";
 
-/// Why a URL is not valid. The error shows no part of the URL, because any part may belong to a password.
+/// Why an address is not valid. The error shows no value from the URL, because any value may belong to a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     /// The URL cannot be parsed.
@@ -20,126 +29,196 @@ pub enum UrlError {
         "it is not valid; write postgres://USER:PASSWORD@HOST:PORT/DATABASE. In a user or password, write @ as %40, : as %3A, / as %2F, ? as %3F, # as %23, % as %25"
     )]
     Bad,
-    /// The URL names no host.
-    #[error("it names no host")]
-    NoHost,
-    /// The value of `sslmode` is unknown.
-    #[error("its sslmode is not one of disable, prefer, require and verify-full")]
-    SslMode,
+    /// The URL has a parameter that the store cannot obey.
+    #[error("the parameter {0} is not supported; docs/stores.md lists those that are")]
+    Parameter(String),
+    /// A variable is set that the store cannot obey.
+    #[error("the variable {0} is not supported; unset it for this program")]
+    Variable(&'static str),
+    /// A parameter has a value that the store cannot obey.
+    #[error("{name} must be {expected}")]
+    Value {
+        /// The parameter, and its variable.
+        name: String,
+        /// The values that the store obeys.
+        expected: String,
+    },
 }
 
-/// Whether connections are encrypted, and whether the server's certificate is checked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tls {
-    /// The certificate is not checked, as PostgreSQL's own programs do for `prefer` and `require`.
-    Unchecked,
-    /// The certificate must be valid for the name of the host.
-    Checked,
+/// One of the hosts of an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Host {
+    /// A name, an IP address, or the directory of a Unix socket.
+    pub name: String,
+    /// The IP address to use in place of those of the name.
+    pub ip: Option<IpAddr>,
+    pub port: u16,
+}
+
+impl Host {
+    pub fn is_socket(&self) -> bool {
+        self.ip.is_none() && self.name.starts_with('/')
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.ip.map_or_else(|| self.name.clone(), |ip| ip.to_string()) {
+            path if self.is_socket() => f.write_str(&path),
+            name if name.contains(':') => write!(f, "[{name}]:{}", self.port),
+            name => write!(f, "{name}:{}", self.port),
+        }
+    }
 }
 
 /// The address of one server, or of several servers with the same database.
 #[derive(Clone)]
 pub struct Address {
-    pub(crate) config: Config,
-    pub(crate) tls: Tls,
+    /// At least one.
+    pub(super) hosts: Vec<Host>,
+    pub(super) tls: TlsOptions,
+    /// Time limit for a new connection to one server, if the address has one.
+    pub(super) connect_within: Option<Duration>,
+    /// What the connections to all hosts have in common.
+    common: Config,
+    password_file: Option<PathBuf>,
 }
 
 impl Address {
-    /// Parses a URL.
+    /// Parses a URL, or `keyword=value` pairs. Looks at no variable and at no file.
     pub fn parse(url: &str) -> Result<Self, UrlError> {
-        let (url, mode) = split_options(url);
-        if !["postgres://", "postgresql://"].iter().any(|scheme| url.starts_with(scheme)) {
-            return Err(UrlError::Bad);
-        }
-        let mut config = Config::from_str(&url).map_err(|_| UrlError::Bad)?;
-        if config.get_hosts().is_empty() {
-            return Err(UrlError::NoHost);
-        }
-        let (encryption, tls) = match mode.as_deref() {
-            Some("disable") => (SslMode::Disable, Tls::Unchecked),
-            None => (config.get_ssl_mode(), Tls::Unchecked),
-            Some("prefer") => (SslMode::Prefer, Tls::Unchecked),
-            Some("require") => (SslMode::Require, Tls::Unchecked),
-            Some("verify-full") => (SslMode::Require, Tls::Checked),
-            Some(_) => return Err(UrlError::SslMode),
-        };
-        config.ssl_mode(encryption);
-        if config.get_application_name().is_none() {
-            config.application_name("aft");
-        }
-        Ok(Self { config, tls })
+        Self::with_variables(url, |_| None)
     }
 
-    /// The hosts as `HOST:PORT`.
+    /// Parses a URL, and takes what the URL leaves out from the variables of this process and from its home directory.
+    pub fn in_environment(url: &str) -> Result<Self, UrlError> {
+        Self::with_variables(url, |name| match name {
+            "HOME" => std::env::home_dir().map(PathBuf::into_os_string),
+            _ => std::env::var_os(name),
+        })
+    }
+
+    fn with_variables(
+        url: &str,
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, UrlError> {
+        let mut given = Parameters::parse(url)?;
+        given.complete(|name| variable(name).map(OsString::into_vec))?;
+        // The store always looks for the primary.
+        let primary = ["any", "read-write", "primary", "prefer-standby"].map(|word| (word, ()));
+        given.choice("target_session_attrs", &primary)?;
+        given.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
+        let home = variable("HOME").map(PathBuf::from);
+        let password_file = given.text("passfile").map(|path| PathBuf::from(&*path));
+        let tls = TlsOptions::of(&given, home.as_deref())?;
+        Ok(Self {
+            hosts: hosts(&given)?,
+            connect_within: seconds(&given, "connect_timeout")?,
+            common: common(&given, &tls)?,
+            tls,
+            password_file: password_file.or(home.map(|home| home.join(".pgpass"))),
+        })
+    }
+
+    /// Checks that the certificates and keys of this address can be used.
+    pub fn check_files(&self) -> Result<(), UrlError> {
+        MakeTls::new(&self.tls).map(drop)
+    }
+
+    /// The hosts as `HOST:PORT`, or as the directory of a socket.
     pub fn hosts(&self) -> Vec<String> {
-        let name = |(place, host): (usize, &Host)| match host {
-            Host::Tcp(name) if name.contains(':') => format!("[{name}]:{}", self.port(place)),
-            Host::Tcp(name) => format!("{name}:{}", self.port(place)),
-            Host::Unix(path) => path.display().to_string(),
+        self.hosts.iter().map(Host::to_string).collect()
+    }
+
+    /// Whether servers are checked against the certificates that this machine trusts.
+    pub fn trusts_the_system(&self) -> bool {
+        self.tls.trusts_the_system()
+    }
+
+    /// The configuration for one host, without a password from a file.
+    pub(super) fn config(&self, host: &Host, ip: Option<IpAddr>) -> Config {
+        let mut config = self.common.clone();
+        config.host(&host.name).port(host.port);
+        ip.map(|ip| config.hostaddr(ip));
+        config
+    }
+
+    /// The password for a host from the password file, unless the address has a password. Each call reads the file, so
+    /// that a password can change while the sidecar runs.
+    pub(super) fn password_from_file(&self, host: &Host) -> Result<Option<Vec<u8>>, String> {
+        let (Some(path), None) = (&self.password_file, self.common.get_password()) else {
+            return Ok(None);
         };
-        self.config.get_hosts().iter().enumerate().map(name).collect()
-    }
-
-    /// Whether connections are always encrypted.
-    pub fn requires_tls(&self) -> bool {
-        self.config.get_ssl_mode() == SslMode::Require
-    }
-
-    /// The configuration for each server. The caller looks for the primary among them.
-    ///
-    /// The client could look for a server that takes writes. It would then also refuse a primary that takes no writes
-    /// because its disk is full, and this server can still be read.
-    pub(crate) fn servers(&self, timeout: Duration) -> Vec<Config> {
-        let hosts = self.config.get_hosts().iter().enumerate();
-        hosts.map(|(place, host)| self.server(place, host, timeout)).collect()
-    }
-
-    fn server(&self, place: usize, host: &Host, timeout: Duration) -> Config {
-        let all = &self.config;
-        let mut one = Config::new();
-        match host {
-            Host::Tcp(name) => one.host(name),
-            Host::Unix(path) => one.host_path(path),
-        };
-        if let Some(address) = all.get_hostaddrs().get(place) {
-            one.hostaddr(*address);
-        }
-        one.port(self.port(place)).connect_timeout(timeout);
-        one.ssl_mode(all.get_ssl_mode()).channel_binding(all.get_channel_binding());
-        one.tcp_user_timeout(SILENCE_MAX).keepalives_idle(SILENCE_MAX);
-        one.keepalives_interval(TEST_INTERVAL).keepalives_retries(3);
-        all.get_user().map(|user| one.user(user));
-        all.get_password().map(|password| one.password(password));
-        all.get_dbname().map(|name| one.dbname(name));
-        all.get_options().map(|options| one.options(options));
-        all.get_application_name().map(|name| one.application_name(name));
-        one
-    }
-
-    fn port(&self, place: usize) -> u16 {
-        let ports = self.config.get_ports();
-        ports.get(place).or(ports.first()).copied().unwrap_or(5432)
+        let own_user = || whoami::username().unwrap_or_default();
+        let user = self.common.get_user().map_or_else(own_user, str::to_owned);
+        let name = if host.name == SOCKET_DIRECTORY { "localhost" } else { &host.name };
+        let database = self.common.get_dbname().unwrap_or(&user);
+        password_file::find(path, [name, &host.port.to_string(), database, &user])
     }
 }
 
-/// Takes `sslmode` out of a URL, because the client does not know all of its values. Also takes out
-/// `target_session_attrs`, because the store always looks for the primary.
-fn split_options(url: &str) -> (String, Option<String>) {
-    // A question mark before the first @ belongs to the password.
-    let place = url.find('@').unwrap_or_default();
-    let Some(end) = url[place..].find('?').map(|end| place + end) else {
-        return (url.to_owned(), None);
+fn hosts(given: &Parameters) -> Result<Vec<Host>, UrlError> {
+    let list = |name| -> Vec<String> {
+        let text = given.text(name);
+        text.iter().flat_map(|text| text.split(',')).map(|item| item.trim().to_owned()).collect()
     };
-    let (place, options) = (&url[..end], &url[end + 1..]);
-    let (mut kept, mut mode) = (Vec::new(), None);
-    for option in options.split('&') {
-        match option.split_once('=') {
-            Some(("sslmode", value)) => mode = Some(value.to_owned()),
-            Some(("target_session_attrs", _)) => {}
-            _ => kept.push(option),
-        }
+    let (names, ips, ports) = (list("host"), list("hostaddr"), list("port"));
+    let count = names.len().max(ips.len()).max(1);
+    let bad_ip = || invalid("hostaddr", "one IP address for each host");
+    let bad_port = || invalid("port", "one port number, or one for each host");
+    if !names.is_empty() && !ips.is_empty() && names.len() != ips.len() {
+        return Err(bad_ip());
     }
-    (format!("{place}?{}", kept.join("&")), mode)
+    if ports.len() > 1 && ports.len() != count {
+        return Err(bad_port());
+    }
+    let host = |place: usize| {
+        let [name, ip, port] =
+            [names.get(place), ips.get(place), ports.get(place).or(ports.first())]
+                .map(|item| item.map(String::as_str).filter(|item| !item.is_empty()));
+        Ok(Host {
+            name: name.or(ip).unwrap_or(SOCKET_DIRECTORY).to_owned(),
+            ip: ip.map(str::parse).transpose().map_err(|_| bad_ip())?,
+            port: port.map_or(Ok(5432), str::parse).map_err(|_| bad_port())?,
+        })
+    };
+    (0..count).map(host).collect()
+}
+
+fn common(given: &Parameters, tls: &TlsOptions) -> Result<Config, UrlError> {
+    let mut config = Config::new();
+    given.text("user").map(|user| config.user(user));
+    given.bytes("password").map(|password| config.password(password));
+    given.text("dbname").map(|name| config.dbname(name));
+    given.text("options").map(|options| config.options(options));
+    let name = given.text("application_name").or(given.text("fallback_application_name"));
+    config.application_name(name.unwrap_or("aft".into()));
+
+    let bindings = [
+        ("disable", ChannelBinding::Disable),
+        ("prefer", ChannelBinding::Prefer),
+        ("require", ChannelBinding::Require),
+    ];
+    given.choice("channel_binding", &bindings)?.map(|binding| config.channel_binding(binding));
+    if given.choice("sslnegotiation", &[("postgres", false), ("direct", true)])? == Some(true) {
+        if !tls.is_required() {
+            return Err(invalid("sslnegotiation", "postgres, unless sslmode requires TLS"));
+        }
+        config.ssl_negotiation(SslNegotiation::Direct);
+    }
+
+    let silence = given.number("tcp_user_timeout")?.map(|ms| Duration::from_millis(ms.into()));
+    config.tcp_user_timeout(silence.unwrap_or(SILENCE_MAX));
+    config.keepalives(given.number("keepalives")?.is_some() || given.text("keepalives").is_none());
+    config.keepalives_idle(seconds(given, "keepalives_idle")?.unwrap_or(SILENCE_MAX));
+    config.keepalives_interval(seconds(given, "keepalives_interval")?.unwrap_or(TEST_INTERVAL));
+    let tests = given.number("keepalives_count")?.or(given.number("keepalives_retries")?);
+    config.keepalives_retries(tests.unwrap_or(3));
+    Ok(config)
+}
+
+fn seconds(given: &Parameters, name: &'static str) -> Result<Option<Duration>, UrlError> {
+    Ok(given.number(name)?.map(|seconds| Duration::from_secs(seconds.into())))
 }
 
 impl fmt::Display for Address {
@@ -159,36 +238,64 @@ impl fmt::Debug for Address {
 mod tests {
     use super::*;
 
+    fn with(url: &str, variables: &[(&str, &str)]) -> Result<Address, UrlError> {
+        let variable = |name: &str| variables.iter().find(|(known, _)| *known == name);
+        Address::with_variables(url, |name| variable(name).map(|(_, value)| value.into()))
+    }
+
     #[test]
     fn addresses_are_read_and_shown_without_passwords() {
-        let url =
-            "postgres://u:secret@a:1,b/db?sslmode=verify-full&target_session_attrs=read-write";
-        let address = Address::parse(url).unwrap();
-        assert_eq!(address.to_string(), "a:1,b:5432");
-        assert_eq!((address.tls, address.requires_tls()), (Tls::Checked, true));
-        let servers = address.servers(SILENCE_MAX);
-        assert_eq!(servers.len(), 2);
-        assert_eq!(servers[1].get_ports(), [5432]);
-        assert_eq!(servers[1].get_password(), Some(&b"secret"[..]));
-        assert_eq!(servers[1].get_dbname(), Some("db"));
+        for url in [
+            "postgres://u:a%20secret@a:1,b/db?sslmode=verify-full&target_session_attrs=read-write",
+            "PostgreSQL:///db?host=a,b&port=1,&user=u&password=a%20secret&ssl=true",
+            r"host=a,b port = 1,5432 dbname='db' user=u password=a\ secret sslmode=require",
+        ] {
+            let address = Address::parse(url).unwrap();
+            assert_eq!(address.to_string(), "a:1,b:5432");
+            assert!(address.tls.is_required(), "{url}");
+            let config = address.config(&address.hosts[1], None);
+            assert_eq!(config.get_ports(), [5432]);
+            assert_eq!(config.get_password(), Some(&b"a secret"[..]));
+            assert_eq!(config.get_dbname(), Some("db"));
+        }
         let url = "postgres://u:what?sslmode=disable@a?sslmode=require";
-        assert!(Address::parse(url).unwrap().requires_tls(), "a part of a password is no option");
-        let socket = Address::parse("postgresql://%2Frun%2Fpostgresql/db").unwrap();
-        assert_eq!(socket.to_string(), "/run/postgresql");
+        assert!(Address::parse(url).unwrap().tls.is_required(), "a password has no parameters");
+        for (url, shown) in [
+            ("postgresql://%2Frun%2Fpostgresql/db", "/run/postgresql"),
+            ("postgres:///db", SOCKET_DIRECTORY),
+            ("postgres://[::1]:1/db?user=me@a", "[::1]:1"),
+            ("postgres://a/db?hostaddr=127.0.0.2", "127.0.0.2:5432"),
+        ] {
+            assert_eq!(Address::parse(url).unwrap().to_string(), shown);
+        }
+    }
+
+    #[test]
+    fn variables_fill_in_what_the_url_leaves_out() {
+        let variables = [("PGHOST", "b"), ("PGPORT", "2"), ("PGSSLMODE", "require")];
+        let address = with("postgres://", &variables).unwrap();
+        assert_eq!((&address.to_string()[..], address.tls.is_required()), ("b:2", true));
+        let address = with("postgres://a?sslmode=disable", &variables).unwrap();
+        assert_eq!((&address.to_string()[..], address.tls.is_required()), ("a:2", false));
+        let refused = with("postgres://a", &[("PGSERVICE", "other")]);
+        assert_eq!(refused.unwrap_err(), UrlError::Variable("PGSERVICE"));
     }
 
     #[test]
     fn what_is_no_address_is_refused_and_keeps_its_secret() {
         for (url, expected) in [
-            ("http://u:secret@a", UrlError::Bad),
-            ("secret", UrlError::Bad),
-            ("host=a password=secret", UrlError::Bad),
-            ("postgres://u:secret/secret@a:x", UrlError::Bad),
-            ("postgres:///secret", UrlError::NoHost),
-            ("postgres://a?sslmode=secret", UrlError::SslMode),
+            ("http://u:secret@a", "not valid"),
+            ("secret", "not valid"),
+            ("host=a password='secret", "not valid"),
+            ("postgres://u:secret/secret@a:x", "not valid"),
+            ("postgres://u:a@b?secret=c@host", "not valid"),
+            ("postgres://a?sslmode=secret", "sslmode (or PGSSLMODE) must be one of"),
+            ("postgres://a?sslcrl=secret", "the parameter sslcrl"),
+            ("postgres://a?gssencmode=require", "gssencmode"),
+            ("postgres://a,b?port=1,2,3", "port"),
         ] {
             let error = Address::parse(url).unwrap_err();
-            assert_eq!(error, expected, "{url}");
+            assert!(error.to_string().contains(expected), "{url}: {error}");
             assert!(!format!("{error} {error:?}").contains("secret"), "{url}: {error:?}");
         }
     }

@@ -6,16 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join3, select};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::call::{Call, Failure, Reply, Server};
 
 mod address;
+mod certificates;
 mod fault;
 mod open;
+mod parameters;
+mod password_file;
 mod schema;
+mod search;
+mod session;
 mod sessions;
 mod statements;
 mod tls;
@@ -23,8 +28,9 @@ mod tls;
 pub use address::{Address, UrlError};
 pub use open::{ConnectOptions, OpenError, open, probe};
 
-use fault::Fault;
-use sessions::{Session, Sessions};
+use fault::{Fault, Remedy};
+use session::Session;
+use sessions::Sessions;
 use statements::Statements;
 
 /// After this time without an answer, a statement makes room for others.
@@ -37,6 +43,7 @@ pub struct PostgresServer(Arc<Connected>);
 struct Connected {
     sessions: Sessions,
     statements: Statements,
+    schema: String,
 }
 
 impl fmt::Debug for PostgresServer {
@@ -71,7 +78,9 @@ impl Connected {
             Ok((admission, place, Ok(session))) => (admission, place, session),
             Ok((.., Err(failure))) => return drop(caller.send(Err(failure))),
             Err(_) => {
-                let why = format!("no connection to PostgreSQL within {send_within:?}");
+                let address = &self.sessions.search.address;
+                let why =
+                    format!("no connection to PostgreSQL at {address} within {send_within:?}");
                 return drop(caller.send(Err(Failure::NotDone(why))));
             }
         };
@@ -84,14 +93,20 @@ impl Connected {
         self.sessions.give_back(session);
     }
 
-    /// Waits for the end of the statement, without a time limit. `place` is the statement's place among the sessions.
+    /// Waits for the end of the statement, or for another primary. `place` is the statement's place among the sessions.
     async fn answer(
         &self,
         session: &Session,
         call: &Call,
         mut place: Option<OwnedSemaphorePermit>,
     ) -> Result<Reply, Failure> {
-        let running = pin!(self.statements.run(&session.client, call));
+        let running = pin!(async {
+            tokio::select! {
+                biased;
+                answer = self.run_and_repair(session, call) => answer,
+                () = self.sessions.until_replaced(session) => Err(Fault::replaced()),
+            }
+        });
         let answer = match select(running, pin!(sleep(OVERDUE))).await {
             Either::Left((answer, _)) => answer,
             Either::Right((_, running)) => {
@@ -102,8 +117,8 @@ impl Connected {
             }
         };
         drop(place);
-        let reply = answer.map_err(|Fault { failure, may_be_elsewhere }| {
-            if may_be_elsewhere {
+        let reply = answer.map_err(|Fault { failure, remedy }| {
+            if remedy == Remedy::Reconnect {
                 self.sessions.renew(session);
             }
             failure
@@ -112,6 +127,31 @@ impl Connected {
             let why = "an operator canceled the wait for the standbys, so they may lack the commit";
             return Err(Failure::Unknown(why.to_owned()));
         }
+        Ok(reply)
+    }
+
+    /// Runs a call. If the call fails because the tables were copied from another server, prepares its repetition.
+    async fn run_and_repair(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
+        let answer = self.run_read_committed(session, call).await;
+        if answer.as_ref().is_err_and(|fault| fault.remedy == Remedy::RaiseLogBase) {
+            schema::raise_log_base(&session.client, &self.schema).await?;
+        }
+        answer
+    }
+
+    /// Runs a call in the isolation that the store's functions need, in one round trip. A setting of the session would not
+    /// pass a pooler.
+    async fn run_read_committed(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
+        let client = &session.client;
+        let statement = self.statements.run(client, call);
+        if session.is_read_committed {
+            return statement.await;
+        }
+        // The client sends requests in the order of their first polls. After an error, COMMIT is a rollback.
+        let begin = client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED");
+        let (_, answer, committed) = join3(begin, statement, client.batch_execute("COMMIT")).await;
+        let reply = answer?;
+        committed?;
         Ok(reply)
     }
 }

@@ -9,6 +9,7 @@ use aft_core::{NewerFormat, refuse_newer};
 
 use super::address::Address;
 use super::schema::{self, FORMAT, Found};
+use super::search::Search;
 use super::sessions::Sessions;
 use super::statements::Statements;
 use super::tls::MakeTls;
@@ -47,6 +48,14 @@ pub enum OpenError {
     /// The server refused the user or a statement. Another attempt fails as well until somebody changes something.
     #[error("PostgreSQL at {address} refused the sidecar: {why}")]
     Refused {
+        /// The servers, without passwords.
+        address: String,
+        /// The server's error.
+        why: String,
+    },
+    /// The store must be created or changed, but the server takes no writes. A later attempt may succeed.
+    #[error("PostgreSQL at {address} answers, but takes no writes: {why}")]
+    ReadOnly {
         /// The servers, without passwords.
         address: String,
         /// The server's error.
@@ -108,7 +117,7 @@ fn grants(missing: &[String]) -> String {
 impl OpenError {
     /// Whether a later attempt may succeed without a change of the configuration.
     pub fn may_pass(&self) -> bool {
-        matches!(self, Self::Away { .. })
+        matches!(self, Self::Away { .. } | Self::ReadOnly { .. })
     }
 
     fn of(options: &ConnectOptions, failure: Failure) -> Self {
@@ -140,11 +149,31 @@ pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError>
         found = look(options, &session.client).await?;
     }
     check(options, &session.client, &found).await?;
+    amend(options, &session.client).await?;
     schema::raise_log_base(&session.client, schema)
         .await
         .map_err(|error| failed(options, error))?;
     sessions.give_back(session);
-    Ok(PostgresServer(Arc::new(Connected { sessions, statements: Statements::new(schema) })))
+    let (statements, schema) = (Statements::new(schema), schema.clone());
+    Ok(PostgresServer(Arc::new(Connected { sessions, statements, schema })))
+}
+
+/// Amends the tables of an older version, if this user may. The store also works without the amendment.
+async fn amend(options: &ConnectOptions, client: &Client) -> Result<(), OpenError> {
+    let may_amend = schema::may_amend(client, &options.schema).await;
+    let why = match may_amend.map_err(|error| failed(options, error))? {
+        None => return Ok(()),
+        Some(false) => "this user does not own them".to_owned(),
+        Some(true) => match schema::amend(client, &options.schema).await {
+            Ok(()) => return Ok(()),
+            Err(error) => fault::Fault::from(error).failure.text().to_owned(),
+        },
+    };
+    tracing::warn!(
+        event = "format.not_amended",
+        "cannot amend the tables in PostgreSQL: {why}. A publication of these tables makes sweeps and serializable listings fail. Start one sidecar as their owner"
+    );
+    Ok(())
 }
 
 /// Upgrades the tables of an older version.
@@ -171,6 +200,9 @@ pub async fn probe(options: &ConnectOptions) -> Result<String, OpenError> {
     let found = look(options, &session.client).await?;
     let version = format!("PostgreSQL {} answers at {}", found.version / 10_000, options.address);
     if !found.has_tables && options.create {
+        let rehearsal =
+            format!("BEGIN; {} ROLLBACK", schema::sql(&options.schema, found.has_schema));
+        session.client.batch_execute(&rehearsal).await.map_err(|error| failed(options, error))?;
         return Ok(format!("{version}; the sidecar will create its tables"));
     }
     let format = schema::format(&session.client, &options.schema).await;
@@ -183,16 +215,17 @@ pub async fn probe(options: &ConnectOptions) -> Result<String, OpenError> {
 
 fn sessions(options: &ConnectOptions) -> Result<Sessions, OpenError> {
     let ConnectOptions { address, timeout, sessions_max, .. } = options;
-    let tls = MakeTls::new(address.tls).map_err(|error| OpenError::Refused {
+    let tls = MakeTls::new(&address.tls).map_err(|error| OpenError::Refused {
         address: address.to_string(),
         why: format!("TLS cannot be used: {error}"),
     })?;
-    Ok(Sessions::new(address.clone(), tls, *timeout, *sessions_max))
+    Ok(Sessions::new(Search::new(address.clone(), tls, *timeout), *sessions_max))
 }
 
 async fn look(options: &ConnectOptions, client: &Client) -> Result<Found, OpenError> {
-    let found = schema::look(client, &options.schema).await;
-    found.map_err(|error| failed(options, error))
+    let found = tokio::time::timeout(options.timeout, schema::look(client, &options.schema)).await;
+    let silent = Failure::NotDone(format!("no answer within {:?}", options.timeout));
+    found.map_err(|_| OpenError::of(options, silent))?.map_err(|error| failed(options, error))
 }
 
 async fn check(options: &ConnectOptions, client: &Client, found: &Found) -> Result<(), OpenError> {
@@ -221,5 +254,9 @@ async fn check(options: &ConnectOptions, client: &Client, found: &Found) -> Resu
 
 /// The error for a statement that failed while the store was opened.
 fn failed(options: &ConnectOptions, error: tokio_postgres::Error) -> OpenError {
-    OpenError::of(options, fault::Fault::from(error).failure)
+    let is_read_only = fault::is_read_only(&error);
+    match OpenError::of(options, fault::Fault::from(error).failure) {
+        OpenError::Away { address, why } if is_read_only => OpenError::ReadOnly { address, why },
+        error => error,
+    }
 }

@@ -13,6 +13,11 @@ const SQL: &str = include_str!("../schema.sql");
 const UPGRADE: &str = include_str!("../upgrade.sql");
 /// Begins the part of [`SQL`] that an upgrade runs as well.
 const ALSO_IN_UPGRADE: &str = "-- UPGRADE:";
+/// Begins the part of [`SQL`] that amends a store of the same format.
+const AMENDMENT: &str = "-- AMENDMENT:";
+/// Begins a transaction that changes the store beside running commits. They wait while the transaction waits for a lock.
+const BESIDE_COMMITS: &str =
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s';";
 /// The privileges that the user needs on each table, and on the functions.
 const PRIVILEGES: &[(&str, &str)] = &[
     ("store", "SELECT"),
@@ -90,8 +95,29 @@ pub(crate) fn sql(schema: &str, has_schema: bool) -> String {
 
 /// The statements that upgrade the schema from the format before. One message runs them in one database transaction.
 pub(crate) fn upgrade_sql(schema: &str) -> String {
-    let also = SQL.find(ALSO_IN_UPGRADE).and_then(|place| SQL.get(place..)).unwrap_or_default();
-    in_schema(UPGRADE, schema) + "\n" + &in_schema(also, schema)
+    in_schema(UPGRADE, schema) + "\n" + &sql_from(ALSO_IN_UPGRADE, schema)
+}
+
+fn sql_from(mark: &str, schema: &str) -> String {
+    in_schema(SQL.find(mark).and_then(|place| SQL.get(place..)).unwrap_or_default(), schema)
+}
+
+/// Whether the store lacks the amendment. `None` if the store has it, or else whether this user may amend the store.
+pub(crate) async fn may_amend(client: &Client, schema: &str) -> Result<Option<bool>, Error> {
+    let statement = "
+        SELECT pg_has_role(relowner, 'USAGE') AND pg_has_role(proowner, 'USAGE')
+            AND has_schema_privilege(n.oid, 'CREATE')
+        FROM pg_namespace AS n
+        JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
+        JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
+        WHERE nspname = $1 AND (relreplident = 'd' OR proconfig IS NULL)";
+    let rows = client.query_typed(statement, &[(&schema, Type::TEXT)]).await?;
+    rows.first().map(|row| row.try_get(0)).transpose()
+}
+
+/// Amends the store. Its format stays the same, so all versions that know this format work beside each other.
+pub(crate) async fn amend(client: &Client, schema: &str) -> Result<(), Error> {
+    client.batch_execute(&format!("{BESIDE_COMMITS}\n{}", sql_from(AMENDMENT, schema))).await
 }
 
 /// The format of the store's tables.
@@ -105,12 +131,22 @@ pub(crate) async fn format(client: &Client, schema: &str) -> Result<i32, Error> 
 /// Makes sure that new log entries get greater numbers than all stored ones.
 ///
 /// The number of an entry contains the number of a database transaction. Another server, to which the tables were copied
-/// (`pg_dump`), may be at a smaller number.
+/// (`pg_dump`), may be at a smaller number. The base is a part of the log's history, so all readers start again.
 pub(crate) async fn raise_log_base(client: &Client, schema: &str) -> Result<(), Error> {
-    let statement = "
-        UPDATE aft.store SET log_base = last FROM (SELECT max(entry) AS last FROM aft.outcomes) AS log
-        WHERE last >= log_base + pg_snapshot_xmax(pg_current_snapshot())::text::bigint";
-    client.execute_typed(&in_schema(statement, schema), &[]).await.map(drop)
+    let last = "(SELECT max(entry) FROM aft.outcomes)";
+    let is_low =
+        format!("{last} >= log_base + pg_snapshot_xmax(pg_current_snapshot())::text::bigint");
+    // A server that takes no writes refuses even an update of no row.
+    let look = in_schema(&format!("SELECT FROM aft.store WHERE {is_low}"), schema);
+    if client.query_typed(&look, &[]).await?.is_empty() {
+        return Ok(());
+    }
+    // Readers would miss a commit that has its number from the old base, and ends later. The lock waits for such commits.
+    let raise = format!(
+        "{BESIDE_COMMITS} LOCK TABLE aft.outcomes IN SHARE ROW EXCLUSIVE MODE;
+        UPDATE aft.store SET log_base = {last} WHERE {is_low}"
+    );
+    client.batch_execute(&in_schema(&raise, schema)).await
 }
 
 #[cfg(test)]

@@ -4,24 +4,23 @@
 //! and background work have their own share of the sessions. So reads go on while all commits wait, for example for a
 //! standby that must confirm them.
 //!
-//! A statement that has no answer for long gives its place in the share to another one, and waits on. So the sidecar can
-//! use a new primary while a frozen one still holds its sessions. The number of statements that wait on is bounded, too:
-//! a blocked server does not collect more and more sessions. No statement is canceled, because a canceled commit may
-//! take effect without the standby's confirmation.
+//! A statement that has no answer for long gives its place in the share to another one, and waits on. The number of
+//! statements that wait on is bounded, too: a blocked server does not collect more and more sessions. No statement is
+//! canceled, because a canceled commit may take effect without the standby's confirmation.
+//!
+//! A slow server and a dead one look the same on one connection. So while a statement has no answer, one more connection
+//! searches for the primary. If another server answers, all sessions with the silent one are closed.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::Instant;
-use tokio_postgres::{AsyncMessage, Client, Config};
+use tokio::time::{Instant, sleep};
 
-use super::address::Address;
-use super::fault;
-use super::tls::MakeTls;
+use super::search::{First, Search};
+use super::session::{Peer, Route, Session};
 use crate::call::{Call, Failure};
 
 /// A session that was idle for this time is closed.
@@ -29,32 +28,25 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Most sessions in which a [`Call::Confirm`] waits. While the standbys are away, even an idle sidecar repeats this call, and
 /// the server must keep connections for reads. One would be too few, because a frozen primary may hold it.
 const CONFIRMATIONS_MAX: usize = 3;
-/// The function of the server that waits for standbys. It reports if the wait was canceled.
-const REPLICATION_WAIT: &str = "SyncRepWaitForLSN";
+/// First and longest time without an answer before a search. The time doubles while the same server is found.
+const SILENCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Pause after a search that has found no primary. All statements use the result of a search for this time.
+const SEARCH_PAUSE: Duration = Duration::from_millis(500);
 
-/// A session with the primary.
-pub(crate) struct Session {
-    pub client: Client,
-    /// Whether the server has committed a transaction without the confirmation of its standbys, because an operator
-    /// canceled the wait.
-    is_unreplicated: Arc<AtomicBool>,
-    /// The generation in which the session was made; see [`Sessions::renew`].
-    generation: u64,
-}
-
-impl Session {
-    /// Whether a commit since the last call lacks the confirmation of the standbys.
-    pub fn was_unreplicated(&self) -> bool {
-        self.is_unreplicated.swap(false, Ordering::Relaxed)
-    }
+/// The result of a search that began because a server was silent.
+struct Searched {
+    silent: Route,
+    found: Option<Peer>,
+    ended: Instant,
 }
 
 /// All sessions; see the [module's documentation](self).
-pub(crate) struct Sessions {
-    address: Address,
-    tls: MakeTls,
-    /// Time limit for a new connection to one server.
-    connect_within: Duration,
+pub(super) struct Sessions {
+    pub search: Search,
+    /// The server that the last new session has reached.
+    primary: Mutex<Option<Peer>>,
+    /// Held during a search that began because a server was silent.
+    searched: tokio::sync::Mutex<Option<Searched>>,
     /// The sessions that wait for work, with the time since when. The last one was used last.
     idle: Mutex<Vec<(Session, Instant)>>,
     generation: AtomicU64,
@@ -68,19 +60,14 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// Makes at most `sessions_max` sessions at the same time, and at least 3.
-    pub fn new(
-        address: Address,
-        tls: MakeTls,
-        connect_within: Duration,
-        sessions_max: usize,
-    ) -> Self {
+    pub fn new(search: Search, sessions_max: usize) -> Self {
         let reads = (sessions_max / 4).max(1);
         let commits = sessions_max.saturating_sub(reads + 1).max(1);
         let places = |count| Arc::new(Semaphore::new(count));
         Self {
-            address,
-            tls,
-            connect_within,
+            search,
+            primary: Mutex::default(),
+            searched: tokio::sync::Mutex::default(),
             idle: Mutex::default(),
             generation: AtomicU64::new(0),
             commits: places(commits),
@@ -153,39 +140,44 @@ impl Sessions {
 
     /// Connects to the primary.
     pub async fn connect(&self) -> Result<Session, Failure> {
-        let mut last = Failure::NotDone("the address names no host".to_owned());
-        for server in self.address.servers(self.connect_within) {
-            match self.connect_to(&server).await {
-                Ok(session) => return Ok(session),
-                Err(failure) => last = failure,
-            }
-        }
-        Err(last)
+        let last = self.primary.lock().map(|peer| peer.route);
+        self.connect_to(First::IfListed(last.unwrap_or_default())).await
     }
 
-    async fn connect_to(&self, server: &Config) -> Result<Session, Failure> {
+    async fn connect_to(&self, first: First) -> Result<Session, Failure> {
         let generation = self.generation.load(Ordering::Relaxed);
-        let connected = server.connect(self.tls.clone()).await;
-        let (client, mut connection) = connected.map_err(|error| fault::in_startup(&error))?;
-        let is_unreplicated = Arc::new(AtomicBool::new(false));
-        let noted = is_unreplicated.clone();
-        tokio::spawn(async move {
-            // The client reports the end of the connection to the statement that waits for its answer.
-            while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await
-            {
-                if let AsyncMessage::Notice(notice) = message {
-                    tracing::debug!("PostgreSQL: {}: {}", notice.severity(), notice.message());
-                    if notice.routine() == Some(REPLICATION_WAIT) {
-                        noted.store(true, Ordering::Relaxed);
-                    }
-                }
-            }
-        });
-        let rows = client.query_typed("SELECT pg_is_in_recovery()", &[]).await;
-        let rows = rows.map_err(|error| fault::in_startup(&error))?;
-        if rows.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
-            return Err(Failure::NotDone("the server is a standby and takes no writes".to_owned()));
+        let mut session = self.search.primary(first).await?;
+        session.generation = generation;
+        let before = self.primary.lock().replace(session.peer);
+        if before.is_some_and(|before| before.server != session.peer.server) {
+            session.generation = self.generation.fetch_add(1, Ordering::Relaxed) + 1;
+            self.idle.lock().clear();
         }
-        Ok(Session { client, is_unreplicated, generation })
+        Ok(session)
+    }
+
+    /// Returns when the primary answers elsewhere than in this session, which has no answer meanwhile.
+    pub async fn until_replaced(&self, silent: &Session) {
+        let mut pause = SILENCE.0;
+        loop {
+            sleep(pause).await;
+            pause = match self.search_again(silent.peer.route).await {
+                Some(found) if found != silent.peer => return,
+                Some(_) => (pause * 2).min(SILENCE.1),
+                None => SEARCH_PAUSE,
+            };
+        }
+    }
+
+    async fn search_again(&self, silent: Route) -> Option<Peer> {
+        let mut searched = self.searched.lock().await;
+        let is_fresh =
+            |last: &&Searched| last.silent == silent && last.ended.elapsed() < SEARCH_PAUSE;
+        if let Some(last) = searched.as_ref().filter(is_fresh) {
+            return last.found;
+        }
+        let found = self.connect_to(First::Exactly(silent)).await.ok().map(|session| session.peer);
+        *searched = Some(Searched { silent, found, ended: Instant::now() });
+        found
     }
 }

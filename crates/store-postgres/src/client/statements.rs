@@ -10,7 +10,7 @@ use tokio_postgres::{Client, Row, SimpleQueryMessage};
 use aft_core::AttemptId;
 use aft_storage::Usage;
 
-use super::fault::Fault;
+use super::fault::{Fault, Remedy};
 use crate::call::{
     Call, Decision, Failure, NewValue, Primary, Reply, Status, StoredGuards, StoredRecord,
 };
@@ -50,6 +50,13 @@ macro_rules! waits_for_standbys {
     };
 }
 
+/// The first statement of each session.
+pub(super) const ABOUT_SERVER: &str = concat!(
+    "SELECT ",
+    primary!(),
+    ", pg_is_in_recovery(), current_setting('transaction_read_only')::boolean,
+        current_setting('transaction_isolation') = 'read committed'"
+);
 const DECIDE: &str = concat!(
     "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WHERE ",
     waits_for_standbys!()
@@ -432,7 +439,7 @@ fn log(rows: &[Row]) -> Result<Reply, Fault> {
     if first.try_get(3)? {
         let why = "the PostgreSQL server is a standby, which may lack the latest commits";
         let failure = Failure::NotDone(why.to_owned());
-        return Err(Fault { failure, may_be_elsewhere: true });
+        return Err(Fault { failure, remedy: Remedy::Reconnect });
     }
     let now = LogMark {
         history: first.try_get::<_, i64>(0)?.cast_unsigned(),
@@ -446,7 +453,10 @@ fn log(rows: &[Row]) -> Result<Reply, Fault> {
             is_cut = row.try_get(8)?;
         }
     }
-    let (last_entry, primary) = (first.try_get(4)?, first.try_get::<_, Option<i64>>(5)?);
+    let (last_entry, primary): (Option<i64>, Option<i64>) = (first.try_get(4)?, first.try_get(5)?);
+    if last_entry.is_some_and(|last| last >= now.end) {
+        return Err(Fault::copied_log());
+    }
     Ok(Reply::Log { now, last_entry, primary: primary.map(Primary), rows: commits, is_cut })
 }
 

@@ -1,0 +1,162 @@
+"""The sidecar connects to PostgreSQL with the URLs, variables and certificates with which psql connects."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from daemon import run, until
+from postgres_server import Postgres
+from tls import authority, certify, certify_in_the_past, openssl
+
+RULES = """
+host all postgres all trust
+hostssl all by_certificate all cert
+hostnossl all only_plain all trust
+hostssl all only_tls all trust
+host all app all scram-sha-256
+"""
+KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
+
+
+def certify_plainly(place: Path, name: str, subject: str, signer: str, extensions: str = "") -> None:
+    """The recipe of PostgreSQL's manual: only a common name. Before OpenSSL 3.2, it gives version 1."""
+    openssl(place, "req", *KEY, "-keyout", f"{name}.key", "-subj", f"/CN={subject}", "-out", "csr")
+    (place / "extensions").write_text(extensions)
+    signed = ("-CA", f"{signer}.pem", "-CAkey", f"{signer}.key", "-CAcreateserial", "-days", "1")
+    more = ("-extfile", "extensions") if extensions else ()
+    openssl(place, "x509", "-req", "-in", "csr", *signed, *more, "-out", f"{name}.pem")
+    (place / f"{name}.key").chmod(0o600)
+
+
+class Hosted:
+    """A server with passwords and certificates. Its directory is the home directory of its clients."""
+
+    def __init__(self, server: Postgres) -> None:
+        self.server, self.place = server, server.place
+        for name in ("root", "stranger"):
+            authority(self.place, name)
+        server.sql("CREATE ROLE app SUPERUSER LOGIN PASSWORD 'p:w'")
+        for user in ("by_certificate", "only_plain", "only_tls"):
+            server.sql(f"CREATE ROLE {user} SUPERUSER LOGIN")
+        (self.place / "data" / "pg_hba.conf").write_text(RULES)
+        self.set(ssl_ca_file=self.place / "root.pem")
+
+    def set(self, **settings: object) -> None:
+        loaded = self.server.sql("SELECT pg_conf_load_time()")
+        for name, value in settings.items():
+            self.server.sql(f"ALTER SYSTEM SET {name} = '{value}'")
+        self.server.sql("SELECT pg_reload_conf()")
+        until(lambda: self.server.sql("SELECT pg_conf_load_time()") != loaded)
+
+    def show(self, name: str, *chain: str) -> None:
+        """Let the server show this certificate, and further ones behind it."""
+        shown, key = self.place / "shown.pem", self.place / f"{name}.key"
+        shown.write_text("".join((self.place / f"{one}.pem").read_text() for one in (name, *chain)))
+        key.chmod(0o600)
+        self.server.own(key)
+        self.set(ssl="on", ssl_cert_file=shown, ssl_key_file=key)
+
+    def url(self, query: str = "", login: str = "app:p%3Aw", host: str = "localhost") -> str:
+        return f"postgres://{login}@{host}:{self.server.port}/postgres?{query}".rstrip("?")
+
+    def checked(self, mode: str, root: str, host: str = "localhost") -> str:
+        return self.url(f"sslmode={mode}&sslrootcert={self.place}/{root}.pem", host=host)
+
+    def refusal(self, url: str, **variables: str) -> str:
+        """Why the sidecar cannot use a URL, or nothing. psql must agree."""
+        variables["HOME"] = str(self.place)
+        given = ("--ipc-dir", str(self.place / "ipc"), "--storage", "postgres", "--create")
+        ours = run("sidecar", "--check-config=connect", *given, "--postgres-url", url, **variables)
+        psql = ["psql", "-Xw", url, "-c", "SELECT"]
+        theirs = subprocess.run(psql, env={**os.environ, **variables}, capture_output=True, check=False)
+        assert (ours.returncode == 0) == (theirs.returncode == 0), (ours, theirs)
+        return ours.stdout + ours.stderr if ours.returncode else ""
+
+
+@pytest.fixture
+def hosted() -> Iterator[Hosted]:
+    server = Postgres()
+    try:
+        yield Hosted(server.start())
+    finally:
+        server.close()
+
+
+def test_variables_and_the_password_file(hosted: Hosted) -> None:
+    port, no_password = str(hosted.server.port), hosted.url(login="app")
+    assert "TLS" in hosted.refusal(hosted.url(), PGSSLMODE="require")
+    assert "TLS" in hosted.refusal(hosted.url(), PGSSLMODE="verify-full")
+    assert not hosted.refusal(hosted.url("sslmode=disable"), PGSSLMODE="require")
+    assert "password" in hosted.refusal(no_password)
+    variables = {"PGHOST": "localhost", "PGPORT": port, "PGUSER": "app", "PGPASSWORD": "p:w"}
+    assert not hosted.refusal("postgres://", PGDATABASE="postgres", **variables)
+    assert not hosted.refusal(f"host=localhost port={port} user=app password='p:w' dbname=postgres")
+    file = hosted.place / ".pgpass"
+    file.write_text(f"*:*:*:other:wrong\nlocalhost:{port}:postgres:app:p\\:w\n")
+    file.chmod(0o644)
+    assert "0600" in hosted.refusal(no_password)
+    file.chmod(0o600)
+    assert not hosted.refusal(no_password)
+    assert not hosted.refusal(no_password, PGPASSFILE=str(file.rename(hosted.place / "other")))
+    assert "pgbouncer" in hosted.refusal(hosted.url("pgbouncer=true"))
+    assert "PGSERVICE" in hosted.refusal(hosted.url(), PGSERVICE="none")
+
+
+def test_the_modes_of_tls(hosted: Hosted) -> None:
+    certify(hosted.place, "server", "root")
+    hosted.show("server")
+    assert not hosted.refusal(hosted.url("sslmode=require&channel_binding=require"))
+    assert "binding" in hosted.refusal(hosted.url("sslmode=disable&channel_binding=require"))
+    assert not hosted.refusal(hosted.checked("verify-full", "root"))
+    (hosted.place / "marked.pem").write_bytes(b"\xef\xbb\xbf" + (hosted.place / "root.pem").read_bytes())
+    assert not hosted.refusal(hosted.checked("verify-full", "marked"))
+    for mode in ("require", "verify-ca", "verify-full"):
+        assert "UnknownIssuer" in hosted.refusal(hosted.checked(mode, "stranger"))
+    assert "sslrootcert" in hosted.refusal(hosted.checked("verify-full", "missing"))
+    assert "sslrootcert" in hosted.refusal(hosted.url("sslmode=verify-ca"))
+    assert not hosted.refusal(hosted.url("sslmode=prefer", login="only_plain"))
+    assert not hosted.refusal(hosted.url("sslmode=allow", login="only_tls"))
+    assert "pg_hba.conf" in hosted.refusal(hosted.url("sslmode=require", login="only_plain"))
+    certify_plainly(hosted.place, "client", "by_certificate", "root")
+    identity = f"sslcert={hosted.place}/client.pem&sslkey={hosted.place}/client.key"
+    assert not hosted.refusal(hosted.url(f"sslmode=require&{identity}", login="by_certificate"))
+    assert "certificate" in hosted.refusal(hosted.url("sslmode=require", login="by_certificate"))
+    certify_in_the_past(hosted.place, "expired", "root")
+    hosted.show("expired")
+    assert "xpired" in hosted.refusal(hosted.checked("verify-ca", "root"))
+
+
+def test_the_certificates_of_the_manual(hosted: Hosted) -> None:
+    place = hosted.place
+    certify_plainly(place, "plain", "localhost", "root")
+    hosted.show("plain")
+    for newest in ("TLSv1.2", "TLSv1.3"):
+        query = f"sslmode=require&channel_binding=require&ssl_max_protocol_version={newest}"
+        assert not hosted.refusal(hosted.url(query))
+    assert not hosted.refusal(hosted.checked("verify-full", "root"))
+    assert not hosted.refusal(hosted.checked("verify-ca", "root", host="127.0.0.1"))
+    assert "NotValidForName" in hosted.refusal(hosted.checked("verify-full", "root", host="127.0.0.1"))
+
+    # This authority has the name of the trusted one, and another key.
+    (place / "twin").mkdir()
+    authority(place / "twin", "root")
+    assert "certificate" in hosted.refusal(hosted.checked("verify-full", "twin/root"))
+
+    for may_sign in (True, False):
+        constraints = f"basicConstraints=CA:{str(may_sign).upper()}"
+        certify_plainly(place, "between", "between", "root", constraints)
+        certify_plainly(place, "below", "localhost", "between")
+        hosted.show("below", "between")
+        assert (hosted.refusal(hosted.checked("verify-full", "root")) == "") == may_sign
+
+    made = ("-keyout", "own.key", "-out", "own.pem", "-subj", "/CN=localhost")
+    openssl(place, "req", "-x509", "-days", "1", *KEY, *made)
+    hosted.show("own")
+    assert not hosted.refusal(hosted.url("sslmode=require"))
+    assert not hosted.refusal(hosted.checked("verify-full", "own"))
+    assert "certificate" in hosted.refusal(hosted.checked("verify-full", "root"))
