@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::common::redis::RedisServer;
-use crate::storage_redis::{batch, commit, open, options};
+use crate::storage_redis::{batch, commit, open, options, random};
 use aft_core::{AttemptId, Commit, Key, KeyRange, Timestamp, Version, WrittenKey};
-use aft_storage::{CommitBatch, KeyPage, Share, Storage, Sweep, Swept};
+use aft_storage::{CommitBatch, Guards, KeyPage, Share, Storage, StorageError, Sweep, Swept};
 use aft_store_redis::{RedisOptions, RedisStore};
 
 fn key(text: &str) -> Key {
@@ -172,4 +172,89 @@ async fn a_store_with_data_of_the_original_keeps_deletions() {
     }
     let version = Some(deletion.commit.version.clone());
     assert_eq!(latest(&store, &[key("key/0")]).await, [version]);
+}
+
+fn guarded(batch: CommitBatch, keys: &[&str], ranges: Vec<KeyRange>) -> CommitBatch {
+    let keys = keys.iter().map(|text| (key(text), None)).collect();
+    CommitBatch { guards: Some(Box::new(Guards { keys, ranges })), ..batch }
+}
+
+fn prefix(text: &str) -> KeyRange {
+    KeyRange { prefix: text.into(), ..KeyRange::default() }
+}
+
+/// The floor that keeps a commit of one key out.
+async fn floor_of(store: &RedisStore, text: &str, timestamp: u64) -> Option<u64> {
+    match store.commit(of_keys(&format!("w{}.x", random()), &[text.to_owned()], timestamp)).await {
+        Ok(_) => None,
+        Err(StorageError::Stale(floor)) => Some(floor.0),
+        Err(error) => panic!("{error}"),
+    }
+}
+
+/// The server serves no other client during a script.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bulk_load_is_indexed_in_small_steps() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let scripts = || {
+        let counts = server.info("commandstats", "cmdstat_evalsha").expect("counts");
+        let calls = counts.split(['=', ',']).nth(1).expect("the number of calls");
+        calls.parse::<usize>().expect("a number")
+    };
+    let mut all = Vec::new();
+    // The first guarded commit indexes the log before it is sent, and the second one learns from the server that it must.
+    for round in 0..2 {
+        let keys: Vec<_> = (0..3_000).map(|number| format!("bulk/{round}/{number:04}")).collect();
+        commit(&store, &of_keys(&format!("bulk{round}.x"), &keys, 10)).await;
+        let before = scripts();
+        let unaware = guarded(batch(&format!("unaware{round}"), 1, 20), &[&keys[2_999]], vec![]);
+        let answer = store.commit(unaware).await;
+        assert!(matches!(answer, Err(StorageError::Conflict(_))), "{answer:?}");
+        assert!(scripts() - before > keys.len() / 500);
+        all.extend(keys.iter().map(|text| key(text)));
+    }
+    assert_eq!(all_keys(&store).await, all);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listed_range_keeps_out_only_commits_of_its_keys() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let part = KeyRange { after: Some(key("b/2")), up_to: Some(key("b/4")), ..prefix("b/") };
+    commit(&store, &guarded(batch("lister", 1, 100), &[], vec![prefix("a/"), part])).await;
+    for inside in ["a/", "a/é", "b/21", "b/4"] {
+        assert_eq!(floor_of(&store, inside, 50).await, Some(100), "{inside}");
+    }
+    for outside in ["a", "a0", "b/2", "b/41"] {
+        assert_eq!(floor_of(&store, outside, 50).await, None, "{outside}");
+    }
+    // The oldest of too many ranges count for all keys.
+    for number in 0..64 {
+        let ranges = vec![prefix(&format!("c/{number}/"))];
+        commit(&store, &guarded(batch(&format!("lister{number}"), 1, 200 + number), &[], ranges))
+            .await;
+    }
+    assert_eq!(floor_of(&store, "a/", 100).await, Some(100));
+    assert_eq!(floor_of(&store, "c/0/", 150).await, Some(200));
+    assert_eq!(floor_of(&store, "d", 150).await, None);
+
+    // Version 0.2.0 knows only this field. It respects the field, and raises it for a range.
+    let floors = |all: u64| format!("{all:020}{all:020}");
+    assert_eq!(server.cli(&["HGET", "test:{0}:floors", ""]).trim(), floors(263));
+    server.cli(&["HSET", "test:{0}:floors", "", &floors(300)]);
+    assert_eq!(floor_of(&store, "e", 290).await, Some(300));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_forgotten_key_leaves_the_floors() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    commit(&store, &guarded(deleting(batch("deletion", 1, 5)), &["key/0"], vec![])).await;
+    let has_floor = || server.cli(&["HEXISTS", "test:{0}:floors", "key/0"]).trim() == "1";
+    assert!(has_floor());
+    assert_eq!(all_keys(&store).await, [key("key/0")]);
+    sweep(&store, Share::ALL).await;
+    assert!(!has_floor());
+    assert_eq!(floor_of(&store, "key/0", 4).await, Some(5));
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -326,6 +327,32 @@ def test_a_master_that_sentinels_watch(
         until(is_written, 60)
         assert raw.get(["before", "after"]) == {"before": b"v", "after": b"v"}
     assert replica.cli("ZCARD", "aft:{0}:log") == "2"
+
+
+@pytest.mark.parametrize("login", [":hush", "app:hush"])
+def test_sentinels_with_a_password_behind_silent_ones(
+    serve: Callable[..., Redis], start: Callable[..., Daemon], login: str
+) -> None:
+    master, sentinel = serve().start(), serve(sentinel=True).start()
+    master.cli("ACL", "SETUSER", "app", "on", ">hush", "~*", "+@all")
+    sentinel.cli("SENTINEL", "MONITOR", "mine", "127.0.0.1", str(master.port), "1")
+    sentinel.cli("SENTINEL", "SET", "mine", "auth-pass", "hush")
+    for server in (master, sentinel):
+        server.cli("ACL", "SETUSER", "default", "resetpass", ">hush")
+        assert "NOAUTH" in server.cli("PING")
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        ports = [silent.getsockname()[1]] * 4 + [sentinel.port]
+        urls = ",".join(f"redis://{login}@127.0.0.1:{port}" for port in ports)
+        with Raw(start("--storage", "redis", "--redis-url", urls, "--redis-sentinel", "mine").ipc) as raw:
+            raw.write({"k": b"v"})
+
+
+def test_a_cluster_behind_silent_seeds(serve: Callable[..., Redis], start: Callable[..., Daemon]) -> None:
+    cluster = serve().start_cluster()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        urls = f"redis://127.0.0.1:{silent.getsockname()[1]}," * 2 + cluster.url
+        with Raw(start("--storage", "redis", "--redis-url", urls).ipc) as raw:
+            raw.write({"k": b"v"})
 
 
 def test_tls(serve: Callable[..., Redis], place: Path) -> None:

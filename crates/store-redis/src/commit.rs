@@ -29,6 +29,8 @@ const LARGE_BYTES: usize = (1 << 20) - (1 << 17);
 /// Upper limit for the first number of a log, for the case that the clock is far ahead. Scores of a sorted set are exact
 /// up to twice this number.
 const FIRST_MAX: u64 = 1 << 52;
+/// How often one call indexes the keys of new commits for a guarded commit, and sends the commit again.
+const CATCH_UPS_MAX: u32 = 8;
 
 impl RedisStore {
     /// Commits a batch. The script that decides the commit checks `guards`.
@@ -46,7 +48,15 @@ impl RedisStore {
             // The script looks at the end of the log only.
             self.index_all_keys().await?;
         }
-        let found = match self.decide(&id, commit, values, guards).await {
+        let mut decided = self.decide(&id, commit, values, guards).await;
+        for _ in 0..CATCH_UPS_MAX {
+            if !decided.as_ref().is_err_and(|fault| fault.kind == FaultKind::Behind) {
+                break;
+            }
+            self.index_new_keys().await?;
+            decided = self.decide(&id, commit, values, guards).await;
+        }
+        let found = match decided {
             Ok(Some(stored)) => self.replicated(&id, stored).await?,
             Ok(None) => Outcome::Committed(commit.clone()),
             Err(fault) => return Err(self.not_made(commit, guards, fault).await),

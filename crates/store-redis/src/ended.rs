@@ -69,14 +69,14 @@ impl EndedKeys {
     pub async fn forget(&mut self, store: &RedisStore) -> Result<u64> {
         let values = self.0.iter().map(|(key, version)| store.names.version(key, version));
         let deleted = store.delete(values.collect()).await?;
-        let mut by_partition: BTreeMap<[&str; 2], Vec<(&Key, &Version)>> = BTreeMap::new();
+        let mut by_partition: BTreeMap<[&str; 3], Vec<(&Key, &Version)>> = BTreeMap::new();
         for (key, version) in &self.0 {
             let partition = store.names.partition_of_key(key);
-            let names = [&partition.latest_versions[..], &partition.keys];
+            let names = [&partition.latest_versions[..], &partition.keys, &partition.floors];
             by_partition.entry(names).or_default().push((key, version));
         }
         // In a cluster, a key is listed for as long as it has claims.
-        let named = if store.names.partitions().len() == 1 { 2 } else { 1 };
+        let named = if store.names.partitions().len() == 1 { 3 } else { 1 };
         for (names, keys) in by_partition {
             for some in keys.chunks(FORGOTTEN_AT_ONCE) {
                 let call = store.server.call(Script::ForgetKeys, &names[..named]);

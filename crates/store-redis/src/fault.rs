@@ -31,6 +31,8 @@ pub enum FaultKind {
     Stale,
     /// The commit relies on a key that has a newer version. No copy of the request can take effect later.
     Conflict,
+    /// The script of a guarded commit has decided nothing, because the keys of many commits are not indexed yet.
+    Behind,
     /// A key of this store holds another type of data. The operation had no effect.
     WrongType,
     /// An entry cannot be decoded.
@@ -42,8 +44,8 @@ pub enum FaultKind {
 }
 
 use FaultKind::{
-    Conflict, Damaged, Mismatch, NoScript, NotSent, Redirected, Refused, Stale, TooLate, Transient,
-    Unanswered, Unknown, WrongType,
+    Behind, Conflict, Damaged, Mismatch, NoScript, NotSent, Redirected, Refused, Stale, TooLate,
+    Transient, Unanswered, Unknown, WrongType,
 };
 
 /// The error codes with a known meaning.
@@ -56,6 +58,7 @@ const CODES: &[(FaultKind, &[&str])] = &[
     (TooLate, &["TOOLATE"]),
     (Stale, &["STALE"]),
     (Conflict, &["CONFLICT"]),
+    (Behind, &["BEHIND"]),
     (WrongType, &["WRONGTYPE"]),
 ];
 /// Beginning of an error inside a script in Redis 5 and 6. The original error follows.
@@ -131,7 +134,8 @@ impl From<Fault> for StorageError {
             },
             // The store adds the newer commits.
             Conflict => Self::Conflict(Vec::new()),
-            Unanswered | Redirected | Unknown | Mismatch => Self::Unconfirmed(why),
+            // The node repeats a commit that is not confirmed, and the index catches up meanwhile.
+            Unanswered | Redirected | Unknown | Mismatch | Behind => Self::Unconfirmed(why),
         }
     }
 }

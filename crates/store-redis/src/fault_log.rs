@@ -30,7 +30,7 @@ impl Server {
                 self.reconnect();
             }
             // A server that finds a conflict works as it should.
-            if !matches!(fault.kind, FaultKind::Conflict | FaultKind::Stale) {
+            if !matches!(fault.kind, FaultKind::Conflict | FaultKind::Stale | FaultKind::Behind) {
                 self.log("an operation failed", fault.group(), &fault.why);
             }
         })

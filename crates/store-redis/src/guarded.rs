@@ -8,8 +8,8 @@
 //! scripts of all commits respect the floors. The store has no floors until the first guarded commit. Until then, the other
 //! commits only look whether there are any.
 //!
-//! A listed range is unchanged if all its keys are checked keys, or have no value. A range has no floor of its own: the script
-//! raises the floor of all keys. So the commits that are under way at that moment need a new timestamp.
+//! A listed range is unchanged if all its keys are checked keys, or have no value. The latest ranges have floors of their
+//! own, so a commit that is under way needs a new timestamp only if it writes a key in the range. `lua/floors.lua` has the layout.
 //!
 //! In a cluster, the log and the latest versions lie on several servers, where no script reaches both. See `claims`.
 
@@ -20,8 +20,6 @@ use super::{Command, Fault, FaultKind, RedisStore, Result, listing, names};
 use aft_core::{Commit, Key, KeyRange, Timestamp};
 use aft_storage::{GuardSupport, Guards, StorageError};
 
-/// Largest number of log entries that the script of a guarded commit looks at. With more, the server asks to try again.
-const ENTRIES_MAX: u64 = 200;
 /// Largest number of floors. With more, the greatest one counts for all keys.
 const FLOORS_MAX: u64 = 65_536;
 /// Number of keys that are examined at once in the search for the new keys of a range.
@@ -29,7 +27,8 @@ const PAGE_KEYS: usize = 1_000;
 
 /// Adds the arguments that only guarded commits have.
 pub(super) fn arguments(call: Command, guards: &Guards) -> Command {
-    let call = call.number(ENTRIES_MAX).number(FLOORS_MAX).number(guards.ranges.len() as u64);
+    let call = call.number(listing::INDEXED_AT_ONCE).number(FLOORS_MAX);
+    let call = call.number(guards.ranges.len() as u64);
     let call = call.args(guards.ranges.iter().flat_map(listing::bounds));
     guards.keys.iter().fold(call, |call, (key, read)| {
         call.arg(key.as_str()).arg(read.as_ref().map(names::latest_version).unwrap_or_default())

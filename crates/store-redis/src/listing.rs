@@ -4,7 +4,7 @@
 //! Instead, the script that lists keys first adds the keys of all commits that are new in the log, and raises their latest
 //! versions. So a listing has every key that was committed before, also if an older version of aft made the commit.
 //!
-//! The script looks at a limited number of commits, and the store calls it until none is left. After the first listing,
+//! The script adds a limited number of keys, and the store calls it until none is left. After the first listing,
 //! this process adds the keys of new commits about every second, so that later listings find little to do.
 //!
 //! A sweep removes a [forgotten](super::ended) key from the set, if the latest version has not changed. If a new commit of
@@ -19,8 +19,9 @@ use super::{Command, Fault, FaultKind, Partition, RedisStore, Result, Script};
 use aft_core::{Key, KeyRange};
 use aft_storage::KeyPage;
 
-/// Largest number of commits whose keys one script call adds. The server serves no other request during a call.
-const COMMITS_AT_ONCE: u64 = 100;
+/// Largest number of commits and keys that one script call indexes, in about 10 ms. The server serves no other request during a
+/// call.
+pub(super) const INDEXED_AT_ONCE: u64 = 500;
 /// Number of keys that a listing asks of each partition beyond its share.
 const SPARE_KEYS: usize = 8;
 /// Greater than every byte of a UTF-8 text.
@@ -112,7 +113,7 @@ impl RedisStore {
         let names = [outcomes, log, latest_versions, keys, indexed, &versions];
         let names = names.map(String::as_str);
         loop {
-            let call = self.server.call(Script::List, &names).number(COMMITS_AT_ONCE);
+            let call = self.server.call(Script::List, &names).number(INDEXED_AT_ONCE);
             let call = call.args(bounds).number(max);
             let (is_behind, found) = self.server.ask::<(u64, Vec<String>)>(call).await?;
             if is_behind == 0 {

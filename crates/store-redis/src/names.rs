@@ -12,6 +12,7 @@
 //! | `<prefix>{<tag>}:heads` | hash | for each user key, its latest version: timestamp (20 digits), `/`, attempt id |
 //! | `<prefix>{<tag>}:keys` | sorted set | all user keys, each with the score 0, see `listing`. In a cluster only with claims |
 //! | `<prefix>{<tag>}:indexed` | string | the number of the last log entry whose keys are in `keys` |
+//! | `<prefix>{<tag>}:indexed-partly` | string | how far the keys of the next log entry are in `keys`, while a large commit is indexed |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
 //! | `<prefix>{<tag>}:claims` | hash | for each user key, its `KeyClaims`. Only in a cluster with isolation levels |
 //!

@@ -81,7 +81,11 @@ impl Script {
                 )
             }
             Self::Replace => include_str!("lua/replace.lua"),
-            Self::ForgetKeys => include_str!("lua/forget_keys.lua"),
+            Self::ForgetKeys => concat!(
+                include_str!("lua/record.lua"),
+                include_str!("lua/floors.lua"),
+                include_str!("lua/forget_keys.lua")
+            ),
             Self::List => concat!(
                 include_str!("lua/raise.lua"),
                 include_str!("lua/names.lua"),

@@ -26,7 +26,8 @@ pub struct Redis {
     pub urls: Vec<Secret>,
     /// Name of a master that sentinels watch; the addresses are those of the sentinels
     ///
-    /// User, password and database in the addresses are those of the master.
+    /// User, password and database in the addresses are those of the master. A sentinel that asks for a login gets the
+    /// same user and password, or else the password alone.
     #[arg(id = "redis-sentinel", long = "redis-sentinel", value_name = "NAME")]
     pub sentinel: Option<String>,
     /// Prefix of all names in Redis

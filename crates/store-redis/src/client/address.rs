@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::select_ok;
 use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
@@ -13,8 +14,8 @@ use redis::cluster_read_routing::RandomReplicaStrategy;
 use redis::io::tcp::TcpSettings;
 use redis::sentinel::{SentinelClient, SentinelNodeConnectionInfo, SentinelServerType};
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisResult,
-    TlsMode,
+    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo,
+    RedisConnectionInfo, RedisResult, TlsMode,
 };
 use tokio::runtime::Handle;
 
@@ -26,6 +27,8 @@ use crate::{
 
 /// Number of requests that a connection queues. Further requests wait for a place in the queue.
 const QUEUE_MAX: usize = 1024;
+/// Longest time for which one address is tried before the next one is tried beside it.
+const HEAD_START_MAX: Duration = Duration::from_millis(250);
 
 /// Why a list of addresses is not valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -88,44 +91,38 @@ impl Address {
     }
 
     /// Connects to the master that the sentinels report. Without sentinels, connects to the first address that answers.
+    ///
+    /// The attempts overlap, so that a silent address does not use up the time of the others.
     async fn connect_one(&self, timeout: Duration) -> RedisResult<MultiplexedConnection> {
         // The store limits the time for a reply, so the client must not.
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(timeout))
             .set_response_timeout(None)
             .set_pipeline_buffer_size(QUEUE_MAX);
-        let first = &self.servers[0];
-        if let Some(master) = &self.sentinel {
-            // User, password and database are for the master only; the sentinels are queried without them.
-            let mut node = SentinelNodeConnectionInfo::default()
-                .set_redis_connection_info(first.redis_settings().clone())
-                .set_tcp_settings(tcp_settings());
-            if uses_tls(first) {
-                node = node.set_tls_mode(TlsMode::Secure);
-            }
-            let sentinels = self.servers.iter().map(|server| server.addr().clone()).collect();
-            let mut client =
-                SentinelClient::build(sentinels, master, Some(node), SentinelServerType::Master)?;
-            return client.get_async_connection_with_config(&config).await;
+        let count = u32::try_from(self.servers.len()).unwrap_or(u32::MAX);
+        let (head_start, config) = ((timeout / 2 / count).min(HEAD_START_MAX), &config);
+        let mut attempts = Vec::new();
+        for (place, server) in (0..count).zip(&self.servers) {
+            attempts.push(Box::pin(async move {
+                tokio::time::sleep(head_start * place).await;
+                match &self.sentinel {
+                    Some(master) => connect_through(server, master, config).await,
+                    None => {
+                        let client = Client::open(server.clone())?;
+                        client.get_multiplexed_async_connection_with_config(config).await
+                    }
+                }
+            }));
         }
-        let connect = async |server: &ConnectionInfo| {
-            let client = Client::open(server.clone())?;
-            client.get_multiplexed_async_connection_with_config(&config).await
-        };
-        let mut connection = connect(first).await;
-        for server in &self.servers[1..] {
-            if connection.is_err() {
-                connection = connect(server).await;
-            }
-        }
-        connection
+        select_ok(attempts).await.map(|(connection, _)| connection)
     }
 
     async fn connect_cluster(&self, to: Target) -> RedisResult<ClusterConnection> {
         let largest = if to.purpose == Purpose::WriteLarge { COMMIT_BYTES_MAX } else { 0 };
         let mut builder = ClusterClient::builder(self.servers.iter().cloned())
             .tcp_settings(tcp_settings())
-            .connection_timeout(to.timeout)
+            // The client waits for all seeds, and then for all nodes. A silent one must leave time for the rest.
+            .connection_timeout(to.timeout / 3)
             // The client treats a server as dead that is silent for longer.
             .response_timeout(to.timeout + time_for(largest));
         builder = match to.purpose {
@@ -174,6 +171,41 @@ impl Servers for Address {
         }
         commands
     }
+}
+
+/// Connects to the master that one sentinel reports.
+///
+/// User, password and database of the address are those of the master. A sentinel gets them only if it asks for a login,
+/// because a sentinel without a password refuses one. Many sentinels have the master's password, but not its users.
+async fn connect_through(
+    sentinel: &ConnectionInfo,
+    master: &str,
+    config: &AsyncConnectionConfig,
+) -> RedisResult<MultiplexedConnection> {
+    let given = sentinel.redis_settings();
+    let connect = |login: RedisConnectionInfo| async move {
+        let mut node = SentinelNodeConnectionInfo::default()
+            .set_redis_connection_info(given.clone())
+            .set_tcp_settings(tcp_settings());
+        if uses_tls(sentinel) {
+            node = node.set_tls_mode(TlsMode::Secure);
+        }
+        let sentinels = vec![sentinel.clone().set_redis_settings(login)];
+        let mut client =
+            SentinelClient::build(sentinels, master, Some(node), SentinelServerType::Master)?;
+        client.get_async_connection_with_config(config).await
+    };
+    let (password, anonymous) = (given.password(), connect(RedisConnectionInfo::default()).await);
+    let wants_login =
+        anonymous.as_ref().is_err_and(|e| matches!(e.code(), Some("NOAUTH" | "NOPERM")));
+    let Some(password) = password.filter(|_| wants_login) else { return anonymous };
+    let login = RedisConnectionInfo::default().set_password(password);
+    if let Some(user) = given.username()
+        && let Ok(connection) = connect(login.clone().set_username(user)).await
+    {
+        return Ok(connection);
+    }
+    connect(login).await
 }
 
 fn uses_tls(server: &ConnectionInfo) -> bool {

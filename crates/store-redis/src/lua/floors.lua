@@ -1,7 +1,71 @@
--- The greatest floor of the keys that a commit writes, if the commit is not above it. A floor is the timestamp of a
--- guarded commit that relied on the key. `timestamp` has 20 digits, and `outcome` contains the keys.
+-- A floor is the timestamp of a guarded commit that relied on a key or on a range of keys. It has 20 digits. The hash of
+-- the floors has a field for each key, and two fields whose names no key can have:
 --
--- The field with the empty name has the floor of all keys, and then the greatest floor. No key is empty.
+-- - The empty name has the coarse floor, which is at or above the floors of all ranges, and then the greatest floor.
+--   Version 0.2.0 knows no ranges, and applies the coarse floor to all keys.
+-- - The byte FF has the coarse floor again, the floor of all keys, and the ranges. Each range has its floor, a byte for
+--   the size of each bound, and both bounds. This field is void if version 0.2.0 has raised the coarse floor since.
+local RANGES_MAX, BOUND_BYTES_MAX, COMPARISONS_MAX = 64, 255, 10000
+
+local function later(a, b)
+    return a > b and a or b
+end
+
+local function read_floors(floors)
+    local bounds, exact = unpack(redis.call('HMGET', floors, '', '\255'))
+    bounds = bounds or string.rep('0', 40)
+    local coarse = string.sub(bounds, 1, 20)
+    local known = {coarse = coarse, greatest = string.sub(bounds, 21), all = coarse, ranges = {}}
+    if not exact or string.sub(exact, 1, 20) ~= coarse then
+        return known
+    end
+    known.all = string.sub(exact, 21, 40)
+    local at = 41
+    while at + 21 <= #exact do
+        local last = at + 22 + string.byte(exact, at + 20)
+        local behind = last + string.byte(exact, at + 21)
+        table.insert(known.ranges, {floor = string.sub(exact, at, at + 19),
+            first = string.sub(exact, at + 22, last - 1), last = string.sub(exact, last, behind - 1)})
+        at = behind
+    end
+    return known
+end
+
+local function write_floors(floors, known)
+    local coarse, parts = later(known.coarse, known.all), {}
+    for _, range in ipairs(known.ranges) do
+        if range.floor > known.all then
+            coarse = later(coarse, range.floor)
+            table.insert(parts, range.floor .. string.char(#range.first, #range.last) .. range.first .. range.last)
+        end
+    end
+    redis.call('HSET', floors, '', coarse .. known.greatest, '\255', coarse .. known.all .. table.concat(parts))
+end
+
+-- Compares a key with a bound in the form of `ZRANGEBYLEX`: below 0 if the key comes first. The comparison uses bytes,
+-- because `<` would use the order of the server's locale.
+local function compare(key, bound)
+    for i = 1, math.min(#key, #bound - 1) do
+        local difference = string.byte(key, i) - string.byte(bound, i + 1)
+        if difference ~= 0 then
+            return difference
+        end
+    end
+    return #key - (#bound - 1)
+end
+
+local function has_any(range, keys)
+    local least = string.sub(range.first, 1, 1) == '[' and 0 or 1
+    local most = string.sub(range.last, 1, 1) == '[' and 0 or -1
+    for _, key in ipairs(keys) do
+        if compare(key, range.first) >= least and compare(key, range.last) <= most then
+            return true
+        end
+    end
+    return false
+end
+
+-- The greatest floor of the keys that a commit writes, if the commit is not above it. `outcome` contains the keys.
 local function floor_above(floors, timestamp, outcome)
     -- Most stores have no guarded commits. Their commits pay for this look-up only.
     if redis.call('EXISTS', floors) == 0 then
@@ -9,34 +73,63 @@ local function floor_above(floors, timestamp, outcome)
     end
     local highest = string.sub(redis.call('HGET', floors, '') or '', 1, 20)
     local _, keys = read_commit(outcome)
-    for _, key in ipairs(keys) do
-        local floor = redis.call('HGET', floors, key)
-        if floor and floor > highest then
-            highest = floor
+    if timestamp <= highest then
+        local known, comparisons = read_floors(floors), 0
+        highest = known.all
+        for _, range in ipairs(known.ranges) do
+            if range.floor >= timestamp and range.floor > highest then
+                comparisons = comparisons + #keys
+                if comparisons > COMPARISONS_MAX or has_any(range, keys) then
+                    highest = range.floor
+                end
+            end
         end
+    end
+    for _, key in ipairs(keys) do
+        highest = later(highest, redis.call('HGET', floors, key) or '')
     end
     return timestamp <= highest and highest
 end
 
--- Raises the floors of keys. When there are more than `most` floors, the greatest one becomes the floor of all keys.
--- With `is_for_all`, the timestamp is the floor of all keys.
-local function raise_floors(floors, timestamp, keys, most, is_for_all)
-    local bounds = redis.call('HGET', floors, '') or string.rep('0', 40)
-    local bottom, greatest = string.sub(bounds, 1, 20), string.sub(bounds, 21)
-    if timestamp > greatest then
-        greatest = timestamp
+-- Raises the floor of a range. The floor of all keys stands in for long bounds, and for the oldest of too many ranges.
+local function raise_range(known, timestamp, first, last)
+    if #first > BOUND_BYTES_MAX or #last > BOUND_BYTES_MAX then
+        known.all = later(known.all, timestamp)
+        return
     end
-    if is_for_all and timestamp > bottom then
-        bottom = timestamp
+    local oldest = 1
+    for place, range in ipairs(known.ranges) do
+        if range.first == first and range.last == last then
+            range.floor = later(range.floor, timestamp)
+            return
+        end
+        oldest = range.floor < known.ranges[oldest].floor and place or oldest
+    end
+    if #known.ranges >= RANGES_MAX then
+        known.all = later(known.all, table.remove(known.ranges, oldest).floor)
+    end
+    table.insert(known.ranges, {floor = timestamp, first = first, last = last})
+end
+
+-- Raises the floors of keys and ranges. `bounds` has the two bounds of each range. When there are more than `most` floors,
+-- the greatest one becomes the floor of all keys.
+local function raise_floors(floors, timestamp, keys, bounds, most)
+    local known = read_floors(floors)
+    known.greatest = later(known.greatest, timestamp)
+    if #bounds > 2 * RANGES_MAX then
+        known.all, bounds = later(known.all, timestamp), {}
+    end
+    for i = 1, #bounds, 2 do
+        raise_range(known, timestamp, bounds[i], bounds[i + 1])
     end
     if redis.call('HLEN', floors) + #keys > most then
         redis.call('UNLINK', floors)
-        bottom = greatest
+        known.all = known.greatest
     end
-    redis.call('HSET', floors, '', bottom .. greatest)
+    write_floors(floors, known)
     for _, key in ipairs(keys) do
         local floor = redis.call('HGET', floors, key)
-        if timestamp > bottom and (not floor or timestamp > floor) then
+        if timestamp > known.all and (not floor or timestamp > floor) then
             redis.call('HSET', floors, key, timestamp)
         end
     end

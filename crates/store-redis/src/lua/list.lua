@@ -3,7 +3,7 @@
 --
 -- KEYS: outcomes, log, latest versions, all keys, the number of the last indexed log entry, the common beginning of
 -- the keys of all versions.
--- ARGV: most log entries to look at; the first and the last key in the form of `ZRANGEBYLEX`, most keys.
+-- ARGV: most steps of indexing; the first and the last key in the form of `ZRANGEBYLEX`, most keys.
 if index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], ARGV[1]) then
     return {1, {}}
 end

@@ -24,8 +24,9 @@ for i = 1, #entries, 2 do
     local outcome = redis.call('HGET', KEYS[1], entries[i])
     if outcome and string.sub(outcome, 1, 8) ~= ARGV[4] then
         outcomes[#outcomes + 1] = outcome
-        bytes = bytes + #outcome
     end
+    -- An outcome that is left out has taken the server's time as well.
+    bytes = bytes + #(outcome or '')
     -- A Redis reply only holds the integer part of a Lua number.
     numbers[1] = tonumber(entries[i + 1])
 end
