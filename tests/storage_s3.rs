@@ -257,6 +257,75 @@ async fn what_a_dead_writer_left_is_settled_by_a_sweep() {
     drop(held.server);
 }
 
+/// A sweep that finds nothing old.
+const EARLY_SWEEP: Sweep = Sweep {
+    superseded_before: Timestamp(0),
+    ended_before: Timestamp(0),
+    outcomes_before: Timestamp(0),
+    late_before: Timestamp(0),
+    orphans_before: Timestamp(0),
+    share: Share::ALL,
+    entries_max: 100,
+};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sweep_removes_the_entry_of_a_dead_writer_as_soon_as_it_has_lost() {
+    let held = hold("o").await;
+    let (writer, dead) = (held.writer.clone(), small("dead", 1));
+    let id = id_of(&dead);
+    let task = tokio::spawn(async move { writer.commit(dead).await });
+    let other = held.bucket.open().await;
+    while other.usage().await.unwrap().log_entries == 0 {}
+    task.abort();
+    sweep_all(&other, EARLY_SWEEP).await;
+    assert_eq!(other.usage().await.unwrap().log_entries, 1, "the commit may still take effect");
+    assert_eq!(other.settle_aborted(&id).await, Ok(Outcome::Aborted));
+    sweep_all(&other, EARLY_SWEEP).await;
+    assert_eq!(other.usage().await.unwrap().log_entries, 0);
+}
+
+/// The writer dies in the middle of the merge, and another process finishes the merge.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_collection_writes_a_merged_segment_once() {
+    let (_server, bucket) = Bucket::serve();
+    let (dead, other) = (bucket.open().await, bucket.open().await);
+    let batches: Vec<_> = (0..40).map(|n| small(&format!("commit-{n}"), n)).collect();
+    for batch in &batches {
+        commit_at_last(&dead, batch).await;
+    }
+    dead.maintain().await.unwrap();
+    assert_eq!(other.usage().await.unwrap().log_entries, 80, "the merged segment and its parts");
+    sweep_all(&other, EARLY_SWEEP).await;
+    other.maintain().await.unwrap();
+    assert_eq!(other.usage().await.unwrap().log_entries, 40);
+
+    let superseded = batches[1..].iter().map(|gone| Superseded {
+        commit: gone.commit.clone(),
+        keys: vec![gone.commit.keys[0].key.clone()],
+        deletes_record: true,
+    });
+    let counts = || ["s3_puts", "s3_lists", "s3_repeated"].map(|name| metric(&other, name));
+    let before = counts();
+    other.collect(&Garbage { superseded: superseded.collect(), newest: vec![] }).await.unwrap();
+    let [puts, lists, repeated] = [0, 1, 2].map(|kind| counts()[kind] - before[kind]);
+    assert!(puts <= 39 + 1 + repeated && lists <= 1 + repeated, "{puts} PUTs, {lists} LISTs");
+    assert_eq!(other.usage().await.unwrap().log_entries, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_lists_only_below_the_prefix() {
+    let server = Server::start();
+    let (bucket, proxy) = (Bucket::new(server.url()), Proxy::start(server.port).await);
+    proxy.rule(|request| {
+        let line = request.line.replace("%2F", "/");
+        match line.contains("list-type=") && !line.contains("prefix=aft/test/") {
+            true => Act::Answer(403, "<Error><Code>AccessDenied</Code></Error>".to_owned()),
+            false => Act::Pass,
+        }
+    });
+    bucket.over(&proxy).open().await;
+}
+
 async fn sweep_all(store: &Arc<impl Storage + ?Sized>, sweep: Sweep) -> Swept {
     let mut all = Swept::default();
     while !all.end {

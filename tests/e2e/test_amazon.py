@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import aft
 import pytest
 
+import cloud
 from daemon import Daemon, run, until
 from ministack import CREDENTIALS, S3, DynamoDb, Ministack
 from ports import free_offset
@@ -176,3 +178,27 @@ def test_what_the_original_left_must_be_there(place: Path) -> None:
     assert nothing_left.returncode == 1
     assert "--dynamodb-original" in nothing_left.stderr
     assert '"AftData"' in nothing_left.stderr
+
+
+@pytest.mark.parametrize("store", [DynamoDb], indirect=True)
+def test_a_new_sidecar_does_not_poll_old_logs(ours: Ministack, start: Callable[..., Daemon]) -> None:
+    logs = 8
+    for number in range(logs):
+        daemon = start(*ours.options)
+        with Raw(daemon.ipc) as raw:
+            raw.write({f"k{number}": b"v"})
+        daemon.kill()
+    for item in cloud.read_all(ours):
+        if item["pk"]["S"] == "n":
+            cloud.put(ours, {**item, "w": {"N": str(int(item["w"]["N"]) - 600 * 10**9)}})
+    daemon = start(*ours.options)
+
+    def requests() -> float:
+        return daemon.counter("aft_store_dynamodb_requests_total")
+
+    before, began = requests(), time.monotonic()
+    # The sidecar reads the list of logs once a second. With each log, two rounds would exceed the bound.
+    until(lambda: time.monotonic() > began + 2.5)
+    assert requests() - before < logs / 2 * (time.monotonic() - began)
+    with Raw(daemon.ipc) as raw:
+        assert set(raw.get([f"k{number}" for number in range(logs)]).values()) == {b"v"}

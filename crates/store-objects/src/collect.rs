@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Engine;
 use crate::client::together;
-use crate::log::segment::{self, Removal};
+use crate::log::segment::{self, Entries, Removal};
 use crate::names;
 use crate::outcome_record::{EntryRef, OutcomeRecord};
 use crate::service::Tag;
@@ -112,13 +112,13 @@ impl Engine {
         &self,
         entries: impl Iterator<Item = (EntryRef, AttemptId)>,
     ) -> Result<(), StorageError> {
-        let mut places: BTreeMap<EntryRef, BTreeSet<AttemptId>> = BTreeMap::new();
-        for (place, attempt) in entries {
-            places.entry(place).or_default().insert(attempt);
+        let mut logs: BTreeMap<String, Entries> = BTreeMap::new();
+        for (EntryRef { log, number }, attempt) in entries {
+            logs.entry(log).or_default().entry(number).or_default().insert(attempt);
         }
-        let removals = places.iter();
+        let removals = logs.iter();
         let removals = removals
-            .map(|(place, gone)| segment::remove(&self.objects, place, gone, Removal::Collected));
+            .map(|(log, gone)| segment::remove(&self.objects, log, gone, Removal::Collected));
         together(removals).await.map(drop)
     }
 

@@ -334,13 +334,11 @@ impl Engine {
         let Some((log, ..)) = names::parse_segment(name) else { return Ok(()) };
         let is_old = |commit: &Commit| commit.version.timestamp < sweep.orphans_before;
         let is_open = segment.entries.iter().any(|entry| entry.number >= low);
-        let may_settle = is_open
-            && !segment.is_settled
-            && log != self.log.name
-            && self.is_ours(sweep, log)
-            && segment.entries.iter().all(|entry| is_old(&entry.commit));
-        if !may_settle {
+        if !is_open || segment.is_settled || log == self.log.name || !self.is_ours(sweep, log) {
             return Ok(());
+        }
+        if !segment.entries.iter().all(|entry| is_old(&entry.commit)) {
+            return self.remove_lost_entries(name, low, segment).await;
         }
         let mut void = BTreeSet::new();
         for entry in &segment.entries {
@@ -363,6 +361,27 @@ impl Engine {
             |entry: &Entry| void.contains(&(entry.number, entry.commit.version.writer.clone()));
         segment::remove_from(&self.objects, name, &is_void, Removal::Void).await?;
         segment::mark_settled(&self.objects, name).await
+    }
+
+    /// Removes the open entries whose transaction ids have other outcomes. Their writer would do the same, if it lives.
+    async fn remove_lost_entries(
+        &self,
+        name: &str,
+        low: u64,
+        segment: &Segment,
+    ) -> Result<(), StorageError> {
+        let open = segment.entries.iter().filter(|entry| entry.number >= low);
+        let ids = open.map(|entry| entry.commit.version.writer.transaction_id());
+        let outcomes = self.find_outcomes(ids.collect()).await?;
+        let is_lost = |entry: &Entry| {
+            let version = &entry.commit.version;
+            let found = outcomes.get(&version.writer.transaction_id());
+            matches!(found, Some(Ok((found, _))) if !found.commits(version))
+        };
+        if segment.entries.iter().any(is_lost) {
+            segment::remove_from(&self.objects, name, &is_lost, Removal::Void).await?;
+        }
+        Ok(())
     }
 
     async fn sweep_outcomes(

@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | `b` | the content: the same protobuf messages as in every store |
 //! | `t` | a hash of the content. It identifies the state of the item, and shows damage |
-//! | `w` | the time of the write by the writer's clock, in nanoseconds since the Unix epoch |
+//! | `w` | the time of the write by the service's clock as the writer knows it, in nanoseconds since the Unix epoch |
 //!
 //! The item `format` has the number of the table's format in the attribute `format`.
 

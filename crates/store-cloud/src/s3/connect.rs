@@ -96,11 +96,15 @@ impl ConnectOptions {
         clock: Arc<ServerClock>,
         merged_for: Duration,
     ) -> Bucket {
-        let prefix = match self.prefix.trim_matches('/') {
+        Bucket::new(client, self.names_begin(), clock, merged_for)
+    }
+
+    /// The common beginning of all names of the store.
+    fn names_begin(&self) -> String {
+        match self.prefix.trim_matches('/') {
             "" => String::new(),
             prefix => format!("{prefix}/"),
-        };
-        Bucket::new(client, prefix, clock, merged_for)
+        }
     }
 
     /// The store in error texts.
@@ -157,13 +161,14 @@ impl ConnectOptions {
 
     /// Checks that the bucket exists and that its names can be listed.
     async fn look(&self, client: &AmazonS3) -> Result<(), OpenError> {
-        let start = "probe/";
+        // A policy may allow listings only below the prefix.
+        let start = self.names_begin() + "probe/";
         let options = PaginatedListOptions {
             max_keys: Some(1),
-            extensions: mark(RequestKind::List { start: start.to_owned(), behind: None }),
+            extensions: mark(RequestKind::List { start: start.clone(), behind: None }),
             ..PaginatedListOptions::default()
         };
-        let page = client.list_paginated(Some(start), options);
+        let page = client.list_paginated(Some(&start), options);
         classified(ANSWER_MAX, 0, page).await.map(drop).map_err(|error| self.why(error))
     }
 

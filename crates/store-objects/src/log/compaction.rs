@@ -74,12 +74,13 @@ fn wholes(listed: &[ListedSegment]) -> impl Iterator<Item = (&ListedSegment, Vec
 }
 
 impl Engine {
-    /// Merges small segments of this process's own log.
+    /// Merges small segments of this process's own log, and deletes the parts of earlier merges.
     pub async fn compact_own_log(&self) -> Result<(), StorageError> {
         let now = self.runtime.since_boot();
         let mut due = self.compactions.take_due(now, self.objects.profile().merged_for);
         while let Some(merge) = due.pop() {
-            if let Err(error) = self.finish_compaction(&merge.whole, &merge.parts).await {
+            let finished = self.finish_compaction(&merge.whole, &merge.parts).await;
+            if let Err(error) = self.objects.skip_damaged(finished) {
                 self.compactions.0.lock().extend(due.into_iter().chain([merge]));
                 return Err(error);
             }
@@ -116,13 +117,25 @@ impl Engine {
         }
         for (log, listed) in self.list_logs().await? {
             let is_old = |part: &ListedSegment| part.written_ns < before_ns;
-            if log == self.log.name || !share.has(&log) || !listed.iter().all(is_old) {
+            if log == self.log.name || !share.has(&log) {
+                continue;
+            }
+            if !listed.iter().all(is_old) {
+                self.adopt_merges(&listed);
                 continue;
             }
             let merged = self.compact_log(&log, &listed).await;
             self.objects.skip_damaged(merged)?;
         }
         Ok(())
+    }
+
+    /// Takes on the unfinished merges in the log of another process, which may have died. Several processes may finish one merge.
+    fn adopt_merges(&self, listed: &[ListedSegment]) {
+        let largest = uncovered(listed);
+        for (whole, parts) in wholes(listed).filter(|(whole, _)| largest.contains(whole)) {
+            self.compactions.note(self.runtime.since_boot(), whole.name.clone(), parts);
+        }
     }
 
     async fn compact_log(&self, log: &str, listed: &[ListedSegment]) -> Result<(), StorageError> {

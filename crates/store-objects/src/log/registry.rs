@@ -13,6 +13,9 @@
 //! Otherwise t lies within one term after the reader first saw it, so the commit was in the log when the reader read it.
 //! The argument needs clocks that run at the same speed within a factor of two.
 //!
+//! A new process has seen no registration for long. So its first listing takes the age of each registration from the
+//! service's clock, which has dated the write as well. Otherwise each start would poll all dead logs for two terms.
+//!
 //! A segment may land long after its writer died. Such a commit was confirmed to no client. Before another process
 //! confirms it, this process writes the registration of that log ([`Registry::touch`]).
 //!
@@ -50,8 +53,8 @@ pub(crate) struct Registry {
     sent: Mutex<Option<Duration>>,
     /// Lock for the registration of this process's own log.
     turn: tokio::sync::Mutex<()>,
-    /// For each log, its registration, and the time since which this process has seen it unchanged.
-    seen: Mutex<BTreeMap<String, (Tag, Duration)>>,
+    /// For each log, its registration, and the time from which that counts as unchanged. `None` before the first listing.
+    seen: Mutex<Option<BTreeMap<String, (Tag, Duration)>>>,
 }
 
 /// A registered log.
@@ -135,26 +138,31 @@ impl Registry {
         &self,
         objects: &ObjectClient,
     ) -> Result<BTreeMap<String, Registration>, StorageError> {
-        let began = self.runtime.since_boot();
+        let (began, clock) = (self.runtime.since_boot(), objects.clock());
         let listed = objects.list_all(REGISTRATIONS, None).await?;
         let now = self.runtime.since_boot();
-        let (mut registered, mut seen) = (BTreeMap::new(), self.seen.lock());
+        let mut seen = self.seen.lock();
+        let clock = clock.filter(|_| seen.is_none());
+        let (mut registered, mut latest) = (BTreeMap::new(), BTreeMap::new());
         for object in listed {
             let Some(log) = object.name.strip_prefix(REGISTRATIONS) else { continue };
-            let known = seen.get(log).filter(|(tag, _)| *tag == object.tag);
-            let since = known.map_or(now, |(_, since)| *since);
+            let age_ns = clock.map_or(0, |clock| clock.wall_ns.saturating_sub(object.written_ns));
+            let known = seen.as_ref().and_then(|seen| seen.get(log));
+            let unchanged_at = match known.filter(|(tag, _)| *tag == object.tag) {
+                Some((_, at)) => *at,
+                None if object.written_ns > 0 && Duration::from_nanos(age_ns) >= 2 * TERM => began,
+                None => now + 2 * TERM,
+            };
             let registration = Registration {
                 tag: object.tag.clone(),
                 low_water_mark: object.bytes.map_or(0, |bytes| low_water_mark(&bytes)),
-                is_unchanged: began.saturating_sub(since) >= 2 * TERM,
+                is_unchanged: began >= unchanged_at,
             };
-            registered.insert(log.to_owned(), (registration, since));
+            registered.insert(log.to_owned(), registration);
+            latest.insert(log.to_owned(), (object.tag, unchanged_at));
         }
-        let latest = |(log, (found, since)): (&String, &(Registration, Duration))| {
-            (log.clone(), (found.tag.clone(), *since))
-        };
-        *seen = registered.iter().map(latest).collect();
-        Ok(registered.into_iter().map(|(log, (registration, _))| (log, registration)).collect())
+        *seen = Some(latest);
+        Ok(registered)
     }
 
     /// Deletes the registrations of logs that have no segments and no writer.

@@ -9,13 +9,13 @@
 //! is below the low-water mark. So a segment from which such an entry was removed is *void*: it stays, even without entries,
 //! until no copy can arrive any more.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 
-use crate::client::ObjectClient;
+use crate::client::{ObjectClient, together};
 use crate::names;
 use crate::outcome_record::EntryRef;
 use crate::service::{ListedObject, LogListing, Object, Tag};
@@ -257,27 +257,34 @@ pub(crate) enum Removal {
     Void,
 }
 
-/// Removes entries of one number from a log. A missing entry is no error.
+/// Entries of one log: for each number, the attempts.
+pub(crate) type Entries = BTreeMap<u64, BTreeSet<AttemptId>>;
+
+/// Removes entries from a log. A missing entry is no error.
+///
+/// Each segment is written once. Separate removals from one merged segment would fail each other's conditions.
 pub(crate) async fn remove(
     objects: &ObjectClient,
-    place: &EntryRef,
-    attempts: &BTreeSet<AttemptId>,
+    log: &str,
+    gone: &Entries,
     why: Removal,
 ) -> Result<(), StorageError> {
-    let alone = names::segment(&place.log, place.number, place.number);
-    let is_gone = |entry: &Entry| {
-        entry.number == place.number && attempts.contains(&entry.commit.version.writer)
+    let is_gone = &|entry: &Entry| {
+        gone.get(&entry.number).is_some_and(|gone| gone.contains(&entry.commit.version.writer))
     };
-    if remove_from(objects, &alone, &is_gone, why).await?
-        || objects.profile().log_listing == LogListing::Each
-    {
+    let alone: Vec<_> = gone.keys().map(|number| names::segment(log, *number, *number)).collect();
+    let exist = together(alone.iter().map(|name| remove_from(objects, name, is_gone, why))).await?;
+    // The other segments were merged with their neighbours.
+    let merged = gone.keys().zip(exist).filter(|(_, exists)| !exists);
+    let merged: BTreeSet<u64> = merged.map(|(number, _)| *number).collect();
+    if merged.is_empty() || objects.profile().log_listing == LogListing::Each {
         return Ok(());
     }
-    // The segment was merged with others.
-    for name in covering(objects, place).await? {
-        remove_from(objects, &name, &is_gone, why).await?;
-    }
-    Ok(())
+    let listed = objects.list_all(&names::segments(log), None).await?;
+    let mut wholes: Vec<_> = listed.into_iter().filter_map(ListedSegment::of).collect();
+    wholes.retain(|whole| merged.range(whole.first..=whole.last).next().is_some());
+    let removals = wholes.iter().map(|whole| remove_from(objects, &whole.name, is_gone, why));
+    together(removals).await.map(drop)
 }
 
 /// Removes entries from a segment. Returns whether the segment exists. A damaged segment needs no change, because no

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::segment::{self, Entry, Removal, Segment};
+use super::segment::{self, Entries, Entry, Removal, Segment};
 use crate::client::ObjectClient;
 use crate::names;
 use crate::outcome_record::EntryRef;
@@ -228,8 +228,8 @@ impl LogWriter {
         }
         for (number, attempts) in lost {
             self.flush(objects, number).await?;
-            let place = self.entry_ref(number);
-            segment::remove(objects, &place, &attempts, Removal::Void).await?;
+            let gone = Entries::from([(number, attempts.clone())]);
+            segment::remove(objects, &self.name, &gone, Removal::Void).await?;
             let state = &mut *self.state.lock();
             for writer in attempts {
                 // Another task may have just removed the entry, too.
