@@ -23,6 +23,13 @@ groups:
         annotations:
           summary: "Requests of {{ $labels.instance }} to the store fail ({{ $labels.kind }})."
           runbook: Read the sidecar's log, and look the error up in docs/stores.md.
+      - alert: AftStoreTaskFails
+        expr: increase(aft_store_task_failures_total[10m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Background work of {{ $labels.instance }} on the store keeps failing ({{ $labels.task }})."
+          runbook: The event task.failed in the sidecar's log has the error of the store. Garbage stays until the cause is gone.
       - alert: AftClockOff
         expr: aft_clock_off_seconds != 0
         for: 1m

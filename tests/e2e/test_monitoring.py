@@ -101,6 +101,9 @@ CASES = {
         'aft_store_errors_total{kind="unconfirmed"}': ("0+1x30", "0+60x30"),
         'aft_store_errors_total{kind="conflict"}': ("0+600x30", "0x30"),
     },
+    "AftStoreTaskFails": {
+        'aft_store_task_failures_total{task="sweep"}': ("0x14 1x15", "0x4 1x4 2x4 3x4 4x4 5x5")
+    },
     "AftClockOff": {"aft_clock_off_seconds": ("0x30", "-90x30")},
     "AftPeersSilent": {"aft_members": ("2x30", "2x30"), "aft_members_live": ("2x30", "1x30")},
     "AftCommitsSlow": {

@@ -17,9 +17,10 @@ use super::counters;
 use aft_core::TransactionId;
 use aft_node::store_requests;
 use aft_node::{Event, OpId, StoreRequest, StoreResult};
+use aft_ops::logging::LogOnChange;
 use aft_ops::panics;
 use aft_ops::store_health::{self, CallTotals, MonitoredStore};
-use aft_storage::clock;
+use aft_storage::{StorageError, clock};
 
 /// A call to the store. It ends with its result, its kind, and the time of its start.
 type Question = Pin<Box<dyn Future<Output = (OpId, StoreResult, usize, Duration)> + Send>>;
@@ -38,6 +39,13 @@ const KINDS: [&str; 12] = [
     "collect",
     "sweep",
     "publish",
+];
+
+/// The kinds of calls for which no client waits, so that only the log can tell of a failure.
+const BACKGROUND: [(&str, &str); 3] = [
+    ("set_latest_versions", "cannot store the latest versions of evicted keys"),
+    ("collect", "cannot delete superseded versions"),
+    ("sweep", "cannot sweep the store"),
 ];
 
 fn kind_of(request: &StoreRequest) -> usize {
@@ -65,6 +73,8 @@ pub(super) struct StoreDriver {
     /// The durations of each kind of call. A kind appears in the metrics with its first call.
     seconds: [OnceCell<Histogram>; KINDS.len()],
     commit_seconds: Histogram,
+    /// The failures of each kind in [`BACKGROUND`].
+    failures: [LogOnChange<StorageError>; BACKGROUND.len()],
     pub(super) totals: CallTotals,
 }
 
@@ -73,7 +83,11 @@ impl StoreDriver {
     pub(super) fn new(store: MonitoredStore, waker: Waker) -> Self {
         let (open, seconds, totals) = Default::default();
         let commit_seconds = counters::commit_phase("store");
-        Self { store, open, waker, seconds, commit_seconds, totals }
+        let failures = BACKGROUND.map(|(task, what)| {
+            store_health::task_failures(task).increment(0);
+            LogOnChange::new(what)
+        });
+        Self { store, open, waker, seconds, commit_seconds, failures, totals }
     }
 
     pub(super) fn submit(&self, op: OpId, request: StoreRequest) {
@@ -120,6 +134,10 @@ impl StoreDriver {
         if let Some(error) = result.error() {
             let error = store_health::kind(error);
             counter!("aft_store_call_errors_total", "call" => call, "error" => error).increment(1);
+        }
+        if let Some(place) = BACKGROUND.iter().position(|(task, _)| *task == call) {
+            store_health::task_failures(call).increment(result.error().is_some().into());
+            self.failures[place].note(result.error().cloned().map_or(Ok(()), Err));
         }
         self.totals.calls += 1;
         self.totals.errors += u64::from(result.error().is_some_and(store_health::is_failure));

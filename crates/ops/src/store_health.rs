@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use metrics::{counter, gauge};
+use metrics::{Counter, counter, describe_counter, gauge};
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -62,6 +62,15 @@ pub fn kind(error: &StorageError) -> &'static str {
 /// Whether the store has failed. A store that finds a conflict works as it should.
 pub fn is_failure(error: &StorageError) -> bool {
     !matches!(error, StorageError::Conflict(_) | StorageError::Stale(_))
+}
+
+/// The counter of the failures of one kind of background work on the store.
+pub fn task_failures(task: &'static str) -> Counter {
+    describe_counter!(
+        "aft_store_task_failures_total",
+        "Number of failed steps of background work on the store, such as sweeps, by kind of work"
+    );
+    counter!("aft_store_task_failures_total", "task" => task)
 }
 
 /// The node's calls to the store that have ended since the start.
@@ -235,12 +244,14 @@ pub async fn watch(store: MonitoredStore) {
 /// Runs the regular maintenance of the store until the runtime ends.
 pub async fn maintain(store: MonitoredStore) {
     let mut error_log = LogOnChange::new("the regular maintenance of the store failed");
+    let failures = task_failures("maintain");
     let mut ticks = interval(MAINTENANCE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let done = store.storage.maintain().await;
         store.health.count_error(&done);
+        failures.increment(done.is_err().into());
         error_log.note(done);
     }
 }
