@@ -1,4 +1,4 @@
-"""The sidecar connects to PostgreSQL with the URLs, variables and certificates with which psql connects."""
+"""The sidecar connects to PostgreSQL with the same URLs, variables and certificates as psql."""
 
 from __future__ import annotations
 
@@ -103,6 +103,7 @@ def test_variables_and_the_password_file(hosted: Hosted) -> None:
     file.chmod(0o600)
     assert not hosted.refusal(no_password)
     assert not hosted.refusal(no_password, PGPASSFILE=str(file.rename(hosted.place / "other")))
+    assert not hosted.refusal(hosted.url(host="no..name:1,localhost"))
     assert "pgbouncer" in hosted.refusal(hosted.url("pgbouncer=true"))
     assert "PGSERVICE" in hosted.refusal(hosted.url(), PGSERVICE="none")
 

@@ -1,4 +1,4 @@
-"""Sidecars on a PostgreSQL that others run: with failovers, publications, long transactions and other defaults."""
+"""Sidecars on a PostgreSQL with failovers, publications, long transactions and other defaults."""
 
 from __future__ import annotations
 

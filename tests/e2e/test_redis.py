@@ -343,11 +343,24 @@ def test_sentinels_with_a_password_behind_silent_ones(
     with socket.create_server(("127.0.0.1", 0)) as silent:
         ports = [silent.getsockname()[1]] * 4 + [sentinel.port]
         urls = ",".join(f"redis://{login}@127.0.0.1:{port}" for port in ports)
-        with Raw(start("--storage", "redis", "--redis-url", urls, "--redis-sentinel", "mine").ipc) as raw:
+        with Raw(
+            start("--storage", "redis", "--redis-url", urls, "--redis-sentinel", "mine").ipc
+        ) as raw:
             raw.write({"k": b"v"})
 
 
-def test_a_cluster_behind_silent_seeds(serve: Callable[..., Redis], start: Callable[..., Daemon]) -> None:
+def test_the_check_refuses_what_a_start_refuses(serve: Callable[..., Redis], place: Path) -> None:
+    redis = serve("--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru").start()
+    check = ("sidecar", "--check-config=connect", "--ipc-dir", str(place / "ipc"), *on(redis))
+    refused = run(*check)
+    assert refused.returncode != 0
+    assert "noeviction" in refused.stdout + refused.stderr
+    assert run(*check, "--redis-accept-risk").returncode == 0
+
+
+def test_a_cluster_behind_silent_seeds(
+    serve: Callable[..., Redis], start: Callable[..., Daemon]
+) -> None:
     cluster = serve().start_cluster()
     with socket.create_server(("127.0.0.1", 0)) as silent:
         urls = f"redis://127.0.0.1:{silent.getsockname()[1]}," * 2 + cluster.url

@@ -62,9 +62,10 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
         .iter()
         .filter_map(|peer| Some(("peer", aft_transport::address::host(peer)?.0.to_owned())));
     let peers: Vec<_> = peers.collect();
-    for (option, host) in cluster.chain(peers).chain(stores::hosts(&config.store)) {
+    for (option, host) in cluster.chain(peers) {
         findings.push(Finding { option, result: resolve(&host).await });
     }
+    findings.extend(store_hosts(config).await);
     if config.store.uses_tls() {
         findings.push(Finding { option: "storage", result: stores::certificates() });
     }
@@ -76,6 +77,20 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
             Err(_) => Err(format!("the store did not answer within {} s", STORE_MAX.as_secs())),
         };
         findings.push(Finding { option: "storage", result });
+    }
+    findings
+}
+
+/// Resolves the hosts of the store. A start needs only one of them.
+async fn store_hosts(config: &Config) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (option, host) in stores::hosts(&config.store) {
+        findings.push(Finding { option, result: resolve(&host).await });
+    }
+    if findings.iter().any(|finding| finding.result.is_ok()) {
+        for Finding { result, .. } in &mut findings {
+            *result = result.clone().or_else(|why| Ok(format!("{why}; another host does")));
+        }
     }
     findings
 }

@@ -236,6 +236,11 @@ pub async fn probe(options: &RedisOptions) -> Result<String, OpenError> {
     let replies = connection.send(&[open::claimed(&options.prefix)]).await;
     let found = replies.ok().and_then(|mut replies| <[_; 2]>::of(replies.pop()?).ok());
     open::check_format(found.and_then(|[format, _]: [Option<u64>; 2]| format), &*options.servers)?;
+    let replies = connection.send(&[info::question()]).await;
+    let info = replies.ok().and_then(|mut replies| Info::of(replies.pop()?).ok());
+    if let Some(risk) = info.and_then(|info| info.risk(topology)).filter(|_| !options.accept_risk) {
+        return Err(OpenError::Unsafe { why: format!("Redis at {}: {risk}", options.servers) });
+    }
     let kind = if topology == Topology::One { "one server" } else { "a cluster" };
     Ok(format!("Redis answers at {}: {kind}", options.servers))
 }
