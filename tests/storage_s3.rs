@@ -313,6 +313,24 @@ async fn a_collection_writes_a_merged_segment_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_version_of_a_large_commit_is_left_to_a_sweep() {
+    let (_server, bucket) = Bucket::serve();
+    let store = bucket.open().await;
+    let bulk = batch("bulk", 1, (0..100).map(|n| (format!("key-{n:02}"), large(100))));
+    for batch in [&bulk, &batch("newer", 2, [("key-00", large(1))])] {
+        commit_at_last(&store, batch).await;
+    }
+    let keys = vec![bulk.commit.keys[0].key.clone()];
+    let superseded = Superseded { commit: bulk.commit.clone(), keys, deletes_record: false };
+    let requests = || metric(&store, "s3_puts") + metric(&store, "s3_gets");
+    let before = requests();
+    store.collect(&Garbage { superseded: vec![superseded], newest: vec![] }).await.unwrap();
+    assert_eq!(requests(), before);
+    let sweep = Sweep { superseded_before: Timestamp(3), ..EARLY_SWEEP };
+    assert_eq!(sweep_all(&store, sweep).await.versions, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_start_lists_only_below_the_prefix() {
     let server = Server::start();
     let (bucket, proxy) = (Bucket::new(server.url()), Proxy::start(server.port).await);

@@ -202,3 +202,29 @@ def test_a_new_sidecar_does_not_poll_old_logs(ours: Ministack, start: Callable[.
     assert requests() - before < logs / 2 * (time.monotonic() - began)
     with Raw(daemon.ipc) as raw:
         assert set(raw.get([f"k{number}" for number in range(logs)]).values()) == {b"v"}
+
+
+@pytest.mark.parametrize("store", [S3], indirect=True)
+def test_an_idle_sidecar_with_peers_rests_until_a_request(
+    store: Ministack, start: Callable[..., Daemon]
+) -> None:
+    offsets = free_offset(), free_offset()
+    idle, _ = (
+        start(*store.options, "--port-offset", own, "--peer", f"127.0.0.1:{other}", name=own)
+        for own, other in (offsets, offsets[::-1])
+    )
+    counted, since = -1.0, 0.0
+
+    def has_rested() -> bool:
+        nonlocal counted, since
+        requests = sum(idle.counter(f"aft_store_s3_{kind}_total") for kind in ("lists", "gets"))
+        if requests != counted:
+            counted, since = requests, time.monotonic()
+        time.sleep(0.2)
+        return time.monotonic() > since + 5
+
+    until(has_rested, 90)
+    assert idle.readiness()["ready"]
+    with Raw(start(*store.options, name="stranger").ipc) as stranger, Raw(idle.ipc) as reader:
+        stranger.write({"k": b"v"})
+        until(lambda: reader.get("k") == {"k": b"v"})

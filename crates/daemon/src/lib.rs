@@ -11,6 +11,7 @@ mod gateway;
 mod health;
 pub mod history;
 mod hot_keys;
+mod log_pace;
 mod observer;
 mod peer_health;
 pub mod preflight;

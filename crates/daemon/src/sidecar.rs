@@ -10,6 +10,7 @@ use super::drain;
 use super::gateway;
 use super::health::SidecarHealth;
 use super::history::HistoryWriter;
+use super::log_pace::LogPace;
 use super::reload::{self, ConfigFile, Loaded};
 use super::store_tasks;
 use super::worker::{Command, Handle, Worker, WorkerError};
@@ -236,7 +237,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     }
     if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
-        store_tasks::start(&runtime, &monitored, &handle, log.position, each);
+        store_tasks::start(&runtime, &monitored, &handle, log.position, LogPace::new(config), each);
     }
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());
     let gateway = gateway.map(|ports| gateway::Running::start(ports, handle.service())).transpose();

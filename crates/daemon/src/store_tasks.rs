@@ -9,18 +9,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use super::log_pace::LogPace;
 use super::worker::{Command, Handle};
 use aft_ops::clock::Clock;
 use aft_ops::logging::LogOnChange;
 use aft_ops::store_health::{MonitoredStore, maintain};
 use aft_storage::{LogPosition, LogScope, Storage};
 
-/// Pause after the end of the commit log was reached, before the log is read again.
-const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
-/// The same pause while a client waits for the log.
-const FOLLOW_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PLAIN_KEYS_PAUSE: Duration = Duration::from_secs(1);
 const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
 
@@ -31,9 +28,10 @@ pub(super) fn start(
     store: &MonitoredStore,
     worker: &Handle,
     position: LogPosition,
+    pace: LogPace,
     report_each: Option<Duration>,
 ) {
-    runtime.spawn(follow(store.clone(), worker.clone(), position));
+    runtime.spawn(follow(store.clone(), worker.clone(), position, pace));
     runtime.spawn(maintain(store.clone()));
     runtime.spawn(maintain_plain_keys(store.storage.clone()));
     runtime.spawn(recover_dead_logs(store.storage.clone(), worker.clone()));
@@ -42,7 +40,12 @@ pub(super) fn start(
     }
 }
 
-async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition) {
+async fn follow(
+    store: MonitoredStore,
+    worker: Handle,
+    mut position: LogPosition,
+    mut pace: LogPace,
+) {
     let MonitoredStore { storage: store, health } = store;
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
@@ -79,9 +82,7 @@ async fn follow(store: MonitoredStore, worker: Handle, mut position: LogPosition
         }
         if is_end {
             begins = true;
-            sleep(FOLLOW_INTERVAL_MIN).await;
-            let rest = FOLLOW_INTERVAL.saturating_sub(FOLLOW_INTERVAL_MIN);
-            _ = timeout(rest, worker.log_scan_wanted()).await;
+            pace.pause(&worker, &health).await;
         }
     }
 }

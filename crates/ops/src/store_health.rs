@@ -107,6 +107,8 @@ pub struct StoreHealth {
     answer_ns: AtomicU64,
     /// Time of the last successful read of the commit log on `clock`, in nanoseconds.
     log_read_ns: AtomicU64,
+    /// Time for which the next read of the commit log is put off on purpose.
+    excused: Mutex<Duration>,
     /// The last error since the last successful read of the commit log.
     log_error: Mutex<Option<String>>,
     /// Why the store does not answer. `None` if the store answers.
@@ -122,6 +124,7 @@ impl StoreHealth {
             clock: Clock::start(),
             answer_ns: AtomicU64::new(0),
             log_read_ns: AtomicU64::new(0),
+            excused: Mutex::default(),
             log_error: Mutex::default(),
             failure: Mutex::default(),
         }
@@ -157,8 +160,19 @@ impl StoreHealth {
         if page.is_ok() {
             self.answered();
             self.log_read_ns.store(self.now_ns(), Ordering::Relaxed);
+            self.excuse(Duration::ZERO);
         }
         *self.log_error.lock() = page.as_ref().err().map(ToString::to_string);
+    }
+
+    /// Whether the last attempt to read the commit log has succeeded.
+    pub fn is_log_read(&self) -> bool {
+        self.log_error.lock().is_none()
+    }
+
+    /// Notes that the next read of the commit log is put off on purpose. The store is not asked for this time either.
+    pub fn excuse(&self, time: Duration) {
+        *self.excused.lock() = time;
     }
 
     fn answered(&self) {
@@ -176,7 +190,7 @@ impl StoreHealth {
     /// Why this node misses commits of other nodes. `None` if the commit log is followed.
     pub fn log_failure(&self) -> Option<String> {
         let age = self.since(&self.log_read_ns);
-        if age <= LOG_AGE_MAX {
+        if age <= LOG_AGE_MAX + *self.excused.lock() {
             return None;
         }
         let why =
@@ -221,7 +235,8 @@ pub async fn watch(store: MonitoredStore) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if health.answer_age() < IDLE_MAX {
+        let excused = *health.excused.lock();
+        if health.answer_age() < IDLE_MAX + excused {
             health.set_failure(None);
             continue;
         }

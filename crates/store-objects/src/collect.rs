@@ -13,6 +13,8 @@ use aft_storage::{Garbage, StorageError, Superseded, outcome_object};
 
 /// How often an outcome is read again because others change it at the same time.
 const TRIES: u32 = 8;
+/// Largest number of keys that a commit may have for each version that a collection deletes from it.
+const KEPT_FOR_EACH_MAX: usize = 16;
 
 /// Number of deleted versions and commit records.
 #[derive(Debug, Clone, Copy, Default)]
@@ -53,17 +55,25 @@ impl Doomed {
     }
 }
 
+/// Whether a deletion frees enough of a commit to pay for writing the rest again.
+fn is_worthwhile(gone: &Superseded) -> bool {
+    gone.deletes_record || gone.keys.len() * KEPT_FOR_EACH_MAX >= gone.commit.keys.len()
+}
+
 impl Engine {
     /// Deletes versions. To delete values from an outcome, the outcome is written again without them.
     ///
     /// For a commit without versions, the outcome is reduced to its remains first, and the log entry is deleted last. If
     /// the work stops in between, the next sweep finds the entry in the log. A segment is read only once for all entries
     /// that are deleted from it.
+    ///
+    /// A few versions of a large commit are left to the next sweep, which writes the outcome once for all of them.
     pub async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {
-        self.collect_all(garbage.superseded.clone()).await.map(drop)
+        let worthwhile = garbage.superseded.iter().filter(|gone| is_worthwhile(gone));
+        self.collect_all(worthwhile.cloned().collect()).await.map(drop)
     }
 
-    /// Does the same as [`collect`](Self::collect), and returns how much was deleted.
+    /// Deletes all of these versions, and returns how much was deleted.
     pub async fn collect_all(&self, gone: Vec<Superseded>) -> Result<Collected, StorageError> {
         let (mut left, mut all) = (gone, Collected::default());
         for _ in 0..TRIES {

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::Sender;
@@ -56,6 +57,7 @@ pub(crate) struct Handle {
     pub(super) calls: Sender<NetworkCall>,
     pub(super) wake: Arc<Wake>,
     pub(super) log_scan_wish: Arc<Notify>,
+    pub(super) requests: Arc<AtomicU64>,
     pub(super) clock: Clock,
 }
 
@@ -66,6 +68,7 @@ impl Service for Handle {
         request: TransactRequest,
     ) -> Pin<Box<dyn Future<Output = TransactResponse> + Send>> {
         let (reply, receiver) = oneshot::channel();
+        self.requests.fetch_add(1, Ordering::Relaxed);
         let may_commit = may_commit(&request);
         let call = NetworkCall { at: self.clock.elapsed(), caller, request, reply };
         let is_sent = self.calls.send(call).is_ok();
@@ -135,6 +138,11 @@ impl Handle {
         let (sender, receiver) = oneshot::channel();
         self.send(Command::LogScanStarted(sender));
         let _ = receiver.await;
+    }
+
+    /// Number of the requests of clients since the start.
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
     }
 
     /// Returns when a client waits for the next scan of the log.

@@ -8,6 +8,7 @@ mod handle;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ pub(super) struct Worker {
     commands: Arc<SegQueue<Command>>,
     wake: Arc<Wake>,
     log_scan_wish: Arc<Notify>,
+    /// Number of the requests of clients since the start.
+    requests: Arc<AtomicU64>,
     effects: Vec<Effect>,
     /// Time at which a draining worker ends in any case. `None` if the worker does not drain.
     drain_until: Option<Duration>,
@@ -128,6 +131,7 @@ impl Worker {
             commands: Arc::new(SegQueue::new()),
             wake,
             log_scan_wish: Arc::default(),
+            requests: Arc::default(),
             effects: Vec::new(),
             drain_until: None,
             share_until: Duration::ZERO,
@@ -153,6 +157,7 @@ impl Worker {
             clock: self.clock,
             wake: self.wake.clone(),
             log_scan_wish: self.log_scan_wish.clone(),
+            requests: self.requests.clone(),
         }
     }
 
@@ -277,6 +282,7 @@ impl Worker {
     }
 
     fn serve(&mut self, now: Now, incoming: Incoming) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
         match incoming {
             Incoming::Event { at, bytes, event, branch, trace } => {
                 self.observer.requested(now, at, &event, trace);
