@@ -118,12 +118,33 @@ impl Calls {
         Decision { id, record: attempt.to_string().into(), commit: Some(commit) }
     }
 
+    /// Commits with different ids, of which none writes a key that another one relies on.
+    fn group(&mut self) -> Arc<[Arc<Decision>]> {
+        let reads = |of: &NewCommit, what: &NewCommit| {
+            let mut read = of.guards.iter().flat_map(|guards| &guards.reads);
+            read.any(|(key, _)| what.values.iter().any(|written| written.key == *key))
+        };
+        let mut group: Vec<Arc<Decision>> = Vec::new();
+        while group.len() < 3 {
+            let decision = self.decision();
+            let Some(new) = &decision.commit else { continue };
+            let mut others = group.iter().filter_map(|other| other.commit.as_ref());
+            if new.guards.iter().all(|guards| guards.ranges.is_empty())
+                && group.iter().all(|other| other.id != decision.id)
+                && !others.any(|other| reads(new, other) || reads(other, new))
+            {
+                group.push(Arc::new(decision));
+            }
+        }
+        group.into()
+    }
+
     fn next(&mut self, number: usize) -> Call {
         self.first_id = number as i64 / 20;
         let first = self.first_id;
-        match self.rng.u8(0..17) {
+        match self.rng.u8(0..19) {
             0..=4 => Call::Decide(Arc::new(self.decision())),
-            5 => Call::Outcome(self.attempt().0.transaction_id()),
+            5 => Call::Outcomes((0..3).map(|_| self.attempt().0.transaction_id()).collect()),
             6 => Call::Versions(self.versions()),
             7 => Call::LatestVersions((0..4).map(|_| self.name()).collect()),
             8 | 9 => Call::Log {
@@ -149,6 +170,8 @@ impl Calls {
                 ended_before: first + self.rng.i64(0..60),
                 commits_max: self.rng.i32(1..20),
             },
+            16 => Call::DecideGroup(self.group()),
+            17 => Call::ForgetFloors { after: Default::default(), floors_max: 1_000 },
             _ if number > CALLS / 4 && self.rng.bool() => Call::EnableGuards,
             _ => Call::Usage,
         }
@@ -222,6 +245,7 @@ async fn the_model_answers_as_the_server() {
             Err(Failure::Late) => "late commits",
             Ok(Reply::Log { rows, .. }) if rows.is_empty() => "empty pages",
             Ok(Reply::Outcome(None)) if matches!(call, Call::Decide(_)) => "decisions",
+            Ok(Reply::Group(replies)) if replies.contains(&Some(Reply::Outcome(None))) => "groups",
             Ok(Reply::Stale(_)) => "stale timestamps",
             Ok(Reply::Overtaken(_)) => "conflicts",
             Ok(Reply::NoGuards) => "guards before they were enabled",
@@ -234,6 +258,6 @@ async fn the_model_answers_as_the_server() {
         *seen.entry(kind).or_default() += 1;
     }
     assert!(seen["empty pages"] < CALLS / 8, "{seen:?}");
-    let all = seen.len() == 9 && seen.values().all(|count| *count > CALLS / 1_000);
+    let all = seen.len() == 10 && seen.values().all(|count| *count > CALLS / 1_000);
     assert!(all, "each kind of answer occurs: {seen:?}");
 }

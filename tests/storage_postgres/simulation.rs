@@ -28,6 +28,8 @@ fn every_fault_of_the_servers_happens_and_breaks_no_promise() {
     }
     for kind in [
         "postgres: a backend crashes",
+        "postgres: commits go together",
+        "postgres: the store is too busy for a group",
         "postgres: a wait for the standby is canceled",
         "postgres: the standby catches up",
         "postgres: the standby is promoted",

@@ -35,13 +35,16 @@ pub enum Call {
     /// If guards do not hold, the call has no effect, and the answer is [`Reply::Stale`], [`Reply::Overtaken`] or
     /// [`Reply::NoGuards`].
     Decide(Arc<Decision>),
+    /// Decides commits in one database transaction. They have different ids, none writes a key on which another one relies, and
+    /// none relies on a range. The answer is [`Reply::Group`] or [`Reply::Busy`].
+    DecideGroup(Arc<[Arc<Decision>]>),
     /// Makes the server check guards from now on. The answer is [`Reply::Done`].
     EnableGuards,
     /// Changes no data, and waits until the synchronous standbys have everything that the server has shown so far. The
     /// answer is [`Reply::Confirmed`].
     Confirm,
-    /// Reads the outcome of a transaction id. The answer is [`Reply::Records`] with one element.
-    Outcome(TransactionId),
+    /// Reads the outcomes of transaction ids. The answer is [`Reply::Records`], in the same order.
+    Outcomes(Arc<[TransactionId]>),
     /// Reads the values of versions. The answer is [`Reply::Found`], in the same order.
     Versions(Arc<[StoredVersion]>),
     /// Reads the records of the commits that wrote the latest versions of keys, which are named as stored. The answer
@@ -93,6 +96,13 @@ pub enum Call {
         late_before: i64,
         /// Most outcomes to forget.
         outcomes_max: i32,
+    },
+    /// Deletes floors below which commits are too late anyway. The answer is [`Reply::Floors`].
+    ForgetFloors {
+        /// The floors behind this key and timestamp are examined.
+        after: (Bytes, i64),
+        /// Most floors of keys, and most floors of ranges, that are examined.
+        floors_max: i64,
     },
     /// Counts the contents. The answer is [`Reply::Usage`].
     Usage,
@@ -182,6 +192,10 @@ pub enum Reply {
     Overtaken(Vec<Bytes>),
     /// The commit has guards, and the server does not check guards yet.
     NoGuards,
+    /// For each commit of a group, the answer that [`Call::Decide`] would give. `None`: only that call can tell.
+    Group(Vec<Option<Reply>>),
+    /// The group had no effect, because other commits keep the store busy.
+    Busy,
     /// The call took effect.
     Done,
     /// The synchronous standbys of this server have confirmed the call.
@@ -237,6 +251,8 @@ pub enum Reply {
     },
     /// Number of forgotten outcomes.
     Forgotten(u64),
+    /// Where the next part of the floors begins. `None` if the part was the last one.
+    Floors(Option<(Bytes, i64)>),
     /// Number of entries of each kind.
     Usage(Usage),
     /// The server's clock and state.
@@ -288,11 +304,30 @@ impl Call {
     /// Size of the sent values in bytes.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Decide(decision) => {
-                let values = decision.commit.iter().flat_map(|commit| &commit.values);
-                values.map(|written| written.value.len()).sum()
-            }
+            Self::Decide(decision) => decision.bytes(),
             _ => 0,
         }
+    }
+}
+
+impl Decision {
+    /// The written values.
+    pub(crate) fn values(&self) -> &[NewValue] {
+        self.commit.as_ref().map_or(&[], |commit| &commit.values)
+    }
+
+    /// What the commit relies on.
+    pub(crate) fn guards(&self) -> Option<&StoredGuards> {
+        self.commit.as_ref()?.guards.as_ref()
+    }
+
+    /// The keys on which the commit relies.
+    pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.guards().into_iter().flat_map(|guards| &guards.reads).map(|(key, _)| key)
+    }
+
+    /// Size of the written values in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.values().iter().map(|written| written.value.len()).sum()
     }
 }

@@ -1,7 +1,7 @@
 //! A store in PostgreSQL: tables and functions in one schema of a database.
 //!
 //! `schema.sql` has the tables. A commit is one call of the function `decide`, which runs in a database transaction of
-//! its own. The promises of [`Storage`] rest on that:
+//! its own. Commits that wait together share a call of `decide_group` instead. The promises of [`Storage`] rest on that:
 //!
 //! - **One outcome.** The outcomes have the transaction id as their primary key. Of two insertions of the same id, the
 //!   later one waits for the end of the first one, and then finds its outcome.
@@ -20,7 +20,7 @@
 //!
 //! [`call`] is the border between the store and a server. Below it, `client` speaks to PostgreSQL (feature `client`).
 //! In the simulator, [`model`] takes the place of the client. Above the border, this module implements [`Storage`],
-//! `repeat` repeats calls, `guards` has what guarded commits need, and `sweep` walks through the versions.
+//! `repeat` repeats calls, `gather` and `groups` send several at once, `guards` has what guarded commits need, and `sweep` walks through the versions.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::sync::Arc;
@@ -43,6 +43,8 @@ use aft_wire::TransactionRecord;
 pub mod call;
 #[cfg(feature = "client")]
 pub mod client;
+mod gather;
+mod groups;
 mod guards;
 pub mod log;
 pub mod model;
@@ -52,6 +54,8 @@ mod standbys;
 mod sweep;
 
 use call::{Call, Decision, NewCommit, NewValue, Reply, Server, Status, StoredGuards};
+use gather::Gathering;
+use groups::{Decider, Lookups};
 use log::LogMark;
 use names::{StoredVersion, TextRange};
 use repeat::{RepeatingServer, mismatch};
@@ -79,6 +83,8 @@ pub struct PostgresOptions {
 #[derive(Debug)]
 pub struct PostgresStore {
     server: RepeatingServer,
+    decider: Decider,
+    lookups: Arc<Gathering<Lookups>>,
     standbys: Arc<Standbys>,
     writer: i64,
     /// The last known state of the server.
@@ -97,6 +103,8 @@ impl PostgresStore {
     ) -> Self {
         let server = RepeatingServer { server, runtime, timeout: options.timeout };
         Self {
+            decider: Decider::new(server.clone()),
+            lookups: Gathering::new(Lookups(server.clone()), server.runtime.clone()),
             standbys: Arc::new(Standbys::new(server.clone())),
             server,
             writer: options.instance.cast_signed(),
@@ -109,7 +117,7 @@ impl PostgresStore {
     /// Proposes an outcome. Returns the outcome that the id has afterwards.
     async fn decide(&self, decision: Decision, outcome: Outcome) -> Result<Outcome, StorageError> {
         let decision = Arc::new(decision);
-        let mut answer = self.server.ask(Call::Decide(decision.clone())).await?;
+        let mut answer = self.decider.ask(decision.clone()).await?;
         if answer == Reply::NoGuards {
             self.server.ask(Call::EnableGuards).await?;
             answer = self.server.ask(Call::Decide(decision.clone())).await?;
@@ -283,12 +291,7 @@ impl Storage for PostgresStore {
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
-        let Reply::Records { mut records, primary } =
-            self.server.ask(Call::Outcome(id.clone())).await?
-        else {
-            return Err(mismatch());
-        };
-        let Some(found) = records.pop().flatten() else { return Ok(None) };
+        let (Some(found), primary) = self.lookups.ask(id.clone()).await? else { return Ok(None) };
         if let Some(primary) = primary {
             self.standbys.confirm_outcome(primary, found.entry).await?;
         }

@@ -30,20 +30,36 @@ impl RepeatingServer {
     /// An answer says nothing about earlier sendings of the same call. If one of them may have taken effect, the call is
     /// unconfirmed, even if the last sending was refused.
     pub async fn ask(&self, call: Call) -> Result<Reply, StorageError> {
+        self.go_on(call, self.runtime.since_boot(), false).await
+    }
+
+    /// Sends a call once, for an operation that began at this time. An error says that the call has no answer.
+    pub async fn send(
+        &self,
+        call: Call,
+        began: Duration,
+    ) -> Result<Result<Reply, Failure>, StorageError> {
         let answer_within = match call {
             Call::Usage => COUNTING_MAX,
             _ => self.timeout + Duration::from_secs((call.bytes() / BYTES_PER_SECOND) as u64),
         };
-        let began = self.runtime.since_boot();
-        let (mut pause, mut may_be_done) = (PAUSE.0, false);
+        let passed = self.runtime.since_boot().saturating_sub(began);
+        let send_within = self.timeout.saturating_sub(passed);
+        let sent = self.server.run(call, send_within);
+        let answer = within(&*self.runtime, send_within + answer_within, sent).await;
+        answer.ok_or_else(|| unanswered(answer_within))
+    }
+
+    /// Like [`ask`](Self::ask), for an operation that began at this time, and of which an earlier sending `may_be_done`.
+    pub async fn go_on(
+        &self,
+        call: Call,
+        began: Duration,
+        mut may_be_done: bool,
+    ) -> Result<Reply, StorageError> {
+        let mut pause = PAUSE.0;
         loop {
-            let passed = self.runtime.since_boot().saturating_sub(began);
-            let send_within = self.timeout.saturating_sub(passed);
-            let sent = self.server.run(call.clone(), send_within);
-            let Some(answer) = within(&*self.runtime, send_within + answer_within, sent).await
-            else {
-                return Err(unanswered(answer_within));
-            };
+            let answer = self.send(call.clone(), began).await?;
             let failure = match answer {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,

@@ -69,84 +69,6 @@ CREATE TABLE aft.range_floors (
     floor bigint NOT NULL
 );
 
--- Decides the outcome of a transaction id, unless it has one. Returns NULL if this call decided, or else the outcome.
---
--- If a commit must not take effect because of guards, the answer says why. The first byte tells such an answer from an
--- outcome: 0 if the caller must call enable_guards first, or the answers of check_guards.
---
--- For ABORTED, committed_at and all arguments behind it are NULL. new_expiries and new_long_keys are NULL if they would
--- contain nothing else. The arguments from read_keys on are those of check_guards, and NULL for a commit without guards.
-CREATE FUNCTION aft.decide(
-    new_id text, id_made_at bigint, new_record bytea,
-    committed_at bigint, new_write_set bytea, new_writer bigint, new_attempt text,
-    new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
-    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
-) RETURNS bytea LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
-DECLARE
-    day CONSTANT bigint := 86400000000000;
-    now_at CONSTANT bigint := extract(epoch FROM clock_timestamp()) * 1000000000;
-    -- A node whose clock is far ahead must not keep its outcomes for years.
-    recorded_at CONSTANT bigint := least(coalesce(committed_at, now_at), now_at + day / 24);
-    key_count CONSTANT integer := coalesce(cardinality(new_keys), 0);
-    found_outcome bytea;
-    is_late boolean;
-    must_check boolean;
-    refusal bytea;
-BEGIN
-    -- The steps below need a new snapshot for each statement.
-    IF current_setting('transaction_isolation') <> 'read committed' THEN
-        RAISE EXCEPTION 'the transaction isolation is not "read committed"; run ALTER ROLE % SET default_transaction_isolation = ''read committed''', current_user
-            USING ERRCODE = 'feature_not_supported';
-    END IF;
-    -- An acknowledged outcome must be durable, even if the server's default is faster.
-    IF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'on', true);
-    END IF;
-
-    -- If another transaction is inserting the same id, this waits for its end.
-    INSERT INTO aft.outcomes (settled, entry, writer, versions, id, record, write_set)
-    SELECT
-        greatest(recorded_at, CASE WHEN id_made_at <= recorded_at + day THEN id_made_at END),
-        CASE WHEN key_count > 0 THEN log_base + pg_current_xact_id()::text::bigint END,
-        new_writer, key_count, new_id, new_record, CASE WHEN key_count > 0 THEN new_write_set END
-    FROM aft.store
-    ON CONFLICT (id) DO NOTHING;
-    IF NOT FOUND THEN
-        -- The lock is a write. So the reply waits until the earlier outcome is durable and replicated, too.
-        SELECT record || coalesce(write_set, '') INTO found_outcome FROM aft.outcomes WHERE id = new_id FOR KEY SHARE;
-        IF NOT FOUND THEN
-            RAISE EXCEPTION 'the outcome was forgotten during this call' USING ERRCODE = 'serialization_failure';
-        END IF;
-        RETURN found_outcome;
-    END IF;
-
-    -- This comes after the insertion: if an outcome of this id was forgotten before it, this statement sees the time.
-    -- It also sees the call of enable_guards that the insertion has waited for.
-    -- A late_before in the future is from a sweep with a wrong clock. It would refuse every commit.
-    SELECT committed_at < late_before AND late_before <= now_at, has_guards INTO is_late, must_check FROM aft.store;
-    IF is_late THEN
-        RAISE EXCEPTION 'the outcome of the id may be forgotten' USING ERRCODE = 'LATE1';
-    END IF;
-    IF must_check AND committed_at IS NOT NULL THEN
-        refusal := aft.check_guards(
-            committed_at, new_keys, new_long_keys, read_keys, read_timestamps, read_attempts, range_starts, range_ends
-        );
-    ELSIF read_keys IS NOT NULL THEN
-        refusal := '\x00';
-    END IF;
-    IF refusal IS NOT NULL THEN
-        -- An exception would undo the insertion as well, but the server's log would have an error for each conflict.
-        DELETE FROM aft.outcomes WHERE id = new_id;
-        PERFORM set_config('synchronous_commit', 'off', true);
-        RETURN refusal;
-    END IF;
-    INSERT INTO aft.versions (key, "timestamp", attempt, value, expires, long_key)
-    SELECT written.key, committed_at, new_attempt, written.value, written.expires, written.long_key
-    FROM unnest(new_keys, new_values, new_expiries, new_long_keys) AS written (key, value, expires, long_key);
-    RETURN NULL;
-END
-$$;
-
 -- Makes all later commits compare their keys with the floors.
 CREATE FUNCTION aft.enable_guards() RETURNS void LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
 BEGIN
@@ -223,13 +145,250 @@ BEGIN
 END
 $$;
 
+-- AMENDMENT: a store that version 0.2.0 has made gets everything from here on. That version works with these changes.
+
+-- A publication refuses deletions from a table whose rows it cannot name. The bounds are too long for a primary key.
+ALTER TABLE aft.range_floors REPLICA IDENTITY FULL;
+CREATE INDEX IF NOT EXISTS range_floors_recent ON aft.range_floors (floor);
+
+-- Raises the floor of each key to the timestamp at the same place.
+--
+-- The new floor replaces the nearest lower ones, and a sweep deletes any others. If another commit is replacing a floor at this
+-- moment, the floor is left to it, so that commits that rely on the same key do not wait for each other.
+CREATE OR REPLACE FUNCTION aft.raise_floors(read_keys bytea[], new_floors bigint[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    -- Commits that run at the same time leave floors behind that are about this close to each other.
+    nearby CONSTANT bigint := 20000000;
+BEGIN
+    WITH raised AS MATERIALIZED (
+        SELECT read.key, read.floor, (SELECT floor FROM aft.floors WHERE key = read.key ORDER BY floor DESC LIMIT 1) AS top
+        FROM unnest(read_keys, new_floors) AS read (key, floor)
+    ), replaced AS (
+        DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(
+            SELECT lower.ctid FROM raised, LATERAL (
+                SELECT ctid FROM aft.floors WHERE key = raised.key AND floor BETWEEN raised.top - nearby AND raised.top
+                FOR UPDATE SKIP LOCKED
+            ) AS lower
+            WHERE raised.top < raised.floor
+        ))
+    )
+    INSERT INTO aft.floors (key, floor) SELECT key, floor FROM raised WHERE top IS NULL OR top < floor
+    ORDER BY key ON CONFLICT DO NOTHING;
+END
+$$;
+-- The function has the privileges of its caller. Users of the store have no grant for it.
+GRANT EXECUTE ON FUNCTION aft.raise_floors TO PUBLIC;
+
+-- Checks whether a commit may take effect now, and raises the floors of what the commit relies on. Returns NULL, or why the
+-- commit must not take effect:
+--
+-- - 1, and the greatest floor of the written keys: the commit is not above this floor.
+-- - 2, and some keys with their sizes: they have newer versions than those that the transaction has read.
+--
+-- Each of read_keys has the timestamp and the attempt of the version that the transaction has read: -1 and '' if it has
+-- found none. In the ranges, no other key may have a value.
+--
+-- While another program keeps a transaction open, all replaced floors stay in the indexes. So each statement reads an index from
+-- the greatest floor down, and stops early. Planning costs more than running, so each statement is planned once in a session.
+-- The settings and the subqueries keep that plan from reading all rows of a table that is still small.
+CREATE OR REPLACE FUNCTION aft.check_guards(
+    committed_at bigint, new_keys bytea[], new_long_keys bytea[],
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
+) RETURNS bytea LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    one_second CONSTANT bigint := 1000000000;
+    store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
+    lock_count CONSTANT integer := cardinality(new_keys) + coalesce(cardinality(read_keys), 0);
+    has_ranges CONSTANT boolean := coalesce(cardinality(range_starts), 0) > 0;
+    greatest_floor bigint;
+    range_floor bigint;
+    newer_keys bytea[];
+BEGIN
+    -- The locks last until the end of the transaction. Commits that write a key exclude each other, and those that rely on
+    -- the key. So each of the statements below sees all commits that matter.
+    IF has_ranges OR lock_count > 256 THEN
+        -- The server has room for a few thousand locks only, so one lock stands for all keys.
+        PERFORM pg_advisory_xact_lock(store_lock);
+    ELSE
+        -- The function decide holds the shared lock of the store. All commits lock their keys in the same order.
+        PERFORM CASE WHEN is_written THEN pg_advisory_xact_lock(key_lock) ELSE pg_advisory_xact_lock_shared(key_lock) END
+        FROM (
+            SELECT hashtextextended(encode(used.key, 'hex'), store_lock), bool_or(used.to_write)
+            FROM (SELECT unnest(new_keys), true UNION ALL SELECT unnest(read_keys), false) AS used (key, to_write)
+            GROUP BY 1 ORDER BY 1 OFFSET 0
+        ) AS locks (key_lock, is_written);
+    END IF;
+
+    SELECT (
+        SELECT max((SELECT floor FROM aft.floors WHERE key = written.key AND floor >= committed_at ORDER BY floor DESC LIMIT 1))
+        FROM unnest(new_keys) AS written (key)
+    ), (
+        SELECT floor FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC LIMIT 1
+    ), ARRAY(
+        SELECT read.key FROM unnest(read_keys, read_timestamps, read_attempts) AS read (key, "timestamp", attempt)
+        WHERE (
+            SELECT true FROM aft.versions AS later WHERE later.key = read.key
+                AND (later."timestamp", later.attempt) > (read."timestamp", read.attempt COLLATE "C")
+            LIMIT 1
+        )
+    ) INTO greatest_floor, range_floor, newer_keys;
+    IF range_floor IS NOT NULL THEN
+        -- If many ranges were listed after the commit has drawn its timestamp, they count for all keys.
+        WITH recent AS (SELECT * FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC LIMIT 257)
+        SELECT greatest(greatest_floor, max(floor)) INTO greatest_floor FROM recent
+        WHERE (SELECT count(*) FROM recent) > 256 AND cardinality(new_keys) > 0 OR EXISTS (
+            SELECT FROM unnest(new_keys, new_long_keys) AS written (key, long_key)
+            WHERE coalesce(long_key, key) >= range_start AND coalesce(long_key, key) < range_end
+        );
+    END IF;
+    IF greatest_floor IS NOT NULL THEN
+        RETURN '\x01'::bytea || int8send(greatest_floor);
+    END IF;
+
+    IF has_ranges THEN
+        newer_keys := newer_keys || ARRAY(
+            SELECT listed.name
+            FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end),
+                aft.list_keys(ranges.range_start, ranges.range_end, 2147483647) AS listed,
+                LATERAL (
+                    SELECT expires, "timestamp" FROM aft.versions WHERE key = listed.name
+                    ORDER BY "timestamp" DESC, attempt DESC LIMIT 1
+                ) AS latest
+            -- A key that was deleted later may have had a value at the place of this commit.
+            WHERE (latest.expires IS NULL OR latest.expires > committed_at OR latest."timestamp" >= committed_at)
+                AND listed.name NOT IN (SELECT unnest(read_keys))
+        );
+    END IF;
+    IF cardinality(newer_keys) > 0 THEN
+        RETURN (
+            SELECT '\x02'::bytea || string_agg(int4send(length(key)) || key, '' ORDER BY key)
+            FROM (SELECT DISTINCT unnest(newer_keys) ORDER BY 1 LIMIT 100) AS newer (key)
+        );
+    END IF;
+
+    IF cardinality(read_keys) > 0 THEN
+        PERFORM aft.raise_floors(read_keys, array_fill(committed_at, ARRAY[cardinality(read_keys)]));
+    END IF;
+    FOR place IN 1 .. coalesce(cardinality(range_starts), 0) LOOP
+        -- A sweep deletes the older floors of the range.
+        DELETE FROM aft.range_floors
+        WHERE floor >= committed_at - one_second AND floor < committed_at
+            AND range_start = range_starts[place] AND range_end = range_ends[place];
+        INSERT INTO aft.range_floors (range_start, range_end, floor)
+        SELECT range_starts[place], range_ends[place], committed_at
+        WHERE NOT EXISTS (
+            SELECT FROM aft.range_floors
+            WHERE floor >= committed_at AND range_start = range_starts[place] AND range_end = range_ends[place]
+        );
+    END LOOP;
+    RETURN NULL;
+END
+$$;
+
+-- Decides the outcome of a transaction id, unless it has one. Returns NULL if this call decided, or else the outcome.
+--
+-- If a commit must not take effect because of guards, the answer says why. The first byte tells such an answer from an
+-- outcome: 0 if the caller must call enable_guards first, or the answers of check_guards.
+--
+-- For ABORTED, committed_at and all arguments behind it are NULL. new_expiries and new_long_keys are NULL if they would
+-- contain nothing else. The arguments from read_keys on are those of check_guards, and NULL for a commit without guards.
+CREATE OR REPLACE FUNCTION aft.decide(
+    new_id text, id_made_at bigint, new_record bytea,
+    committed_at bigint, new_write_set bytea, new_writer bigint, new_attempt text,
+    new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
+) RETURNS bytea LANGUAGE plpgsql SET lock_timeout = '2s'
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
+    day CONSTANT bigint := 86400000000000;
+    now_at CONSTANT bigint := extract(epoch FROM clock_timestamp()) * 1000000000;
+    -- A node whose clock is far ahead must not keep its outcomes for years.
+    recorded_at CONSTANT bigint := least(coalesce(committed_at, now_at), now_at + day / 24);
+    key_count CONSTANT integer := coalesce(cardinality(new_keys), 0);
+    found_outcome bytea;
+    is_late boolean;
+    must_check boolean := false;
+    refusal bytea;
+BEGIN
+    -- The steps below need a new snapshot for each statement.
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE EXCEPTION 'the transaction isolation is not "read committed"; run ALTER ROLE % SET default_transaction_isolation = ''read committed''', current_user
+            USING ERRCODE = 'feature_not_supported';
+    END IF;
+    -- An acknowledged outcome must be durable, even if the server's default is faster.
+    IF current_setting('synchronous_commit') = 'off' THEN
+        PERFORM set_config('synchronous_commit', 'on', true);
+    END IF;
+
+    -- The lock comes before the transaction has a number; see decide_group. It is the one that check_guards needs.
+    IF key_count + coalesce(cardinality(read_keys), 0) > 256 OR cardinality(range_starts) > 0 THEN
+        SELECT has_guards INTO must_check FROM aft.store;
+    END IF;
+    IF must_check THEN
+        PERFORM pg_advisory_xact_lock(store_lock);
+    ELSE
+        PERFORM pg_advisory_xact_lock_shared(store_lock);
+    END IF;
+
+    -- If another transaction is inserting the same id, this waits for its end.
+    INSERT INTO aft.outcomes (settled, entry, writer, versions, id, record, write_set)
+    SELECT
+        greatest(recorded_at, CASE WHEN id_made_at <= recorded_at + day THEN id_made_at END),
+        CASE WHEN key_count > 0 THEN log_base + pg_current_xact_id()::text::bigint END,
+        new_writer, key_count, new_id, new_record, CASE WHEN key_count > 0 THEN new_write_set END
+    FROM aft.store
+    ON CONFLICT (id) DO NOTHING;
+    IF NOT FOUND THEN
+        -- The lock is a write. So the reply waits until the earlier outcome is durable and replicated, too.
+        SELECT record || coalesce(write_set, '') INTO found_outcome FROM aft.outcomes WHERE id = new_id FOR KEY SHARE;
+        IF NOT FOUND THEN
+            RAISE EXCEPTION 'the outcome was forgotten during this call' USING ERRCODE = 'serialization_failure';
+        END IF;
+        RETURN found_outcome;
+    END IF;
+
+    -- This comes after the insertion: if an outcome of this id was forgotten before it, this statement sees the time.
+    -- It also sees the call of enable_guards that the insertion has waited for.
+    -- A late_before in the future is from a sweep with a wrong clock. It would refuse every commit.
+    SELECT committed_at < late_before AND late_before <= now_at, has_guards INTO is_late, must_check FROM aft.store;
+    IF is_late THEN
+        RAISE EXCEPTION 'the outcome of the id may be forgotten' USING ERRCODE = 'LATE1';
+    END IF;
+    IF must_check AND committed_at IS NOT NULL THEN
+        refusal := aft.check_guards(
+            committed_at, new_keys, new_long_keys, read_keys, read_timestamps, read_attempts, range_starts, range_ends
+        );
+    ELSIF read_keys IS NOT NULL THEN
+        refusal := '\x00';
+    END IF;
+    IF refusal IS NOT NULL THEN
+        -- An exception would undo the insertion as well, but the server's log would have an error for each conflict.
+        DELETE FROM aft.outcomes WHERE id = new_id;
+        PERFORM set_config('synchronous_commit', 'off', true);
+        RETURN refusal;
+    END IF;
+    INSERT INTO aft.versions (key, "timestamp", attempt, value, expires, long_key)
+    SELECT written.key, committed_at, new_attempt, written.value, written.expires, written.long_key
+    FROM unnest(new_keys, new_values, new_expiries, new_long_keys) AS written (key, value, expires, long_key);
+    RETURN NULL;
+END
+$$;
+
 -- Looks at the next commits, in the order of their attempts, that have deleted a key or written a value that expires.
 -- Deletes those whose stored versions have all ended before a time, and leave no older version of a key behind.
-CREATE FUNCTION aft.forget_keys(
+CREATE OR REPLACE FUNCTION aft.forget_keys(
     after_attempt text, ended_before bigint, commits_max integer,
     OUT versions_deleted bigint, OUT records_deleted bigint, OUT commits_examined bigint, OUT last_attempt text
-) LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
+) LANGUAGE plpgsql SET lock_timeout = '2s' SET plan_cache_mode = force_custom_plan AS $$
 DECLARE
+    -- The part also ends with the commit of this many versions. Then it counts as full.
+    versions_max CONSTANT integer := 2000;
+    cut_at CONSTANT text := (
+        SELECT attempt FROM aft.versions WHERE expires IS NOT NULL AND attempt > after_attempt
+        ORDER BY attempt OFFSET versions_max LIMIT 1
+    );
     ended text[];
 BEGIN
     PERFORM set_config('synchronous_commit', 'off', true);
@@ -237,8 +396,12 @@ BEGIN
     INTO commits_examined, last_attempt, ended
     FROM (
         SELECT attempt, max(expires) AS last_end FROM aft.versions
-        WHERE expires IS NOT NULL AND attempt > after_attempt GROUP BY attempt ORDER BY attempt LIMIT commits_max
+        WHERE expires IS NOT NULL AND attempt > after_attempt AND (cut_at IS NULL OR attempt <= cut_at)
+        GROUP BY attempt ORDER BY attempt LIMIT commits_max
     ) AS next;
+    IF cut_at IS NOT NULL THEN
+        commits_examined := commits_max;
+    END IF;
     PERFORM FROM aft.outcomes
     WHERE id IN (SELECT split_part(one.attempt, '.', 1) COLLATE "C" FROM unnest(ended) AS one (attempt))
     ORDER BY id FOR NO KEY UPDATE;
@@ -264,7 +427,7 @@ END
 $$;
 
 -- Forgets some outcomes that settled before a time, except those of commits with versions. Returns their number.
-CREATE FUNCTION aft.forget(settled_before bigint, new_late_before bigint, count_max integer) RETURNS bigint
+CREATE OR REPLACE FUNCTION aft.forget(settled_before bigint, new_late_before bigint, count_max integer) RETURNS bigint
 LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
 DECLARE
     now_at CONSTANT bigint := extract(epoch FROM clock_timestamp()) * 1000000000;
@@ -279,138 +442,102 @@ BEGIN
         WHERE late_before < new_late_before OR late_before > now_at;
         DELETE FROM aft.outcomes WHERE id = ANY (forgotten);
     END IF;
-    IF cardinality(forgotten) < count_max THEN
-        -- Commits below these floors are too late anyway.
-        DELETE FROM aft.floors USING aft.store WHERE floor < late_before AND late_before <= now_at;
-        DELETE FROM aft.range_floors USING aft.store WHERE floor < late_before AND late_before <= now_at;
-    END IF;
     RETURN cardinality(forgotten);
 END
 $$;
 
--- AMENDMENT: a store that version 0.2.0 has made gets everything from here on. That version works with these changes.
+-- GROUPS: the amendment adds the rest when no call of the older function decide runs any more.
 
--- A publication refuses deletions from a table whose rows it cannot name. The bounds are too long for a primary key.
-ALTER TABLE aft.range_floors REPLICA IDENTITY FULL;
-
--- Checks whether a commit may take effect now, and raises the floors of what the commit relies on. Returns NULL, or why the
--- commit must not take effect:
+-- Decides several commits in one database transaction, so that they share the statements and the write to the disk. No two
+-- commits have the same id, none writes a key on which another one relies, and none relies on a range.
 --
--- - 1, and the greatest floor of the written keys: the commit is not above this floor.
--- - 2, and some keys with their sizes: they have newer versions than those that the transaction has read.
+-- Returns an answer for each commit: NULL if this call decided, an answer of check_guards, or 3 if the caller must ask the
+-- function decide. Returns NULL and does nothing if other commits keep the store busy.
 --
--- Each of read_keys has the timestamp and the attempt of the version that the transaction has read: -1 and '' if it has
--- found none. In the ranges, no other key may have a value.
+-- Each written key and each read key has the place of its commit, from 1, in written_by or read_by.
 --
--- While another program keeps a transaction open, all replaced floors of a key stay in the index. So each statement reads the
--- index from the greatest floor down, and stops early. The settings keep the planner from reading all floors of a small table.
-CREATE OR REPLACE FUNCTION aft.check_guards(
-    committed_at bigint, new_keys bytea[], new_long_keys bytea[],
-    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
-) RETURNS bytea LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+-- Each log entry needs a transaction number of its own, so the entries get those of subtransactions. A snapshot does not list
+-- these numbers as running. A reader of the log would pass them, if a commit with a greater number became visible first. So a group
+-- holds the lock of the store alone, and the function decide takes this lock before it has a number.
+CREATE OR REPLACE FUNCTION aft.decide_group(
+    new_ids text[], ids_made_at bigint[], new_records bytea[],
+    timestamps bigint[], new_write_sets bytea[], new_writers bigint[], new_attempts text[], key_counts integer[],
+    written_by integer[], new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
+    read_by integer[], read_keys bytea[], read_timestamps bigint[], read_attempts text[]
+) RETURNS bytea[] LANGUAGE plpgsql SET lock_timeout = '10ms'
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
-    -- Commits that run at the same time leave floors behind that are about this close to each other.
-    nearby CONSTANT bigint := 20000000;
+    day CONSTANT bigint := 86400000000000;
     store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
-    lock_count CONSTANT integer := cardinality(new_keys) + coalesce(cardinality(read_keys), 0);
-    has_ranges CONSTANT boolean := coalesce(cardinality(range_starts), 0) > 0;
-    key_lock bigint;
-    is_written boolean;
-    greatest_floor bigint;
-    newer_keys bytea;
+    now_at CONSTANT bigint := extract(epoch FROM clock_timestamp()) * 1000000000;
+    answers bytea[];
+    recorded_at bigint;
+    next_number bigint;
 BEGIN
-    -- The locks last until the end of the transaction. Commits that write a key exclude each other, and those that rely on
-    -- the key. So each of the statements below sees all commits that matter.
-    IF has_ranges OR lock_count > 256 THEN
-        -- The server has room for a few thousand locks only, so one lock stands for all keys.
-        PERFORM pg_advisory_xact_lock(store_lock);
-    ELSE
-        PERFORM pg_advisory_xact_lock_shared(store_lock);
-        -- All commits lock in the same order, so they do not block each other.
-        FOR key_lock, is_written IN
-            SELECT hashtextextended(encode(used.key, 'hex'), store_lock), bool_or(used.to_write)
-            FROM (SELECT unnest(new_keys), true UNION ALL SELECT unnest(read_keys), false) AS used (key, to_write)
-            GROUP BY 1 ORDER BY 1
-        LOOP
-            IF is_written THEN
-                PERFORM pg_advisory_xact_lock(key_lock);
-            ELSE
-                PERFORM pg_advisory_xact_lock_shared(key_lock);
-            END IF;
-        END LOOP;
-    END IF;
-
-    SELECT max(found.floor) INTO greatest_floor FROM (
-        SELECT top.floor FROM unnest(new_keys) AS written (key), LATERAL (
-            SELECT floor FROM aft.floors WHERE floors.key = written.key ORDER BY floor DESC LIMIT 1
-        ) AS top
-        UNION ALL
-        SELECT floor FROM aft.range_floors JOIN unnest(new_keys, new_long_keys) AS written (key, long_key)
-            ON coalesce(written.long_key, written.key) >= range_start AND coalesce(written.long_key, written.key) < range_end
-    ) AS found;
-    IF committed_at <= greatest_floor THEN
-        RETURN '\x01'::bytea || int8send(greatest_floor);
-    END IF;
-    IF read_keys IS NULL THEN
+    IF current_setting('transaction_isolation') <> 'read committed' THEN
         RETURN NULL;
     END IF;
-
-    SELECT string_agg(int4send(length(newer.key)) || newer.key, '' ORDER BY newer.key) INTO newer_keys FROM (
-        SELECT read.key FROM unnest(read_keys, read_timestamps, read_attempts) AS read (key, "timestamp", attempt)
-        WHERE EXISTS (
-            SELECT FROM aft.versions AS later WHERE later.key = read.key
-                AND (later."timestamp", later.attempt) > (read."timestamp", read.attempt COLLATE "C")
-        )
-        UNION
-        SELECT listed.name
-        FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end),
-            aft.list_keys(ranges.range_start, ranges.range_end, 2147483647) AS listed,
-            LATERAL (
-                SELECT expires, "timestamp" FROM aft.versions WHERE key = listed.name
-                ORDER BY "timestamp" DESC, attempt DESC LIMIT 1
-            ) AS latest
-        -- A key that was deleted later may have had a value at the place of this commit.
-        WHERE (latest.expires IS NULL OR latest.expires > committed_at OR latest."timestamp" >= committed_at)
-            AND NOT EXISTS (SELECT FROM unnest(read_keys) AS read (key) WHERE read.key = listed.name)
-        ORDER BY 1 LIMIT 100
-    ) AS newer (key);
-    IF newer_keys IS NOT NULL THEN
-        RETURN '\x02'::bytea || newer_keys;
+    IF NOT pg_try_advisory_xact_lock(store_lock) THEN
+        BEGIN
+            PERFORM pg_advisory_xact_lock(store_lock);
+        EXCEPTION WHEN lock_not_available THEN
+            RETURN NULL;
+        END;
     END IF;
+    PERFORM set_config('lock_timeout', '2s', true);
 
-    -- The new floor replaces the nearest lower ones, and a sweep deletes any others. If another commit is replacing a floor at
-    -- this moment, the floor is left to it, so that commits that rely on the same key do not wait for each other.
-    DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(
-        SELECT replaced.ctid FROM unnest(read_keys) AS read (key), LATERAL (
-            SELECT floor FROM aft.floors WHERE floors.key = read.key AND floor < committed_at ORDER BY floor DESC LIMIT 1
-        ) AS top, LATERAL (
-            SELECT ctid FROM aft.floors WHERE floors.key = read.key AND floor BETWEEN top.floor - nearby AND top.floor
-            FOR UPDATE SKIP LOCKED
-        ) AS replaced
-    ));
-    INSERT INTO aft.floors (key, floor)
-    SELECT read.key, committed_at FROM unnest(read_keys) AS read (key)
-    WHERE (SELECT floor FROM aft.floors WHERE floors.key = read.key AND floor >= committed_at LIMIT 1) IS NULL
-    ORDER BY 1
-    ON CONFLICT DO NOTHING;
+    -- One statement sees both a forgotten outcome and the time that refuses its commit.
+    SELECT ARRAY(
+        SELECT CASE
+            WHEN new.at < late_before OR NOT has_guards AND new.place = ANY (read_by)
+                OR new.at <= (SELECT floor FROM aft.range_floors ORDER BY floor DESC LIMIT 1)
+                OR (SELECT true FROM aft.outcomes WHERE id = new.id COLLATE "C")
+            THEN '\x03'::bytea
+            WHEN has_guards THEN coalesce((
+                SELECT '\x01'::bytea || int8send(max((
+                    SELECT floor FROM aft.floors WHERE key = written.key AND floor >= new.at ORDER BY floor DESC LIMIT 1
+                )))
+                FROM unnest(written_by, new_keys) AS written (place, key) WHERE written.place = new.place
+            ), (
+                SELECT '\x02'::bytea || string_agg(int4send(length(read.key)) || read.key, '' ORDER BY read.key)
+                FROM unnest(read_by, read_keys, read_timestamps, read_attempts) AS read (place, key, "timestamp", attempt)
+                WHERE read.place = new.place AND (
+                    SELECT true FROM aft.versions AS later WHERE later.key = read.key
+                        AND (later."timestamp", later.attempt) > (read."timestamp", read.attempt COLLATE "C")
+                    LIMIT 1
+                )
+            ))
+        END
+        FROM unnest(new_ids, timestamps) WITH ORDINALITY AS new (id, at, place) ORDER BY new.place
+    ) INTO answers FROM aft.store;
 
-    IF has_ranges THEN
-        DELETE FROM aft.range_floors USING unnest(range_starts, range_ends) AS ranges (range_start, range_end)
-        WHERE range_floors.range_start = ranges.range_start AND range_floors.range_end = ranges.range_end
-            AND floor < committed_at;
-        INSERT INTO aft.range_floors (range_start, range_end, floor)
-        SELECT ranges.range_start, ranges.range_end, committed_at
-        FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end)
-        WHERE NOT EXISTS (
-            SELECT FROM aft.range_floors AS known
-            WHERE known.range_start = ranges.range_start AND known.range_end = ranges.range_end
-        );
-        -- Each commit looks at all ranges. If there are many, one range of all keys replaces them.
-        IF (SELECT count(*) FROM aft.range_floors) > 256 THEN
-            WITH replaced AS (DELETE FROM aft.range_floors RETURNING floor)
-            INSERT INTO aft.range_floors (range_start, range_end, floor) SELECT '', '\xff', max(floor) FROM replaced;
-        END IF;
+    FOR place IN 1 .. cardinality(new_ids) LOOP
+        CONTINUE WHEN answers[place] IS NOT NULL;
+        next_number := coalesce(next_number, pg_current_xact_id()::text::bigint);
+        recorded_at := least(timestamps[place], now_at + day / 24);
+        -- The handler makes the block a subtransaction. Its number, of which xmin has 32 bits, serves the next commit.
+        BEGIN
+            INSERT INTO aft.outcomes (settled, entry, writer, versions, id, record, write_set)
+            SELECT
+                greatest(recorded_at, CASE WHEN ids_made_at[place] <= recorded_at + day THEN ids_made_at[place] END),
+                CASE WHEN key_counts[place] > 0 THEN log_base + next_number END,
+                new_writers[place], key_counts[place], new_ids[place], new_records[place],
+                CASE WHEN key_counts[place] > 0 THEN new_write_sets[place] END
+            FROM aft.store
+            RETURNING next_number + ((xmin::text::bigint - next_number) & 4294967295) INTO STRICT next_number;
+        EXCEPTION WHEN unique_violation THEN
+            RAISE;
+        END;
+    END LOOP;
+    INSERT INTO aft.versions (key, "timestamp", attempt, value, expires, long_key)
+    SELECT key, timestamps[place], new_attempts[place], value, expires, long_key
+    FROM unnest(written_by, new_keys, new_values, new_expiries, new_long_keys) AS written (place, key, value, expires, long_key)
+    WHERE answers[place] IS NULL;
+    IF cardinality(read_keys) > 0 THEN
+        PERFORM aft.raise_floors(array_agg(key), array_agg(timestamps[place]))
+        FROM unnest(read_by, read_keys) AS read (place, key) WHERE answers[place] IS NULL;
     END IF;
-    RETURN NULL;
+    RETURN answers;
 END
 $$;
+GRANT EXECUTE ON FUNCTION aft.decide_group TO PUBLIC;

@@ -1,8 +1,10 @@
 //! Looks through the store for garbage that was not collected when it was superseded.
 //!
-//! A sweep consists of three walks: through the versions in the order of their keys, through the commits whose values end,
-//! and through the old outcomes. All run inside the server, which reports only what is superseded. Several nodes would all make the server read every
+//! A sweep consists of four walks: through the versions in the order of their keys, through the commits whose values end,
+//! through the old outcomes, and through the floors. All run inside the server, which reports only what is superseded. Several nodes would all make the server read every
 //! version, because a version is compared with the next one of its key. So the node with the first share sweeps alone.
+
+use bytes::Bytes;
 
 use aft_core::{AttemptId, Timestamp};
 use aft_storage::{StorageError, Sweep, Swept};
@@ -21,6 +23,8 @@ pub(crate) enum Walk {
     Endings(Option<AttemptId>),
     /// The old outcomes.
     Outcomes,
+    /// The floors behind this key and timestamp.
+    Floors((Bytes, i64)),
 }
 
 impl Default for Walk {
@@ -52,8 +56,13 @@ impl Walk {
                     last.map_or(Self::Outcomes, |last| Self::Endings(Some(last)))
                 }
                 Self::Outcomes => {
-                    swept.end = forget(store, sweep, &mut swept).await?;
-                    if swept.end { Self::default() } else { Self::Outcomes }
+                    let is_end = forget(store, sweep, &mut swept).await?;
+                    if is_end { Self::Floors(Default::default()) } else { Self::Outcomes }
+                }
+                Self::Floors(after) => {
+                    let next = forget_floors(store, sweep, after, &mut swept).await?;
+                    swept.end = next.is_none();
+                    next.map_or_else(Self::default, Self::Floors)
                 }
             };
         }
@@ -123,6 +132,24 @@ async fn forget(
     swept.looked_at += forgotten;
     swept.outcomes += forgotten;
     Ok(forgotten < outcomes_max as u64)
+}
+
+/// Deletes the old floors in one part of the store. Returns where the next part begins.
+async fn forget_floors(
+    store: &PostgresStore,
+    sweep: &Sweep,
+    after: (Bytes, i64),
+    swept: &mut Swept,
+) -> Result<Option<(Bytes, i64)>, StorageError> {
+    let floors_max = i64::try_from(sweep.entries_max).unwrap_or(i64::MAX).max(1);
+    let Reply::Floors(next) = store.server.ask(Call::ForgetFloors { after, floors_max }).await?
+    else {
+        return Err(mismatch());
+    };
+    if next.is_some() {
+        swept.looked_at += floors_max.cast_unsigned();
+    }
+    Ok(next)
 }
 
 fn signed(time: Timestamp) -> i64 {

@@ -118,7 +118,11 @@ fn described(call: &Call) -> Request {
             target: decision.id.to_string(),
             may_decide: vec![decision.id.clone()],
         },
-        Call::Outcome(id) => Request::Read { kind: "outcome", target: id.to_string() },
+        Call::DecideGroup(group) => {
+            let ids: Vec<_> = group.iter().map(|decision| decision.id.clone()).collect();
+            Request::Write { kind: "decide group", target: listed(&ids), may_decide: ids }
+        }
+        Call::Outcomes(ids) => Request::Read { kind: "outcome", target: listed(ids) },
         Call::Versions(_) => read("versions"),
         Call::LatestVersions(_) => read("latest versions"),
         Call::Keys { .. } => read("keys"),
@@ -131,5 +135,10 @@ fn described(call: &Call) -> Request {
         Call::Collect(_) => write("collect"),
         Call::ForgetKeys { .. } => write("forget keys"),
         Call::Forget { .. } => write("forget"),
+        Call::ForgetFloors { .. } => write("forget floors"),
     }
+}
+
+fn listed(ids: &[TransactionId]) -> String {
+    ids.iter().map(TransactionId::as_str).collect::<Vec<_>>().join(" ")
 }

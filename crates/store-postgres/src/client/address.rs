@@ -79,6 +79,8 @@ pub struct Address {
     pub(super) tls: TlsOptions,
     /// Time limit for a new connection to one server, if the address has one.
     pub(super) connect_within: Option<Duration>,
+    /// The variables that choose the server or the database, although the URL names a host.
+    pub(super) redirected_by: Vec<&'static str>,
     /// What the connections to all hosts have in common.
     common: Config,
     password_file: Option<PathBuf>,
@@ -103,6 +105,7 @@ impl Address {
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Self, UrlError> {
         let mut given = Parameters::parse(url)?;
+        let redirected_by = given.redirected_by(|name| variable(name).is_some_and(|v| !v.is_empty()));
         given.complete(|name| variable(name).map(OsString::into_vec))?;
         // The store always looks for the primary.
         let primary = ["any", "read-write", "primary", "prefer-standby"].map(|word| (word, ()));
@@ -116,6 +119,7 @@ impl Address {
             connect_within: seconds(&given, "connect_timeout")?,
             common: common(&given, &tls)?,
             tls,
+            redirected_by,
             password_file: password_file.or(home.map(|home| home.join(".pgpass"))),
         })
     }
@@ -277,6 +281,8 @@ mod tests {
         assert_eq!((&address.to_string()[..], address.tls.is_required()), ("b:2", true));
         let address = with("postgres://a?sslmode=disable", &variables).unwrap();
         assert_eq!((&address.to_string()[..], address.tls.is_required()), ("a:2", false));
+        assert_eq!(address.redirected_by, ["PGPORT"]);
+        assert!(with("postgres://a:1", &variables).unwrap().redirected_by.is_empty());
         let refused = with("postgres://a", &[("PGSERVICE", "other")]);
         assert_eq!(refused.unwrap_err(), UrlError::Variable("PGSERVICE"));
     }

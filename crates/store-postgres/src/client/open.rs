@@ -136,6 +136,13 @@ pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError>
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
     let schema = &options.schema;
     let mut found = look(options, &session.client).await?;
+    if !options.address.redirected_by.is_empty() {
+        let variables = options.address.redirected_by.join(" and ");
+        tracing::warn!(
+            event = "store.address_completed",
+            "the environment chooses the database with {variables}, which versions before 0.3.0 ignore. Name the port and the database in --postgres-url"
+        );
+    }
     if !found.has_tables && options.create {
         let created = session.client.batch_execute(&schema::sql(schema, found.has_schema)).await;
         // Another sidecar may have created the tables at the same time. Then this attempt has failed.
@@ -171,7 +178,7 @@ async fn amend(options: &ConnectOptions, client: &Client) -> Result<(), OpenErro
     };
     tracing::warn!(
         event = "format.not_amended",
-        "cannot amend the tables in PostgreSQL: {why}. A publication of these tables makes sweeps and serializable listings fail. Start one sidecar as their owner"
+        "cannot amend the tables in PostgreSQL: {why}. Commits are slower, and a publication of these tables makes sweeps and serializable listings fail. Start one sidecar as their owner"
     );
     Ok(())
 }

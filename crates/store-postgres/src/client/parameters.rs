@@ -72,6 +72,19 @@ impl Parameters {
         Ok(found)
     }
 
+    /// The variables that lead an address with a host to other data than the address alone would.
+    pub fn redirected_by(&self, is_set: impl Fn(&str) -> bool) -> Vec<&'static str> {
+        let lacks = |name: &str| !self.0.contains_key(name);
+        let chooses = |name: &str| match name {
+            "dbname" | "hostaddr" | "port" => lacks(name),
+            // The default database has the name of the user.
+            "user" => lacks(name) && lacks("dbname"),
+            _ => false,
+        };
+        let choosing = OBEYED.iter().filter(|(name, _)| !lacks("host") && chooses(name));
+        choosing.map(|(_, variable)| *variable).filter(|variable| is_set(variable)).collect()
+    }
+
     /// Takes each parameter that has no value yet from its variable.
     pub fn complete(&mut self, variable: impl Fn(&str) -> Option<Vec<u8>>) -> Result<(), UrlError> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());

@@ -15,9 +15,11 @@ const UPGRADE: &str = include_str!("../upgrade.sql");
 const ALSO_IN_UPGRADE: &str = "-- UPGRADE:";
 /// Begins the part of [`SQL`] that amends a store of the same format.
 const AMENDMENT: &str = "-- AMENDMENT:";
+/// Begins the second step of the amendment.
+const GROUPS: &str = "-- GROUPS:";
 /// Begins a transaction that changes the store beside running commits. They wait while the transaction waits for a lock.
 const BESIDE_COMMITS: &str =
-    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s';";
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1500ms';";
 /// The privileges that the user needs on each table, and on the functions.
 const PRIVILEGES: &[(&str, &str)] = &[
     ("store", "SELECT"),
@@ -110,14 +112,19 @@ pub(crate) async fn may_amend(client: &Client, schema: &str) -> Result<Option<bo
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
-        WHERE nspname = $1 AND (relreplident = 'd' OR proconfig IS NULL)";
+        WHERE nspname = $1 AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'decide_group')";
     let rows = client.query_typed(statement, &[(&schema, Type::TEXT)]).await?;
     rows.first().map(|row| row.try_get(0)).transpose()
 }
 
 /// Amends the store. Its format stays the same, so all versions that know this format work beside each other.
 pub(crate) async fn amend(client: &Client, schema: &str) -> Result<(), Error> {
-    client.batch_execute(&format!("{BESIDE_COMMITS}\n{}", sql_from(AMENDMENT, schema))).await
+    let (all, second) = (sql_from(AMENDMENT, schema), sql_from(GROUPS, schema));
+    let first = all.strip_suffix(&second).unwrap_or(&all);
+    client.batch_execute(&format!("{BESIDE_COMMITS}\n{first}")).await?;
+    // The lock waits for the commits that still run in the replaced function.
+    let barrier = in_schema("LOCK TABLE aft.outcomes IN SHARE ROW EXCLUSIVE MODE;", schema);
+    client.batch_execute(&format!("{BESIDE_COMMITS} {barrier}\n{second}")).await
 }
 
 /// The format of the store's tables.
@@ -157,11 +164,11 @@ mod tests {
     fn only_names_in_the_schema_are_replaced() {
         let sql = sql("other", false);
         assert!(sql.starts_with("CREATE SCHEMA \"other\";\n"));
-        assert!(sql.contains("CREATE FUNCTION \"other\".decide("));
+        assert!(sql.contains("FUNCTION \"other\".decide("));
         assert!(!sql.contains("aft."), "also in comments");
         let sql = upgrade_sql("other");
         assert!(sql.contains("ALTER TABLE \"other\".versions ADD COLUMN expires"));
-        assert!(sql.contains("CREATE FUNCTION \"other\".decide("));
+        assert!(sql.contains("FUNCTION \"other\".decide("));
         assert!(!sql.contains("CREATE TABLE \"other\".versions"), "this table is there");
     }
 }

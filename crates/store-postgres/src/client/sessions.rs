@@ -81,11 +81,12 @@ impl Sessions {
     /// Waits for a place for this kind of call.
     pub async fn place(&self, call: &Call) -> Option<OwnedSemaphorePermit> {
         let share = match call {
-            Call::Decide(_) | Call::Confirm => &self.commits,
+            Call::Decide(_) | Call::DecideGroup(_) | Call::Confirm => &self.commits,
             Call::Collect(_)
             | Call::Superseded { .. }
             | Call::ForgetKeys { .. }
             | Call::Forget { .. }
+            | Call::ForgetFloors { .. }
             | Call::Usage => &self.background,
             _ => &self.reads,
         };

@@ -3,17 +3,16 @@
 //! Every statement is sent without a name and with the types of its parameters. So a call takes one round trip, and
 //! leaves nothing behind in the session. Poolers may therefore serve each call by another session.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, SimpleQueryMessage};
 
-use aft_core::AttemptId;
+use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
 
+use super::decisions::{decide, decide_group};
 use super::fault::{Fault, Remedy};
-use crate::call::{
-    Call, Decision, Failure, NewValue, Primary, Reply, Status, StoredGuards, StoredRecord,
-};
+use crate::call::{Call, Failure, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 
@@ -61,6 +60,10 @@ const DECIDE: &str = concat!(
     "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WHERE ",
     waits_for_standbys!()
 );
+const DECIDE_GROUP: &str = concat!(
+    "SELECT aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17) WHERE ",
+    waits_for_standbys!()
+);
 /// The server waits for its standbys only if a transaction has written to the write-ahead log. The lock does that, and
 /// blocks no update of the row. It changes no data, so it is also taken on a server that is set to take no writes.
 const CONFIRM: &str = concat!(
@@ -71,10 +74,11 @@ const CONFIRM: &str = concat!(
     " FOR KEY SHARE"
 );
 const ENABLE_GUARDS: &str = "SELECT aft.enable_guards()";
-const OUTCOME: &str = concat!(
+/// Returns only the outcomes that exist.
+const OUTCOMES: &str = concat!(
     "SELECT record || coalesce(write_set, ''), entry, ",
     primary_with_standbys!(),
-    " FROM aft.outcomes WHERE id = $1"
+    ", id FROM aft.outcomes WHERE id = ANY ($1)"
 );
 const VERSIONS: &str = "
     SELECT found.value
@@ -145,6 +149,24 @@ const SUPERSEDED: &str = "
 const COLLECT: &str = "SELECT * FROM aft.collect($1, $2, $3)";
 const FORGET_KEYS: &str = "SELECT * FROM aft.forget_keys($1, $2, $3)";
 const FORGET: &str = "SELECT aft.forget($1, $2, $3)";
+/// Returns where the next part begins, or no row. A `late_before` in the future is from a wrong clock.
+const FORGET_FLOORS: &str = "
+    WITH late AS (
+        SELECT late_before FROM aft.store
+        WHERE late_before <= extract(epoch FROM clock_timestamp()) * 1000000000
+            AND set_config('synchronous_commit', 'off', true) <> ''
+    ), part AS (
+        SELECT ctid, key, floor FROM aft.floors WHERE (key, floor) > ($1, $2) ORDER BY key, floor LIMIT $3
+    ), of_keys AS (
+        DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(SELECT ctid FROM part WHERE floor < (SELECT * FROM late)))
+    ), of_ranges AS (
+        DELETE FROM aft.range_floors
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.range_floors WHERE floor < (SELECT * FROM late) LIMIT $3))
+        RETURNING floor
+    )
+    SELECT * FROM (SELECT key, floor FROM part UNION ALL SELECT $1, $2) AS examined
+    WHERE $3 IN ((SELECT count(*) FROM part), (SELECT count(*) FROM of_ranges))
+    ORDER BY key DESC, floor DESC LIMIT 1";
 const USAGE: &str = "
     SELECT keys, versions, outcomes, log_entries, remains, bytes
     FROM (
@@ -160,15 +182,16 @@ const STATUS: &str = "
         current_setting('transaction_read_only')::boolean, NOT current_setting('fsync')::boolean";
 
 /// A parameter of a statement, with its type.
-type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// The statements for one schema.
 #[derive(Debug)]
 pub(crate) struct Statements {
     decide: String,
+    decide_group: String,
     confirm: String,
     enable_guards: String,
-    outcome: String,
+    outcomes: String,
     versions: String,
     latest_versions: String,
     keys: String,
@@ -177,6 +200,7 @@ pub(crate) struct Statements {
     collect: String,
     forget_keys: String,
     forget: String,
+    forget_floors: String,
     usage: String,
 }
 
@@ -190,9 +214,10 @@ impl Statements {
         let text = |text| in_schema(text, schema);
         Self {
             decide: text(DECIDE),
+            decide_group: text(DECIDE_GROUP),
             confirm: text(CONFIRM),
             enable_guards: text(ENABLE_GUARDS),
-            outcome: text(OUTCOME),
+            outcomes: text(OUTCOMES),
             versions: text(VERSIONS),
             latest_versions: text(LATEST_VERSIONS),
             keys: text(KEYS),
@@ -201,6 +226,7 @@ impl Statements {
             collect: text(COLLECT),
             forget_keys: text(FORGET_KEYS),
             forget: text(FORGET),
+            forget_floors: text(FORGET_FLOORS),
             usage: text(USAGE),
         }
     }
@@ -208,19 +234,17 @@ impl Statements {
     /// Runs a call. Reads the server's messages to their end, because the server commits after it has sent the rows.
     pub async fn run(&self, client: &Client, call: &Call) -> Result<Reply, Fault> {
         match call {
-            Call::Decide(decision) => self.decide(client, decision).await,
+            Call::Decide(decision) => decide(client, &self.decide, decision).await,
+            Call::DecideGroup(group) => decide_group(client, &self.decide_group, group).await,
             Call::EnableGuards => {
                 client.query_typed(&self.enable_guards, &[]).await?;
                 Ok(Reply::Done)
             }
             Call::Confirm => confirmed(&client.simple_query(&self.confirm).await?),
-            Call::Outcome(id) => {
-                let id = id.as_str();
-                let rows = client.query_typed(&self.outcome, &[(&id, Type::TEXT)]).await?;
-                if rows.is_empty() {
-                    return Ok(Reply::Records { records: vec![None], primary: None });
-                }
-                records(&rows)
+            Call::Outcomes(ids) => {
+                let ids: Vec<_> = ids.iter().map(TransactionId::as_str).collect();
+                let rows = client.query_typed(&self.outcomes, &[(&ids, Type::TEXT_ARRAY)]).await?;
+                outcomes(&ids, &rows)
             }
             Call::Versions(wanted) => found(&version_query(client, &self.versions, wanted).await?),
             Call::LatestVersions(keys) => {
@@ -278,105 +302,14 @@ impl Statements {
                 let row = only(client.query_typed(&self.forget, &parameters).await?)?;
                 Ok(Reply::Forgotten(number(&row, 0)?))
             }
+            Call::ForgetFloors { after: (key, floor), floors_max } => {
+                let parameters: [Parameter<'_>; 3] =
+                    [(&&key[..], Type::BYTEA), (floor, Type::INT8), (floors_max, Type::INT8)];
+                floors(&client.query_typed(&self.forget_floors, &parameters).await?)
+            }
             Call::Usage => usage(&only(client.query_typed(&self.usage, &[]).await?)?),
             Call::Status => status(&only(client.query_typed(STATUS, &[]).await?)?),
         }
-    }
-
-    async fn decide(&self, client: &Client, decision: &Decision) -> Result<Reply, Fault> {
-        let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
-        let commit = decision.commit.as_ref();
-        let values = commit.map(|commit| Columns::of(&commit.values));
-        let guards = commit.and_then(|commit| commit.guards.as_ref()).map(GuardColumns::of);
-        let parameters: [Parameter<'_>; 16] = [
-            (&decision.id.as_str(), Type::TEXT),
-            (&made, Type::INT8),
-            (&&decision.record[..], Type::BYTEA),
-            (&commit.map(|commit| commit.timestamp), Type::INT8),
-            (&commit.map(|commit| &commit.write_set[..]), Type::BYTEA),
-            (&commit.map(|commit| commit.writer), Type::INT8),
-            (&commit.map(|commit| commit.attempt.as_str()), Type::TEXT),
-            (&values.as_ref().map(|values| &values.keys), Type::BYTEA_ARRAY),
-            (&values.as_ref().map(|values| &values.values), Type::BYTEA_ARRAY),
-            (&values.as_ref().and_then(|values| values.expiries.as_ref()), Type::INT8_ARRAY),
-            (&values.as_ref().and_then(|values| values.long_keys.as_ref()), Type::BYTEA_ARRAY),
-            (&guards.as_ref().map(|guards| &guards.keys), Type::BYTEA_ARRAY),
-            (&guards.as_ref().map(|guards| &guards.timestamps), Type::INT8_ARRAY),
-            (&guards.as_ref().map(|guards| &guards.attempts), Type::TEXT_ARRAY),
-            (&guards.as_ref().map(|guards| &guards.range_starts), Type::BYTEA_ARRAY),
-            (&guards.as_ref().map(|guards| &guards.range_ends), Type::BYTEA_ARRAY),
-        ];
-        decided(&only(client.query_typed(&self.decide, &parameters).await?)?)
-    }
-}
-
-/// The written values as one array for each column.
-struct Columns<'a> {
-    keys: Vec<&'a [u8]>,
-    values: Vec<&'a [u8]>,
-    /// `None` if no value ends.
-    expiries: Option<Vec<Option<i64>>>,
-    /// `None` if no key is long.
-    long_keys: Option<Vec<Option<&'a [u8]>>>,
-}
-
-impl<'a> Columns<'a> {
-    fn of(values: &'a [NewValue]) -> Self {
-        let expires = values.iter().any(|written| written.expires.is_some());
-        let is_long = values.iter().any(|written| written.long_key.is_some());
-        let long_keys = || values.iter().map(|written| written.long_key.as_deref()).collect();
-        Self {
-            keys: values.iter().map(|written| &written.key[..]).collect(),
-            values: values.iter().map(|written| &written.value[..]).collect(),
-            expiries: expires.then(|| values.iter().map(|written| written.expires).collect()),
-            long_keys: is_long.then(long_keys),
-        }
-    }
-}
-
-/// The guards of a commit as one array for each column.
-struct GuardColumns<'a> {
-    keys: Vec<&'a [u8]>,
-    timestamps: Vec<i64>,
-    attempts: Vec<&'a str>,
-    range_starts: Vec<&'a [u8]>,
-    range_ends: Vec<&'a [u8]>,
-}
-
-impl<'a> GuardColumns<'a> {
-    fn of(guards: &'a StoredGuards) -> Self {
-        let (keys, versions): (Vec<_>, Vec<_>) = (guards.reads.iter())
-            .map(|(key, read)| {
-                // No version comes before these values.
-                let version =
-                    read.as_ref().map_or((-1, ""), |(at, attempt)| (*at, attempt.as_str()));
-                (&key[..], version)
-            })
-            .unzip();
-        let (timestamps, attempts) = versions.into_iter().unzip();
-        let (range_starts, range_ends) =
-            guards.ranges.iter().map(|range| (&range.start[..], &range.end[..])).unzip();
-        Self { keys, timestamps, attempts, range_starts, range_ends }
-    }
-}
-
-/// The answer of the function `decide`. No `TransactionRecord` begins with one of the first three bytes.
-fn decided(row: &Row) -> Result<Reply, Fault> {
-    let Some(mut answer) = bytes(row, 0)? else { return Ok(Reply::Outcome(None)) };
-    let short = |_| Fault::unexpected("a refusal ends too early");
-    match answer.first() {
-        Some(0) => Ok(Reply::NoGuards),
-        Some(1) => answer.slice(1..).try_get_i64().map(Reply::Stale).map_err(short),
-        Some(2) => {
-            answer.advance(1);
-            let mut keys = Vec::new();
-            while !answer.is_empty() {
-                let size = answer.try_get_u32().map_err(short)? as usize;
-                keys.push(answer.split_to(size.min(answer.len())));
-            }
-            Ok(Reply::Overtaken(keys))
-        }
-        _ => Ok(Reply::Outcome(Some(answer))),
     }
 }
 
@@ -384,6 +317,11 @@ fn ended(row: &Row) -> Result<Reply, Fault> {
     let last = row.try_get::<_, Option<&str>>(3)?.map(attempt).transpose()?;
     let (versions, records) = (number(row, 0)?, number(row, 1)?);
     Ok(Reply::Ended { versions, records, examined: number(row, 2)?, last })
+}
+
+fn floors(rows: &[Row]) -> Result<Reply, Fault> {
+    let Some(row) = rows.first() else { return Ok(Reply::Floors(None)) };
+    Ok(Reply::Floors(Some((bytes(row, 0)?.unwrap_or_default(), row.try_get(1)?))))
 }
 
 fn attempt(text: &str) -> Result<AttemptId, Fault> {
@@ -429,6 +367,20 @@ fn records(rows: &[Row]) -> Result<Reply, Fault> {
     for row in rows {
         let entry = row.try_get(1)?;
         records.push(bytes(row, 0)?.map(|record| StoredRecord { record, entry }));
+        primary = row.try_get::<_, Option<i64>>(2)?.map(Primary);
+    }
+    Ok(Reply::Records { records, primary })
+}
+
+/// The outcomes in the order of `ids`.
+fn outcomes(ids: &[&str], rows: &[Row]) -> Result<Reply, Fault> {
+    let (mut records, mut primary) = (vec![None; ids.len()], None);
+    for row in rows {
+        let (entry, id): (_, &str) = (row.try_get(1)?, row.try_get(3)?);
+        let found = bytes(row, 0)?.map(|record| StoredRecord { record, entry });
+        for (_, record) in ids.iter().zip(&mut records).filter(|(wanted, _)| **wanted == id) {
+            record.clone_from(&found);
+        }
         primary = row.try_get::<_, Option<i64>>(2)?.map(Primary);
     }
     Ok(Reply::Records { records, primary })
@@ -502,11 +454,11 @@ fn status(row: &Row) -> Result<Reply, Fault> {
     }))
 }
 
-fn only(rows: Vec<Row>) -> Result<Row, Fault> {
+pub(super) fn only(rows: Vec<Row>) -> Result<Row, Fault> {
     rows.into_iter().next().ok_or_else(|| Fault::unexpected("no row"))
 }
 
-fn bytes(row: &Row, column: usize) -> Result<Option<Bytes>, Fault> {
+pub(super) fn bytes(row: &Row, column: usize) -> Result<Option<Bytes>, Fault> {
     Ok(row.try_get::<_, Option<&[u8]>>(column)?.map(Bytes::copy_from_slice))
 }
 

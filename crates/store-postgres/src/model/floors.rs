@@ -10,7 +10,7 @@ use super::Tables;
 use crate::call::{NewCommit, Reply, StoredGuards};
 use crate::names::TextRange;
 
-/// Most ranges with a floor of their own.
+/// Most ranges above a commit that are compared with its keys. With more, all count for each key.
 const RANGES_MAX: usize = 256;
 /// Most keys in the answer about a conflict.
 const REPORTED_MAX: usize = 100;
@@ -28,14 +28,20 @@ impl Floors {
     /// The greatest floor of the written keys.
     fn of(&self, commit: &NewCommit) -> Option<i64> {
         let of_keys = commit.values.iter().filter_map(|written| self.keys.get(&written.key));
+        let above = self.ranges.values().filter(|floor| **floor >= commit.timestamp);
+        let are_many = above.count() > RANGES_MAX;
         let has = |range: &TextRange| {
-            commit.values.iter().any(|written| range.contains(written.whole_key()))
+            commit.values.iter().any(|written| are_many || range.contains(written.whole_key()))
         };
         let of_ranges = self.ranges.iter().filter(|(range, _)| has(range)).map(|(_, floor)| floor);
         of_keys.chain(of_ranges).max().copied()
     }
 
-    fn raise(&mut self, guards: &StoredGuards, timestamp: i64) {
+    pub fn is_above_all_ranges(&self, timestamp: i64) -> bool {
+        self.ranges.values().all(|floor| *floor < timestamp)
+    }
+
+    pub fn raise(&mut self, guards: &StoredGuards, timestamp: i64) {
         for (key, _) in &guards.reads {
             let floor = self.keys.entry(key.clone()).or_insert(timestamp);
             *floor = timestamp.max(*floor);
@@ -43,11 +49,6 @@ impl Floors {
         for range in &guards.ranges {
             let floor = self.ranges.entry(range.clone()).or_insert(timestamp);
             *floor = timestamp.max(*floor);
-        }
-        if self.ranges.len() > RANGES_MAX {
-            let highest = self.ranges.values().copied().max().unwrap_or_default();
-            let all = TextRange { start: Bytes::new(), end: Bytes::from_static(&[0xff]) };
-            self.ranges = BTreeMap::from([(all, highest)]);
         }
     }
 
@@ -60,20 +61,13 @@ impl Floors {
 
 impl Tables {
     /// Checks a commit whose id has no outcome. Returns the reason if the commit cannot take effect.
-    pub(super) fn check_guards(&mut self, commit: &NewCommit) -> Option<Reply> {
-        if !self.floors.is_enabled {
-            return commit.guards.as_ref().map(|_| Reply::NoGuards);
-        }
+    pub(super) fn refusal(&self, commit: &NewCommit) -> Option<Reply> {
         if let Some(floor) = self.floors.of(commit).filter(|floor| commit.timestamp <= *floor) {
             return Some(Reply::Stale(floor));
         }
         let guards = commit.guards.as_ref()?;
         let newer = self.newer_keys(guards, commit.timestamp);
-        if !newer.is_empty() {
-            return Some(Reply::Overtaken(newer.into_iter().take(REPORTED_MAX).collect()));
-        }
-        self.floors.raise(guards, commit.timestamp);
-        None
+        (!newer.is_empty()).then(|| Reply::Overtaken(newer.into_iter().take(REPORTED_MAX).collect()))
     }
 
     fn newer_keys(&self, guards: &StoredGuards, at: i64) -> BTreeSet<Bytes> {

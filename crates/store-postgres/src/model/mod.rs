@@ -4,6 +4,7 @@
 //! those of a real server.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -121,12 +122,13 @@ impl Tables {
     pub fn run(&mut self, call: &Call, now_ns: i64, choice: usize) -> Result<Reply, Failure> {
         Ok(match call {
             Call::Decide(decision) => self.decide(decision, now_ns, choice)?,
+            Call::DecideGroup(group) => self.decide_group(group, now_ns),
             Call::EnableGuards => {
                 self.floors.is_enabled = true;
                 Reply::Done
             }
             Call::Confirm => Reply::Confirmed(self.primary),
-            Call::Outcome(id) => self.records([Some(id.clone())].into_iter()),
+            Call::Outcomes(ids) => self.records(ids.iter().cloned().map(Some)),
             Call::Versions(wanted) => {
                 Reply::Found(wanted.iter().map(|version| self.value(version)).collect())
             }
@@ -152,6 +154,12 @@ impl Tables {
             Call::Forget { settled_before, late_before, outcomes_max } => Reply::Forgotten(
                 self.forget(*settled_before, *late_before, *outcomes_max as usize, now_ns),
             ),
+            Call::ForgetFloors { .. } => {
+                if self.late_before <= now_ns {
+                    self.floors.forget(self.late_before);
+                }
+                Reply::Floors(None)
+            }
             Call::Usage => Reply::Usage(self.usage()),
             Call::Status => {
                 Reply::Status(Status { wall_ns: now_ns.cast_unsigned(), ..Status::default() })
@@ -179,6 +187,25 @@ impl Tables {
         Reply::Records { records: records.collect(), primary }
     }
 
+    /// Judges all commits by the state before the group, as the server does.
+    fn decide_group(&mut self, group: &[Arc<Decision>], now_ns: i64) -> Reply {
+        let verdict = |decision: &Arc<Decision>| {
+            let commit = decision.commit.as_ref()?;
+            let is_plain = !self.outcomes.contains_key(&decision.id)
+                && commit.timestamp >= self.late_before
+                && self.floors.is_above_all_ranges(commit.timestamp)
+                && (self.floors.is_enabled || decision.read_keys().next().is_none());
+            is_plain.then(|| self.refusal(commit).unwrap_or(Reply::Outcome(None)))
+        };
+        let replies: Vec<_> = group.iter().map(verdict).collect();
+        for (decision, reply) in group.iter().zip(&replies) {
+            if *reply == Some(Reply::Outcome(None)) {
+                self.insert(decision, now_ns, None);
+            }
+        }
+        Reply::Group(replies)
+    }
+
     fn decide(
         &mut self,
         decision: &Decision,
@@ -194,8 +221,21 @@ impl Tables {
         if commit.is_some_and(is_late) {
             return Err(Failure::Late);
         }
-        if let Some(refusal) = commit.and_then(|commit| self.check_guards(commit)) {
+        if decision.guards().is_some() && !self.floors.is_enabled {
+            return Ok(Reply::NoGuards);
+        }
+        if let Some(refusal) = commit.and_then(|commit| self.refusal(commit)) {
             return Ok(refusal);
+        }
+        self.insert(decision, now_ns, Some(choice));
+        Ok(Reply::Outcome(None))
+    }
+
+    /// Stores an outcome. Without a `choice`, a commit gets a number above all others.
+    fn insert(&mut self, decision: &Decision, now_ns: i64, choice: Option<usize>) {
+        let commit = decision.commit.as_ref();
+        if let (Some(commit), Some(guards)) = (commit, decision.guards()) {
+            self.floors.raise(guards, commit.timestamp);
         }
         let recorded = commit.map_or(now_ns, |commit| commit.timestamp).min(now_ns + DAY_NS / 24);
         let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
@@ -217,16 +257,15 @@ impl Tables {
         let settled = recorded.max(made.unwrap_or(i64::MIN));
         let row = OutcomeRow { settled, record: decision.record.clone(), live };
         self.outcomes.insert(decision.id.clone(), row);
-        Ok(Reply::Outcome(None))
     }
 
     /// Ends one of the running transactions, and begins another one. Returns the number of the ended one.
-    fn entry(&mut self, choice: usize) -> i64 {
+    fn entry(&mut self, choice: Option<usize>) -> i64 {
         let next = self.next_entry;
         self.next_entry += 1;
-        let ended = match self.running.len() {
-            0 => next,
-            count => std::mem::replace(&mut self.running[choice % count], next),
+        let ended = match (self.running.len(), choice) {
+            (0, _) | (_, None) => next,
+            (count, Some(choice)) => std::mem::replace(&mut self.running[choice % count], next),
         };
         self.last_written = self.last_written.max(ended);
         ended
@@ -350,9 +389,6 @@ impl Tables {
         }
         for (_, id) in &old {
             self.outcomes.remove(id);
-        }
-        if old.len() < most && self.late_before <= now_ns {
-            self.floors.forget(self.late_before);
         }
         old.len() as u64
     }

@@ -23,6 +23,9 @@ const CALM_MAX_MS: [u64; 3] = [1_500, 10_000, 60_000];
 /// Longest absence of the standby in milliseconds.
 const AWAY_MAX_MS: u64 = 5_000;
 
+/// One in this many groups of commits does not get the lock of the store.
+const BUSY_ONE_IN: u8 = 8;
+
 /// The servers of a run.
 pub(super) struct Servers {
     primary: Tables,
@@ -103,6 +106,13 @@ impl Servers {
             // The judge must find the versions of a commit when the standby gets the commit.
             return Err(Failure::NotDone("a lock is not available".to_owned()));
         }
+        if matches!(call, Call::DecideGroup(_)) {
+            if self.rng.u8(..BUSY_ONE_IN) == 0 {
+                self.news.events.push("postgres: the store is too busy for a group");
+                return Ok(Reply::Busy);
+            }
+            self.news.events.push("postgres: commits go together");
+        }
         let reply = self.primary.run(call, now_ns.cast_signed(), self.rng.usize(..))?;
         self.wait_for_standby(call, &reply)?;
         Ok(self.with_flaw(reply))
@@ -113,6 +123,11 @@ impl Servers {
         let Some(lag) = &mut self.lag else { return Ok(()) };
         match (call, reply) {
             (Call::Decide(decision), Reply::Outcome(_)) => lag.undecided.push(decision.id.clone()),
+            (Call::DecideGroup(group), Reply::Group(replies))
+                if replies.contains(&Some(Reply::Outcome(None))) =>
+            {
+                lag.undecided.extend(group.iter().map(|decision| decision.id.clone()));
+            }
             (Call::Confirm | Call::EnableGuards, _) => {}
             _ => return Ok(()),
         }
