@@ -23,6 +23,7 @@ use aft_store_postgres::{PostgresOptions, PostgresStore};
 use bytes::Bytes;
 use tokio::task::JoinSet;
 
+mod groups;
 mod simulation;
 mod standby;
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use crate::common::redis::RedisServer;
 use crate::storage_redis::{batch, commit, open, options, random};
 use aft_core::{AttemptId, Commit, Key, KeyRange, Timestamp, Version, WrittenKey};
-use aft_storage::{CommitBatch, Guards, KeyPage, Share, Storage, StorageError, Sweep, Swept};
+use aft_storage::{
+    CommitBatch, Garbage, Guards, KeyPage, Share, Storage, StorageError, Superseded, Sweep, Swept,
+};
 use aft_store_redis::{RedisOptions, RedisStore};
 
 fn key(text: &str) -> Key {
@@ -197,11 +199,7 @@ async fn floor_of(store: &RedisStore, text: &str, timestamp: u64) -> Option<u64>
 async fn a_bulk_load_is_indexed_in_small_steps() {
     let server = RedisServer::start(&[]);
     let store = open(options(&server.url())).await;
-    let scripts = || {
-        let counts = server.info("commandstats", "cmdstat_evalsha").expect("counts");
-        let calls = counts.split(['=', ',']).nth(1).expect("the number of calls");
-        calls.parse::<usize>().expect("a number")
-    };
+    let scripts = || calls(&server, "evalsha");
     let mut all = Vec::new();
     // The first guarded commit indexes the log before it is sent, and the second one learns from the server that it must.
     for round in 0..2 {
@@ -257,4 +255,71 @@ async fn the_name_of_a_forgotten_key_leaves_the_floors() {
     sweep(&store, Share::ALL).await;
     assert!(!has_floor());
     assert_eq!(floor_of(&store, "key/0", 4).await, Some(5));
+}
+
+/// How often the server has run a command, also in scripts.
+fn calls(server: &RedisServer, command: &str) -> usize {
+    let counts = server.info("commandstats", &format!("cmdstat_{command}"));
+    counts.and_then(|counts| counts.split(['=', ',']).nth(1)?.parse().ok()).unwrap_or(0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_of_many_deleted_keys_is_checked_in_small_steps() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    for round in 0..8 {
+        let keys: Vec<_> = (0..1_000).map(|number| format!("jobs/{round}/{number:04}")).collect();
+        commit(&store, &deleting(of_keys(&format!("done{round}.x"), &keys, 10))).await;
+    }
+    assert_eq!(all_keys(&store).await.len(), 8_000);
+    let lister = |name: &str, at| guarded(batch(name, 1, at), &[], vec![prefix("jobs/")]);
+    let before = calls(&server, "hget");
+    commit(&store, &lister("first", 100)).await;
+    assert!(calls(&server, "hget") - before < 3_000, "no script has looked at each key");
+    assert_eq!(floor_of(&store, "jobs/9", 50).await, Some(100));
+
+    let new = of_keys("new.x", &["jobs/9".to_owned()], 150);
+    commit(&store, &new).await;
+    let conflict = StorageError::Conflict(vec![new.commit.clone()]);
+    assert_eq!(store.commit(lister("second", 200)).await, Err(conflict));
+    commit(&store, &lister("first", 100)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guarded_commit_and_its_collection_take_few_commands() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let mut batches: Vec<CommitBatch> = Vec::new();
+    let mut before = 0;
+    for number in 0..100 {
+        let read = batches.last().map(|last| last.commit.version.clone());
+        let keys = ["key/0", "key/1"].map(|text| (key(text), read.clone())).into();
+        let guards = Some(Box::new(Guards { keys, ranges: Vec::new() }));
+        batches.push(CommitBatch { guards, ..batch(&format!("w{number}"), 2, 10 + number) });
+        before = calls(&server, "hget");
+        commit(&store, &batches[batches.len() - 1]).await;
+    }
+    assert_eq!(calls(&server, "hget") - before, 2, "its own outcome, and the floors");
+
+    let last = batches.pop().expect("a commit").commit;
+    let keys = vec![key("key/0"), key("key/1")];
+    let gone = |batch: CommitBatch| Superseded {
+        commit: batch.commit,
+        keys: keys[..1].to_vec(),
+        deletes_record: true,
+    };
+    let newest: Vec<_> = keys.iter().map(|key| (key.clone(), last.clone())).collect();
+    let superseded: Vec<_> = batches.into_iter().map(gone).collect();
+    // The first commit still has its second value.
+    let earlier = superseded[1..].iter().map(|gone| Superseded {
+        keys: keys[1..].to_vec(),
+        deletes_record: false,
+        ..gone.clone()
+    });
+    let earlier = Garbage { superseded: earlier.collect(), newest: newest.clone() };
+    store.collect(&earlier).await.expect("a collection");
+    let before = calls(&server, "evalsha");
+    store.collect(&Garbage { superseded, newest }).await.expect("a collection");
+    assert_eq!(calls(&server, "evalsha") - before, 2, "latest versions, and records");
+    assert_eq!(store.usage().await.expect("usage").log_entries, 2);
 }

@@ -79,7 +79,7 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
     let (outcomes, log, sequence, late, heads) = ("outcomes", "log", "sequence", "late", "heads");
     let (f, g, v, w) = (field(a), field(b), value(c), value(d));
     let time = format!("{:020}", u64::from(a) * 3);
-    let version = key(b);
+    let (version, since) = (key(b), if d < 128 { "" } else { "1000" });
     let (keys, args): (&[&str], &[&str]) = match script {
         Script::Commit => {
             (&[outcomes, log, sequence, late, "floors", &version], &[&f, &v, &time, "1000"])
@@ -88,9 +88,23 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
             &[outcomes, log, sequence, late, "floors", heads, "keys", "indexed", "key", &version]
                 [..9 + usize::from(c % 2)],
             if c < 128 {
-                &[&f, &v, &time, "1000", "2", "3", "0", &g, if d < 128 { "" } else { &w }]
+                &[
+                    &f,
+                    &v,
+                    &time,
+                    "1000",
+                    "2",
+                    "3",
+                    "",
+                    &w,
+                    "1",
+                    "0",
+                    &f,
+                    &g,
+                    if d < 128 { "" } else { &w },
+                ]
             } else {
-                &[&f, &v, &time, "1000", "2", "3", "1", "-", "+", &g, ""]
+                &[&f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "-", "+", &g, ""]
             },
         ),
         Script::Claim => (
@@ -109,7 +123,7 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         }
         Script::Page => (&[outcomes, log], &[&(a % 3).to_string(), "3", "30", "writer-1"]),
         Script::Expire => (&[outcomes, late], &[&time, &f, &v, &g, &w]),
-        Script::Forget => (&[outcomes, log], &[&f, &v, "w"]),
+        Script::Forget => (&[outcomes, log], &[&f, &v, "w", &g, &w, "v"]),
         Script::Touch => (&[&key(a), outcomes], &[&f]),
     };
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();

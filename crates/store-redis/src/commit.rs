@@ -16,9 +16,9 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
+use super::guarded::Checks;
 use super::{
-    Command, Fault, FaultKind, RedisStore, Result, Script, Topology, guarded, latest_versions,
-    names,
+    Command, Fault, FaultKind, RedisStore, Result, Script, Topology, latest_versions, names,
 };
 use aft_core::{Commit, Outcome, TransactionId};
 use aft_storage::{CommitBatch, Guards, StorageError, codec};
@@ -29,7 +29,7 @@ const LARGE_BYTES: usize = (1 << 20) - (1 << 17);
 /// Upper limit for the first number of a log, for the case that the clock is far ahead. Scores of a sorted set are exact
 /// up to twice this number.
 const FIRST_MAX: u64 = 1 << 52;
-/// How often one call indexes the keys of new commits for a guarded commit, and sends the commit again.
+/// How often one call does the work that is too much for the script of a guarded commit, and sends the commit again.
 const CATCH_UPS_MAX: u32 = 8;
 
 impl RedisStore {
@@ -48,13 +48,18 @@ impl RedisStore {
             // The script looks at the end of the log only.
             self.index_all_keys().await?;
         }
-        let mut decided = self.decide(&id, commit, values, guards).await;
+        let mut checks = guards.map(Checks::of);
+        let mut decided = self.decide(&id, commit, values, checks.as_ref()).await;
         for _ in 0..CATCH_UPS_MAX {
-            if !decided.as_ref().is_err_and(|fault| fault.kind == FaultKind::Behind) {
-                break;
-            }
-            self.index_new_keys().await?;
-            decided = self.decide(&id, commit, values, guards).await;
+            let caught_up = match (decided.as_ref().map_err(|fault| fault.kind), &mut checks) {
+                (Err(FaultKind::Behind), _) => self.index_new_keys().await,
+                (Err(FaultKind::Wide), Some(checks)) => {
+                    self.examine(checks, commit.version.timestamp).await
+                }
+                _ => break,
+            };
+            caught_up?;
+            decided = self.decide(&id, commit, values, checks.as_ref()).await;
         }
         let found = match decided {
             Ok(Some(stored)) => self.replicated(&id, stored).await?,
@@ -81,11 +86,11 @@ impl RedisStore {
         id: &TransactionId,
         commit: &Commit,
         values: &[Bytes],
-        guards: Option<&Guards>,
+        checks: Option<&Checks<'_>>,
     ) -> Result<Option<Bytes>> {
         let reply = match self.server.refusal() {
             Some(why) => Err(Fault::new(FaultKind::Refused, why)),
-            None => self.write_commit(id, commit, values, guards).await,
+            None => self.write_commit(id, commit, values, checks).await,
         };
         match reply {
             Err(Fault { kind: FaultKind::Refused | FaultKind::WrongType, why }) => {
@@ -102,11 +107,11 @@ impl RedisStore {
         id: &TransactionId,
         commit: &Commit,
         values: &[Bytes],
-        guards: Option<&Guards>,
+        checks: Option<&Checks<'_>>,
     ) -> Result<Bytes> {
         let names = self.names.versions_of(commit);
         let Some(last) = names.last() else {
-            return self.server.write(self.decision(id, commit, &[], guards)).await;
+            return self.server.write(self.decision(id, commit, &[], checks)).await;
         };
         let mut encoder = codec::VersionEncoder::new(&commit.version);
         let bytes = values.iter().map(Bytes::len).sum::<usize>();
@@ -119,7 +124,7 @@ impl RedisStore {
                 write = write.arg(name).arg(encoder.encode(&written.key, value));
             }
             // `MSET` writes all versions or none, so the script only checks the last one.
-            let call = self.decision(id, commit, std::slice::from_ref(last), guards);
+            let call = self.decision(id, commit, std::slice::from_ref(last), checks);
             return self.server.write_all(vec![write, call], 0).await;
         }
         // The versions of a commit lie in different slots of a cluster.
@@ -135,7 +140,7 @@ impl RedisStore {
         })?;
         // In a cluster, the script cannot check the versions: they are on other servers than the outcome.
         let checked = if is_single { &names[..] } else { &[] };
-        self.server.write(self.decision(id, commit, checked, guards)).await
+        self.server.write(self.decision(id, commit, checked, checks)).await
     }
 
     /// The call of the script that decides the outcome. The server may have restarted or failed over since `versions`
@@ -145,23 +150,23 @@ impl RedisStore {
         id: &TransactionId,
         commit: &Commit,
         versions: &[String],
-        guards: Option<&Guards>,
+        checks: Option<&Checks<'_>>,
     ) -> Command {
         let of_id = self.names.partition_of_id(id);
         let mut keys =
             vec![&of_id.outcomes, &of_id.log, &of_id.sequence, &of_id.late, &of_id.floors];
         let all_versions = self.names.versions();
-        if guards.is_some() {
+        if checks.is_some() {
             keys.extend([&of_id.latest_versions, &of_id.keys, &of_id.indexed, &all_versions]);
         }
         let keys: Vec<_> = keys.into_iter().chain(versions).map(String::as_str).collect();
-        let script = if guards.is_some() { Script::Guarded } else { Script::Commit };
+        let script = if checks.is_some() { Script::Guarded } else { Script::Commit };
         let record = self.sign(&codec::encode_commit(commit));
         let call = self.server.call(script, &keys).arg(id.as_str()).arg(record);
         let micros = (self.options.runtime.wall_ns() / 1000).min(FIRST_MAX);
         let call = call.arg(names::time(commit.version.timestamp)).number(micros);
-        match guards {
-            Some(guards) => guarded::arguments(call, guards),
+        match checks {
+            Some(checks) => checks.arguments(call, commit),
             None => call,
         }
     }

@@ -1,6 +1,6 @@
 //! What an error from Redis means: whether the command may have taken effect, and whether to try again.
 //!
-//! `docs/stores.md` has the table of all replies. Two rules hold for every reply:
+//! Two rules hold for every reply:
 //!
 //! - Only errors that Redis documents as "not done" mean that the command had no effect. Any other error may come from
 //!   a proxy that has passed the request on.
@@ -33,6 +33,8 @@ pub enum FaultKind {
     Conflict,
     /// The script of a guarded commit has decided nothing, because the keys of many commits are not indexed yet.
     Behind,
+    /// The script of a guarded commit has decided nothing, because it cannot check the ranges in its time.
+    Wide,
     /// A key of this store holds another type of data. The operation had no effect.
     WrongType,
     /// An entry cannot be decoded.
@@ -45,7 +47,7 @@ pub enum FaultKind {
 
 use FaultKind::{
     Behind, Conflict, Damaged, Mismatch, NoScript, NotSent, Redirected, Refused, Stale, TooLate,
-    Transient, Unanswered, Unknown, WrongType,
+    Transient, Unanswered, Unknown, Wide, WrongType,
 };
 
 /// The error codes with a known meaning.
@@ -59,6 +61,7 @@ const CODES: &[(FaultKind, &[&str])] = &[
     (Stale, &["STALE"]),
     (Conflict, &["CONFLICT"]),
     (Behind, &["BEHIND"]),
+    (Wide, &["WIDE"]),
     (WrongType, &["WRONGTYPE"]),
 ];
 /// Beginning of an error inside a script in Redis 5 and 6. The original error follows.
@@ -135,7 +138,7 @@ impl From<Fault> for StorageError {
             // The store adds the newer commits.
             Conflict => Self::Conflict(Vec::new()),
             // The node repeats a commit that is not confirmed, and the index catches up meanwhile.
-            Unanswered | Redirected | Unknown | Mismatch | Behind => Self::Unconfirmed(why),
+            Unanswered | Redirected | Unknown | Mismatch | Behind | Wide => Self::Unconfirmed(why),
         }
     }
 }

@@ -30,7 +30,8 @@ impl Server {
                 self.reconnect();
             }
             // A server that finds a conflict works as it should.
-            if !matches!(fault.kind, FaultKind::Conflict | FaultKind::Stale | FaultKind::Behind) {
+            use FaultKind::{Behind, Conflict, Stale, Wide};
+            if !matches!(fault.kind, Conflict | Stale | Behind | Wide) {
                 self.log("an operation failed", fault.group(), &fault.why);
             }
         })

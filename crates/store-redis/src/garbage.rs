@@ -1,15 +1,17 @@
 //! Deletes garbage: superseded versions, and the records of commits without versions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 
-use super::{Command, Fault, RedisStore, Result, Script};
+use super::{Command, RedisStore, Result, Script, Topology};
 use aft_core::{Commit, Key};
 use aft_storage::{Garbage, Superseded, codec, remains};
 
 /// Largest number of keys that one command deletes.
 const NAMES_MAX: usize = 500;
+/// Most work in one call of the script that deletes records. A commit counts 1, and 1 more for each 64 of its keys.
+const RECORDS_MAX: usize = 200;
 
 impl RedisStore {
     /// Deletes `garbage`. Keeps the versions of the keys in `lost`, because the server has lost the newer versions of
@@ -29,23 +31,34 @@ impl RedisStore {
         let records = garbage.superseded.iter();
         let records = records
             .filter(|gone| gone.deletes_record && gone.keys.iter().all(|k| is_superseded(&k)));
-        try_join_all(records.map(async |gone| {
-            // A commit with remaining values keeps its record until a sweep has looked at the values.
-            if !self.has_values(gone).await? {
-                self.forget(&gone.commit).await?;
-            }
-            Ok::<_, Fault>(())
-        }))
-        .await?;
-        Ok(())
+        let records: Vec<_> = records.collect();
+        let finished = records.chunks(RECORDS_MAX).map(|some| self.without_values(some));
+        self.forget(&try_join_all(finished).await?.concat()).await.map(drop)
     }
 
-    /// Whether a commit still has values of keys that were collected earlier. A server that has lost its last writes has
-    /// also lost deletions, and perhaps the newer version that had superseded such a value.
-    async fn has_values(&self, gone: &Superseded) -> Result<bool> {
-        let earlier = gone.commit.keys.iter().filter(|written| !gone.keys.contains(&written.key));
-        let name = |key| self.names.version(key, &gone.commit.version);
-        let asked = earlier.map(|written| Command::new("EXISTS").arg(name(&written.key)));
+    /// The commits without values of keys that were collected earlier. The others keep their records until a sweep has looked
+    /// at the values. A server that has lost its last writes has also lost deletions, and perhaps the newer version that had
+    /// superseded such a value.
+    async fn without_values<'a>(&self, some: &[&'a Superseded]) -> Result<Vec<&'a Commit>> {
+        let earlier = some.iter().map(|gone| {
+            let now: BTreeSet<_> = gone.keys.iter().collect();
+            let keys = gone.commit.keys.iter().filter(|written| !now.contains(&written.key));
+            keys.map(|written| self.names.version(&written.key, &gone.commit.version)).collect()
+        });
+        let earlier: Vec<Vec<String>> = earlier.collect();
+        // Nearly always no value is left, which one command can tell on a single server.
+        let left = match self.server.topology {
+            Topology::One if !self.has_any(&earlier.concat()).await? => vec![false; some.len()],
+            _ => try_join_all(earlier.iter().map(|names| self.has_any(names))).await?,
+        };
+        let finished = some.iter().zip(left).filter(|(_, has_values)| !has_values);
+        Ok(finished.map(|(gone, _)| &*gone.commit).collect())
+    }
+
+    /// Whether one of these Redis keys exists.
+    async fn has_any(&self, names: &[String]) -> Result<bool> {
+        let most = if self.server.topology == Topology::One { NAMES_MAX } else { 1 };
+        let asked = names.chunks(most).map(|names| Command::new("EXISTS").args(names));
         Ok(self.server.ask_each::<u64>(asked).await?.into_iter().any(|count| count > 0))
     }
 
@@ -55,14 +68,23 @@ impl RedisStore {
         Ok(self.server.ask_each::<u64>(commands).await?.into_iter().sum())
     }
 
-    /// Deletes the record of a commit. Returns 1 if the record was still in the log, otherwise 0.
-    pub(super) async fn forget(&self, commit: &Commit) -> Result<u64> {
-        let id = commit.version.writer.transaction_id();
-        let partition = self.names.partition_of_id(&id);
-        let remains = self.sign(&codec::encode_outcome(&id, &remains::of(commit)));
-        let call = self.server.call(Script::Forget, &[&partition.outcomes, &partition.log]);
-        self.server
-            .ask(call.arg(id.as_str()).arg(remains).arg(codec::encode_name(&commit.version)))
-            .await
+    /// Deletes the records of commits. Returns how many of them were still in the log.
+    pub(super) async fn forget(&self, commits: &[&Commit]) -> Result<u64> {
+        let (mut calls, mut filling) = (Vec::new(), BTreeMap::new());
+        for commit in commits {
+            let id = commit.version.writer.transaction_id();
+            let partition = self.names.partition_of_id(&id);
+            let names = [&partition.outcomes[..], &partition.log];
+            let (call, work) = (filling.remove(&partition.log))
+                .unwrap_or_else(|| (self.server.call(Script::Forget, &names), 0));
+            let remains = self.sign(&codec::encode_outcome(&id, &remains::of(commit)));
+            let call = call.arg(id.as_str()).arg(remains).arg(codec::encode_name(&commit.version));
+            match work + 1 + commit.keys.len() / 64 {
+                RECORDS_MAX.. => calls.push(call),
+                work => drop(filling.insert(&partition.log, (call, work))),
+            }
+        }
+        calls.extend(filling.into_values().map(|(call, _)| call));
+        Ok(self.server.ask_each::<u64>(calls.into_iter()).await?.into_iter().sum())
     }
 }

@@ -11,28 +11,67 @@
 //! A listed range is unchanged if all its keys are checked keys, or have no value. The latest ranges have floors of their
 //! own, so a commit that is under way needs a new timestamp only if it writes a key in the range. `lua/floors.lua` has the layout.
 //!
+//! A range may have more deleted keys than a script can examine in a few milliseconds. Then the sidecar examines the range page by
+//! page, and the script looks only at the commits that have arrived since.
+//!
 //! In a cluster, the log and the latest versions lie on several servers, where no script reaches both. See `claims`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Command, Fault, FaultKind, RedisStore, Result, listing, names};
+use super::{Command, Fault, FaultKind, RedisStore, Result, listing, names, outcomes};
 use aft_core::{Commit, Key, KeyRange, Timestamp};
-use aft_storage::{GuardSupport, Guards, StorageError};
+use aft_storage::{GuardSupport, Guards, LogScope, StorageError, codec};
 
 /// Largest number of floors. With more, the greatest one counts for all keys.
 const FLOORS_MAX: u64 = 65_536;
 /// Number of keys that are examined at once in the search for the new keys of a range.
 const PAGE_KEYS: usize = 1_000;
 
-/// Adds the arguments that only guarded commits have.
-pub(super) fn arguments(call: Command, guards: &Guards) -> Command {
-    let call = call.number(listing::INDEXED_AT_ONCE).number(FLOORS_MAX);
-    let call = call.number(guards.ranges.len() as u64);
-    let call = call.args(guards.ranges.iter().flat_map(listing::bounds));
-    guards.keys.iter().fold(call, |call, (key, read)| {
-        call.arg(key.as_str()).arg(read.as_ref().map(names::latest_version).unwrap_or_default())
-    })
+/// Most keys of a commit that its own script indexes. The next script indexes a larger commit in steps.
+const INDEXED_AT_COMMIT_MAX: usize = 100;
+
+/// What the script of a guarded commit checks.
+#[derive(Clone)]
+pub(super) struct Checks<'a> {
+    guards: &'a Guards,
+    /// The ranges are unchanged up to the log entry with this number, in this history of the server.
+    examined: Option<(u64, u64)>,
+    /// A key that the sidecar has found new in a range. The script reports the conflict, unless the id has an outcome.
+    new_key: Option<Key>,
+}
+
+impl<'a> Checks<'a> {
+    pub fn of(guards: &'a Guards) -> Self {
+        Self { guards, examined: None, new_key: None }
+    }
+
+    /// Adds the arguments that only guarded commits have.
+    pub fn arguments(&self, call: Command, commit: &Commit) -> Command {
+        let Guards { keys, ranges } = self.guards;
+        let is_small = commit.keys.len() <= INDEXED_AT_COMMIT_MAX;
+        let written = if is_small { &commit.keys[..] } else { &[] };
+        let call = call.number(listing::INDEXED_AT_ONCE).number(FLOORS_MAX);
+        let call = call.arg(self.examined.map(|(entry, _)| entry.to_string()).unwrap_or_default());
+        let call = call.arg(names::latest_version(&commit.version));
+        let call = call.number(written.len() as u64).number(ranges.len() as u64);
+        let call = call.args(written.iter().map(|written| written.key.as_str()));
+        let call = call.args(ranges.iter().flat_map(listing::bounds));
+        let call = call.args(self.new_key.iter().flat_map(|key| [key.as_str(), ""]));
+        keys.iter().fold(call, |call, (key, read)| {
+            call.arg(key.as_str()).arg(read.as_ref().map(names::latest_version).unwrap_or_default())
+        })
+    }
+
+    /// A key in the ranges that a transaction with the place `at` has missed, if this commit has written one.
+    fn missed_in(&self, commit: &Commit, at: Timestamp) -> Option<Key> {
+        let is_missed = |key: &&Key| {
+            self.guards.ranges.iter().any(|range| range.contains(key))
+                && self.guards.expected(key).is_none()
+                && commit.is_news(key, at)
+        };
+        commit.keys.iter().map(|written| &written.key).find(is_missed).cloned()
+    }
 }
 
 impl RedisStore {
@@ -43,6 +82,41 @@ impl RedisStore {
             (_, None) => GuardSupport::Nothing(
                 "its store in a Redis cluster was not created with --redis-isolation",
             ),
+        }
+    }
+
+    /// Examines ranges that are too wide for the script: all their keys at first, and then the commits since.
+    pub(super) async fn examine(&self, checks: &mut Checks<'_>, at: Timestamp) -> Result<()> {
+        let (history, of) = (self.history().await?, &self.names.partitions()[0]);
+        let mut entry = match checks.examined.take() {
+            Some((entry, known)) if known == history => entry,
+            _ => {
+                let last = Command::new("MGET").arg(&of.sequence);
+                let [last] = self.server.ask::<[Option<u64>; 1]>(last).await?;
+                for range in &checks.guards.ranges {
+                    let new = self.new_in_range(range, checks.guards, at).await?;
+                    checks.new_key = new.into_iter().next().map(|(key, _)| key);
+                    if checks.new_key.is_some() {
+                        return Ok(());
+                    }
+                }
+                last.unwrap_or(0)
+            }
+        };
+        loop {
+            let ([last, more, _], stored) = self.part(of, entry, LogScope::All).await?;
+            for stored in stored {
+                let commit = codec::decode_commit(outcomes::record(&stored)?)?;
+                checks.new_key = checks.missed_in(&commit, at);
+                if checks.new_key.is_some() {
+                    return Ok(());
+                }
+            }
+            entry = last;
+            if more == 0 {
+                checks.examined = Some((entry, history));
+                return Ok(());
+            }
         }
     }
 
@@ -75,27 +149,30 @@ impl RedisStore {
             .filter_map(|(latest, (_, read))| latest.filter(|l| Some(&l.version) > read.as_ref()))
             .collect();
         for range in &guards.ranges {
-            newer.extend(self.new_in_range(range, guards, at).await?);
+            let new = self.new_in_range(range, guards, at).await?;
+            newer.extend(new.into_iter().map(|(_, commit)| commit));
         }
         let newer: BTreeMap<_, _> =
             newer.into_iter().map(|commit| (commit.version.clone(), commit)).collect();
         Ok(StorageError::Conflict(newer.into_values().collect()))
     }
 
-    /// The commits of the first keys in a range that a transaction with the place `at` has missed.
+    /// The first keys in a range that a transaction with the place `at` has missed, with their commits.
     async fn new_in_range(
         &self,
         range: &KeyRange,
         guards: &Guards,
         at: Timestamp,
-    ) -> Result<Vec<Arc<Commit>>> {
+    ) -> Result<Vec<(Key, Arc<Commit>)>> {
         let mut rest = range.clone();
         loop {
             let mut page = self.page_of_keys(&rest, PAGE_KEYS).await?;
             rest.after = page.keys.last().cloned();
             page.keys.retain(|key| guards.expected(key).is_none());
             let latest = self.latest_commits(&page.keys).await?.into_iter().zip(&page.keys);
-            let new = latest.filter_map(|(latest, key)| latest.filter(|l| l.is_news(key, at)));
+            let new = latest.filter_map(|(latest, key)| {
+                Some((key.clone(), latest.filter(|latest| latest.is_news(key, at))?))
+            });
             let new: Vec<_> = new.collect();
             if page.end || !new.is_empty() {
                 return Ok(new);

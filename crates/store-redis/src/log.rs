@@ -79,7 +79,7 @@ impl RedisStore {
 
     /// Reads the entries of one partition behind the number `behind`. Returns three numbers, which `page.lua` explains, and
     /// the outcomes of the entries.
-    async fn part(
+    pub(super) async fn part(
         &self,
         partition: &Partition,
         behind: u64,
@@ -96,7 +96,7 @@ impl RedisStore {
 
     /// A hash of the servers' history. Errors must reach the caller: a guessed history could make a position of another
     /// history look valid.
-    async fn history(&self) -> Result<u64> {
+    pub(super) async fn history(&self) -> Result<u64> {
         // Some services have no `master_replid`. The `run_id` changes with each restart.
         for (section, field) in [("replication", "master_replid"), ("server", "run_id")] {
             let infos = self.server.ask_masters::<Info>(info::question().arg(section)).await?;

@@ -55,6 +55,7 @@ impl Script {
             Self::Commit => concat!(
                 include_str!("lua/late.lua"),
                 include_str!("lua/record.lua"),
+                include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
                 include_str!("lua/decide.lua"),
                 include_str!("lua/commit.lua")
@@ -62,6 +63,7 @@ impl Script {
             Self::Guarded => concat!(
                 include_str!("lua/late.lua"),
                 include_str!("lua/record.lua"),
+                include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
                 include_str!("lua/decide.lua"),
                 include_str!("lua/raise.lua"),
@@ -83,6 +85,7 @@ impl Script {
             Self::Replace => include_str!("lua/replace.lua"),
             Self::ForgetKeys => concat!(
                 include_str!("lua/record.lua"),
+                include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
                 include_str!("lua/forget_keys.lua")
             ),

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 
 use super::ended::EndedKeys;
 use super::scan::{KeyScan, scan_hash};
@@ -154,12 +153,12 @@ impl Step<'_> {
             };
             let left: Vec<_> = commit.keys.iter().filter(is_left).collect();
             if left.is_empty() {
-                finished.push(store.forget(commit));
+                finished.push(&**commit);
             } else {
                 self.ended.add(commit, &left, &latest, ended_before);
             }
         }
-        self.swept.records += try_join_all(finished).await?.into_iter().sum::<u64>();
+        self.swept.records += store.forget(&finished).await?;
         Ok(())
     }
 

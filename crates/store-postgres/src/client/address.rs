@@ -105,7 +105,8 @@ impl Address {
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Self, UrlError> {
         let mut given = Parameters::parse(url)?;
-        let redirected_by = given.redirected_by(|name| variable(name).is_some_and(|v| !v.is_empty()));
+        let redirected_by =
+            given.redirected_by(|name| variable(name).is_some_and(|v| !v.is_empty()));
         given.complete(|name| variable(name).map(OsString::into_vec))?;
         // The store always looks for the primary.
         let primary = ["any", "read-write", "primary", "prefer-standby"].map(|word| (word, ()));

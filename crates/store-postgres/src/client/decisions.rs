@@ -15,7 +15,11 @@ use crate::call::{Decision, NewCommit, NewValue, Reply, StoredGuards};
 const ASK_ALONE: &[u8] = &[3];
 
 /// Calls the function `decide`.
-pub(super) async fn decide(client: &Client, statement: &str, decision: &Decision) -> Result<Reply, Fault> {
+pub(super) async fn decide(
+    client: &Client,
+    statement: &str,
+    decision: &Decision,
+) -> Result<Reply, Fault> {
     let made = made_at(decision);
     let commit = decision.commit.as_ref();
     let values = commit.map(|commit| Columns::of(commit.values.iter()));
@@ -146,8 +150,10 @@ impl<'a> GuardColumns<'a> {
             })
             .unzip();
         let (timestamps, attempts) = versions.into_iter().unzip();
-        let (range_starts, range_ends) =
-            guards.flat_map(|guards| &guards.ranges).map(|range| (&range.start[..], &range.end[..])).unzip();
+        let (range_starts, range_ends) = guards
+            .flat_map(|guards| &guards.ranges)
+            .map(|range| (&range.start[..], &range.end[..]))
+            .unzip();
         Self { keys, timestamps, attempts, range_starts, range_ends }
     }
 }

@@ -67,7 +67,8 @@ impl Tables {
         }
         let guards = commit.guards.as_ref()?;
         let newer = self.newer_keys(guards, commit.timestamp);
-        (!newer.is_empty()).then(|| Reply::Overtaken(newer.into_iter().take(REPORTED_MAX).collect()))
+        (!newer.is_empty())
+            .then(|| Reply::Overtaken(newer.into_iter().take(REPORTED_MAX).collect()))
     }
 
     fn newer_keys(&self, guards: &StoredGuards, at: i64) -> BTreeSet<Bytes> {

@@ -9,8 +9,8 @@ end
 if is_late(KEYS[4], ARGV[3]) then
     return redis.error_reply('TOOLATE the outcome of the id may be forgotten')
 end
-local floor = floor_above(KEYS[5], ARGV[3], ARGV[2])
+local floor = floor_above(KEYS[5], redis.call('HGET', KEYS[5], ''), ARGV[3], ARGV[2])
 if floor then
     return redis.error_reply('STALE ' .. floor)
 end
-return decide(6)
+return (decide(6))

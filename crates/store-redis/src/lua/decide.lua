@@ -1,5 +1,5 @@
--- Stores a commit as the outcome of its id, with a log entry, and returns the id. `versions` is the place in KEYS of the
--- first version that must exist.
+-- Stores a commit as the outcome of its id, with a log entry, and returns the id and the entry's number. `versions` is the
+-- place in KEYS of the first version that must exist.
 --
 -- The deciding write is the last one. If a script fails (a missing permission, a key of another type), Redis
 -- does not undo the writes that the script has made. So an error must mean that nothing was decided. If the
@@ -28,5 +28,5 @@ local function decide(versions)
         redis.pcall('ZREM', KEYS[2], ARGV[1])
         return redis.error_reply('UNWRITTEN the outcome cannot be stored: ' .. stored.err)
     end
-    return ARGV[1]
+    return ARGV[1], number
 end

@@ -65,13 +65,14 @@ local function has_any(range, keys)
     return false
 end
 
--- The greatest floor of the keys that a commit writes, if the commit is not above it. `outcome` contains the keys.
-local function floor_above(floors, timestamp, outcome)
-    -- Most stores have no guarded commits. Their commits pay for this look-up only.
-    if redis.call('EXISTS', floors) == 0 then
+-- The greatest floor of the keys that a commit writes, if the commit is not above it. `bounds` is the field with the empty
+-- name, and `outcome` contains the keys.
+local function floor_above(floors, bounds, timestamp, outcome)
+    -- Most commits are above all floors, and need not look at their keys.
+    if not bounds or timestamp > string.sub(bounds, 21) then
         return nil
     end
-    local highest = string.sub(redis.call('HGET', floors, '') or '', 1, 20)
+    local highest = string.sub(bounds, 1, 20)
     local _, keys = read_commit(outcome)
     if timestamp <= highest then
         local known, comparisons = read_floors(floors), 0
@@ -85,8 +86,8 @@ local function floor_above(floors, timestamp, outcome)
             end
         end
     end
-    for _, key in ipairs(keys) do
-        highest = later(highest, redis.call('HGET', floors, key) or '')
+    for _, floor in ipairs(get_fields(floors, keys)) do
+        highest = later(highest, floor or '')
     end
     return timestamp <= highest and highest
 end
@@ -111,26 +112,37 @@ local function raise_range(known, timestamp, first, last)
     table.insert(known.ranges, {floor = timestamp, first = first, last = last})
 end
 
--- Raises the floors of keys and ranges. `bounds` has the two bounds of each range. When there are more than `most` floors,
--- the greatest one becomes the floor of all keys.
-local function raise_floors(floors, timestamp, keys, bounds, most)
-    local known = read_floors(floors)
-    known.greatest = later(known.greatest, timestamp)
-    if #bounds > 2 * RANGES_MAX then
-        known.all, bounds = later(known.all, timestamp), {}
+-- Raises the floors of keys and ranges. `bounds` is the field with the empty name, and `ranges` has the two bounds of each
+-- range. When there are more than `most` floors, the greatest one becomes the floor of all keys.
+local function raise_floors(floors, bounds, timestamp, keys, ranges, most)
+    local is_full, raised, old = redis.call('HLEN', floors) + #keys > most, {}, {}
+    if bounds and timestamp > string.sub(bounds, 21) and #ranges == 0 and not is_full then
+        -- The usual case: all floors are lower, and those of the ranges stay.
+        raised = {'', string.sub(bounds, 1, 20) .. timestamp}
+    else
+        local known = read_floors(floors)
+        known.greatest = later(known.greatest, timestamp)
+        if #ranges > 2 * RANGES_MAX then
+            known.all, ranges = later(known.all, timestamp), {}
+        end
+        for i = 1, #ranges, 2 do
+            raise_range(known, timestamp, ranges[i], ranges[i + 1])
+        end
+        if is_full then
+            redis.call('UNLINK', floors)
+            known.all = known.greatest
+        end
+        write_floors(floors, known)
+        if timestamp <= known.all then
+            return
+        end
+        old = get_fields(floors, keys)
     end
-    for i = 1, #bounds, 2 do
-        raise_range(known, timestamp, bounds[i], bounds[i + 1])
-    end
-    if redis.call('HLEN', floors) + #keys > most then
-        redis.call('UNLINK', floors)
-        known.all = known.greatest
-    end
-    write_floors(floors, known)
-    for _, key in ipairs(keys) do
-        local floor = redis.call('HGET', floors, key)
-        if timestamp > known.all and (not floor or timestamp > floor) then
-            redis.call('HSET', floors, key, timestamp)
+    local count = #raised
+    for i = 1, #keys do
+        if not old[i] or timestamp > old[i] then
+            raised[count + 1], raised[count + 2], count = keys[i], timestamp, count + 2
         end
     end
+    set_fields(floors, raised)
 end

@@ -6,8 +6,10 @@
 -- KEYS: outcomes, log, sequence, late, floors, latest versions, all keys, the number of the last indexed log entry, the
 -- common beginning of the keys of all versions; then the versions that must exist.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most steps of indexing, most floors, the
--- number of checked ranges; then the two bounds of each range in the form of `ZRANGEBYLEX`; then the checked keys, each
--- followed by the version that was read. The version is empty if none was found.
+-- log entry up to which the caller has checked the ranges or an empty text, the version of the commit, the number of
+-- written keys that follow, the number of checked ranges; then the written keys of a small commit; then the two bounds of
+-- each range in the form of `ZRANGEBYLEX`; then the checked keys, each followed by the version that was read. The version is
+-- empty if none was found.
 local found = redis.call('HGET', KEYS[1], ARGV[1])
 if found then
     return found
@@ -18,29 +20,45 @@ end
 if index_log(KEYS[1], KEYS[2], KEYS[6], KEYS[7], KEYS[8], KEYS[9], ARGV[5]) then
     return redis.error_reply('BEHIND the keys of many new commits are not indexed yet')
 end
-local floor = floor_above(KEYS[5], ARGV[3], ARGV[2])
+local bounds = redis.call('HGET', KEYS[5], '')
+local floor = floor_above(KEYS[5], bounds, ARGV[3], ARGV[2])
 if floor then
     return redis.error_reply('STALE ' .. floor)
 end
-local first_key = 8 + 2 * ARGV[7]
-local checked, is_checked, bounds = {}, {}, {}
+local first_range = 11 + ARGV[9]
+local first_key = first_range + 2 * ARGV[10]
+local checked, is_checked, ranges = {}, {}, {}
 for i = first_key, #ARGV, 2 do
-    local latest, read = redis.call('HGET', KEYS[6], ARGV[i]), ARGV[i + 1]
-    if latest and (string.sub(read, 1, 20) < string.sub(latest, 1, 20) or is_older_writer(read, latest)) then
-        return redis.error_reply('CONFLICT a key has a newer version')
-    end
     checked[#checked + 1], is_checked[ARGV[i]] = ARGV[i], true
 end
-for i = 8, first_key - 1, 2 do
-    if has_new_key(KEYS[1], KEYS[6], KEYS[7], ARGV[i], ARGV[i + 1], is_checked, ARGV[3]) then
-        return redis.error_reply('CONFLICT a range has a new key')
+for i, latest in ipairs(get_fields(KEYS[6], checked)) do
+    local read = ARGV[first_key + 2 * i - 1]
+    if latest and latest ~= read and (string.sub(read, 1, 20) < string.sub(latest, 1, 20) or is_older_writer(read, latest)) then
+        return redis.error_reply('CONFLICT a key has a newer version')
     end
-    bounds[i - 7], bounds[i - 6] = ARGV[i], ARGV[i + 1]
 end
-raise_floors(KEYS[5], ARGV[3], checked, bounds, tonumber(ARGV[6]))
-if #KEYS > 9 then
-    return decide(10)
+local refusal
+for i = first_range, first_key - 1, 2 do
+    ranges[#ranges + 1], ranges[#ranges + 2] = ARGV[i], ARGV[i + 1]
+    if ARGV[7] == '' then
+        refusal = refusal or check_range(KEYS[1], KEYS[6], KEYS[7], ARGV[i], ARGV[i + 1], is_checked, ARGV[3])
+    end
 end
--- A commit without keys gets no log entry.
-redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])
-return ARGV[1]
+if ARGV[7] ~= '' then
+    refusal = check_ranges_since(KEYS[1], KEYS[2], KEYS[3], ARGV[7], ranges)
+end
+if refusal then
+    return redis.error_reply(refusal)
+end
+raise_floors(KEYS[5], bounds, ARGV[3], checked, ranges, tonumber(ARGV[6]))
+if #KEYS == 9 then
+    -- A commit without keys gets no log entry.
+    redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])
+    return ARGV[1]
+end
+local reply, number = decide(10)
+if number and first_range > 11 then
+    -- The commit is decided, so no error may end the script. After one, the next script indexes the commit.
+    pcall(index_last, KEYS[6], KEYS[7], KEYS[8], number, ARGV[8], {unpack(ARGV, 11, first_range - 1)})
+end
+return reply

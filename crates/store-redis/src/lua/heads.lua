@@ -22,7 +22,7 @@ local function is_committed(id, head)
 end
 for i = 1, #keys do
     local old, head, id = known[i], ARGV[3 * i - 1], ARGV[3 * i]
-    if not old or old < string.sub(head, 1, 20) or is_older_writer(old, head) then
+    if not old or old ~= head and (old < string.sub(head, 1, 20) or is_older_writer(old, head)) then
         if KEYS[2] and not is_committed(id, head) then
             lost[#lost + 1] = keys[i]
         elseif not old and KEYS[3]

@@ -2,7 +2,7 @@
 -- the writer can make `a` older. The comparison uses bytes, because `<` would use the order of the server's
 -- locale.
 local function is_older_writer(a, b)
-    if string.sub(a, 1, 20) ~= string.sub(b, 1, 20) then
+    if a == b or string.sub(a, 1, 20) ~= string.sub(b, 1, 20) then
         return false
     end
     for i = 21, math.min(#a, #b) do
