@@ -97,7 +97,7 @@ impl Calls {
         });
         let reads = reads.collect();
         let ranges = (0..self.rng.usize(0..8) / 7).map(|_| self.range()).collect();
-        StoredGuards { reads, ranges }
+        StoredGuards { reads, ranges, is_exact: self.rng.u8(0..4) == 0 }
     }
 
     fn decision(&mut self) -> Decision {

@@ -178,7 +178,7 @@ async fn a_store_with_data_of_the_original_keeps_deletions() {
 
 fn guarded(batch: CommitBatch, keys: &[&str], ranges: Vec<KeyRange>) -> CommitBatch {
     let keys = keys.iter().map(|text| (key(text), None)).collect();
-    CommitBatch { guards: Some(Box::new(Guards { keys, ranges })), ..batch }
+    CommitBatch { guards: Some(Box::new(Guards { keys, ranges, is_exact: false })), ..batch }
 }
 
 fn prefix(text: &str) -> KeyRange {
@@ -294,7 +294,7 @@ async fn a_guarded_commit_and_its_collection_take_few_commands() {
     for number in 0..100 {
         let read = batches.last().map(|last| last.commit.version.clone());
         let keys = ["key/0", "key/1"].map(|text| (key(text), read.clone())).into();
-        let guards = Some(Box::new(Guards { keys, ranges: Vec::new() }));
+        let guards = Some(Box::new(Guards { keys, ..Guards::default() }));
         batches.push(CommitBatch { guards, ..batch(&format!("w{number}"), 2, 10 + number) });
         before = calls(&server, "hget");
         commit(&store, &batches[batches.len() - 1]).await;
@@ -302,7 +302,7 @@ async fn a_guarded_commit_and_its_collection_take_few_commands() {
     assert_eq!(calls(&server, "hget") - before, 2, "its own outcome, and the floors");
 
     let last = batches.pop().expect("a commit").commit;
-    let keys = vec![key("key/0"), key("key/1")];
+    let keys = [key("key/0"), key("key/1")];
     let gone = |batch: CommitBatch| Superseded {
         commit: batch.commit,
         keys: keys[..1].to_vec(),

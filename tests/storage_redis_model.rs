@@ -79,6 +79,8 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
     let (outcomes, log, sequence, late, heads) = ("outcomes", "log", "sequence", "late", "heads");
     let (f, g, v, w) = (field(a), field(b), value(c), value(d));
     let time = format!("{:020}", u64::from(a) * 3);
+    let read = if d < 128 { "" } else { &w };
+    let exact = if b < 64 { "1" } else { "0" };
     let (version, since) = (key(b), if d < 128 { "" } else { "1000" });
     let (keys, args): (&[&str], &[&str]) = match script {
         Script::Commit => {
@@ -88,23 +90,9 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
             &[outcomes, log, sequence, late, "floors", heads, "keys", "indexed", "key", &version]
                 [..9 + usize::from(c % 2)],
             if c < 128 {
-                &[
-                    &f,
-                    &v,
-                    &time,
-                    "1000",
-                    "2",
-                    "3",
-                    "",
-                    &w,
-                    "1",
-                    "0",
-                    &f,
-                    &g,
-                    if d < 128 { "" } else { &w },
-                ]
+                &[&f, &v, &time, "1000", "2", "3", "", &w, "1", "0", exact, &f, &g, read]
             } else {
-                &[&f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "-", "+", &g, ""]
+                &[&f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "0", "-", "+", &g, ""]
             },
         ),
         Script::Claim => (

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use aft_core::{Key, KeyRange, Timestamp};
+use aft_core::{Key, KeyRange, Timestamp, Version};
 use aft_storage::{CommitBatch, Guards, Share, Storage, StorageError, Sweep};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -18,7 +18,7 @@ fn writing(name: &str, timestamp: u64, key: &str) -> CommitBatch {
 /// The same commit, which relies on finding no value of a key.
 fn relying(batch: CommitBatch, key: &str) -> CommitBatch {
     let keys = vec![(Key::parse(key).unwrap(), None)];
-    CommitBatch { guards: Some(Box::new(Guards { keys, ranges: Vec::new() })), ..batch }
+    CommitBatch { guards: Some(Box::new(Guards { keys, ..Guards::default() })), ..batch }
 }
 
 /// The runtime has one thread, so all commits wait before the first one is sent.
@@ -59,6 +59,40 @@ async fn one_of_the_commits_that_wait_for_the_same_key_wins() {
     let rivals = (0..8).map(|n| relying(writing(&format!("w{n}"), 10 + n, "hot"), "hot"));
     let all = rivals.chain([small("beside", 5)]).map(|batch| store.commit(batch));
     assert_eq!(join_all(all).await.iter().filter(|answer| answer.is_ok()).count(), 2);
+}
+
+/// Commits of one key, each of which relies on the one before.
+fn chain(mut before: Version, count: u64) -> Vec<CommitBatch> {
+    let link = |_| {
+        let at = before.timestamp.0 + 1;
+        let batch = writing(&format!("link-{at}"), at, "hot");
+        let read = std::mem::replace(&mut before, batch.commit.version.clone());
+        let keys = vec![(Key::parse("hot").unwrap(), Some(read))];
+        let guards = Guards { keys, ranges: Vec::new(), is_exact: true };
+        CommitBatch { guards: Some(Box::new(guards)), ..batch }
+    };
+    (0..count).map(link).collect()
+}
+
+#[tokio::test]
+async fn a_chain_of_commits_takes_effect_in_order_up_to_a_missing_link() {
+    let server = PostgresServer::start(&[]);
+    let store = open_at(&server.url()).await;
+    let first = relying(writing("first", 1, "hot"), "hot");
+    store.commit(first.clone()).await.unwrap();
+    let mut links = chain(first.commit.version.clone(), 24);
+    links.remove(20);
+    let answers = join_all(links.iter().map(|link| store.commit(link.clone()))).await;
+    let mut expected: Vec<_> = links[..20].iter().map(|link| Ok(committed(link))).collect();
+    expected.resize(23, Err(StorageError::Conflict(Vec::new())));
+    assert_eq!(answers, expected);
+    assert_eq!(server.sql("SELECT count(DISTINCT xmin::text) FROM aft.versions"), "2");
+
+    // Without groups, each commit waits for the one before.
+    server.sql("DROP FUNCTION aft.decide_group");
+    let links = chain(links[19].commit.version.clone(), 10);
+    let answers = join_all(links.iter().map(|link| store.commit(link.clone()))).await;
+    assert_eq!(answers, links.iter().map(|link| Ok(committed(link))).collect::<Vec<_>>());
 }
 
 #[tokio::test]
@@ -102,7 +136,7 @@ async fn a_follower_misses_no_commit_of_a_group() {
 async fn a_sweep_deletes_floors_in_parts() {
     let server = PostgresServer::start(&[]);
     let store = open_at(&server.url()).await;
-    let guards = Guards { keys: Vec::new(), ranges: vec![KeyRange::default()] };
+    let guards = Guards { ranges: vec![KeyRange::default()], ..Guards::default() };
     let lister = CommitBatch { guards: Some(Box::new(guards)), ..small("lister", 900) };
     store.commit(lister).await.unwrap();
     server.sql(

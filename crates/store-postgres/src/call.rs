@@ -35,8 +35,11 @@ pub enum Call {
     /// If guards do not hold, the call has no effect, and the answer is [`Reply::Stale`], [`Reply::Overtaken`] or
     /// [`Reply::NoGuards`].
     Decide(Arc<Decision>),
-    /// Decides commits in one database transaction. They have different ids, none writes a key on which another one relies, and
-    /// none relies on a range. The answer is [`Reply::Group`] or [`Reply::Busy`].
+    /// Decides commits in one database transaction. The answer is [`Reply::Group`] or [`Reply::Busy`].
+    ///
+    /// The commits have different ids, and none relies on a range. A commit relies on keys that earlier ones write only if it
+    /// has read the greatest of these versions, all from one commit. A commit writes a key on which an earlier one relies only
+    /// with a greater timestamp.
     DecideGroup(Arc<[Arc<Decision>]>),
     /// Makes the server check guards from now on. The answer is [`Reply::Done`].
     EnableGuards,
@@ -166,6 +169,8 @@ pub struct StoredGuards {
     pub reads: Vec<(Bytes, Option<(i64, AttemptId)>)>,
     /// The ranges that the transaction has listed.
     pub ranges: Vec<TextRange>,
+    /// Whether the versions that the transaction has read must have arrived.
+    pub is_exact: bool,
 }
 
 /// Identifies one run of a primary: the time of its start in microseconds since the Unix epoch.
@@ -189,6 +194,7 @@ pub enum Reply {
     /// The timestamp of the commit is not greater than this floor of one of its keys.
     Stale(i64),
     /// The commit relies on old versions of these keys, or on a list that lacks them. There may be more such keys.
+    /// Without keys: the commit has exact guards, and relies on a version that has not arrived.
     Overtaken(Vec<Bytes>),
     /// The commit has guards, and the server does not check guards yet.
     NoGuards,
@@ -324,6 +330,28 @@ impl Decision {
     /// The keys on which the commit relies.
     pub(crate) fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.guards().into_iter().flat_map(|guards| &guards.reads).map(|(key, _)| key)
+    }
+
+    /// The place of the first earlier commit of a group from which this commit has read a version.
+    pub(crate) fn follows(&self, earlier: &[Arc<Self>]) -> Option<usize> {
+        let reads = &self.guards()?.reads;
+        earlier.iter().position(|other| reads.iter().any(|read| other.has_written(read)))
+    }
+
+    /// For each read key, whether its version must be in the tables, because no earlier commit of the group brings it.
+    pub(crate) fn must_exist(&self, earlier: &[Arc<Self>]) -> impl Iterator<Item = bool> {
+        let is_exact = self.guards().is_some_and(|guards| guards.is_exact);
+        self.guards().into_iter().flat_map(|guards| &guards.reads).map(move |read| {
+            is_exact && read.1.is_some() && !earlier.iter().any(|other| other.has_written(read))
+        })
+    }
+
+    /// Whether a version that was read is one of this commit.
+    fn has_written(&self, (key, read): &(Bytes, Option<(i64, AttemptId)>)) -> bool {
+        let (Some(commit), Some((timestamp, attempt))) = (&self.commit, read) else { return false };
+        commit.timestamp == *timestamp
+            && commit.attempt == *attempt
+            && commit.values.iter().any(|written| written.key == *key)
     }
 
     /// Size of the written values in bytes.

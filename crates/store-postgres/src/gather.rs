@@ -39,7 +39,7 @@ pub(crate) trait Job: Sized + Send + Sync + 'static {
 
 /// The requests of one kind; see the [module's documentation](self).
 pub(crate) struct Gathering<J: Job> {
-    job: J,
+    pub job: J,
     runtime: Arc<dyn Runtime>,
     /// `None` while no task looks after the requests.
     waiting: Mutex<Option<Vec<Waiting<J>>>>,

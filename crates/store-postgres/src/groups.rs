@@ -3,7 +3,7 @@
 //! A group needs the store to itself until it is on the disk; `decide_group` in `schema.sql` says why. If the commits of other
 //! sidecars do not allow that soon, this process sends its commits singly for a while. Those still share writes to the disk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +11,12 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 
-use aft_core::TransactionId;
+use aft_core::{AttemptId, TransactionId};
 use aft_storage::StorageError;
+use aft_storage::runtime::within;
 
 use crate::call::{Call, Decision, Failure, Primary, Reply, StoredRecord};
+use crate::chains::UnderWay;
 use crate::gather::{Gathering, Job, Waiting};
 use crate::repeat::{RepeatingServer, mismatch};
 
@@ -30,14 +32,12 @@ const IDS_MAX: usize = 500;
 const BUSY_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
 /// Time without groups after the server has refused one, for example because the store lacks the amendment.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+/// Longest time for which commits wait for those on which they rely.
+const ORDER_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Sends the decisions of this process.
 #[derive(Debug)]
-pub(crate) struct Decider {
-    server: RepeatingServer,
-    gathering: Arc<Gathering<Groups>>,
-    pause: Arc<Mutex<Pause>>,
-}
+pub(crate) struct Decider(Arc<Gathering<Groups>>);
 
 /// The last time without groups.
 #[derive(Debug, Default)]
@@ -50,24 +50,26 @@ struct Pause {
 
 impl Decider {
     pub fn new(server: RepeatingServer) -> Self {
-        let pause = Arc::<Mutex<Pause>>::default();
-        let groups = Groups { server: server.clone(), pause: pause.clone() };
-        Self { gathering: Gathering::new(groups, server.runtime.clone()), server, pause }
+        let (runtime, (pause, under_way)) = (server.runtime.clone(), Default::default());
+        Self(Gathering::new(Groups { server, pause, under_way }, runtime))
     }
 
     /// Returns the answer to [`Call::Decide`].
     pub async fn ask(&self, decision: Arc<Decision>) -> Result<Reply, StorageError> {
-        let began = self.server.runtime.since_boot();
-        let is_paused = began < self.pause.lock().until;
+        let groups = &self.0.job;
+        let _noted = decision.commit.as_ref().map(|commit| groups.under_way.note(&commit.attempt));
+        let began = groups.server.runtime.since_boot();
+        let is_paused = began < groups.pause.lock().until;
         let mut may_be_done = false;
         if !is_paused && fits_a_group(&decision) {
-            match self.gathering.ask(decision.clone()).await? {
+            match self.0.ask(decision.clone()).await? {
                 Grouped::Answered(reply) => return Ok(reply),
                 Grouped::NotDone => {}
                 Grouped::Unknown => may_be_done = true,
             }
         }
-        self.server.go_on(Call::Decide(decision), began, may_be_done).await
+        groups.keep_order(std::slice::from_ref(&decision)).await;
+        groups.server.go_on(Call::Decide(decision.clone()), began, may_be_done).await
     }
 }
 
@@ -89,7 +91,8 @@ enum Grouped {
 
 struct Groups {
     server: RepeatingServer,
-    pause: Arc<Mutex<Pause>>,
+    pause: Mutex<Pause>,
+    under_way: UnderWay,
 }
 
 impl Job for Groups {
@@ -115,6 +118,7 @@ impl Job for Groups {
 impl Groups {
     async fn send(&self, group: Vec<Waiting<Self>>) {
         let decisions: Arc<[_]> = group.iter().map(|one| one.request.clone()).collect();
+        self.keep_order(&decisions).await;
         let answers = match &*decisions {
             [only] => {
                 let reply = self.server.ask(Call::Decide(only.clone())).await;
@@ -123,6 +127,12 @@ impl Groups {
             _ => self.decide(decisions).await,
         };
         answer_all(group, answers);
+    }
+
+    async fn keep_order(&self, group: &[Arc<Decision>]) {
+        if group.iter().filter_map(|one| one.guards()).any(|guards| guards.is_exact) {
+            within(&*self.server.runtime, ORDER_WAIT_MAX, self.under_way.wait_before(group)).await;
+        }
     }
 
     /// Sends a group once. The repetitions of single commits cope with all failures.
@@ -155,22 +165,48 @@ impl Groups {
 #[derive(Default)]
 struct Used {
     ids: BTreeSet<TransactionId>,
-    written: BTreeSet<Bytes>,
-    read: BTreeSet<Bytes>,
+    /// The greatest version of each written key.
+    written: BTreeMap<Bytes, (i64, AttemptId)>,
+    /// The greatest timestamp of a commit that relies on each key.
+    floors: BTreeMap<Bytes, i64>,
+    /// The keys that the commits outside of the group write. Commits that rely on them stay outside, too.
+    passed_over: BTreeSet<Bytes>,
 }
 
 impl Used {
-    /// Adds a commit, unless its answer may depend on another commit of the group, or the other way round.
+    /// Adds a commit, if [`Call::DecideGroup`] allows it behind the others.
     fn admit(&mut self, decision: &Decision) -> bool {
-        let written = || decision.values().iter().map(|value| &value.key);
-        let is_free = !written().any(|key| self.read.contains(key))
-            && !decision.read_keys().any(|key| self.written.contains(key))
-            && self.ids.insert(decision.id.clone());
-        if is_free {
-            self.written.extend(written().cloned());
-            self.read.extend(decision.read_keys().cloned());
+        let Some(commit) = &decision.commit else { return false };
+        let written = || commit.values.iter().map(|value| &value.key);
+        let is_above = |key| self.floors.get(key).is_none_or(|floor| *floor < commit.timestamp);
+        if !(written().all(is_above)
+            && self.may_read(decision)
+            && self.ids.insert(decision.id.clone()))
+        {
+            self.passed_over.extend(written().cloned());
+            return false;
         }
-        is_free
+        let version = (commit.timestamp, commit.attempt.clone());
+        for key in written() {
+            if self.written.get(key).is_none_or(|known| *known < version) {
+                self.written.insert(key.clone(), version.clone());
+            }
+        }
+        for key in decision.read_keys() {
+            let floor = self.floors.entry(key.clone()).or_default();
+            *floor = commit.timestamp.max(*floor);
+        }
+        true
+    }
+
+    fn may_read(&self, decision: &Decision) -> bool {
+        let mut source = None;
+        decision.guards().into_iter().flat_map(|guards| &guards.reads).all(|(key, read)| {
+            let is_current = |version| {
+                read.as_ref() == Some(version) && *source.get_or_insert(version) == version
+            };
+            !self.passed_over.contains(key) && self.written.get(key).is_none_or(is_current)
+        })
     }
 }
 

@@ -17,13 +17,17 @@ impl StoredGuards {
             let read = read.as_ref().map(|version| StoredVersion::of(key, version));
             (names::key(key), read.map(|version| (version.timestamp, version.attempt)))
         });
-        Self { reads: reads.collect(), ranges: guards.ranges.iter().map(TextRange::of).collect() }
+        let ranges = guards.ranges.iter().map(TextRange::of).collect();
+        Self { reads: reads.collect(), ranges, is_exact: guards.is_exact }
     }
 }
 
 impl PostgresStore {
     /// The error for a commit that newer versions of these keys are in the way of.
     pub(crate) async fn conflict(&self, keys: Vec<Bytes>) -> Result<StorageError, StorageError> {
+        if keys.is_empty() {
+            return Ok(StorageError::Conflict(Vec::new()));
+        }
         let records = self.latest_records(keys.into()).await?;
         // A damaged record has no commit to report. The conflict remains.
         let commits =

@@ -20,7 +20,8 @@
 //!
 //! [`call`] is the border between the store and a server. Below it, `client` speaks to PostgreSQL (feature `client`).
 //! In the simulator, [`model`] takes the place of the client. Above the border, this module implements [`Storage`],
-//! `repeat` repeats calls, `gather` and `groups` send several at once, `guards` has what guarded commits need, and `sweep` walks through the versions.
+//! `repeat` repeats calls, `gather` and `groups` send several at once, `chains` keeps their order,
+//! `guards` has what guarded commits need, and `sweep` walks through the versions.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::sync::Arc;
@@ -41,6 +42,7 @@ use aft_storage::{
 use aft_wire::TransactionRecord;
 
 pub mod call;
+mod chains;
 #[cfg(feature = "client")]
 pub mod client;
 mod gather;
@@ -264,6 +266,7 @@ impl Storage for PostgresStore {
             collects_garbage: true,
             lists_keys: true,
             guards: GuardSupport::KeysAndRanges,
+            chains_commits: true,
             ..Profile::default()
         }
     }

@@ -61,6 +61,11 @@ impl RepeatingServer {
         loop {
             let answer = self.send(call.clone(), began).await?;
             let failure = match answer {
+                // The version may still arrive, and an earlier sending after it.
+                Ok(Reply::Overtaken(keys)) if keys.is_empty() && may_be_done => {
+                    let why = "an earlier sending of the commit has no answer".to_owned();
+                    return Err(StorageError::Unconfirmed(why));
+                }
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };

@@ -449,21 +449,23 @@ $$;
 -- GROUPS: the amendment adds the rest when no call of the older function decide runs any more.
 
 -- Decides several commits in one database transaction, so that they share the statements and the write to the disk. No two
--- commits have the same id, none writes a key on which another one relies, and none relies on a range.
+-- commits have the same id, and none relies on a range. A commit relies on a key that an earlier one writes only if it has read
+-- that version; then `follows` has the place of the earlier commit. It writes a key on which an earlier one relies only above that one.
 --
 -- Returns an answer for each commit: NULL if this call decided, an answer of check_guards, or 3 if the caller must ask the
 -- function decide. Returns NULL and does nothing if other commits keep the store busy.
 --
--- Each written key and each read key has the place of its commit, from 1, in written_by or read_by.
+-- Each written key and each read key has the place of its commit, from 1, in written_by or read_by. A read version that must_exist
+-- and has not arrived makes the answer 3.
 --
 -- Each log entry needs a transaction number of its own, so the entries get those of subtransactions. A snapshot does not list
 -- these numbers as running. A reader of the log would pass them, if a commit with a greater number became visible first. So a group
 -- holds the lock of the store alone, and the function decide takes this lock before it has a number.
 CREATE OR REPLACE FUNCTION aft.decide_group(
     new_ids text[], ids_made_at bigint[], new_records bytea[],
-    timestamps bigint[], new_write_sets bytea[], new_writers bigint[], new_attempts text[], key_counts integer[],
+    timestamps bigint[], new_write_sets bytea[], new_writers bigint[], new_attempts text[], key_counts integer[], follows integer[],
     written_by integer[], new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
-    read_by integer[], read_keys bytea[], read_timestamps bigint[], read_attempts text[]
+    read_by integer[], read_keys bytea[], read_timestamps bigint[], read_attempts text[], must_exist boolean[]
 ) RETURNS bytea[] LANGUAGE plpgsql SET lock_timeout = '10ms'
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
@@ -471,6 +473,7 @@ DECLARE
     store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
     now_at CONSTANT bigint := extract(epoch FROM clock_timestamp()) * 1000000000;
     answers bytea[];
+    early integer[];
     recorded_at bigint;
     next_number bigint;
 BEGIN
@@ -486,12 +489,24 @@ BEGIN
     END IF;
     PERFORM set_config('lock_timeout', '2s', true);
 
+    IF true = ANY (must_exist) THEN
+        early := ARRAY(
+            SELECT place
+            FROM unnest(read_by, read_keys, read_timestamps, read_attempts, must_exist) AS read (place, key, at, attempt, must)
+            WHERE must AND (
+                SELECT true FROM aft.versions AS found WHERE found.key = read.key
+                    AND (found."timestamp", found.attempt) >= (read.at, read.attempt COLLATE "C")
+                LIMIT 1
+            ) IS NULL
+        );
+    END IF;
     -- One statement sees both a forgotten outcome and the time that refuses its commit.
     SELECT ARRAY(
         SELECT CASE
             WHEN new.at < late_before OR NOT has_guards AND new.place = ANY (read_by)
                 OR new.at <= (SELECT floor FROM aft.range_floors ORDER BY floor DESC LIMIT 1)
                 OR (SELECT true FROM aft.outcomes WHERE id = new.id COLLATE "C")
+                OR new.place = ANY (early)
             THEN '\x03'::bytea
             WHEN has_guards THEN coalesce((
                 SELECT '\x01'::bytea || int8send(max((
@@ -512,6 +527,9 @@ BEGIN
     ) INTO answers FROM aft.store;
 
     FOR place IN 1 .. cardinality(new_ids) LOOP
+        IF answers[follows[place]] IS NOT NULL THEN
+            answers[place] := '\x03';
+        END IF;
         CONTINUE WHEN answers[place] IS NOT NULL;
         next_number := coalesce(next_number, pg_current_xact_id()::text::bigint);
         recorded_at := least(timestamps[place], now_at + day / 24);
@@ -534,8 +552,10 @@ BEGIN
     FROM unnest(written_by, new_keys, new_values, new_expiries, new_long_keys) AS written (place, key, value, expires, long_key)
     WHERE answers[place] IS NULL;
     IF cardinality(read_keys) > 0 THEN
-        PERFORM aft.raise_floors(array_agg(key), array_agg(timestamps[place]))
-        FROM unnest(read_by, read_keys) AS read (place, key) WHERE answers[place] IS NULL;
+        PERFORM aft.raise_floors(array_agg(key), array_agg(floor)) FROM (
+            SELECT key, max(timestamps[place]) AS floor FROM unnest(read_by, read_keys) AS read (place, key)
+            WHERE answers[place] IS NULL GROUP BY key
+        ) AS raised;
     END IF;
     RETURN answers;
 END

@@ -31,6 +31,8 @@ pub enum FaultKind {
     Stale,
     /// The commit relies on a key that has a newer version. No copy of the request can take effect later.
     Conflict,
+    /// The commit relies on a version that the server does not have. An earlier copy of the request may still take effect.
+    Early,
     /// The script of a guarded commit has decided nothing, because the keys of many commits are not indexed yet.
     Behind,
     /// The script of a guarded commit has decided nothing, because it cannot check the ranges in its time.
@@ -46,8 +48,8 @@ pub enum FaultKind {
 }
 
 use FaultKind::{
-    Behind, Conflict, Damaged, Mismatch, NoScript, NotSent, Redirected, Refused, Stale, TooLate,
-    Transient, Unanswered, Unknown, Wide, WrongType,
+    Behind, Conflict, Damaged, Early, Mismatch, NoScript, NotSent, Redirected, Refused, Stale,
+    TooLate, Transient, Unanswered, Unknown, Wide, WrongType,
 };
 
 /// The error codes with a known meaning.
@@ -60,6 +62,7 @@ const CODES: &[(FaultKind, &[&str])] = &[
     (TooLate, &["TOOLATE"]),
     (Stale, &["STALE"]),
     (Conflict, &["CONFLICT"]),
+    (Early, &["EARLY"]),
     (Behind, &["BEHIND"]),
     (Wide, &["WIDE"]),
     (WrongType, &["WRONGTYPE"]),
@@ -136,7 +139,7 @@ impl From<Fault> for StorageError {
                 None => Self::Unconfirmed(why),
             },
             // The store adds the newer commits.
-            Conflict => Self::Conflict(Vec::new()),
+            Conflict | Early => Self::Conflict(Vec::new()),
             // The node repeats a commit that is not confirmed, and the index catches up meanwhile.
             Unanswered | Redirected | Unknown | Mismatch | Behind | Wide => Self::Unconfirmed(why),
         }

@@ -30,8 +30,8 @@ impl Server {
                 self.reconnect();
             }
             // A server that finds a conflict works as it should.
-            use FaultKind::{Behind, Conflict, Stale, Wide};
-            if !matches!(fault.kind, Conflict | Stale | Behind | Wide) {
+            use FaultKind::{Behind, Conflict, Early, Stale, Wide};
+            if !matches!(fault.kind, Conflict | Early | Stale | Behind | Wide) {
                 self.log("an operation failed", fault.group(), &fault.why);
             }
         })

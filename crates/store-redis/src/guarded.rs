@@ -48,13 +48,14 @@ impl<'a> Checks<'a> {
 
     /// Adds the arguments that only guarded commits have.
     pub fn arguments(&self, call: Command, commit: &Commit) -> Command {
-        let Guards { keys, ranges } = self.guards;
+        let Guards { keys, ranges, is_exact } = self.guards;
         let is_small = commit.keys.len() <= INDEXED_AT_COMMIT_MAX;
         let written = if is_small { &commit.keys[..] } else { &[] };
         let call = call.number(listing::INDEXED_AT_ONCE).number(FLOORS_MAX);
         let call = call.arg(self.examined.map(|(entry, _)| entry.to_string()).unwrap_or_default());
         let call = call.arg(names::latest_version(&commit.version));
         let call = call.number(written.len() as u64).number(ranges.len() as u64);
+        let call = call.number((*is_exact).into());
         let call = call.args(written.iter().map(|written| written.key.as_str()));
         let call = call.args(ranges.iter().flat_map(listing::bounds));
         let call = call.args(self.new_key.iter().flat_map(|key| [key.as_str(), ""]));

@@ -255,6 +255,8 @@ impl Storage for RedisStore {
             has_plain_keys: self.options.original,
             lists_keys: self.lists_keys(),
             guards: self.guard_support(),
+            // Commits that wait for replicas use several connections, on which they overtake each other.
+            chains_commits: self.names.partitions().len() == 1 && self.options.wait == 0,
             ..Profile::default()
         }
     }

@@ -66,7 +66,12 @@ pub(super) async fn decide_group(
     let values = Columns::of(group.iter().flat_map(|one| one.values()));
     let read_by = places(group, |one| one.read_keys().count());
     let guards = GuardColumns::of(group.iter().filter_map(|one| one.guards()));
-    let parameters: [Parameter<'_>; 17] = [
+    let behind = || group.iter().enumerate().map(|(place, one)| (one, &group[..place]));
+    let from_one = |place: usize| i32::try_from(place + 1).unwrap_or(i32::MAX);
+    let follows: Vec<_> =
+        behind().map(|(one, earlier)| one.follows(earlier).map(from_one)).collect();
+    let must_exist: Vec<_> = behind().flat_map(|(one, earlier)| one.must_exist(earlier)).collect();
+    let parameters: [Parameter<'_>; 19] = [
         (&ids, Type::TEXT_ARRAY),
         (&made, Type::INT8_ARRAY),
         (&records, Type::BYTEA_ARRAY),
@@ -75,6 +80,7 @@ pub(super) async fn decide_group(
         (&writers, Type::INT8_ARRAY),
         (&attempts, Type::TEXT_ARRAY),
         (&key_counts, Type::INT4_ARRAY),
+        (&follows, Type::INT4_ARRAY),
         (&written_by, Type::INT4_ARRAY),
         (&values.keys, Type::BYTEA_ARRAY),
         (&values.values, Type::BYTEA_ARRAY),
@@ -84,6 +90,7 @@ pub(super) async fn decide_group(
         (&guards.keys, Type::BYTEA_ARRAY),
         (&guards.timestamps, Type::INT8_ARRAY),
         (&guards.attempts, Type::TEXT_ARRAY),
+        (&must_exist, Type::BOOL_ARRAY),
     ];
     let row = only(client.query_typed(statement, &parameters).await?)?;
     let Some(answers) = row.try_get::<_, Option<Vec<Option<&[u8]>>>>(0)? else {

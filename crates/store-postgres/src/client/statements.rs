@@ -60,8 +60,20 @@ const DECIDE: &str = concat!(
     "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WHERE ",
     waits_for_standbys!()
 );
+/// For a commit with exact guards. A version that has arrived stays until a newer one has, which the function `decide` finds.
+const DECIDE_EXACT: &str = concat!(
+    "SELECT CASE WHEN EXISTS (SELECT FROM aft.outcomes WHERE id = $1) OR NOT EXISTS (
+        SELECT FROM unnest($12, $13, $14) AS read (key, timestamp, attempt)
+        WHERE read.attempt <> '' AND (
+            SELECT true FROM aft.versions AS found
+            WHERE found.key = read.key AND (found.timestamp, found.attempt) >= (read.timestamp, read.attempt COLLATE \"C\")
+            LIMIT 1
+        ) IS NULL
+    ) THEN aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) ELSE '\\x02' END WHERE ",
+    waits_for_standbys!()
+);
 const DECIDE_GROUP: &str = concat!(
-    "SELECT aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17) WHERE ",
+    "SELECT aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) WHERE ",
     waits_for_standbys!()
 );
 /// The server waits for its standbys only if a transaction has written to the write-ahead log. The lock does that, and
@@ -188,6 +200,7 @@ pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 #[derive(Debug)]
 pub(crate) struct Statements {
     decide: String,
+    decide_exact: String,
     decide_group: String,
     confirm: String,
     enable_guards: String,
@@ -214,6 +227,7 @@ impl Statements {
         let text = |text| in_schema(text, schema);
         Self {
             decide: text(DECIDE),
+            decide_exact: text(DECIDE_EXACT),
             decide_group: text(DECIDE_GROUP),
             confirm: text(CONFIRM),
             enable_guards: text(ENABLE_GUARDS),
@@ -234,6 +248,9 @@ impl Statements {
     /// Runs a call. Reads the server's messages to their end, because the server commits after it has sent the rows.
     pub async fn run(&self, client: &Client, call: &Call) -> Result<Reply, Fault> {
         match call {
+            Call::Decide(decision) if decision.guards().is_some_and(|guards| guards.is_exact) => {
+                decide(client, &self.decide_exact, decision).await
+            }
             Call::Decide(decision) => decide(client, &self.decide, decision).await,
             Call::DecideGroup(group) => decide_group(client, &self.decide_group, group).await,
             Call::EnableGuards => {

@@ -1,13 +1,14 @@
 //! The part of the model that checks guards: what the function `check_guards` does.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use aft_core::AttemptId;
 
 use super::Tables;
-use crate::call::{NewCommit, Reply, StoredGuards};
+use crate::call::{Decision, NewCommit, Reply, StoredGuards};
 use crate::names::TextRange;
 
 /// Most ranges above a commit that are compared with its keys. With more, all count for each key.
@@ -69,6 +70,15 @@ impl Tables {
         let newer = self.newer_keys(guards, commit.timestamp);
         (!newer.is_empty())
             .then(|| Reply::Overtaken(newer.into_iter().take(REPORTED_MAX).collect()))
+    }
+
+    /// Whether a commit relies on a version that neither the tables nor the `earlier` commits of its group have.
+    pub(super) fn is_early(&self, decision: &Decision, earlier: &[Arc<Decision>]) -> bool {
+        let reads = decision.guards().into_iter().flat_map(|guards| &guards.reads);
+        reads.zip(decision.must_exist(earlier)).any(|((key, read), must_exist)| {
+            let latest = self.versions.get(key).and_then(BTreeMap::last_key_value);
+            must_exist && latest.map(|(place, _)| place) < read.as_ref()
+        })
     }
 
     fn newer_keys(&self, guards: &StoredGuards, at: i64) -> BTreeSet<Bytes> {

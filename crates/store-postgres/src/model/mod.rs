@@ -189,15 +189,20 @@ impl Tables {
 
     /// Judges all commits by the state before the group, as the server does.
     fn decide_group(&mut self, group: &[Arc<Decision>], now_ns: i64) -> Reply {
-        let verdict = |decision: &Arc<Decision>| {
-            let commit = decision.commit.as_ref()?;
-            let is_plain = !self.outcomes.contains_key(&decision.id)
-                && commit.timestamp >= self.late_before
-                && self.floors.is_above_all_ranges(commit.timestamp)
-                && (self.floors.is_enabled || decision.read_keys().next().is_none());
-            is_plain.then(|| self.refusal(commit).unwrap_or(Reply::Outcome(None)))
-        };
-        let replies: Vec<_> = group.iter().map(verdict).collect();
+        let mut replies: Vec<Option<Reply>> = Vec::new();
+        for (place, decision) in group.iter().enumerate() {
+            let earlier = &group[..place];
+            let is_decided = |place: usize| replies[place] == Some(Reply::Outcome(None));
+            let commit = decision.commit.as_ref().filter(|commit| {
+                !self.outcomes.contains_key(&decision.id)
+                    && commit.timestamp >= self.late_before
+                    && self.floors.is_above_all_ranges(commit.timestamp)
+                    && (self.floors.is_enabled || decision.read_keys().next().is_none())
+                    && !self.is_early(decision, earlier)
+                    && decision.follows(earlier).is_none_or(is_decided)
+            });
+            replies.push(commit.map(|commit| self.refusal(commit).unwrap_or(Reply::Outcome(None))));
+        }
         for (decision, reply) in group.iter().zip(&replies) {
             if *reply == Some(Reply::Outcome(None)) {
                 self.insert(decision, now_ns, None);
@@ -214,6 +219,9 @@ impl Tables {
     ) -> Result<Reply, Failure> {
         if let Some(there) = self.outcome(&decision.id) {
             return Ok(Reply::Outcome(Some(there)));
+        }
+        if self.is_early(decision, &[]) {
+            return Ok(Reply::Overtaken(Vec::new()));
         }
         let commit = decision.commit.as_ref();
         let is_late =

@@ -7,7 +7,7 @@
 -- common beginning of the keys of all versions; then the versions that must exist.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most steps of indexing, most floors, the
 -- log entry up to which the caller has checked the ranges or an empty text, the version of the commit, the number of
--- written keys that follow, the number of checked ranges; then the written keys of a small commit; then the two bounds of
+-- written keys that follow, the number of checked ranges, 1 if the read versions must exist; then the written keys of a small commit; then the two bounds of
 -- each range in the form of `ZRANGEBYLEX`; then the checked keys, each followed by the version that was read. The version is
 -- empty if none was found.
 local found = redis.call('HGET', KEYS[1], ARGV[1])
@@ -25,19 +25,22 @@ local floor = floor_above(KEYS[5], bounds, ARGV[3], ARGV[2])
 if floor then
     return redis.error_reply('STALE ' .. floor)
 end
-local first_range = 11 + ARGV[9]
+local first_range = 12 + ARGV[9]
 local first_key = first_range + 2 * ARGV[10]
-local checked, is_checked, ranges = {}, {}, {}
+local checked, is_checked, ranges, refusal = {}, {}, {}, nil
 for i = first_key, #ARGV, 2 do
     checked[#checked + 1], is_checked[ARGV[i]] = ARGV[i], true
 end
 for i, latest in ipairs(get_fields(KEYS[6], checked)) do
     local read = ARGV[first_key + 2 * i - 1]
-    if latest and latest ~= read and (string.sub(read, 1, 20) < string.sub(latest, 1, 20) or is_older_writer(read, latest)) then
-        return redis.error_reply('CONFLICT a key has a newer version')
+    if (latest or '') ~= read then
+        if latest and (string.sub(read, 1, 20) < string.sub(latest, 1, 20) or is_older_writer(read, latest)) then
+            return redis.error_reply('CONFLICT a key has a newer version')
+        elseif ARGV[11] == '1' then
+            refusal = 'EARLY a version that was read has not arrived'
+        end
     end
 end
-local refusal
 for i = first_range, first_key - 1, 2 do
     ranges[#ranges + 1], ranges[#ranges + 2] = ARGV[i], ARGV[i + 1]
     if ARGV[7] == '' then
@@ -45,7 +48,7 @@ for i = first_range, first_key - 1, 2 do
     end
 end
 if ARGV[7] ~= '' then
-    refusal = check_ranges_since(KEYS[1], KEYS[2], KEYS[3], ARGV[7], ranges)
+    refusal = refusal or check_ranges_since(KEYS[1], KEYS[2], KEYS[3], ARGV[7], ranges)
 end
 if refusal then
     return redis.error_reply(refusal)
@@ -57,8 +60,8 @@ if #KEYS == 9 then
     return ARGV[1]
 end
 local reply, number = decide(10)
-if number and first_range > 11 then
+if number and first_range > 12 then
     -- The commit is decided, so no error may end the script. After one, the next script indexes the commit.
-    pcall(index_last, KEYS[6], KEYS[7], KEYS[8], number, ARGV[8], {unpack(ARGV, 11, first_range - 1)})
+    pcall(index_last, KEYS[6], KEYS[7], KEYS[8], number, ARGV[8], {unpack(ARGV, 12, first_range - 1)})
 end
 return reply

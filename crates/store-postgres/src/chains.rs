@@ -1,0 +1,51 @@
+//! Keeps the order of commits that rely on each other.
+//!
+//! A node may send a commit before the one whose version it has read is confirmed. On another connection, the later commit could
+//! reach the server first, and would be refused. So it waits for the answer to the earlier one, unless both are in one group.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use aft_core::AttemptId;
+
+use crate::call::Decision;
+
+/// The commits of this process that have no answer yet.
+#[derive(Debug, Default)]
+pub(crate) struct UnderWay(Mutex<BTreeMap<AttemptId, watch::Sender<()>>>);
+
+/// A commit counts as under way until this is dropped.
+pub(crate) struct Noted<'a>(&'a UnderWay, &'a AttemptId);
+
+impl Drop for Noted<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().remove(self.1);
+    }
+}
+
+impl UnderWay {
+    pub fn note<'a>(&'a self, attempt: &'a AttemptId) -> Noted<'a> {
+        self.0.lock().entry(attempt.clone()).or_default();
+        Noted(self, attempt)
+    }
+
+    /// Waits for the commits from which `group` has read unconfirmed versions, except for those in the group.
+    pub async fn wait_before(&self, group: &[Arc<Decision>]) {
+        let is_inside = |attempt: &AttemptId| {
+            group.iter().filter_map(|one| one.commit.as_ref()).any(|one| one.attempt == *attempt)
+        };
+        let exact = group.iter().filter_map(|one| one.guards()).filter(|guards| guards.is_exact);
+        let read = exact.flat_map(|guards| &guards.reads).filter_map(|(_, read)| read.as_ref());
+        let outside = read.filter(|(_, attempt)| !is_inside(attempt));
+        let ends: Vec<_> = outside
+            .filter_map(|(_, attempt)| self.0.lock().get(attempt).map(watch::Sender::subscribe))
+            .collect();
+        for mut end in ends {
+            // Nothing is ever sent. The wait ends when the sender is dropped.
+            let _ = end.changed().await;
+        }
+    }
+}
