@@ -20,6 +20,8 @@ use fastrand::Rng;
 
 /// Number of calls. Few ids, keys and timestamps are in use, so most calls meet the results of others.
 const CALLS: usize = 4_000;
+/// Number of further calls, among which are groups. Groups write so much that few commits end.
+const CALLS_WITH_GROUPS: usize = 1_000;
 /// A time in the year 2026, after all timestamps.
 const NOW_NS: i64 = 1_790_000_000_000_000_000;
 /// Makes a key too long for an index.
@@ -34,6 +36,7 @@ const LONG_PREFIX: &str = "kll";
 struct Calls {
     rng: Rng,
     first_id: i64,
+    has_groups: bool,
 }
 
 impl Calls {
@@ -97,7 +100,7 @@ impl Calls {
         });
         let reads = reads.collect();
         let ranges = (0..self.rng.usize(0..8) / 7).map(|_| self.range()).collect();
-        StoredGuards { reads, ranges, is_exact: self.rng.u8(0..4) == 0 }
+        StoredGuards { reads, ranges, is_exact: self.has_groups && self.rng.u8(0..4) == 0 }
     }
 
     fn decision(&mut self) -> Decision {
@@ -142,9 +145,10 @@ impl Calls {
     fn next(&mut self, number: usize) -> Call {
         self.first_id = number as i64 / 20;
         let first = self.first_id;
-        match self.rng.u8(0..19) {
+        self.has_groups = number >= CALLS;
+        match self.rng.u8(0..if self.has_groups { 21 } else { 17 }) {
             0..=4 => Call::Decide(Arc::new(self.decision())),
-            5 => Call::Outcomes((0..3).map(|_| self.attempt().0.transaction_id()).collect()),
+            5 => Call::Outcomes([self.attempt().0.transaction_id()].into()),
             6 => Call::Versions(self.versions()),
             7 => Call::LatestVersions((0..4).map(|_| self.name()).collect()),
             8 | 9 => Call::Log {
@@ -170,8 +174,9 @@ impl Calls {
                 ended_before: first + self.rng.i64(0..60),
                 commits_max: self.rng.i32(1..20),
             },
-            16 => Call::DecideGroup(self.group()),
-            17 => Call::ForgetFloors { after: Default::default(), floors_max: 1_000 },
+            17 | 18 => Call::DecideGroup(self.group()),
+            19 => Call::Outcomes((0..3).map(|_| self.attempt().0.transaction_id()).collect()),
+            20 => Call::ForgetFloors { after: Default::default(), floors_max: 1_000 },
             _ if number > CALLS / 4 && self.rng.bool() => Call::EnableGuards,
             _ => Call::Usage,
         }
@@ -228,9 +233,9 @@ async fn the_model_answers_as_the_server() {
     let server = open(&connect_options(&postgres.url())).await.unwrap();
     let mut model = Tables::new(0);
     let (mut of_server, mut of_model) = (Reader::default(), Reader::default());
-    let mut calls = Calls { rng: Rng::with_seed(17), first_id: 0 };
+    let mut calls = Calls { rng: Rng::with_seed(17), first_id: 0, has_groups: false };
     let mut seen = BTreeMap::<_, usize>::new();
-    for number in 0..CALLS {
+    for number in 0..CALLS + CALLS_WITH_GROUPS {
         let call = calls.next(number);
         if matches!(call, Call::Log { .. }) && calls.rng.u8(0..10) == 0 {
             (of_server, of_model) = (Reader::default(), Reader::default());

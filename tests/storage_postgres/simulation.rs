@@ -27,6 +27,8 @@ fn every_fault_of_the_servers_happens_and_breaks_no_promise() {
         counts.add(&report.counts);
     }
     for kind in [
+        "the store's host is silent",
+        "the store refuses background work",
         "postgres: a backend crashes",
         "postgres: commits go together",
         "postgres: the store is too busy for a group",

@@ -103,6 +103,8 @@ pub(super) struct World<'a> {
     pub(super) calls_sent: u64,
     /// Time of the last call that the service never answers.
     pub(super) last_hung_call: Option<Duration>,
+    /// The seed of the run.
+    pub(super) seed: u64,
     /// Transaction ids for which a node has sent a commit to its backend.
     pub(super) sent_ids: BTreeSet<TransactionId>,
     pub(super) landed: BTreeSet<Version>,
@@ -198,6 +200,7 @@ impl<'a> World<'a> {
             service_clock: ServiceClock::default(),
             calls_sent: 0,
             last_hung_call: None,
+            seed,
             sent_ids: BTreeSet::new(),
             landed: BTreeSet::new(),
             landed_ids: BTreeSet::new(),

@@ -32,6 +32,7 @@ mod anna;
 mod driver;
 mod embedded;
 mod objects;
+mod outage;
 mod postgres;
 mod process;
 pub(crate) mod redis;

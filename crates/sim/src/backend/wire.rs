@@ -11,6 +11,7 @@ use std::time::Duration;
 use aft_core::TransactionId;
 use parking_lot::Mutex;
 
+use super::outage::Outage;
 use crate::fault_profile::StoreFault;
 use crate::storage::ReportMode;
 use crate::world::{SimEvent, World};
@@ -196,6 +197,12 @@ impl World<'_> {
         let soon = Duration::from_micros(self.rng.u64(50..longest_us));
         // A service may refuse every call, not only commits.
         let fault = if is_spared { None } else { self.faults.store_fault(&mut self.rng, true) };
+        let outage = Outage::at(self.elapsed, self.seed, &self.faults).filter(|_| !is_spared);
+        let lasting = outage.and_then(|outage| outage.fault(call.request()));
+        let fault = lasting.map_or(fault, |(fault, name)| {
+            self.report.counts.note(name);
+            Some(fault)
+        });
         let has_fault = is_slow || fault.is_some();
         call.note_fault(has_fault);
         if let Some(process) = &mut self.sites[site].process {
