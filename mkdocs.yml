@@ -27,7 +27,14 @@ nav:
       - Move over from the original AFT: docs/from-the-original.md
   - Operate:
       - Operations: docs/operations.md
-      - Stores: docs/stores.md
+      - Stores:
+          - Overview: docs/stores.md
+          - Embedded: docs/stores/embedded.md
+          - Redis and Valkey: docs/stores/redis.md
+          - PostgreSQL: docs/stores/postgres.md
+          - DynamoDB: docs/stores/dynamodb.md
+          - S3: docs/stores/s3.md
+          - Anna: docs/stores/anna.md
       - Monitoring: docs/observability.md
       - Load, back up and move: docs/data.md
       - Run a cluster: docs/cluster.md

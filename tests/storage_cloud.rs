@@ -23,6 +23,10 @@ pub(crate) trait CloudStore: Sized + 'static {
     const METRICS: &str;
     /// Environment variable with the address of a server to use instead of the tests' own.
     const EXTERNAL: &str;
+    /// The store's page in the manual.
+    const PAGE: &str;
+    /// The metrics that the service charges for, each with the dollars for a million.
+    const PRICES: &[(&str, f64)];
 
     /// A new table or bucket on the server at `url`. The first sidecar creates it.
     fn new(url: String) -> Self;
@@ -65,6 +69,7 @@ macro_rules! cloud_store_tests {
             throttling_is_waited_out_and_reported
             a_server_that_restarts_or_freezes_loses_nothing
             large_commits_are_split_and_deleted_as_a_whole
+            the_prices_in_the_manual_are_those_of_the_requests
         }
     };
     ($store:ty: $($name:ident)*) => {
@@ -215,4 +220,30 @@ pub(crate) async fn large_commits_are_split_and_deleted_as_a_whole<S: CloudStore
     let usage = other.usage().await.unwrap();
     assert_eq!((usage.versions, usage.log_entries, usage.remains), (0, 0, 1));
     assert!(usage.bytes < 2000, "nothing large is left: {usage:?}");
+}
+
+pub(crate) async fn the_prices_in_the_manual_are_those_of_the_requests<S: CloudStore>() {
+    let (_server, place) = S::serve();
+    let store = place.open().await;
+    let bill = || -> f64 {
+        S::PRICES.iter().map(|(name, price)| count::<S>(&store, name) as f64 * price).sum()
+    };
+    let stated = |row: &str| {
+        let line = S::PAGE.lines().find(|line| line.starts_with(row)).expect("the row");
+        line.rsplit('$').next().unwrap().trim_end_matches([' ', '|']).to_owned()
+    };
+    let expected = ["| commit of two small keys", "| its collection"].map(stated);
+    let mut prices = Vec::new();
+    // The first commit registers the log, and a busy machine makes the store repeat requests.
+    for round in 1..10 {
+        let small = batch(&format!("w{round}"), round, [("a", large(8)), ("b", large(8))]);
+        let before = bill();
+        commit_at_last(&store, &small).await;
+        let between = bill();
+        let keys = small.commit.keys.iter().map(|written| written.key.clone()).collect();
+        let superseded = vec![Superseded { commit: small.commit, keys, deletes_record: true }];
+        store.collect(&Garbage { superseded, newest: Vec::new() }).await.unwrap();
+        prices.push([between - before, bill() - between].map(|price| format!("{price:.2}")));
+    }
+    assert!(prices.contains(&expected), "{prices:?}");
 }

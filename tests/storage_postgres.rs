@@ -528,14 +528,15 @@ async fn what_keeps_the_store_closed_is_named() {
     );
 }
 
-const DOCS: &str = include_str!("../docs/stores.md");
+const DOCS: &str = include_str!("../docs/stores/postgres.md");
 
 /// The privileges in the docs are enough, and each of them is needed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_privileges_in_the_docs_are_those_that_are_needed() {
     let server = PostgresServer::start(&[]);
     open_at(&server.url()).await;
-    let begin = DOCS.find("CREATE ROLE aft").expect("the privileges are in docs/stores.md");
+    let begin =
+        DOCS.find("CREATE ROLE aft").expect("the privileges are in docs/stores/postgres.md");
     let statements = DOCS[begin..].split("```").next().unwrap();
     server.sql(statements);
     let url = server.url().replace("postgres@", "aft@");

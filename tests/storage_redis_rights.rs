@@ -1,15 +1,15 @@
-//! Checks that the backend needs all the rights that docs/stores.md lists, and no others.
+//! Checks that the backend needs all the rights that docs/stores/redis.md lists, and no others.
 
 use crate::common::redis::RedisServer;
 use crate::storage_redis::{open, options, random, sweep};
 use aft_storage::{Storage, conformance};
 use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
-const DOCS: &str = include_str!("../docs/stores.md");
+const DOCS: &str = include_str!("../docs/stores/redis.md");
 
 /// The words after `ACL SETUSER aft` in the docs.
 fn documented() -> Vec<String> {
-    let begin = DOCS.find("ACL SETUSER aft").expect("the rights are in docs/stores.md");
+    let begin = DOCS.find("ACL SETUSER aft").expect("the rights are in docs/stores/redis.md");
     let text = DOCS[begin..].split("```").next().unwrap_or_default();
     let words = text.split_whitespace().skip(3).map(|word| word.trim_matches('\'').to_owned());
     words.filter(|word| word != "\\").collect()

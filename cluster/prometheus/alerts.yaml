@@ -22,7 +22,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Requests of {{ $labels.instance }} to the store fail ({{ $labels.kind }})."
-          runbook: Read the sidecar's log, and look the error up in docs/stores.md.
+          runbook: The sidecar's log has the error of the store, and docs/stores.md says what follows from it.
       - alert: AftStoreTaskFails
         expr: increase(aft_store_task_failures_total[10m]) > 0
         for: 15m

@@ -18,7 +18,7 @@ from postgres_server import Postgres
 from tls import certificate
 from wire import ABORTED, COMMITTED, Raw
 
-DOCS = Path(__file__).parents[2] / "docs" / "stores.md"
+DOCS = Path(__file__).parents[2] / "docs" / "stores" / "postgres.md"
 
 
 @pytest.fixture

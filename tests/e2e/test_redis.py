@@ -18,7 +18,7 @@ from redis_server import Redis
 from tls import certificate
 from wire import ABORTED, COMMITTED, Raw
 
-DOCS = Path(__file__).parents[2] / "docs" / "stores.md"
+DOCS = Path(__file__).parents[2] / "docs" / "stores" / "redis.md"
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 
 

@@ -1,4 +1,4 @@
-//! Each class of answer to each kind of request, as the table in `docs/stores.md` lists them: once or always, and with or
+//! Each class of answer to each kind of request: once or always, and with or
 //! without the request's effect. After any answer, these promises must hold:
 //!
 //! - Nothing that was acknowledged reads as missing.

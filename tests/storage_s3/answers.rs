@@ -1,4 +1,4 @@
-//! Each class of answer to each kind of request, as the table in `docs/stores.md` lists them. After any
+//! Each class of answer to each kind of request. After any
 //! answer, these promises must hold:
 //!
 //! - Nothing that was acknowledged reads as missing.

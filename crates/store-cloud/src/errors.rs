@@ -14,7 +14,7 @@ pub enum OpenError {
     #[error("{0}")]
     Missing(String),
     /// The credentials lack a permission.
-    #[error("{0}. See docs/stores.md for the required permissions")]
+    #[error("{0}. See the store's page in docs/stores for the required permissions")]
     Forbidden(String),
     /// The options, the credentials, the service or its data cannot be used.
     #[error("{0}")]

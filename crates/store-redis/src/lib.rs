@@ -22,7 +22,7 @@
 //!
 //! A server can lose acknowledged data in a power failure. It can also lose data in a failover, because
 //! replicas receive writes after the client's acknowledgement. Outcomes can be lost as well, and the ids can
-//! then get other outcomes. `docs/stores.md` says which settings prevent that, and what [waiting for
+//! then get other outcomes. `docs/stores/redis.md` says which settings prevent that, and what [waiting for
 //! replicas](RedisOptions::wait) achieves.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

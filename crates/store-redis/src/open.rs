@@ -53,7 +53,7 @@ pub enum OpenError {
     NoIsolation(String),
     /// The user lacks permissions that the store needs.
     #[error(
-        "Redis at {address} does not permit this user to run {}; docs/stores.md lists the required permissions ({})",
+        "Redis at {address} does not permit this user to run {}; docs/stores/redis.md lists the required permissions ({})",
         missing.join(", "),
         why
     )]

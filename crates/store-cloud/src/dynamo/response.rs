@@ -1,4 +1,4 @@
-//! Decides what a response says about a request, and which responses are trusted. `docs/stores.md` has the table.
+//! Decides what a response says about a request, and which responses are trusted.
 //!
 //! Proxies, load balancers and other servers send responses, too: an error of their own after DynamoDB has done the
 //! work, an empty body, or a response for another table. So the store trusts only responses that DynamoDB documents.

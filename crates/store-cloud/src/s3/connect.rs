@@ -228,7 +228,7 @@ impl ConnectOptions {
         };
         OpenError::Unusable(format!(
             "this object store does not honour {header}, so two sidecars could decide one transaction differently. See \
-             docs/stores.md for the requirements for object stores"
+             docs/stores/s3.md for the requirements for object stores"
         ))
     }
 

@@ -1,4 +1,4 @@
-//! Decides what a response says about a request, and which responses are trusted. `docs/stores.md` has the table.
+//! Decides what a response says about a request, and which responses are trusted.
 //! `tests/storage_s3/answers.rs` tests each class of response to each kind of request.
 //!
 //! Proxies without a backend, login pages and wrong addresses send responses, too. So the store trusts only responses

@@ -30,7 +30,7 @@ pub enum UrlError {
     )]
     Bad,
     /// The URL has a parameter that the store cannot obey.
-    #[error("the parameter {0} is not supported; docs/stores.md lists those that are")]
+    #[error("the parameter {0} is not supported; docs/stores/postgres.md lists those that are")]
     Parameter(String),
     /// A variable is set that the store cannot obey.
     #[error("the variable {0} is not supported; unset it for this program")]

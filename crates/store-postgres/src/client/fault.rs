@@ -1,6 +1,6 @@
 //! What an error of the client means: whether the statement may have taken effect, and whether to try again.
 //!
-//! `docs/stores.md` has the same table. Two rules decide:
+//! Two rules decide:
 //!
 //! - The server undoes a transaction before it reports an `ERROR`. After a `FATAL` error, which ends the session, the
 //!   transaction may have been committed.

@@ -69,7 +69,7 @@ pub enum OpenError {
     },
     /// The tables do not exist.
     #[error(
-        "the database at {address} has no tables of aft in the schema {schema:?}. Start one sidecar with --create as a user who may create them, or run these statements, and grant the privileges of docs/stores.md:\n\n{sql}"
+        "the database at {address} has no tables of aft in the schema {schema:?}. Start one sidecar with --create as a user who may create them, or run these statements, and grant the privileges of docs/stores/postgres.md:\n\n{sql}"
     )]
     Missing {
         /// The servers, without passwords.
@@ -81,7 +81,7 @@ pub enum OpenError {
     },
     /// An older version of aft made the tables.
     #[error(
-        "the tables in the schema {schema:?} at {address} have the format {found}, and this aft needs {FORMAT}. Stop all older sidecars. Then start one sidecar with --create as the owner of the tables, or run these statements, and grant the privileges of docs/stores.md:\n\n{sql}"
+        "the tables in the schema {schema:?} at {address} have the format {found}, and this aft needs {FORMAT}. Stop all older sidecars. Then start one sidecar with --create as the owner of the tables, or run these statements, and grant the privileges of docs/stores/postgres.md:\n\n{sql}"
     )]
     Older {
         /// The servers, without passwords.

@@ -95,7 +95,7 @@ impl Servers {
         }
         if let Call::Log { after, except, .. } = call {
             self.primary.use_numbers(self.rng.i64(FOREIGN_NUMBERS));
-            // A process that starts without the standby may show commits that a failover loses (docs/stores.md).
+            // A process that starts without the standby may show commits that a failover loses (docs/stores/postgres.md).
             if except.is_none() && *after == LogMark::default() {
                 self.catch_up();
             }
