@@ -36,7 +36,7 @@ pub struct Limits {
     /// Size of the value cache; 0 turns the cache off
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = bytes_or_none)]
     pub cache_bytes_max: usize,
-    /// Approximate number of keys in the version index, at about 300 bytes each
+    /// Approximate number of keys in the version index
     ///
     /// The node looks other keys up in the store when a transaction reads them.
     #[arg(long, value_name = "N", default_value = "4000000")]
