@@ -89,6 +89,34 @@ def test_messages_in_several_frames(daemon: Daemon, raw: Raw) -> None:
     until(lambda: bad_requests(daemon) == 1)
 
 
+@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize(
+    "frames",
+    [b"\x01\x00", b"\x01\x00\x04\x05\x04NOOP", b"\x03" + MIB.to_bytes(8, "big") + bytes(MIB)],
+    ids=["empty", "between commands", "large"],
+)
+def test_a_message_of_endless_frames_ends_its_connection(
+    daemon: Daemon, frames: bytes, version: int
+) -> None:
+    signature, ready = b"\xff" + bytes(8) + b"\x7f", b"\x05READY\x0bSocket-Type\0\0\0\x04PUSH"
+    greetings = {
+        2: b"\x01\x08\x00\x00",
+        3: b"\x03\x00NULL".ljust(54, b"\0") + bytes([4, len(ready)]) + ready,
+    }
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(str(daemon.ipc / "get"))
+        connection.sendall(signature + greetings[version] + b"\x00\x01x")
+        until(lambda: bad_requests(daemon) == 1)
+        with pytest.raises(ConnectionError):
+            connection.sendall(frames * (8 * MIB // len(frames)))
+
+
+def test_the_bound_on_frames_holds_for_each_message_alone(daemon: Daemon, raw: Raw) -> None:
+    for _ in range(3):
+        raw.push["get"].send_multipart([b"rubbish", *[bytes(4_000)] * 255])
+    until(lambda: bad_requests(daemon) == 3)
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_connections_that_do_not_speak_zeromq(daemon: Daemon, raw: Raw, kind: str) -> None:
     dice = random.Random(kind)

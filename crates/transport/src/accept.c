@@ -6,13 +6,21 @@
 // Nothing else in this process calls accept(): the Rust standard library calls accept4().
 
 #define _GNU_SOURCE
+#include "frames.h"
+
 #include <errno.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 int accept(int listener, struct sockaddr *address, socklen_t *length) {
     int connection = accept4(listener, address, length, 0);
     if (connection < 0 && errno == EMFILE) {
         errno = ENFILE;
+    }
+    if (connection >= 0 && aft_watch_frames(connection) < 0) {
+        close(connection);
+        errno = ENFILE;
+        return -1;
     }
     return connection;
 }

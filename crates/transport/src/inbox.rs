@@ -155,7 +155,8 @@ impl Inbox {
         }
     }
 
-    /// Returns the next message, if there is one. Drops all frames of a multipart message but the first.
+    /// Returns the next message, if there is one. Drops all frames of a multipart message but the first. `frames.c`
+    /// bounds their number.
     pub fn receive(&self) -> Option<Bytes> {
         let received = self.socket.recv_msg(zmq::DONTWAIT);
         let is_interrupted = matches!(received, Err(zmq::Error::EINTR));
