@@ -19,6 +19,7 @@ pub const ALL: &[(&str, Parser)] = &[
     ("calls", aft_transport::parse_unix_requests),
     ("transact", door::transact),
     ("peers", peer::parse),
+    ("link", aft_link::parse_frames),
     ("anna", aft_anna::client::parse_answer),
     ("records", aft_storage::codec::parse),
     ("embedded", aft_store_embedded::parse),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use aft_cluster::channels::KeyOptions;
 use aft_cluster::manager::{Manager, Options};
 use aft_core::{AttemptId, Commit, Key, Timestamp, Version, WrittenKey};
 use aft_ops::clock::Clock;
@@ -51,7 +52,13 @@ struct Cluster {
 impl Cluster {
     fn new(node_timeout: Duration, store: Option<Arc<MemoryStore>>) -> Self {
         let net = Net::new();
-        let options = Options { ip: net.ip(9), port_offset: 0, node_timeout, gossip_bound: BOUND };
+        let options = Options {
+            ip: net.ip(9),
+            port_offset: 0,
+            node_timeout,
+            gossip_bound: BOUND,
+            key: KeyOptions::default(),
+        };
         let store = store.map(|store| store as Arc<dyn Storage>);
         let manager = Manager::start(&options, store).expect("a manager");
         let asker = ReqClient::new(&format!("tcp://{}:7007", net.ip(9)), SOON);

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_cluster::balancer::{self, BalancerError, Options};
+use aft_cluster::channels::KeyOptions;
 use aft_cluster::peer;
 use aft_config::{AdminOptions, LogFormat, Parsed, dns_name, ip_address, socket_address};
 use aft_ops::logging;
@@ -19,7 +20,7 @@ use clap::{ArgAction, ArgGroup, Args};
 /// over HTTP.
 ///
 /// The load balancer asks all nodes for their load four times within --node-timeout (their TCP port 7777, and its own port
-/// 8001). So a node that is dead for longer than --node-timeout gets no clients. Each client gets the less loaded of two
+/// 8001; with --cluster-key, only their port 7778). So a node that is dead for longer than --node-timeout gets no clients. Each client gets the less loaded of two
 /// random nodes. A client that names a key gets the node for that key. All load balancers name the same node for a key, so
 /// the node has the key in its cache.
 ///
@@ -47,6 +48,13 @@ pub struct BalancerArgs {
     /// DNS name that resolves to the addresses of all nodes. The nodes have the --port-offset of the load balancer
     #[arg(long, env = "AFT_DNS", value_name = "NAME", value_parser = dns_name, help_heading = "Cluster")]
     dns: Option<String>,
+    /// File with the secret of the cluster (see aft keys). The load balancer then speaks mutual TLS to the nodes
+    #[arg(long, env = "AFT_CLUSTER_KEY", value_name = "FILE", help_heading = "Cluster")]
+    cluster_key: Option<PathBuf>,
+    /// Beside --cluster-key, also speak to daemons without the key, on the plain ports
+    #[arg(long, env = "AFT_PLAIN_PEERS", value_name = "BOOL", default_value = "false", default_missing_value = "true",
+          num_args = 0..=1, require_equals = true, action = ArgAction::Set, help_heading = "Cluster")]
+    plain_peers: bool,
     /// Time after which a silent node gets no clients
     #[arg(
         long,
@@ -139,6 +147,7 @@ pub fn run(args: BalancerArgs, parsed: &Parsed) -> ExitCode {
         peers: args.peer,
         manager: args.manager,
         dns: args.dns,
+        key: KeyOptions { file: args.cluster_key, plain_peers: args.plain_peers },
         node_timeout: args.node_timeout,
         http: args.http,
         admin: AdminOptions {

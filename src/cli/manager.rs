@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use aft_cluster::channels::KeyOptions;
 use aft_cluster::manager::{self, ManagerError, Options};
 use aft_config::Parsed;
 use aft_ops::units::seconds;
@@ -16,7 +17,8 @@ use super::store::{self, StoreArgs};
 /// Sidecars with --manager send the manager their commits, and a heartbeat each second (TCP port 7777). The manager
 /// lists the addresses of the live nodes for every program that asks (TCP port 7007). The request is any message from a
 /// ZeroMQ REQ socket. The reply is a serialized StringSet with an entry IP or IP:OFFSET for each node. So nodes can
-/// join and leave the cluster, and no operator has to maintain a list.
+/// join and leave the cluster, and no operator has to maintain a list. With --cluster-key, all of this uses the link
+/// instead (TCP port 7778).
 ///
 /// With --storage, the manager also follows the commit logs in the store that the nodes share. A node may die, or lose
 /// its network, after a commit and before it announces the commit. If no node announces a commit within --gossip-bound,
@@ -26,7 +28,7 @@ use super::store::{self, StoreArgs};
 ///
 /// No promise depends on the manager. While the manager is away, the sidecars go on with the nodes that they know. The
 /// manager stores nothing on disk: one second after its start, it knows all live nodes. A manager and a sidecar both
-/// use port 7777. On one machine, give the manager another --ip or --port-offset.
+/// use the same ports. On one machine, give the manager another --ip or --port-offset.
 ///
 /// When the manager is ready, it prints one line that begins with "ready". Logs go to standard error. SIGTERM and
 /// SIGINT end the manager at once, with status 0. SIGHUP is ignored and logged, because a change of the configuration
@@ -79,6 +81,7 @@ fn adapt_arg(arg: Arg) -> Arg {
         "storage" => arg
             .help("Store that the nodes share, in which the manager looks for unannounced commits")
             .hide_default_value(true),
+        "cluster_key" | "plain_peers" => arg,
         "data_dir" | "clock_bound" | "txn_lifetime" | "retry_window" => arg.hide(true),
         _ if arg.get_help_heading() == Some("Garbage") => arg.hide(true),
         _ => store::hide_unrelated(arg),
@@ -94,7 +97,9 @@ pub fn run(args: ManagerArgs, parsed: &Parsed) -> ExitCode {
     parsed.doubts.log();
     let serving = &config.serving;
     let (ip, port_offset) = (serving.ip, serving.port_offset);
-    let options = Options { ip, port_offset, node_timeout, gossip_bound };
+    let cluster = &config.cluster;
+    let key = KeyOptions { file: cluster.cluster_key.clone(), plain_peers: cluster.plain_peers };
+    let options = Options { ip, port_offset, node_timeout, gossip_bound, key };
     let store = parsed.is_given("storage").then(|| config.store_config());
     match manager::run(&options, store.as_ref(), &config.admin_options()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -8,6 +8,7 @@ mod balancer;
 mod bench;
 #[cfg(feature = "anna")]
 mod cluster;
+mod cluster_key;
 mod connect;
 mod dev;
 mod explain;
@@ -101,6 +102,7 @@ enum Command {
     #[cfg(feature = "anna")]
     Cluster(cluster::ClusterArgs),
     Token(token::TokenArgs),
+    Keys(cluster_key::KeysArgs),
     Completions(manual::CompletionsArgs),
     Man(manual::ManArgs),
 }
@@ -174,6 +176,7 @@ pub fn run() -> ExitCode {
         #[cfg(feature = "anna")]
         Command::Cluster(args) => cluster::run(args),
         Command::Token(args) => token::run(&args),
+        Command::Keys(args) => cluster_key::run(&args),
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::man(&args),
     }

@@ -20,6 +20,7 @@ from cluster import Cluster, on_this_machine
 from daemon import Daemon
 from door import Door
 from loopback import confine
+from namespaces import Network, needs_namespaces
 from ports import free_offset
 from redis_server import Redis
 from tls import authority, certify
@@ -154,6 +155,15 @@ def cluster(cluster_of: Callable[..., Cluster]) -> Cluster:
     cluster = cluster_of(3)
     cluster.wait_until_grown_up(0.5)
     return cluster
+
+
+@pytest.fixture
+def network() -> Iterator[Network]:
+    if why := needs_namespaces():
+        pytest.skip(why)
+    network = Network()
+    yield network
+    network.close()
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import os
 import socket
 
 #: The ports of a node whose offset is 0, and those of a manager and a load balancer.
-_NODE_PORTS = (7007, 7777, 8000, 8001, 9000, 9001, 9100, 9200, 10000, 10100)
+_NODE_PORTS = (7007, 7777, 7778, 8000, 8001, 9000, 9001, 9100, 9200, 10000, 10100)
 
 # pytest-xdist numbers the processes of a run. With four processes, each takes every fourth port, so that
 # no two processes find the same port free.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +18,7 @@ from aft._wire import anna_pb2 as anna
 from anna import Server, ours
 from cluster import Cluster, Node
 from daemon import until
+from namespaces import Network
 from test_dag import begin, commit, go_on
 from wire import ABORTED, COMMITTED, RUNNING, NoAnswer, tag
 
@@ -206,74 +206,6 @@ def test_a_node_stalls_for_longer_than_all_bounds(cluster: Cluster) -> None:
         assert truth(tid, [a, b, c]) == wanted
     agree(cluster, ABORTED, "a", "b", "mine")
     agree(cluster, COMMITTED, "e")
-
-
-def needs_namespaces() -> str | None:
-    """The reason why this machine cannot cut nodes off from each other, or `None`."""
-    if os.geteuid() != 0:
-        return "only root can make network namespaces"
-    tried = subprocess.run(
-        "ip netns add aft-try && ip link add aft-try type bridge && ip link del aft-try;"
-        " code=$?; ip netns del aft-try; exit $code",
-        shell=True,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    return f"no network namespaces: {tried.stderr.strip()}" if tried.returncode else None
-
-
-class Network:
-    """A machine for each node and one for the store, on one bridge. Each pair can be cut off."""
-
-    def __init__(self) -> None:
-        self.tag = f"{os.getpid() % 10_000}"
-        self.bridge = f"aft{self.tag}"
-        self.spaces: list[str] = []
-        self.run(f"ip link add {self.bridge} type bridge", f"ip link set {self.bridge} up")
-
-    def run(self, *commands: str) -> None:
-        for command in commands:
-            subprocess.run(command.split(), check=True, capture_output=True)
-
-    def join(self, number: int) -> tuple[str, list[str]]:
-        """Add a machine. Return its address, and the command that runs other commands on it."""
-        space, link = f"{self.bridge}-{number}", f"a{self.tag}v{number}"
-        address = f"10.231.7.{number}"
-        self.spaces.append(space)
-        within = f"ip -n {space}"
-        self.run(
-            f"ip netns add {space}",
-            f"ip link add {link} type veth peer name eth0 netns {space}",
-            f"ip link set {link} master {self.bridge}",
-            f"ip link set {link} up",
-            f"{within} addr add {address}/24 dev eth0",
-            f"{within} link set eth0 up",
-            f"{within} link set lo up",
-        )
-        return address, ["ip", "netns", "exec", space]
-
-    def cut(self, one: int, other: int) -> None:
-        for here, there in ((one, other), (other, one)):
-            self.run(f"ip -n {self.bridge}-{here} route add blackhole 10.231.7.{there}/32")
-
-    def heal(self, one: int, other: int) -> None:
-        for here, there in ((one, other), (other, one)):
-            self.run(f"ip -n {self.bridge}-{here} route del blackhole 10.231.7.{there}/32")
-
-    def close(self) -> None:
-        for space in self.spaces:
-            subprocess.run(["ip", "netns", "del", space], check=False)
-        subprocess.run(["ip", "link", "del", self.bridge], check=False)
-
-
-@pytest.fixture
-def network() -> Iterator[Network]:
-    if why := needs_namespaces():
-        pytest.skip(why)
-    network = Network()
-    yield network
-    network.close()
 
 
 @ours

@@ -13,17 +13,17 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::peer::{self, BadAddress, MEMBERS_PORT};
+use crate::channels::{Channels, LinkError};
+use crate::manager::ManagerClient;
+use crate::peer::{self, BadAddress};
 use aft_node::Address;
 use aft_ops::clock::Clock;
 use aft_ops::logging::LogOnChange;
-use aft_transport::{ReqClient, ReqError, address};
+use aft_transport::{ReqError, address};
 use aft_wire::anna::StringSet;
 
 /// How often a manager is asked for its nodes.
 const ASK_EACH: Duration = Duration::from_secs(1);
-/// How long the manager may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How long a node stays a member after the manager has stopped listing it. A manager that has just started does not
 /// know all nodes yet.
 const UNLISTED_MAX: Duration = Duration::from_secs(5);
@@ -41,6 +41,8 @@ const MEMBERS_MAX: usize = 4096;
 enum SourceError {
     #[error(transparent)]
     Ask(#[from] ReqError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
     #[error("the answer is not a StringSet: {0}")]
     Undecodable(#[from] prost::DecodeError),
     #[error("the answer lists an entry that is not the address of a node: {0}")]
@@ -126,6 +128,11 @@ impl Members {
         self.hosts.send_replace(hosts);
     }
 
+    /// The members from all sources.
+    pub(crate) fn all(&self) -> BTreeSet<Address> {
+        self.sources.lock().union.clone().unwrap_or_default()
+    }
+
     /// Replaces the members from one source.
     fn set(&self, source: MemberSource, members: impl IntoIterator<Item = Address>) {
         let sources = &mut *self.sources.lock();
@@ -159,12 +166,11 @@ impl Members {
 }
 
 /// Asks a manager for its nodes again and again, until the runtime ends.
-pub async fn poll_manager(manager: Address, members: Members) {
+pub async fn poll_manager(manager: Address, channels: Channels, members: Members) {
     let mut error_log = LogOnChange::new("cannot get the members from the manager");
-    let Ok(Some(endpoint)) = peer::endpoint(&manager, MEMBERS_PORT) else { return };
-    let clock = Clock::start();
-    let (mut asker, mut listed) =
-        (Some(ReqClient::new(&endpoint, ANSWER_WITHIN)), Listed::default());
+    let mut asker =
+        error_log.note(ManagerClient::new(manager, channels).map_err(SourceError::from));
+    let (clock, mut listed) = (Clock::start(), Listed::default());
     let mut ticks = interval(ASK_EACH);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

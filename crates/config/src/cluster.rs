@@ -1,5 +1,6 @@
 //! The other nodes.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,18 @@ pub struct Cluster {
     /// The node resolves the name every 5 seconds. All nodes behind the name need the --port-offset of this node.
     #[arg(long, value_name = "NAME")]
     pub dns: Option<String>,
+    /// File with the secret of the cluster (see aft keys)
+    ///
+    /// With a key, the daemons of a cluster speak mutual TLS on TCP port 7778, and their plain ports stay closed. A
+    /// daemon reads a changed file within seconds.
+    #[arg(long, value_name = "FILE")]
+    pub cluster_key: Option<PathBuf>,
+    /// Beside --cluster-key, also speak to daemons without the key, on the plain ports
+    ///
+    /// A running cluster moves to a key in two rolling restarts: first with this option, and then without.
+    #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",
+          num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
+    pub plain_peers: bool,
     /// Time between two announcements of new commits
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = milliseconds(0.001..=60.0))]
     pub gossip_interval: Duration,

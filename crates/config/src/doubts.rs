@@ -10,7 +10,7 @@ use super::{ConfigError, forms, refused};
 use aft_stores::StorageKind;
 
 /// Ports of the daemons. As the offset of a node, such a number is probably a mistake.
-const PORTS: [u16; 7] = [7007, 7654, 7777, 8080, 9000, 9001, 9464];
+const PORTS: [u16; 8] = [7007, 7654, 7777, 7778, 8080, 9000, 9001, 9464];
 
 /// What a command has to say about its options. Each text names the option and the remedy.
 #[derive(Debug, Default)]

@@ -111,6 +111,7 @@ impl Config {
         let network = &mut self.network;
         let paths = [
             &mut self.logs.history,
+            &mut self.cluster.cluster_key,
             &mut network.tls_cert,
             &mut network.tls_key,
             &mut network.tls_client_ca,

@@ -14,6 +14,7 @@ use super::peer_health;
 use super::sampler::Sampler;
 use super::store_metrics;
 use super::worker::Handle;
+use aft_cluster::channels::Channels;
 use aft_core::Key;
 use aft_node::{KnownVersion, RunningTransaction, Status};
 use aft_ops::admin::explanation::{Explanation, IdFacts, VersionFacts};
@@ -39,6 +40,8 @@ pub(super) struct SidecarHealth {
     /// Facts that do not change, shown in `/status`.
     pub(super) about: serde_json::Value,
     pub(super) kind: StorageKind,
+    /// `None` if the node is not part of a cluster.
+    pub(super) channels: Option<Channels>,
     /// Counting reads the whole store, so only one count runs at a time.
     pub(super) counting: tokio::sync::Mutex<()>,
     pub(super) sampler: Mutex<Sampler>,
@@ -195,6 +198,7 @@ impl HealthSource for SidecarHealth {
         store_metrics::publish(&self.store.storage.metrics());
         let Ok((node, sockets)) = self.worker_status().await else { return String::new() };
         counters::publish(&node, &sockets);
-        peer_health::render(&node)
+        let channels = self.channels.as_ref().map(Channels::metrics);
+        peer_health::render(&node) + &channels.unwrap_or_default()
     }
 }

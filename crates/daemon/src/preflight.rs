@@ -56,6 +56,9 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
         };
         findings.push(Finding { option: "history", result });
     }
+    if let Some(path) = &config.cluster.cluster_key {
+        findings.push(finding("cluster-key", aft_cluster::channels::describe_key(path)));
+    }
     let cluster = config.cluster.dns.iter().map(|name| ("dns", name.clone()));
     let peers = config.cluster.peers();
     let peers = peers

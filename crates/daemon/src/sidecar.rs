@@ -14,8 +14,9 @@ use super::log_pace::LogPace;
 use super::reload::{self, ConfigFile, Loaded};
 use super::store_tasks;
 use super::worker::{Command, Handle, Worker, WorkerError};
+use aft_cluster::channels::{self, Channels, KeyOptions};
 use aft_cluster::members::{self, Members};
-use aft_cluster::peer::{PeerError, PeerSockets};
+use aft_cluster::peer::{NodeAddress, PeerError, PeerSockets};
 use aft_compat::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
 use aft_config::{Config, ConsistencyKind, DEFAULT_ADMIN, guards, node_config};
 use aft_core::{Consistency, LastWriterWins, ReadAtomic};
@@ -130,6 +131,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     crate::admin_note::write(&config.serving.ipc_dir, admin_address);
     let admin_access = aft_gateway::AdminAccess::open(&config.admin_options())?;
     let gateway = gateway::open(config)?;
+    let channels = config.cluster.is_clustered().then(|| open_channels(config)).transpose()?;
     let store_config = config.store_config();
     let opening = signals.unless_terminated(stores::open(&store_config, runtime.handle()));
     let Some(store) = store_runtime.block_on(opening) else {
@@ -186,10 +188,9 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     };
     let door = new_door(&node, &limits)?;
     let frontend = Frontend::bind(directory, &mut sockets, config.node_address(), limits)?;
-    let peers = if config.cluster.is_clustered() {
+    let peers = if let Some(channels) = channels.clone() {
         let bound = RequestKind::WITH_SOCKET.len();
-        let (ip, port_offset) = (config.serving.ip, config.serving.port_offset);
-        let mut peers = PeerSockets::bind(&mut sockets, bound, ip, port_offset)?;
+        let mut peers = PeerSockets::bind(&mut sockets, bound, channels, config.cluster.manager())?;
         peers.set_client_ports(gateway::client_ports(gateway.as_ref()));
         Some(peers)
     } else {
@@ -211,7 +212,8 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         Worker::new((node, door), frontend, peers, sockets, monitored.clone(), clock, recorders);
     let handle = worker.handle();
     runtime.spawn(feed_watchdog(handle.clone()));
-    let members = config.cluster.is_clustered().then(|| follow_members(&runtime, config, &handle));
+    let members =
+        channels.as_ref().map(|channels| follow_members(&runtime, config, channels, &handle));
     let ports = gateway::client_ports(gateway.as_ref());
     let ports: Vec<_> = ports.grpc.iter().chain(&ports.http).map(SocketAddr::port).collect();
     let about = serde_json::json!({
@@ -229,6 +231,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         store: monitored.clone(),
         about,
         kind: config.store.kind,
+        channels,
         counting: tokio::sync::Mutex::default(),
         sampler: parking_lot::Mutex::default(),
     });
@@ -281,8 +284,19 @@ fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runti
     Ok(Some(runtime.map_err(system("an asynchronous runtime"))?))
 }
 
+fn open_channels(config: &Config) -> Result<Channels, PeerError> {
+    let (cluster, serving) = (&config.cluster, &config.serving);
+    let key = KeyOptions { file: cluster.cluster_key.clone(), plain_peers: cluster.plain_peers };
+    Ok(Channels::open(NodeAddress::new(serving.ip, serving.port_offset), &key)?)
+}
+
 /// Sends the worker the list of the other nodes now, and after each change.
-fn follow_members(runtime: &tokio::runtime::Runtime, config: &Config, worker: &Handle) -> Members {
+fn follow_members(
+    runtime: &tokio::runtime::Runtime,
+    config: &Config,
+    channels: &Channels,
+    worker: &Handle,
+) -> Members {
     if let Some(why) = config.address_warning() {
         tracing::warn!(event = "node.address_local", "{why}");
     }
@@ -291,9 +305,12 @@ fn follow_members(runtime: &tokio::runtime::Runtime, config: &Config, worker: &H
     let members = Members::new(own, move |nodes| listener.send(Command::Members(nodes)));
     members.set_peers(config.cluster.peers());
     runtime.spawn(members::resolve_peers(config.serving.ip, members.clone()));
-    if let Some(manager) = config.cluster.manager() {
+    runtime.spawn(channels.clone().follow_key());
+    let manager = config.cluster.manager();
+    runtime.spawn(channels::find_key_demands(channels.clone(), members.clone(), manager.clone()));
+    if let Some(manager) = manager {
         worker.send(Command::Listeners(vec![manager.clone()]));
-        runtime.spawn(members::poll_manager(manager, members.clone()));
+        runtime.spawn(members::poll_manager(manager, channels.clone(), members.clone()));
     }
     if let Some(name) = &config.cluster.dns {
         runtime.spawn(members::resolve(name.clone(), config.serving.port_offset, members.clone()));

@@ -1,4 +1,4 @@
-//! Files that are read again when they change: certificates and tokens.
+//! Files that are read again when they change: certificates, tokens and the cluster key.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A value that is read from files, and stays current.
-pub(crate) struct FromFiles<T> {
+pub struct FromFiles<T> {
     paths: Vec<PathBuf>,
     parse: fn(&[Vec<u8>]) -> Result<T, String>,
     state: Mutex<State<T>>,
@@ -25,7 +25,7 @@ struct State<T> {
 
 impl<T> FromFiles<T> {
     /// Reads the files. The error names the path.
-    pub(crate) fn open(
+    pub fn open(
         paths: Vec<PathBuf>,
         parse: fn(&[Vec<u8>]) -> Result<T, String>,
     ) -> Result<Self, String> {
@@ -36,12 +36,12 @@ impl<T> FromFiles<T> {
     }
 
     /// The value of the newest valid files.
-    pub(crate) fn get(&self) -> Arc<T> {
+    pub fn get(&self) -> Arc<T> {
         self.state.lock().value.clone()
     }
 
     /// Reads the files again. If they cannot be used, the value stays, and the log says why, once for each change.
-    pub(crate) fn refresh(&self) {
+    pub fn refresh(&self) {
         let contents = read(&self.paths);
         // A program that writes a file empties it first. So an empty file counts only if it stays empty.
         let is_empty = contents.as_ref().is_ok_and(|contents| contents.iter().any(Vec::is_empty));

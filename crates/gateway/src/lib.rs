@@ -35,6 +35,7 @@ mod transfer;
 mod web_page;
 
 pub use admin::{AdminAccess, AdminOptions, Operator};
+pub use files::FromFiles;
 pub use gateway::{Addresses, Gateway, Serving};
 pub use options::{GatewayError, Options};
 pub use tls::TlsFiles;

@@ -45,8 +45,17 @@ impl NodeAddress {
 
     /// The endpoint of one of this node's ports. `None` if the port number plus the offset exceeds 65535.
     pub fn endpoint(self, port: u16) -> Option<String> {
-        let port = port.checked_add(self.offset)?;
-        Some(format!("tcp://{}", SocketAddr::new(self.ip, port)))
+        Some(format!("tcp://{}", self.socket(port)?))
+    }
+
+    /// The address of one of this node's ports. `None` if the port number plus the offset exceeds 65535.
+    pub fn socket(self, port: u16) -> Option<SocketAddr> {
+        Some(SocketAddr::new(self.ip, port.checked_add(self.offset)?))
+    }
+
+    /// The port offset.
+    pub fn offset(self) -> u16 {
+        self.offset
     }
 
     /// The address with the same port offset on another machine.

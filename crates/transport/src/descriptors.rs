@@ -48,6 +48,11 @@ pub fn network_connections_max() -> usize {
     DescriptorBudget::of_this_process().network
 }
 
+/// The most connections that the link should accept.
+pub fn link_connections_max() -> usize {
+    DescriptorBudget::of_this_process().ports
+}
+
 fn check(limit: usize) -> Result<(), TooFewDescriptors> {
     if limit < LIMIT_MIN { Err(TooFewDescriptors(limit)) } else { Ok(()) }
 }
@@ -64,7 +69,7 @@ pub(super) struct DescriptorBudget {
     pub(super) unix_clients: usize,
     /// Connections to the ZeroMQ sockets that are bound to files.
     pub(super) files: usize,
-    /// Connections to the ZeroMQ sockets that are bound to TCP ports.
+    /// Connections to the ZeroMQ sockets that are bound to TCP ports, or to the link that replaces them.
     pub(super) ports: usize,
     /// Outgoing ZeroMQ sockets. Each takes two descriptors.
     pub(super) replies: usize,

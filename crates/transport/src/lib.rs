@@ -15,6 +15,8 @@
 //! - Programs that ask for the nodes of a cluster use ZeroMQ's request-reply pattern ([`ReqClient`] and
 //!   [`Sockets::answer`]).
 //!
+//! Daemons with a cluster key speak over the [`Link`] instead. The same thread serves it ([`Sockets::link`]).
+//!
 //! ZeroMQ does not guarantee delivery, and neither does this module. A message that cannot be delivered is dropped and
 //! counted ([`DropCounts`]).
 //!
@@ -44,10 +46,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use aft_link::Link;
 pub use client::{Client, ClientContext, Responder, UnixClient};
 use deferred::Deferred;
 use descriptors::DescriptorBudget;
-pub use descriptors::{TooFewDescriptors, check_descriptors, network_connections_max};
+pub use descriptors::{
+    TooFewDescriptors, check_descriptors, link_connections_max, network_connections_max,
+};
 pub use inbox::Inbox;
 use joiner::Joiner;
 use limiter::ConnectionLimiter;
@@ -177,6 +182,8 @@ const JOINED_AT_ONCE_BYTES: usize = 256 << 10;
 /// Stands for the plain Unix socket ([`Sockets::next_unix_event`]) in the list that [`Sockets::wait`] fills. All other
 /// sockets have indexes from 0.
 pub const UNIX_SOCKET_INDEX: usize = usize::MAX;
+/// Stands for the link ([`Sockets::link`]) in the same list.
+pub const LINK_INDEX: usize = usize::MAX - 1;
 
 /// All sockets of one thread.
 pub struct Sockets {
@@ -187,6 +194,7 @@ pub struct Sockets {
     // Must be dropped after the inboxes. A client that finds them without this socket takes the sidecar for the original AFT.
     unix_server: Option<UnixServer>,
     rep_servers: Vec<RepServer>,
+    link: Option<Link>,
     outbox: Outbox,
     joiner: Joiner,
     // Must be dropped after the sockets that it monitors.
@@ -210,6 +218,7 @@ impl Sockets {
             unix_server: None,
             inboxes: Vec::new(),
             rep_servers: Vec::new(),
+            link: None,
             outbox,
             joiner: Joiner::new(wake.clone()),
             limiter: ConnectionLimiter::new(wake.clone())?,
@@ -365,6 +374,7 @@ impl Sockets {
     /// stalled peers.
     pub fn tick(&mut self, elapsed: Duration) {
         self.outbox.tick(elapsed);
+        self.link.iter_mut().for_each(|link| link.tick(elapsed));
         while let Some(joined) = self.joiner.next() {
             self.outbox.send_until(&joined.endpoint, joined.bytes, joined.until);
         }
@@ -380,7 +390,8 @@ impl Sockets {
         let unix = self.unix_server.as_ref().and_then(UnixServer::next_tick);
         let inboxes = self.inboxes.iter().filter_map(Inbox::next_tick);
         let bound = inboxes.chain(self.rep_servers.iter().filter_map(RepServer::next_tick));
-        self.outbox.next_tick().into_iter().chain(unix).chain(bound).min()
+        let link = self.link.as_ref().map(Link::next_tick);
+        self.outbox.next_tick().into_iter().chain(unix).chain(bound).chain(link).min()
     }
 
     /// Bytes of messages that wait for slow peers and clients.
@@ -392,7 +403,8 @@ impl Sockets {
     /// Whether a message waits for a peer or client that may still take it.
     pub fn has_unsent(&self) -> bool {
         let unix = self.unix_server.as_ref().map_or(0, UnixServer::queued_bytes);
-        self.outbox.has_unsent() || self.joiner.bytes() + unix > 0
+        let link = self.link.as_ref().is_some_and(Link::has_unsent);
+        self.outbox.has_unsent() || link || self.joiner.bytes() + unix > 0
     }
 
     /// The number of messages dropped since the start, by reason.
@@ -427,6 +439,18 @@ impl Sockets {
     /// The PULL socket with this index.
     pub fn inbox(&self, number: usize) -> Option<&Inbox> {
         self.inboxes.get(number)
+    }
+
+    /// Serves a link beside the other sockets. [`Self::tick`] reads its messages.
+    pub fn set_link(&mut self, link: Option<Link>) -> Result<(), TransportError> {
+        link.iter().try_for_each(|link| self.poller.watch(link, Source::Link))?;
+        self.link = link;
+        Ok(())
+    }
+
+    /// The link to other daemons, if there is one.
+    pub fn link(&mut self) -> Option<&mut Link> {
+        self.link.as_mut()
     }
 
     /// The queue of outgoing messages.

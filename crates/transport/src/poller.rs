@@ -32,6 +32,8 @@ pub(super) enum Source {
     RepServers,
     /// The listener of the plain Unix socket.
     Listener,
+    /// All connections of the link.
+    Link,
     /// The PULL socket with this index.
     Inbox(u16),
     /// A connection to the plain Unix socket. Its id is at least 2^32.
@@ -45,6 +47,7 @@ impl Source {
             Self::Wake => 1 << 16,
             Self::RepServers => 2 << 16,
             Self::Listener => 3 << 16,
+            Self::Link => 4 << 16,
             Self::Connection(id) => id,
         })
     }
@@ -55,6 +58,7 @@ impl Source {
             1 => Self::Wake,
             2 => Self::RepServers,
             3 => Self::Listener,
+            4 => Self::Link,
             _ => Self::Connection(data),
         }
     }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::poller::Source;
-use super::{Inbox, RepServer, Sockets, TransportError, UNIX_SOCKET_INDEX, UnixServer};
+use super::{
+    Inbox, LINK_INDEX, Link, RepServer, Sockets, TransportError, UNIX_SOCKET_INDEX, UnixServer,
+};
 
 /// How long to wait before checking again whether a slow peer takes more, when no event signals it.
 const RETRY: Duration = Duration::from_millis(5);
@@ -51,6 +53,7 @@ impl Sockets {
         self.inboxes.iter().any(Inbox::may_have_more)
             || self.rep_servers.iter().any(RepServer::may_have_more)
             || self.unix_server.as_ref().is_some_and(UnixServer::may_have_more)
+            || self.link.as_ref().is_some_and(Link::may_have_more)
             || self.joiner.is_ready()
     }
 
@@ -59,6 +62,7 @@ impl Sockets {
         for source in self.poller.sources() {
             match source {
                 Source::Wake => self.wake.clear(),
+                Source::Link => self.link.iter_mut().for_each(Link::set_readable),
                 Source::RepServers => self.rep_servers.iter().for_each(RepServer::signalled),
                 Source::Inbox(index) => {
                     self.inboxes.get(usize::from(index)).into_iter().for_each(Inbox::signalled);
@@ -73,6 +77,9 @@ impl Sockets {
         readable.extend(inboxes.filter(|(_, inbox)| inbox.may_have_more()).map(|(index, _)| index));
         if self.unix_server.as_ref().is_some_and(UnixServer::may_have_more) {
             readable.push(UNIX_SOCKET_INDEX);
+        }
+        if self.link.as_ref().is_some_and(Link::may_have_more) {
+            readable.push(LINK_INDEX);
         }
     }
 }

@@ -19,13 +19,14 @@ use network::Network;
 use state::{Cluster, Directory, Member};
 use store::{Redis, StoreKind};
 
-/// The most nodes. `docs/scaling.md` has measurements up to this number.
+/// The most nodes.
 const NODES_MAX: i64 = 16;
 
 /// Run several nodes and a store on this machine, and let them fail.
 ///
 /// The cluster is for examples and experiments: its store does not wait for the disk. The
-/// processes run until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log.
+/// processes run until aft cluster down. Node I has its sockets in DIR/I/ipc, and its log in DIR/I/log. The nodes
+/// use the cluster key DIR/cluster.pem.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES)]
 pub struct ClusterArgs {

@@ -16,8 +16,11 @@ use super::network::Network;
 use super::process::{self, Process};
 use super::store::{REDIS_PORT, Redis, StoreKind};
 use super::{Failure, Result};
+use crate::cli::cluster_key;
 
 const STATE_FILE: &str = "cluster.json";
+/// A cluster that an older version has started has no such file, and its nodes stay without a key.
+const KEY_FILE: &str = "cluster.pem";
 /// How long a command waits for another command in the same directory.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -133,6 +136,7 @@ impl Cluster {
         let state =
             State { nodes, network, partitioned, port_offset, redis, store_offset, processes };
         let cluster = Self { directory, state };
+        cluster_key::create(&cluster.key_file(), None).map_err(Failure)?;
         cluster.save()?;
         Ok(cluster)
     }
@@ -160,10 +164,16 @@ impl Cluster {
         for place in self.members().map(|member| self.place(member)).filter(|at| at.exists()) {
             fs::remove_dir_all(&place).map_err(Failure::of_file(&place))?;
         }
-        let file = self.directory.path.join(STATE_FILE);
-        fs::remove_file(&file).map_err(Failure::of_file(&file))?;
+        let files = [self.key_file(), self.directory.path.join(STATE_FILE)];
+        for file in files.iter().filter(|file| file.exists()) {
+            fs::remove_file(file).map_err(Failure::of_file(file))?;
+        }
         let _ = fs::remove_dir(&self.directory.path);
         Ok(())
+    }
+
+    fn key_file(&self) -> PathBuf {
+        self.directory.path.join(KEY_FILE)
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = Member> + use<> {
@@ -225,6 +235,9 @@ impl Cluster {
             .args(["sidecar", "--ip", &ip, "--port-offset", &self.state.port_offset.to_string()])
             .args(["--peer", &peers.join(","), "--admin", "127.0.0.1:0", "--ipc-dir"])
             .arg(self.ipc_dir(number));
+        if self.key_file().exists() {
+            command.arg("--cluster-key").arg(self.key_file());
+        }
         if let Some(redis) = &self.state.redis {
             command
                 .args(["--storage", "redis"])

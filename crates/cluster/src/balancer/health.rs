@@ -8,6 +8,7 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 
 use super::nodes::NodeState;
 use super::server::Balancer;
+use crate::channels::Channels;
 use aft_ops::admin::overview::{NodeRow, Overview};
 use aft_ops::admin::{Check, HealthSource, Readiness};
 
@@ -21,18 +22,19 @@ const STATES: [(&str, NodeState); 5] = [
 
 pub(super) struct BalancerHealth {
     balancer: Arc<Balancer>,
+    channels: Channels,
     name: String,
 }
 
 impl BalancerHealth {
-    pub(super) fn new(balancer: Arc<Balancer>, name: String) -> Self {
+    pub(super) fn new(balancer: Arc<Balancer>, channels: Channels, name: String) -> Self {
         describe_gauge!("aft_lb_nodes", "Number of members in each state");
         describe_counter!("aft_lb_requests_total", "Number of requests for a node");
         describe_counter!(
             "aft_lb_bad_messages_total",
             "Number of received messages that could not be used"
         );
-        Self { balancer, name }
+        Self { balancer, channels, name }
     }
 
     fn count(&self, state: NodeState) -> usize {
@@ -82,6 +84,6 @@ impl HealthSource for BalancerHealth {
         let (requests, bad) = (&self.balancer.requests, &self.balancer.bad_messages);
         counter!("aft_lb_requests_total").absolute(requests.load(Ordering::Relaxed));
         counter!("aft_lb_bad_messages_total").absolute(bad.load(Ordering::Relaxed));
-        String::new()
+        self.channels.metrics()
     }
 }

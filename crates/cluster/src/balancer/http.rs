@@ -1,4 +1,4 @@
-//! The balancer's HTTP interface. `docs/load-balancer.md` describes it.
+//! The balancer's HTTP interface. `docs/cluster.md` describes it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

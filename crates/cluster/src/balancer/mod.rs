@@ -5,7 +5,7 @@
 //! loaded of two random nodes. Clients with a key get the node that rendezvous hashing chooses (`rendezvous.rs`).
 //!
 //! No promise depends on the balancer, and it stores nothing. So any number of balancers can serve one cluster. One thread
-//! owns the ZeroMQ sockets (`server.rs`), and `http.rs` serves beside it.
+//! owns the sockets to the nodes (`server.rs`), and `http.rs` serves beside it.
 
 mod health;
 mod http;
@@ -19,8 +19,9 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
+use crate::channels::{self, Channels, KeyOptions, LinkError};
 use crate::members::{self, Members};
-use crate::peer::BadAddress;
+use crate::peer::{BadAddress, NodeAddress};
 use aft_node::Address;
 use aft_ops::admin;
 use aft_ops::announce::announce;
@@ -48,6 +49,8 @@ pub struct Options {
     pub manager: Option<String>,
     /// DNS name that resolves to the addresses of nodes.
     pub dns: Option<String>,
+    /// The cluster key, if there is one.
+    pub key: KeyOptions,
     /// A node that does not answer for this time gets no clients.
     pub node_timeout: Duration,
     /// Address of the HTTP interface for clients.
@@ -70,6 +73,9 @@ pub enum BalancerError {
         "{0}; clients and nodes speak to the load balancer there. Choose another --port-offset or --ip"
     )]
     Socket(#[from] TransportError),
+    /// The link cannot be used.
+    #[error(transparent)]
+    Link(#[from] LinkError),
     /// An HTTP server could not listen.
     #[error("cannot listen on {address}: {source}; choose another --{option}")]
     Listen {
@@ -103,17 +109,20 @@ pub fn run(options: &Options) -> Result<(), BalancerError> {
     runtime.block_on(async {
         signals::ignore_hangups(hangup);
         let balancer = Arc::new(Balancer::new(options).map_err(system("random bytes"))?);
-        let server = Server::bind(options, balancer.clone())?;
+        let channels =
+            Channels::open(NodeAddress::new(options.ip, options.port_offset), &options.key)?;
+        tokio::spawn(channels.clone().follow_key());
+        let server = Server::bind(options, channels.clone(), balancer.clone())?;
         let http = listen(options, &balancer).await?;
         let access = aft_gateway::AdminAccess::open(&options.admin)?;
         let admin = admin::open(options.admin.address, DEFAULT_ADMIN).await;
         let admin = admin.map_err(cannot_listen("admin", options.admin.address))?;
-        follow_members(options, &balancer);
+        follow_members(options, &channels, &balancer);
         let thread = std::thread::Builder::new().name("aft-lb".into());
         thread.spawn(move || server.run()).map_err(system("a thread"))?;
         let admin_address = admin.as_ref().map(|(_, address)| *address);
         if let Some((listener, _)) = admin {
-            let health = BalancerHealth::new(balancer, name.clone());
+            let health = BalancerHealth::new(balancer, channels, name.clone());
             tokio::spawn(admin::serve(listener, Arc::new(health), prometheus, access));
         }
         let shown =
@@ -156,13 +165,15 @@ async fn listen(
 }
 
 /// Passes the members on to the balancer now, and after each change.
-fn follow_members(options: &Options, balancer: &Arc<Balancer>) {
+fn follow_members(options: &Options, channels: &Channels, balancer: &Arc<Balancer>) {
     let balancer = balancer.clone();
     let members = Members::new(None, move |nodes| balancer.set_members(nodes));
     members.set_peers(options.peers.iter().map(|name| Address::from(name.as_str())));
     tokio::spawn(members::resolve_peers(options.ip, members.clone()));
-    if let Some(manager) = &options.manager {
-        tokio::spawn(members::poll_manager(manager.as_str().into(), members.clone()));
+    let manager = options.manager.as_deref().map(Address::from);
+    tokio::spawn(channels::find_key_demands(channels.clone(), members.clone(), manager.clone()));
+    if let Some(manager) = manager {
+        tokio::spawn(members::poll_manager(manager, channels.clone(), members.clone()));
     }
     if let Some(name) = &options.dns {
         tokio::spawn(members::resolve(name.clone(), options.port_offset, members));

@@ -1,15 +1,17 @@
-//! The balancer's loop: one thread that owns the ZeroMQ sockets.
+//! The balancer's loop: one thread that owns the sockets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::nodes::{NodeStatus, Nodes};
 use super::{BalancerError, Options};
-use crate::peer::{self, BadMessageLog, GOSSIP_PORT};
+use crate::channels::{Channels, kind};
+use crate::peer::{self, BadMessage, BadMessageLog, GOSSIP_PORT, NodeAddress};
 use aft_node::{Address, LoadRequest};
 use aft_ops::clock::{Clock, random_seed};
 use aft_transport::{OutboxLimits, Sockets};
@@ -122,23 +124,31 @@ impl Balancer {
 /// See the [module's page](self).
 pub(super) struct Server {
     balancer: Arc<Balancer>,
+    channels: Channels,
     sockets: Sockets,
-    /// Where nodes send their load.
+    /// Where nodes without the link send their load.
     reply_to: Address,
     bad_messages: BadMessageLog,
 }
 
 impl Server {
-    pub(super) fn bind(options: &Options, balancer: Arc<Balancer>) -> Result<Self, BalancerError> {
+    pub(super) fn bind(
+        options: &Options,
+        channels: Channels,
+        balancer: Arc<Balancer>,
+    ) -> Result<Self, BalancerError> {
         let Options { ip, port_offset, .. } = *options;
         let name = peer::node_name(ip, port_offset);
         let at = |port| peer::endpoint(&name, port)?.ok_or(BalancerError::PortOffset(port_offset));
         let mut sockets = Sockets::new(OutboxLimits::default())?;
         let reply_to = at(LOAD_PORT)?;
-        sockets.bind(&reply_to, MESSAGE_BYTES_MAX)?;
+        if channels.has_plain() {
+            sockets.bind(&reply_to, MESSAGE_BYTES_MAX)?;
+        }
+        sockets.set_link(channels.dialer()?)?;
         sockets.bind_rep_server(&at(CLIENT_PORT)?)?;
         let bad_messages = BadMessageLog::default();
-        Ok(Self { balancer, sockets, reply_to: reply_to.into(), bad_messages })
+        Ok(Self { balancer, channels, sockets, reply_to: reply_to.into(), bad_messages })
     }
 
     /// Serves until the process ends.
@@ -153,8 +163,8 @@ impl Server {
             }
             let next = self.sockets.next_tick().map_or(next_round, |tick| tick.min(next_round));
             self.sockets.wait(Some(next.saturating_sub(now)), &mut readable);
-            self.receive_loads();
             self.sockets.tick(self.balancer.clock.elapsed());
+            self.receive_loads();
             self.answer_clients();
         }
     }
@@ -162,20 +172,22 @@ impl Server {
     fn ask_nodes(&mut self, now: Duration) {
         let (number, asked) = self.balancer.nodes.lock().begin_round(now);
         for (node, drain) in asked {
-            let Ok(Some(endpoint)) = peer::endpoint(&node, GOSSIP_PORT) else { continue };
+            let Ok(node) = NodeAddress::parse(&node) else { continue };
             let request = LoadRequest { reply_to: self.reply_to.clone(), number, drain };
-            self.sockets.outbox().send(&endpoint, peer::encode_load_request(&request));
+            let request = peer::encode_load_request(&request);
+            self.channels.send(&mut self.sockets, node, (kind::GOSSIP, GOSSIP_PORT), request);
         }
     }
 
     fn receive_loads(&mut self) {
         let mut has_reports = false;
         for _ in 0..REPORTS_PER_ROUND {
-            let Some(message) = self.sockets.inbox(0).and_then(|inbox| inbox.receive()) else {
-                break;
-            };
-            match peer::decode_load_reply(message) {
-                Ok((reply, ports)) => self.balancer.nodes.lock().receive(&reply, ports),
+            let Some((message, is_plain)) = self.next_report() else { break };
+            match message.and_then(peer::decode_load_reply) {
+                Ok((reply, ports)) => {
+                    self.channels.heard(&reply.node, is_plain);
+                    self.balancer.nodes.lock().receive(&reply, ports);
+                }
                 Err(why) => {
                     self.balancer.bad_messages.fetch_add(1, Ordering::Relaxed);
                     self.bad_messages.ignored(&why);
@@ -185,6 +197,15 @@ impl Server {
         }
         if has_reports {
             self.balancer.reported.notify_waiters();
+        }
+    }
+
+    /// The next message of a node, and whether it came on the plain port.
+    fn next_report(&mut self) -> Option<(Result<Bytes, BadMessage>, bool)> {
+        match self.sockets.link().and_then(|link| link.receive()) {
+            Some(message) if message.kind == kind::LOAD_REPLY => Some((Ok(message.body), false)),
+            Some(message) => Some((Err(peer::unknown_kind(message.kind)), false)),
+            None => Some((Ok(self.sockets.inbox(0)?.receive()?), true)),
         }
     }
 

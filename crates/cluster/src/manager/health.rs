@@ -6,19 +6,21 @@ use parking_lot::Mutex;
 
 use super::roster::Roster;
 use super::server::Handle;
+use crate::channels::Channels;
 use aft_ops::admin::overview::Overview;
 use aft_ops::admin::{Check, HealthSource, Readiness};
 
 pub(super) struct ManagerHealth {
     manager: Handle,
+    channels: Channels,
     name: String,
     roster: Mutex<Roster>,
 }
 
 impl ManagerHealth {
-    pub(super) fn new(manager: Handle, name: String) -> Self {
+    pub(super) fn new(manager: Handle, channels: Channels, name: String) -> Self {
         describe();
-        Self { manager, name, roster: Mutex::default() }
+        Self { manager, channels, name, roster: Mutex::default() }
     }
 }
 
@@ -69,7 +71,7 @@ impl HealthSource for ManagerHealth {
         counter!("aft_manager_bad_messages_total").absolute(status.bad_messages);
         counter!("aft_manager_commits_logged_total").absolute(status.commits_logged);
         counter!("aft_manager_commits_found_total").absolute(status.commits_found);
-        String::new()
+        self.channels.metrics()
     }
 }
 

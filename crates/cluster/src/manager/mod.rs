@@ -11,6 +11,7 @@
 //!
 //! One thread owns the sockets and the state (`server.rs`). `follow.rs` reads the store beside that thread.
 
+mod client;
 mod follow;
 mod health;
 mod nodes;
@@ -23,7 +24,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::peer::BadAddress;
+use crate::channels::{Channels, KeyOptions, LinkError};
+use crate::peer::{BadAddress, NodeAddress};
 use aft_ops::admin;
 use aft_ops::announce::announce;
 use aft_ops::signals;
@@ -32,6 +34,7 @@ use aft_storage::Storage;
 use aft_stores::{StorageKind, StoreConfig, StoreError};
 use aft_transport::TransportError;
 
+pub(crate) use client::ManagerClient;
 use health::ManagerHealth;
 use server::{Handle, Server};
 pub use server::{NodeStatus, Status};
@@ -52,6 +55,8 @@ pub struct Options {
     /// Time that a node has to announce a commit after the manager has seen the commit in the log. After this
     /// time the manager announces the commit itself.
     pub gossip_bound: Duration,
+    /// The cluster key, if there is one.
+    pub key: KeyOptions,
 }
 
 /// The reason why a manager did not start.
@@ -66,6 +71,9 @@ pub enum ManagerError {
     /// A socket could not be opened.
     #[error("{0}; nodes speak to the manager there. Choose another --port-offset or --ip")]
     Socket(#[from] TransportError),
+    /// The link cannot be used.
+    #[error(transparent)]
+    Link(#[from] LinkError),
     /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -88,6 +96,7 @@ pub enum ManagerError {
 /// A running manager. It serves on a thread of its own.
 pub struct Manager {
     handle: Handle,
+    channels: Channels,
     thread: JoinHandle<()>,
     following: Option<tokio::task::AbortHandle>,
 }
@@ -96,7 +105,9 @@ impl Manager {
     /// Binds the sockets and begins to serve. With a store, the manager also follows the commit logs, in a
     /// task of the runtime that calls this function.
     pub fn start(options: &Options, store: Option<Arc<dyn Storage>>) -> Result<Self, ManagerError> {
-        let server = Server::bind(options, store.is_some())?;
+        let channels =
+            Channels::open(NodeAddress::new(options.ip, options.port_offset), &options.key)?;
+        let server = Server::bind(options, channels.clone(), store.is_some())?;
         let handle = server.handle();
         let following = store.map(|store| {
             let follow = follow::follow(store, handle.clone(), options.gossip_bound);
@@ -104,7 +115,7 @@ impl Manager {
         });
         let thread = std::thread::Builder::new().name("aft-manager".into());
         let thread = thread.spawn(move || server.run()).map_err(system("a thread"))?;
-        Ok(Self { handle, thread, following })
+        Ok(Self { handle, channels, thread, following })
     }
 
     /// Status of the manager, or `None` if its thread has ended.
@@ -158,9 +169,11 @@ pub fn run(
         let Some(store) = signals.unless_terminated(opening).await else { return Ok(()) };
         let store = store?;
         let manager = Manager::start(options, store)?;
+        tokio::spawn(manager.channels.clone().follow_key());
         let address = listener.as_ref().map(|(_, address)| *address);
         if let Some((listener, _)) = listener {
-            let health = ManagerHealth::new(manager.handle.clone(), name.clone());
+            let health =
+                ManagerHealth::new(manager.handle.clone(), manager.channels.clone(), name.clone());
             tokio::spawn(admin::serve(listener, Arc::new(health), prometheus, access));
         }
         announce(ready(&name, &storage, address));

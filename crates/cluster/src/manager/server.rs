@@ -11,7 +11,8 @@ use tokio::sync::oneshot;
 use super::nodes::Nodes;
 use super::unannounced::UnannouncedCommits;
 use super::{ManagerError, Options};
-use crate::peer::{self, BadMessage, BadMessageLog, GOSSIP_PORT, MEMBERS_PORT};
+use crate::channels::{Channels, kind};
+use crate::peer::{self, BadMessage, BadMessageLog, GOSSIP_PORT, MEMBERS_PORT, NodeAddress};
 use aft_core::Commit;
 use aft_node::{PeerMessage, RecoveredCommits};
 use aft_ops::clock::Clock;
@@ -105,6 +106,7 @@ pub struct NodeStatus {
 /// See the [module's page](self).
 pub(super) struct Server {
     name: String,
+    channels: Channels,
     sockets: Sockets,
     clock: Clock,
     nodes: Nodes,
@@ -117,15 +119,24 @@ pub(super) struct Server {
 }
 
 impl Server {
-    pub(super) fn bind(options: &Options, has_store: bool) -> Result<Self, ManagerError> {
+    pub(super) fn bind(
+        options: &Options,
+        channels: Channels,
+        has_store: bool,
+    ) -> Result<Self, ManagerError> {
         let Options { ip, port_offset, .. } = *options;
         let name = peer::node_name(ip, port_offset);
         let at = |port| peer::endpoint(&name, port)?.ok_or(ManagerError::PortOffset(port_offset));
         let mut sockets = Sockets::new(OutboxLimits::default())?;
-        sockets.bind(&at(GOSSIP_PORT)?, MESSAGE_BYTES_MAX)?;
-        sockets.bind_rep_server(&at(MEMBERS_PORT)?)?;
+        let (gossip, members) = (at(GOSSIP_PORT)?, at(MEMBERS_PORT)?);
+        if channels.has_plain() {
+            sockets.bind(&gossip, MESSAGE_BYTES_MAX)?;
+            sockets.bind_rep_server(&members)?;
+        }
+        sockets.set_link(channels.listen()?)?;
         Ok(Self {
             name,
+            channels,
             wake: sockets.waker(),
             sockets,
             clock: Clock::start(),
@@ -152,8 +163,10 @@ impl Server {
             let timeout = self.sleep_for();
             self.sockets.wait(timeout, &mut readable);
             self.wake.is_awake();
+            self.sockets.tick(self.clock.elapsed());
             if !readable.is_empty() {
                 self.serve_gossip();
+                self.serve_link();
             }
             self.tick();
             self.answer();
@@ -186,19 +199,41 @@ impl Server {
             let Some(message) = self.sockets.inbox(0).and_then(|inbox| inbox.receive()) else {
                 return;
             };
-            if let Err(why) = self.receive(message) {
-                self.counts.bad_messages += 1;
-                self.bad_messages.ignored(&why);
+            if let Err(why) = self.receive(message, true) {
+                self.ignore(&why);
             }
         }
     }
 
-    fn receive(&mut self, message: Bytes) -> Result<(), BadMessage> {
+    fn serve_link(&mut self) {
+        for _ in 0..MESSAGES_PER_ROUND {
+            let Some(link) = self.sockets.link() else { return };
+            let Some(message) = link.receive() else { return };
+            match message.kind {
+                kind::GOSSIP => {
+                    self.receive(message.body, false).unwrap_or_else(|why| self.ignore(&why))
+                }
+                kind::MEMBERS_REQUEST => {
+                    link.reply(message.connection, kind::MEMBERS_REPLY, list(&self.nodes));
+                    self.counts.requests += 1;
+                }
+                other => self.ignore(&peer::unknown_kind(other)),
+            }
+        }
+    }
+
+    fn ignore(&mut self, why: &BadMessage) {
+        self.counts.bad_messages += 1;
+        self.bad_messages.ignored(why);
+    }
+
+    fn receive(&mut self, message: Bytes, is_plain: bool) -> Result<(), BadMessage> {
         let now = self.clock.elapsed();
         let commits = match peer::decode_list(message.clone()) {
             Ok(PeerMessage::Commits(batch)) => {
                 let invalid = |error: peer::BadAddress| BadMessage::Invalid(error.to_string());
                 self.nodes.receive(now, &batch).map_err(invalid)?;
+                self.channels.heard(&batch.origin.node, is_plain);
                 batch.commits
             }
             // The original AFT announces commits without the name of the node, so no node's heartbeat is noted.
@@ -217,18 +252,13 @@ impl Server {
 
     /// Sends the list of live nodes to each program that asked for it.
     fn answer(&mut self) {
-        let nodes = &self.nodes;
-        let done = self.sockets.answer(|| {
-            let keys = nodes.live().keys().map(|name| name.to_string()).collect();
-            StringSet { keys }.encode_to_vec()
-        });
+        let done = self.sockets.answer(|| list(&self.nodes));
         self.counts.requests += done.answered as u64;
         self.counts.bad_messages += done.dropped as u64;
     }
 
     fn tick(&mut self) {
         let now = self.clock.elapsed();
-        self.sockets.tick(now);
         self.nodes.expire(now);
         let overdue = self
             .unannounced
@@ -256,10 +286,13 @@ impl Server {
         let found =
             RecoveredCommits { manager: self.name.as_str().into(), commits: commits.to_vec() };
         let message = peer::encode_recovered_commits(&found);
-        for node in self.nodes.live().keys() {
-            if let Ok(Some(endpoint)) = peer::endpoint(node, GOSSIP_PORT) {
-                self.sockets.outbox().send(&endpoint, message.clone());
-            }
+        for node in self.nodes.live().keys().filter_map(|node| NodeAddress::parse(node).ok()) {
+            self.channels.send(
+                &mut self.sockets,
+                node,
+                (kind::GOSSIP, GOSSIP_PORT),
+                message.clone(),
+            );
         }
     }
 
@@ -283,4 +316,10 @@ impl Server {
         let commits_waiting = self.unannounced.as_ref().map_or(0, UnannouncedCommits::waiting);
         Status { nodes, commits_waiting, ..self.counts.clone() }
     }
+}
+
+/// The reply to a request for the live nodes.
+fn list(nodes: &Nodes) -> Vec<u8> {
+    let keys = nodes.live().keys().map(|name| name.to_string()).collect();
+    StringSet { keys }.encode_to_vec()
 }

@@ -57,7 +57,7 @@ impl KnownNodes {
         }
     }
 
-    fn has(&self, node: &str) -> bool {
+    pub(super) fn has(&self, node: &str) -> bool {
         self.members.contains(node) || self.heard.iter().any(|heard| **heard == *node)
     }
 }

@@ -1,23 +1,27 @@
-//! Messages between nodes over ZeroMQ. Each node binds a PULL socket per kind of message, and other nodes connect PUSH
-//! sockets.
+//! Messages between nodes. Both [channels](crate::channels) carry the same bytes.
 //!
-//! A request names the endpoint for its reply. Replies arrive on sockets of their own.
+//! On the plain ports, each node binds a ZeroMQ PULL socket per kind of message, and other nodes connect PUSH sockets. A
+//! request names the endpoint for its reply. Replies arrive on sockets of their own.
+//!
+//! On the link, a frame names the kind of its message, and a reply takes the connection of its request.
 
 mod bad_message_log;
 mod codec;
 mod known;
 mod load_codec;
+mod reply_route;
 mod txn_codec;
 
-use std::net::IpAddr;
-
 use aft_node::{Address, PeerMessage};
-use aft_transport::{Sockets, TransportError};
+use aft_transport::{LINK_INDEX, Sockets, TransportError};
 use known::KnownNodes;
 use tokio::sync::watch;
 
-use aft_transport::address::{self, NodeAddress};
-pub use aft_transport::address::{BadAddress, node_name, normalize, peer as peer_name};
+use crate::channels::{Channels, LINK_PORT, LinkError, kind};
+use aft_transport::address;
+pub use aft_transport::address::{
+    BadAddress, NodeAddress, node_name, normalize, peer as peer_name,
+};
 pub use bad_message_log::BadMessageLog;
 pub use codec::BadMessage;
 pub use codec::{decode_anonymous, decode_list, encode_commits, encode_recovered_commits};
@@ -58,6 +62,11 @@ impl Socket {
         self as u16
     }
 
+    /// The kind of this socket's messages on the link: the socket's place in [`Self::ALL`].
+    fn kind(self) -> u8 {
+        Self::ALL.iter().take_while(|socket| **socket != self).count() as u8
+    }
+
     fn decode(self, message: bytes::Bytes) -> Result<PeerMessage, BadMessage> {
         match self {
             Self::Gossip => codec::decode_list(message),
@@ -73,7 +82,8 @@ impl Socket {
 
 /// The ports of a node with this port offset. Ports above 65535 are left out.
 pub fn ports(offset: u16) -> impl Iterator<Item = u16> {
-    Socket::ALL.into_iter().filter_map(move |socket| socket.port().checked_add(offset))
+    let all = Socket::ALL.into_iter().map(Socket::port).chain([LINK_PORT]);
+    all.filter_map(move |port| port.checked_add(offset))
 }
 
 /// The port on which nodes and managers receive new commits, before the port offset is added.
@@ -99,12 +109,16 @@ pub enum PeerError {
     /// A socket cannot be bound.
     #[error("{0}; other nodes connect to this socket. Choose another --port-offset or --ip")]
     Socket(#[from] TransportError),
+    /// The link cannot be used.
+    #[error(transparent)]
+    Link(#[from] LinkError),
 }
 
 /// The sockets on which a node receives messages from other nodes.
 pub struct PeerSockets {
-    /// The address of this node.
-    own: NodeAddress,
+    channels: Channels,
+    /// The manager, which gets messages although it is no member.
+    manager: Option<Address>,
     /// The index of the first socket for nodes among all sockets of the process.
     first: usize,
     traffic: Traffic,
@@ -114,7 +128,7 @@ pub struct PeerSockets {
     known: KnownNodes,
 }
 
-/// Messages and bytes between this node and others since the start, without the overhead of TCP and ZeroMQ.
+/// Messages and bytes between this node and others since the start, without the overhead of the transport.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Traffic {
     /// Messages handed to the transport. Some may have been lost.
@@ -132,16 +146,22 @@ impl PeerSockets {
     pub fn bind(
         sockets: &mut Sockets,
         bound: usize,
-        ip: IpAddr,
-        offset: u16,
+        channels: Channels,
+        manager: Option<Address>,
     ) -> Result<Self, PeerError> {
-        let own = NodeAddress::new(ip, offset);
+        let own = channels.own();
+        // Requests name these endpoints on both channels.
         for socket in Socket::ALL {
-            let endpoint = own.endpoint(socket.port()).ok_or(PeerError::PortOffset(offset))?;
-            sockets.bind(&endpoint, MESSAGE_BYTES_MAX)?;
+            let endpoint =
+                own.endpoint(socket.port()).ok_or(PeerError::PortOffset(own.offset()))?;
+            if channels.has_plain() {
+                sockets.bind(&endpoint, MESSAGE_BYTES_MAX)?;
+            }
         }
+        sockets.set_link(channels.listen()?)?;
         Ok(Self {
-            own,
+            channels,
+            manager,
             first: bound,
             traffic: Traffic::default(),
             client_ports: ClientPorts::default(),
@@ -152,7 +172,7 @@ impl PeerSockets {
 
     /// Sets where this node serves clients over the network.
     pub fn set_client_ports(&mut self, ports: ClientPorts) {
-        self.client_ports = ports.seen_from_outside(self.own.ip());
+        self.client_ports = ports.seen_from_outside(self.channels.own().ip());
     }
 
     /// Set this to whether the node can take new work, for load balancers.
@@ -162,23 +182,43 @@ impl PeerSockets {
 
     /// Replaces the list of the other nodes.
     pub fn set_members(&mut self, members: &[Address]) {
-        self.known.set_members(self.own, members);
+        self.known.set_members(self.channels.own(), members);
     }
 
     /// Takes one message from the socket with this index, if there is one.
     pub fn receive(
         &mut self,
-        sockets: &Sockets,
+        sockets: &mut Sockets,
         number: usize,
     ) -> Option<Result<PeerMessage, BadMessage>> {
-        let socket = Socket::ALL.get(number.checked_sub(self.first)?)?;
-        let message = sockets.inbox(number)?.receive()?;
-        self.traffic.messages_received += 1;
-        self.traffic.bytes_received += message.len() as u64;
-        Some(socket.decode(message).inspect(|message| self.known.receive(message)))
+        if number == LINK_INDEX {
+            let aft_link::Message { connection, kind, body } = sockets.link()?.receive()?;
+            return Some(reply_route::redirect(self.decode(kind.into(), body, false), connection));
+        }
+        let body = sockets.inbox(number)?.receive()?;
+        Some(self.decode(number.checked_sub(self.first)?, body, true))
     }
 
-    /// Sends a message to a node, or to the endpoint that a request named for its reply. Returns the size of the
+    /// Decodes a message of the socket with this place in [`Socket::ALL`], and takes note of its sender.
+    fn decode(
+        &mut self,
+        place: usize,
+        body: bytes::Bytes,
+        is_plain: bool,
+    ) -> Result<PeerMessage, BadMessage> {
+        self.traffic.messages_received += 1;
+        self.traffic.bytes_received += body.len() as u64;
+        let message = Socket::ALL.get(place).ok_or_else(|| unknown_kind(place))?.decode(body)?;
+        self.known.receive(&message);
+        match &message {
+            PeerMessage::Commits(batch) => self.channels.heard(&batch.origin.node, is_plain),
+            PeerMessage::LoadRequest(asked) => self.channels.heard(&asked.reply_to, is_plain),
+            _ => {}
+        }
+        Ok(message)
+    }
+
+    /// Sends a message to a node, or as the reply to a request. Returns the size of the
     /// message in bytes. If `to` is not a valid address, or a request is for an unknown node, nothing is sent.
     pub fn send(&mut self, sockets: &mut Sockets, to: &str, message: &PeerMessage) -> usize {
         if !self.known.may_send(to, message) {
@@ -191,14 +231,36 @@ impl PeerSockets {
         }
         let (socket, bytes) = self.encode(message);
         let length = bytes.len();
-        let of_node = || NodeAddress::parse(to).ok()?.endpoint(socket.port());
-        let endpoint = address::parse_endpoint(to).or_else(of_node);
-        if let Some(endpoint) = endpoint {
+        let is_load = matches!(message, PeerMessage::LoadReply(_));
+        let kind = if is_load { kind::LOAD_REPLY } else { socket.kind() };
+        if self.dispatch(sockets, to, (kind, socket.port()), bytes).is_some() {
             self.traffic.messages_sent += 1;
-            self.traffic.bytes_sent += bytes.len() as u64;
-            sockets.outbox().send(&endpoint, bytes);
+            self.traffic.bytes_sent += length as u64;
         }
         length
+    }
+
+    /// Hands a message to the channel that leads to `to`. `None` if no channel does.
+    fn dispatch(
+        &self,
+        sockets: &mut Sockets,
+        to: &str,
+        (kind, port): (u8, u16),
+        body: Vec<u8>,
+    ) -> Option<()> {
+        if let Some(connection) = reply_route::connection(to) {
+            sockets.link()?.reply(connection, kind, body);
+        } else if let Ok(node) = NodeAddress::parse(to)
+            && (self.known.has(to) || self.manager.as_deref() == Some(to))
+        {
+            self.channels.send(sockets, node, (kind, port), body);
+        } else if self.channels.has_plain() {
+            let of_node = || NodeAddress::parse(to).ok()?.endpoint(port);
+            sockets.outbox().send(&address::parse_endpoint(to).or_else(of_node)?, body);
+        } else {
+            return None;
+        }
+        Some(())
     }
 
     /// The messages and bytes sent and received since the start.
@@ -207,7 +269,8 @@ impl PeerSockets {
     }
 
     fn encode(&self, message: &PeerMessage) -> (Socket, Vec<u8>) {
-        let answered_at = |socket: Socket| self.own.endpoint(socket.port()).unwrap_or_default();
+        let own = self.channels.own();
+        let answered_at = |socket: Socket| own.endpoint(socket.port()).unwrap_or_default();
         match message {
             PeerMessage::Commits(batch) => (Socket::Gossip, codec::encode_commits(batch)),
             PeerMessage::ResendRequest(asked) => {
@@ -267,6 +330,11 @@ impl PeerSockets {
             }
         }
     }
+}
+
+/// The error for a message on the link that this daemon does not expect.
+pub(crate) fn unknown_kind(kind: impl std::fmt::Display) -> BadMessage {
+    BadMessage::Invalid(format!("the kind {kind}, which this daemon does not know"))
 }
 
 /// Decodes a message. The first byte selects the socket on which the message arrives. For the fuzzers.

@@ -322,7 +322,7 @@ impl Worker {
         while self.has_share() {
             self.work.add(work::MESSAGE);
             let Some(peers) = &mut self.peers else { return };
-            let sockets = &self.sockets;
+            let sockets = &mut self.sockets;
             match panics::catch("peer", || peers.receive(sockets, socket)).flatten() {
                 Some(Ok(message)) => self.handle_event(self.clock.now(), Event::Peer(message)),
                 // A message of the original AFT. This node finds the commits in the store when it reads their keys.
