@@ -32,7 +32,7 @@ impl StoreArgs {
     }
 }
 
-/// A sidecar that is ready.
+/// A running sidecar.
 pub(crate) struct Sidecar {
     pub(crate) process: Process,
     pub(crate) ipc_dir: PathBuf,
@@ -48,14 +48,27 @@ impl Sidecar {
         store: &StoreArgs,
         options: &[(&str, &str)],
     ) -> Result<Self, BenchError> {
+        Self::launch(run, name, store, options)?.when_ready()
+    }
+
+    /// Begins to start a sidecar. [`Self::when_ready`] completes the start.
+    pub(crate) fn launch(
+        run: &Run,
+        name: &str,
+        store: &StoreArgs,
+        options: &[(&str, &str)],
+    ) -> Result<Self, BenchError> {
         let ipc_dir = run.path(name);
         let mut command = run.this_program()?;
         command.args(["sidecar", "--admin", "127.0.0.1:0", "--ipc-dir"]).arg(&ipc_dir);
         command.args(&store.args).envs(store.env.iter().copied());
         command.args(options.iter().map(|(option, value)| format!("{option}={value}")));
         let process = run.spawn(name, &mut command)?;
-        let ready = process.wait_for("ready")?;
-        Ok(Self { process, ipc_dir, ready })
+        Ok(Self { process, ipc_dir, ready: String::new() })
+    }
+
+    pub(crate) fn when_ready(self) -> Result<Self, BenchError> {
+        Ok(Self { ready: self.process.wait_for("ready")?, ..self })
     }
 
     /// The address of a port, by its name in the line "ready".

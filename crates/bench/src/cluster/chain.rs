@@ -28,7 +28,7 @@ const WRITTEN_KEYS: usize = 1_000;
 const START: &str = "start";
 const FUNCTIONS: &str = "all before the commit";
 const CONTINUE: &str = "continue";
-const WHOLE: &str = "whole";
+pub(super) const WHOLE: &str = "whole";
 const ROUND_TRIP: &str = "round trip";
 const VISIBLE_MAX: Duration = Duration::from_secs(30);
 const REPLY_MAX: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ const REPLY_MAX: Duration = Duration::from_secs(10);
 /// Where the two functions run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Kind {
+pub(super) enum Kind {
     OneNode,
     TwoNodes,
     /// The second function reads what the first one wrote on the other node.
@@ -95,11 +95,7 @@ impl Chains {
         ];
         let mut ways = Vec::new();
         for (kind, name) in kinds {
-            let (mut clients, value) = (cluster.clients()?, value.clone());
-            let first_node = cluster.nodes.first().map(|node| node.address.clone());
-            let work =
-                move || chain(kind, &mut clients, &first_node.clone().unwrap_or_default(), &value);
-            ways.push(Way::new(name, None, vec![Box::new(work)]));
+            ways.push(Way::new(name, None, vec![work(kind, &cluster, value.clone())?]));
         }
         ways.push(Way::new(ROUND_TRIP, None, vec![round_trips()?]));
         let mut figures = measure(ways, options.rounds, options.seconds_per_round)?;
@@ -130,7 +126,7 @@ impl Chains {
 }
 
 /// Writes the keys that the functions read, and waits until all nodes read the values.
-fn fill(cluster: &Cluster, value: &Bytes) -> Result<(), BenchError> {
+pub(super) fn fill(cluster: &Cluster, value: &Bytes) -> Result<(), BenchError> {
     let mut clients = cluster.clients()?;
     if let Some(first) = clients.first_mut() {
         first.fill(READ_KEYS, value)?;
@@ -147,6 +143,17 @@ fn fill(cluster: &Cluster, value: &Bytes) -> Result<(), BenchError> {
         }
     }
     Ok(())
+}
+
+/// One transaction after the other, on the first two nodes.
+pub(super) fn work(
+    kind: Kind,
+    cluster: &Cluster,
+    value: Bytes,
+) -> Result<Work<'static>, BenchError> {
+    let mut clients = cluster.clients()?;
+    let first_node = cluster.nodes.first().map(|node| node.address.clone()).unwrap_or_default();
+    Ok(Box::new(move || chain(kind, &mut clients, &first_node, &value)))
 }
 
 /// Function A writes one key and reads two, and then function B does the same.

@@ -4,14 +4,19 @@
 //! - [`visibility`]: the time from a commit on one node to a read on another node.
 //! - [`traffic`]: what gossip costs real processes.
 //! - [`model`]: what gossip costs a node among more nodes than one machine can run.
+//!
+//! [`link`] is `aft bench link`, which uses these parts and [`fan_out`].
 
 mod chain;
+mod fan_out;
+pub(crate) mod link;
 mod model;
 mod nodes;
 mod traffic;
 mod visibility;
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
@@ -38,6 +43,10 @@ pub struct ClusterOptions {
     /// The address of this machine, as that Anna can reach it
     #[arg(long, value_name = "IP", default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     ip: IpAddr,
+    /// The key of the nodes. Without one, they use the plain ports.
+    #[arg(skip)]
+    #[serde(skip)]
+    cluster_key: Option<PathBuf>,
     /// Milliseconds between two messages in which a node announces its commits
     #[arg(long, default_value_t = 100, value_name = "MILLISECONDS")]
     gossip_interval: u64,

@@ -45,11 +45,11 @@ pub(super) struct Model {
 
 /// The figures of one node.
 #[derive(Serialize)]
-struct Row {
+pub(super) struct Row {
     nodes: usize,
     /// Bytes to all other nodes together.
     bytes_per_commit: f64,
-    messages_per_s: f64,
+    pub(super) messages_per_s: f64,
     /// Time for the messages to all other nodes, in each interval.
     send_us: f64,
     /// Time for the messages of all other nodes, in each interval.
@@ -58,8 +58,8 @@ struct Row {
     tell_us: f64,
     hear_us: f64,
     /// Both times, as a share of one CPU.
-    cpu_share: f64,
-    bytes_per_s: f64,
+    pub(super) cpu_share: f64,
+    pub(super) bytes_per_s: f64,
 }
 
 impl Model {
@@ -90,7 +90,7 @@ impl Model {
 }
 
 impl Row {
-    fn measure(nodes: usize, options: &ClusterOptions) -> Result<Self, BenchError> {
+    pub(super) fn measure(nodes: usize, options: &ClusterOptions) -> Result<Self, BenchError> {
         let each = Duration::from_millis(options.gossip_interval);
         let mut world = World::new(nodes, each);
         let (mut intervals, mut commits, mut due) = (Vec::new(), 0, 0.0);

@@ -47,16 +47,22 @@ impl Cluster {
         // A single node has no peers.
         let addresses: Vec<String> = offsets.iter().filter(|_| count > 1).map(address).collect();
         let (peers, interval) = (addresses.join(","), options.gossip_interval.to_string());
+        let key = options.cluster_key.as_ref().map(|path| path.display().to_string());
         let start = |(number, offset): (usize, &u16)| {
-            let more = [
-                ("--port-offset", &*offset.to_string()),
+            let port_offset = offset.to_string();
+            let mut more = vec![
+                ("--port-offset", &*port_offset),
                 ("--gossip-interval", &interval),
                 ("--peer", &peers),
             ];
-            let sidecar = Sidecar::start(run, &format!("{name}-{number}"), &anna.args(), &more)?;
+            more.extend(key.as_deref().map(|path| ("--cluster-key", path)));
+            let sidecar = Sidecar::launch(run, &format!("{name}-{number}"), &anna.args(), &more)?;
             Ok(Node { sidecar, address: address(offset) })
         };
-        let nodes = offsets.iter().enumerate().map(start).collect::<Result<_, BenchError>>()?;
+        // A node waits for the clock of another one, so all start at once.
+        let nodes: Result<Vec<_>, BenchError> = offsets.iter().enumerate().map(start).collect();
+        let ready = |node: Node| Ok(Node { sidecar: node.sidecar.when_ready()?, ..node });
+        let nodes = nodes?.into_iter().map(ready).collect::<Result<_, BenchError>>()?;
         let cluster = Self { nodes, anna };
         cluster.nodes.iter().try_for_each(|node| cluster.wait_until_connected(node))?;
         Ok(cluster)

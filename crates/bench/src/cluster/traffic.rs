@@ -41,12 +41,12 @@ struct Row {
 
 /// Counts since the start, and later the differences per second and node.
 #[derive(Clone, Copy, Default, Serialize)]
-struct Figures {
-    messages_sent: f64,
+pub(super) struct Figures {
+    pub(super) messages_sent: f64,
     bytes_sent: f64,
     /// Keys that the node read from the store or wrote there.
-    store_keys: f64,
-    cpu_ms: f64,
+    pub(super) store_keys: f64,
+    pub(super) cpu_ms: f64,
     /// CPU time of the benchmark's own Anna, for each node.
     store_cpu_ms: f64,
 }
@@ -98,17 +98,7 @@ impl Row {
     fn measure(cluster: &Cluster, options: &ClusterOptions) -> Result<Self, BenchError> {
         let nodes = cluster.nodes.len();
         let idle = Figures::during(cluster, options.watch_seconds)?;
-        let commits = AtomicU64::new(0);
-        let clients = cluster.clients()?.into_iter().enumerate().collect();
-        let watch = |_: &AtomicBool| {
-            std::thread::sleep(WARM_UP);
-            let (before, began) = (commits.load(Ordering::Relaxed), Instant::now());
-            let busy = Figures::during(cluster, options.watch_seconds)?;
-            let done = (commits.load(Ordering::Relaxed) - before) as f64;
-            Ok((busy, done / began.elapsed().as_secs_f64() / nodes as f64))
-        };
-        let commit = |client, stop: &AtomicBool| commit(client, options.rate, stop, &commits);
-        let (_, (busy, commits_per_s)) = beside(clients, commit, watch)?;
+        let (busy, commits_per_s) = busy(cluster, options)?;
         let pids = cluster.nodes.iter().map(|node| node.sidecar.process.pid());
         Ok(Self {
             nodes,
@@ -119,6 +109,24 @@ impl Row {
             open_files: pids.map(process::open_files).sum::<usize>() as f64 / nodes as f64,
         })
     }
+}
+
+/// The figures while all nodes commit, and the commits per second of one node.
+pub(super) fn busy(
+    cluster: &Cluster,
+    options: &ClusterOptions,
+) -> Result<(Figures, f64), BenchError> {
+    let commits = AtomicU64::new(0);
+    let clients = cluster.clients()?.into_iter().enumerate().collect();
+    let watch = |_: &AtomicBool| {
+        std::thread::sleep(WARM_UP);
+        let (before, began) = (commits.load(Ordering::Relaxed), Instant::now());
+        let busy = Figures::during(cluster, options.watch_seconds)?;
+        let done = (commits.load(Ordering::Relaxed) - before) as f64;
+        Ok((busy, done / began.elapsed().as_secs_f64() / cluster.nodes.len() as f64))
+    };
+    let commit = |client, stop: &AtomicBool| commit(client, options.rate, stop, &commits);
+    beside(clients, commit, watch).map(|(_, watched)| watched)
 }
 
 /// Commits at a steady rate.
