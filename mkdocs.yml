@@ -38,7 +38,6 @@ nav:
       - Monitoring: docs/observability.md
       - Load, back up and move: docs/data.md
       - Run a cluster: docs/cluster.md
-      - Load balancer: docs/load-balancer.md
       - Compatibility: docs/compatibility.md
       - Security: SECURITY.md
       - Performance: docs/performance.md

@@ -21,7 +21,7 @@ RUN apt-get update \
     && groupadd --gid 10001 aft \
     && useradd --uid 10001 --gid aft --home-dir /var/lib/aft --no-create-home --shell /usr/sbin/nologin aft \
     && install --directory --owner aft --group aft --mode 2770 /requests \
-    && install --directory --owner aft --group aft --mode 0700 /var/lib/aft
+    && install --directory --owner aft --group aft --mode 0700 /var/lib/aft /var/lib/aft-key
 COPY --from=build /source/target/release/aft /usr/local/bin/aft
 # Kubernetes can tell only from a number that the user is not root.
 USER 10001:10001

@@ -26,8 +26,17 @@ x-node-options: &node-options
   AFT_STORAGE: redis
   AFT_REDIS_URL: redis://redis:6379
   AFT_MANAGER: 172.28.0.10
+  AFT_CLUSTER_KEY: /var/lib/aft-key/cluster.pem
 
 services:
+  # Writes the cluster key at the first start, and ends.
+  key:
+    <<: *aft
+    command: [keys, new, --if-missing, /var/lib/aft-key/cluster.pem]
+    restart: "no"
+    healthcheck: {disable: true}
+    volumes: ["key:/var/lib/aft-key"]
+
   redis:
     image: redis:7.4-bookworm
     # With these options, Redis has a commit on its disk before it answers, and evicts nothing.
@@ -46,6 +55,10 @@ services:
     environment:
       AFT_IP: 172.28.0.10
       AFT_ADMIN: 0.0.0.0:9466
+      AFT_CLUSTER_KEY: /var/lib/aft-key/cluster.pem
+    depends_on:
+      key: {condition: service_completed_successfully}
+    volumes: ["key:/var/lib/aft-key:ro"]
     networks:
       default: {ipv4_address: 172.28.0.10}
 
@@ -57,6 +70,8 @@ services:
       AFT_MANAGER: 172.28.0.10
       AFT_HTTP: 0.0.0.0:8080
       AFT_ADMIN: 0.0.0.0:9468
+      AFT_CLUSTER_KEY: /var/lib/aft-key/cluster.pem
+    volumes: ["key:/var/lib/aft-key:ro"]
     depends_on:
       manager: {condition: service_healthy}
     ports: ["127.0.0.1:8080:8080"]
@@ -68,7 +83,7 @@ services:
     environment:
       <<: *node-options
       AFT_IP: 172.28.0.21
-    volumes: ["requests1:/requests"]
+    volumes: ["requests1:/requests", "key:/var/lib/aft-key:ro"]
     networks:
       default: {ipv4_address: 172.28.0.21}
 
@@ -77,7 +92,7 @@ services:
     environment:
       <<: *node-options
       AFT_IP: 172.28.0.22
-    volumes: ["requests2:/requests"]
+    volumes: ["requests2:/requests", "key:/var/lib/aft-key:ro"]
     networks:
       default: {ipv4_address: 172.28.0.22}
 
@@ -86,12 +101,13 @@ services:
     environment:
       <<: *node-options
       AFT_IP: 172.28.0.23
-    volumes: ["requests3:/requests"]
+    volumes: ["requests3:/requests", "key:/var/lib/aft-key:ro"]
     networks:
       default: {ipv4_address: 172.28.0.23}
 
 # A container with functions mounts the sockets of one node at /requests, and has `group_add: ["10001"]`.
 volumes:
+  key:
   redis:
   requests1:
   requests2:

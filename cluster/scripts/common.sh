@@ -8,6 +8,7 @@
     readonly SIDECAR_PODS=app.kubernetes.io/name=aft-sidecar
     readonly EXECUTOR_PODS=aft/executor=true
     readonly PODS_WITH_OWN_SIDECAR="aft/role=sidecar,app.kubernetes.io/name!=aft-sidecar"
+    readonly NOT_ENDED='status.phase!=Succeeded,status.phase!=Failed'
     # The kinds of objects that `create` makes in the namespace, without the optional service monitor.
     readonly KINDS=(serviceaccounts configmaps secrets services daemonsets.apps deployments.apps
         poddisruptionbudgets.policy networkpolicies.networking.k8s.io)

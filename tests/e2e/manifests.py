@@ -78,15 +78,17 @@ def environment_of(
     return found
 
 
+def compose_file() -> Object:
+    return dict(yaml.safe_load((CLUSTER / "compose.yaml").read_text()))
+
+
 def compose_services() -> dict[str, Object]:
-    """The services of the Compose file that run aft."""
-    services = yaml.safe_load((CLUSTER / "compose.yaml").read_text())["services"]
-    return {name: one for name, one in services.items() if one["image"].startswith("aft-sidecar:")}
+    """The services of the Compose file that run a daemon of aft."""
+    return {name: one for name, one in compose_file()["services"].items() if "environment" in one}
 
 
-def documented_ports(role: str) -> set[int]:
-    """The ports of a daemon in the table of docs/cluster.md."""
-    rows = re.findall(
-        rf"^\| {role} \| ([\d, ]+) \|", (ROOT / "docs/cluster.md").read_text(), re.MULTILINE
-    )
-    return {int(port) for row in rows for port in row.split(",")}
+def documented_ports(role: str, *, plain: bool = False) -> set[int]:
+    """The ports of a daemon with a key in the table of docs/cluster.md, or its plain ports."""
+    page = (ROOT / "docs/cluster.md").read_text()
+    rows = re.findall(rf"^\| {role} \|([\d, ]+)\|([\d, ]+)\|", page, re.MULTILINE)
+    return {int(port) for row in rows for port in re.findall(r"\d+", row[plain])}

@@ -21,7 +21,6 @@ from redis_server import Redis
 from tls import authority, certify
 
 REDIS = "redis://10.0.0.7"
-ON_REDIS = f"--storage redis --redis-url {REDIS}"
 Setup = Callable[[Terminal], Iterator[None]]
 _SETUPS: dict[str, Setup] = {}
 
@@ -104,11 +103,8 @@ def _api(terminal: Terminal) -> Iterator[None]:
     yield
 
 
-@_page("docs/load-balancer.md")
-def _load_balancer(terminal: Terminal) -> Iterator[None]:
-    _redis(terminal)
-    terminal.type("aft manager --ip 10.0.0.9")
-    terminal.type(f"aft sidecar --ip 10.0.0.21 --manager 10.0.0.9 {ON_REDIS}")
+@_page("docs/cluster.md")
+def _cluster(terminal: Terminal) -> Iterator[None]:
     yield
     terminal.succeed("aft health --status | grep '\"drained\": *true'")
 

@@ -125,7 +125,9 @@ def ports_in(text: str) -> set[int]:
 
 def test_each_port_is_a_port_of_the_code() -> None:
     # `test_manifests_run.py` sees the daemons listen on the ports of this table.
-    known = {port for role in ("sidecar", "manager", "lb") for port in documented_ports(role)}
+    known = set()
+    for role in ("sidecar", "manager", "lb"):
+        known |= documented_ports(role) | documented_ports(role, plain=True)
     known |= ports_in(help_of("sidecar") + help_of("anna-server") + sources("python/aft/dag/worker.py"))
     known |= OTHER_PORTS
     named = {(page, port) for page in TEXTS for port in ports_in((ROOT / page).read_text())}

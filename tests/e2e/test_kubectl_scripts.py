@@ -24,6 +24,7 @@ import pytest
 from kubernetes_validate import validate  # type: ignore[import-untyped]
 
 from control_plane import BROKEN_NODE, MONITORS, control_plane
+from daemon import run
 from manifests import CLUSTER, TREE, named, parse, pod_of, program
 
 RECORDINGS = Path(__file__).with_name("recordings")
@@ -160,6 +161,11 @@ def test_a_cluster_is_created(scripts: Scripts, place: Path) -> None:
     paths = named(applied, "ConfigMap", "aft-clients")["data"].values()
     files = {Path(path).name for path in paths if path.startswith("/")}
     assert files == named(applied, "Secret", "aft-clients")["data"].keys()
+    key = base64.b64decode(named(applied, "Secret", "aft-cluster-key")["data"]["cluster.pem"])
+    (place / "cluster.pem").write_bytes(key)
+    rotated = run("keys", "add", str(place / "cluster.pem"))
+    assert rotated.returncode == 0, rotated.stderr
+    assert "aft-plain-peers" not in {one["metadata"]["name"] for one in applied}
 
 
 def test_a_second_run_restarts_the_sidecars_and_notices_prometheus(
@@ -177,6 +183,26 @@ def test_a_second_run_restarts_the_sidecars_and_notices_prometheus(
     assert deleted == {"NetworkPolicy/aft-anna-replies"}
     assert "rollout restart daemonset/aft-sidecar" in ended.changes
     assert "servicemonitor.monitoring.coreos.com/aft serverside-applied" in ended.out
+
+
+def test_a_running_cluster_moves_to_the_key_in_two_restarts(scripts: Scripts) -> None:
+    def steps(ended: Ended) -> list[str]:
+        assert ended.status == 0, ended.error
+        applied = parse(scripts.calls.with_suffix(".applied").read_text())
+        assert "aft-cluster-key" not in {one["metadata"]["name"] for one in applied}, "the key stays"
+        return [one for one in ended.changes if one.startswith(("delete ", "rollout restart "))]
+
+    workloads = ("deployment/aft-manager", "deployment/aft-lb", "daemonset/aft-sidecar")
+    restarts = [f"rollout restart {workload}" for workload in workloads]
+    scripts.prepare("run", "without-key", "--image=executor", "--labels=aft/role=sidecar")
+    held = scripts.run("create-move-held", *CREATE)
+    assert steps(held) == restarts
+    assert "configmap/aft-plain-peers serverside-applied" in held.out
+    assert "lack the key: without-key\n" in held.error
+    scripts.prepare("delete", "pod", "without-key")
+    deleted = "delete {} aft-plain-peers --ignore-not-found".format
+    expected = [*restarts, deleted("configmap"), *restarts, deleted("networkpolicy")]
+    assert steps(scripts.run("create-move", *CREATE)) == expected
 
 
 def test_a_strict_namespace_stays_strict(scripts: Scripts) -> None:

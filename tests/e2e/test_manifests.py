@@ -48,6 +48,7 @@ def all_objects() -> list[Object]:
     """Each different object once."""
     objects = [one for store in STORES for one in rendered(f"overlays/{store}")]
     objects += [executors("on-node"), executors("in-pod"), *parse((TREE / "clients.yaml").read_text())]
+    objects += parse((TREE / "plain-peers.yaml").read_text())
     return list({repr(one): one for one in objects}.values())
 
 
@@ -122,15 +123,18 @@ def test_policies_services_and_documents_name_the_same_ports(role: str) -> None:
     service = named(objects, "Service", "aft-nodes" if role == "sidecar" else f"aft-{role}")["spec"]
     assert service["selector"] == {"aft/role": role}
     served = {port["name"]: port["port"] for port in service["ports"]}
-    assert served.items() <= declared.items()
+    undeclared = {port for _, port in served.items() - declared.items()}
+    assert undeclared == (documented_ports(role, plain=True) if role == "manager" else set())
     (endpoint,) = rendered("monitoring")[0]["spec"]["endpoints"]
     assert f"[default: 127.0.0.1:{served[endpoint['port']]}]" in run(role, "--help").stdout
-    in_readme = re.findall(
-        rf"^\| `aft {role}`[^|]*\| (\d[^|]*)\|", (ROOT / "README.md").read_text(), re.M
-    )
-    between_daemons = {int(port) for port in re.findall(r"\d+", " ".join(in_readme))}
-    by_option = {served["admin"], declared.get("grpc"), declared.get("http")}
-    assert between_daemons == documented_ports(role) - by_option
+
+
+def test_the_policy_for_the_move_opens_the_plain_ports() -> None:
+    objects = parse((TREE / "plain-peers.yaml").read_text())
+    (rule,) = named(objects, "NetworkPolicy", "aft-plain-peers")["spec"]["ingress"]
+    plain = [documented_ports(role, plain=True) for role in ("sidecar", "manager", "lb")]
+    assert rule["from"]
+    assert {port["port"] for port in rule["ports"]} == set().union(*plain)
 
 
 def test_the_sidecar_in_a_pod_is_that_of_the_daemon_set() -> None:

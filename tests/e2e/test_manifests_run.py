@@ -19,6 +19,7 @@ import pytest
 from daemon import BINARY, run, until
 from manifests import (
     TREE,
+    compose_file,
     compose_services,
     documented_ports,
     environment_of,
@@ -115,10 +116,13 @@ def await_sharing(writer: Container, reader: Container) -> None:
     until(peers, WAIT_S)
 
 
+@pytest.mark.parametrize("is_moving", [False, True], ids=["with the key", "moving to the key"])
 def test_the_pods_form_a_cluster(
-    contain: Callable[..., Container], redis: Redis, subnet: str, place: Path
+    contain: Callable[..., Container], redis: Redis, subnet: str, place: Path, is_moving: bool
 ) -> None:
     objects = rendered("overlays/redis") + parse((TREE / "clients.yaml").read_text())
+    objects += parse((TREE / "plain-peers.yaml").read_text()) if is_moving else []
+    assert run("keys", "new", str(place / "cluster.pem")).returncode == 0
     for path, name in zip(certificate(place), ("tls.crt", "tls.key"), strict=True):
         path.rename(place / name)
     (place / "tokens.toml").write_text(
@@ -145,21 +149,29 @@ def test_the_pods_form_a_cluster(
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
             if probe in specification:
                 container.await_success(*specification[probe]["exec"]["command"])
-        container.await_ports(documented_ports(container.role))
+        plain = documented_ports(container.role, plain=True) if is_moving else set()
+        container.await_ports(documented_ports(container.role) | plain)
     _, on_node, in_pod, balancer = containers
     await_sharing(in_pod, on_node)
     until(lambda: live_nodes(balancer) == {on_node.ip}, WAIT_S)
 
 
 def test_the_services_of_the_compose_file_form_a_cluster(
-    contain: Callable[..., Container], redis: Redis, subnet: str
+    contain: Callable[..., Container], redis: Redis, subnet: str, place: Path
 ) -> None:
-    containers = {}
+    containers, key = {}, compose_file()["services"]["key"]
+    (volume,) = key["volumes"]
+    mount = volume.split(":")[1]
+    # The second run is that of the next `docker compose up`.
+    for _ in range(2):
+        assert run(*(word.replace(mount, str(place)) for word in key["command"])).returncode == 0
     for name, service in compose_services().items():
         assert service["environment"]["AFT_IP"] == service["networks"]["default"]["ipv4_address"]
         given = {"AFT_ADMIN": "0.0.0.0:9464"}  # As in the image.
         for variable, value in service["environment"].items():
             given[variable] = value.replace("172.28.0", subnet).replace("redis://redis:6379", redis.url)
+        assert f"{volume}:ro" in service["volumes"]
+        given["AFT_CLUSTER_KEY"] = given["AFT_CLUSTER_KEY"].replace(mount, str(place))
         containers[name] = contain(service["command"], given)
     for name, container in containers.items():
         container.await_success("aft", "health")

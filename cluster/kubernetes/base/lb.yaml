@@ -19,6 +19,8 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        # Lets the daemon read the cluster key.
+        fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -30,9 +32,13 @@ spec:
         - name: lb
           image: aft-sidecar:0.3.0
           args: [lb]
+          envFrom:
+            - configMapRef: {name: aft-plain-peers, optional: true}
           env:
             - name: AFT_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: AFT_CLUSTER_KEY
+              value: /etc/aft/cluster/cluster.pem
             - name: AFT_DNS
               value: aft-nodes
             - name: AFT_HTTP
@@ -43,7 +49,6 @@ spec:
               value: json
           ports:
             - {name: clients, containerPort: 8000}
-            - {name: load, containerPort: 8001}
             - {name: http, containerPort: 8080}
             - {name: admin, containerPort: 9468}
           livenessProbe:
@@ -61,6 +66,11 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: cluster-key, mountPath: /etc/aft/cluster, readOnly: true}
+      volumes:
+        - name: cluster-key
+          secret: {secretName: aft-cluster-key, defaultMode: 288} # octal 0440
 ---
 # Only the load balancers need a budget: no promise depends on the manager, and a drain does not evict a DaemonSet.
 apiVersion: policy/v1

@@ -22,21 +22,26 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
+        # Lets the daemon read the cluster key.
+        fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: manager
           image: aft-sidecar:0.3.0
           args: [manager]
+          envFrom:
+            - configMapRef: {name: aft-plain-peers, optional: true}
           env:
             - name: AFT_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: AFT_CLUSTER_KEY
+              value: /etc/aft/cluster/cluster.pem
             - name: AFT_ADMIN
               value: 0.0.0.0:9466
             - name: AFT_LOG_FORMAT
               value: json
           ports:
-            - {name: members, containerPort: 7007}
-            - {name: gossip, containerPort: 7777}
+            - {name: link, containerPort: 7778}
             - {name: admin, containerPort: 9466}
           livenessProbe:
             exec: {command: [aft, health, --live]}
@@ -53,3 +58,8 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: cluster-key, mountPath: /etc/aft/cluster, readOnly: true}
+      volumes:
+        - name: cluster-key
+          secret: {secretName: aft-cluster-key, defaultMode: 288} # octal 0440

@@ -1,4 +1,4 @@
-# Nodes do not authenticate each other, so only these policies keep other pods away from their ports (SECURITY.md).
+# The cluster key protects the link. These policies also keep other pods away from the remaining ports (SECURITY.md).
 # The policies have no effect unless the cluster's network plugin enforces them.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -13,11 +13,9 @@ spec:
   ingress:
     - from:
         - podSelector: {matchLabels: {aft/role: sidecar}}
-      ports: [{port: 7777}, {port: 9000}, {port: 9001}, {port: 9100}, {port: 9200}, {port: 10000}, {port: 10100}]
-    - from:
         - podSelector: {matchLabels: {aft/role: manager}}
         - podSelector: {matchLabels: {aft/role: lb}}
-      ports: [{port: 7777}]
+      ports: [{port: 7778}]
     - from:
         - namespaceSelector: {}
           podSelector: {matchLabels: {aft/client: "true"}}
@@ -39,7 +37,7 @@ spec:
   ingress:
     - from:
         - podSelector: {matchLabels: {aft/role: sidecar}}
-      ports: [{port: 7007}, {port: 7777}]
+      ports: [{port: 7778}]
     - from:
         - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
       ports: [{port: 9466}]
@@ -55,9 +53,6 @@ spec:
     matchLabels: {aft/role: lb}
   policyTypes: [Ingress]
   ingress:
-    - from:
-        - podSelector: {matchLabels: {aft/role: sidecar}}
-      ports: [{port: 8001}]
     - from:
         - namespaceSelector: {}
           podSelector: {matchLabels: {aft/client: "true"}}

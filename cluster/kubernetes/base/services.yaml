@@ -13,7 +13,7 @@ spec:
   selector:
     aft/role: sidecar
   ports:
-    - {name: gossip, port: 7777}
+    - {name: link, port: 7778}
     - {name: admin, port: 9464}
 ---
 apiVersion: v1
@@ -27,9 +27,11 @@ spec:
   selector:
     aft/role: manager
   ports:
+    - {name: link, port: 7778}
+    - {name: admin, port: 9466}
+    # The manager opens these two only with ../plain-peers.yaml.
     - {name: members, port: 7007}
     - {name: gossip, port: 7777}
-    - {name: admin, port: 9466}
 ---
 apiVersion: v1
 kind: Service

@@ -31,7 +31,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        # Lets the sidecar read the files of the secret aft-clients.
+        # Lets the sidecar read the files of its secrets.
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
       initContainers:
@@ -57,15 +57,18 @@ spec:
           envFrom:
             - configMapRef: {name: aft-sidecar}
             - configMapRef: {name: aft-clients, optional: true}
+            - configMapRef: {name: aft-plain-peers, optional: true}
             - secretRef: {name: aft-store}
           env:
             - name: AFT_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: AFT_CLUSTER_KEY
+              value: /etc/aft/cluster/cluster.pem
             # The option takes an IP address. Kubernetes sets this variable to the address of the service aft-manager.
             - name: AFT_MANAGER
               value: $(AFT_MANAGER_SERVICE_HOST)
           ports:
-            - {name: gossip, containerPort: 7777}
+            - {name: link, containerPort: 7778}
             - {name: grpc, containerPort: 7654}
             - {name: admin, containerPort: 9464}
           # A sidecar first reads the commit log. That may take 10 minutes before Kubernetes gives up.
@@ -93,9 +96,12 @@ spec:
           volumeMounts:
             - {name: requests, mountPath: /requests}
             - {name: clients, mountPath: /etc/aft/clients, readOnly: true}
+            - {name: cluster-key, mountPath: /etc/aft/cluster, readOnly: true}
       volumes:
         # An emptyDir belongs to one pod, and the executors are other pods.
         - name: requests
           hostPath: {path: /run/aft-requests, type: DirectoryOrCreate}
         - name: clients
           secret: {secretName: aft-clients, optional: true, defaultMode: 288} # octal 0440
+        - name: cluster-key
+          secret: {secretName: aft-cluster-key, defaultMode: 288} # octal 0440

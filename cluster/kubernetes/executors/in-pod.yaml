@@ -34,10 +34,13 @@ spec:
           envFrom:
             - configMapRef: {name: aft-sidecar}
             - configMapRef: {name: aft-clients, optional: true}
+            - configMapRef: {name: aft-plain-peers, optional: true}
             - secretRef: {name: aft-store}
           env:
             - name: AFT_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: AFT_CLUSTER_KEY
+              value: /etc/aft/cluster/cluster.pem
             # The option takes an IP address. Kubernetes sets this variable to the address of the service aft-manager.
             - name: AFT_MANAGER
               value: $(AFT_MANAGER_SERVICE_HOST)
@@ -45,7 +48,7 @@ spec:
             - name: AFT_IPC_DIR
               value: /run/aft/requests
           ports:
-            - {name: gossip, containerPort: 7777}
+            - {name: link, containerPort: 7778}
             - {name: grpc, containerPort: 7654}
             - {name: admin, containerPort: 9464}
           # A sidecar first reads the commit log. That may take 10 minutes before Kubernetes gives up.
@@ -73,6 +76,7 @@ spec:
           volumeMounts:
             - {name: requests, mountPath: /run/aft}
             - {name: clients, mountPath: /etc/aft/clients, readOnly: true}
+            - {name: cluster-key, mountPath: /etc/aft/cluster, readOnly: true}
       containers:
         - name: executor
           image: my-executor
@@ -87,3 +91,5 @@ spec:
           emptyDir: {}
         - name: clients
           secret: {secretName: aft-clients, optional: true, defaultMode: 288} # octal 0440
+        - name: cluster-key
+          secret: {secretName: aft-cluster-key, defaultMode: 288} # octal 0440
