@@ -56,9 +56,8 @@ class SingleCalls:
         function = pinned.get(call.name) or self._loaded.get(call.name)
         function = function or self._functions.find(call.name, library)
         if function is None:
-            self._fail(
-                call, transaction.plan, f"no function has the name {call.name}", messages.FUNC_NOT_FOUND
-            )
+            why = f"no function has the name {call.name}"
+            self._fail(call, transaction.plan, why, messages.FUNC_NOT_FOUND)
             return
         self._loaded[call.name] = function
         if transaction.plan.transaction_id:

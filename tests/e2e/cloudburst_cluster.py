@@ -213,9 +213,9 @@ class Cloudburst:
             self.store.put_object(prefix + name, value)
         return name
 
-    def dag(self, links: str, name: str = "", **member: Any) -> Dag:
+    def dag(self, links: str, **member: Any) -> Dag:
         """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d."""
-        dag = Dag(name or uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
+        dag = Dag(uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
         message = messages().Dag(name=dag.name)
         for letter in dag.letters:
             message.functions.add(name=self.function(dag.name + letter), **member)
