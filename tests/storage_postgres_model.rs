@@ -121,7 +121,7 @@ impl Calls {
         Decision { id, record: attempt.to_string().into(), commit: Some(commit) }
     }
 
-    /// Commits with different ids, of which none writes a key that another one relies on.
+    /// Commits with different ids. None writes a key that another one relies on.
     fn group(&mut self) -> Arc<[Arc<Decision>]> {
         let reads = |of: &NewCommit, what: &NewCommit| {
             let mut read = of.guards.iter().flat_map(|guards| &guards.reads);

@@ -61,7 +61,7 @@ async fn one_of_the_commits_that_wait_for_the_same_key_wins() {
     assert_eq!(join_all(all).await.iter().filter(|answer| answer.is_ok()).count(), 2);
 }
 
-/// Commits of one key, each of which relies on the one before.
+/// Commits of one key. Each relies on the one before.
 fn chain(mut before: Version, count: u64) -> Vec<CommitBatch> {
     let link = |_| {
         let at = before.timestamp.0 + 1;

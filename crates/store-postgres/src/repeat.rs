@@ -50,7 +50,7 @@ impl RepeatingServer {
         answer.ok_or_else(|| unanswered(answer_within))
     }
 
-    /// Like [`ask`](Self::ask), for an operation that began at this time, and of which an earlier sending `may_be_done`.
+    /// Like [`ask`](Self::ask), for an operation that began at this time. `may_be_done` is about its earlier sendings.
     pub async fn go_on(
         &self,
         call: Call,
