@@ -49,12 +49,16 @@ class Rig(contextlib.ExitStack):
     def nodes(self, url: str, count: int) -> list[aft.Client]:
         """Start a cluster on a Redis, and wait until transactions can move between its nodes."""
         addresses = [f"127.0.0.{2 + number}" for number in range(count)]
-        offset, clients = 12_000 + os.getpid() % 1000 * 10, []
+        offset, key, clients = 12_000 + os.getpid() % 1000 * 10, self.place / "cluster.pem", []
+        shared = [f"--port-offset={offset}"]
+        if subprocess.run([self.program, "keys", "new", key], capture_output=True).returncode == 0:
+            shared.append(f"--cluster-key={key}")
+        else:
+            # AFT_BIN may name an earlier release.
+            print("    the program makes no cluster key, so the nodes use the plain ports", flush=True)
         for own in addresses:
             peers = ",".join(f"{other}:{offset}" for other in addresses if other != own)
-            clients.append(
-                self.on_redis(url, f"--ip={own}", f"--port-offset={offset}", f"--peer={peers}")
-            )
+            clients.append(self.on_redis(url, f"--ip={own}", f"--peer={peers}", *shared))
 
         def visit_all(id: str) -> aft.Uncommitted[None]:  # noqa: A002
             with clients[0].step(id=id) as txn:
