@@ -21,7 +21,7 @@ def main(arguments: list[str]) -> int:
     # Paths differ from run to run.
     call = " ".join(re.sub(r"^/.*/", ".../", argument) for argument in arguments)
     if "FAKE_KUBECTL_RECORDING" in os.environ:
-        answer = replay(os.environ["FAKE_KUBECTL_RECORDING"], call)
+        answer = replay(os.environ["FAKE_KUBECTL_RECORDING"], calls, call)
     else:
         answer = ask(real, arguments, call)
     with open(calls, "a") as file:
@@ -32,10 +32,15 @@ def main(arguments: list[str]) -> int:
     return int(status)
 
 
-def replay(recording: str, call: str) -> str:
-    with open(recording) as file:
-        answers = [line for line in file if json.loads(line)[0] == call]
-    return answers[-1] if answers else json.dumps([call, 99, "", "not in the recording"]) + "\n"
+def answers_to(call: str, path: str) -> list[str]:
+    with open(path) as file:
+        return [line for line in file if json.loads(line)[0] == call]
+
+
+def replay(recording: str, calls: str, call: str) -> str:
+    """A repeated call gets the next answer, and after the last one that answer again."""
+    answers = answers_to(call, recording) or [json.dumps([call, 99, "", "not in the recording"]) + "\n"]
+    return answers[min(len(answers_to(call, calls)), len(answers) - 1)]
 
 
 def ask(real: str, arguments: list[str], call: str) -> str:
