@@ -105,7 +105,10 @@ def test_a_message_of_endless_frames_ends_its_connection(
     }
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(str(daemon.ipc / "get"))
-        connection.sendall(signature + greetings[version] + b"\x00\x01x")
+        connection.sendall(signature + greetings[version])
+        # libzmq takes no message before it has sent its own command READY.
+        until(lambda: version == 2 or b"PULL" in connection.recv(1_000, socket.MSG_PEEK))
+        connection.sendall(b"\x00\x01x")
         until(lambda: bad_requests(daemon) == 1)
         with pytest.raises(ConnectionError):
             connection.sendall(frames * (8 * MIB // len(frames)))
