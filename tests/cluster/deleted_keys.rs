@@ -158,3 +158,13 @@ fn a_forgotten_deletion_that_another_commit_has_brought_back_is_no_rival() {
         assert_eq!(decided(&cluster.commit_at(0, txn, Isolation::Serializable)), Some(true));
     }
 }
+
+#[test]
+fn thousands_of_deleted_keys_leave_the_memory_within_seconds() {
+    let (lifetime_max, clock_bound) = (Duration::from_secs(4), Duration::from_secs(1));
+    let config = NodeConfig { collects: true, lifetime_max, clock_bound, ..config() };
+    let mut cluster = queue(config, 20_000);
+    cluster.pass_following(Duration::from_secs(12));
+    let status = cluster.status(0);
+    assert!(status.keys == 3 && status.cached_bytes < 1_000, "{} keys", status.keys);
+}

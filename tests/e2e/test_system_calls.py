@@ -12,7 +12,13 @@ from door import get, put
 from redis_server import Redis
 
 REQUESTS = 300
-KINDS = {"epoll_wait": "wait", "epoll_pwait": "wait", "recvfrom": "read", "writev": "write", "sendto": "write"}
+KINDS = {
+    "epoll_wait": "wait",
+    "epoll_pwait": "wait",
+    "recvfrom": "read",
+    "writev": "write",
+    "sendto": "write",
+}
 # Timers, the store's upkeep and the allocator make a few calls each second.
 BACKGROUND = 0.5
 
@@ -36,7 +42,9 @@ def calls_for_each_request(trace, door, request):
 def traced(launch, place, door_of):
     def start(*options):
         trace = place / "trace"
-        door = door_of(launch(*options, on=("strace", "-D", "-s", "64", "-o", str(trace))).wait_until_ready())
+        door = door_of(
+            launch(*options, on=("strace", "-D", "-s", "64", "-o", str(trace))).wait_until_ready()
+        )
         door.do(put("k"))
         return lambda request: calls_for_each_request(trace, door, request)
 
@@ -58,7 +66,7 @@ def test_a_commit_on_redis_takes_one_exchange_with_the_server(traced, place):
     redis = Redis(place).start()
     try:
         calls_for = traced("--storage", "redis", "--redis-url", redis.url)
-        # The runtime of Redis's client waits first, and then the worker asks which of its sockets was meant.
+        # The runtime of Redis's client waits first. Then the worker asks which socket was meant.
         assert_at_most(calls_for(get("k")), wait=2, read=1, write=1)
         assert_at_most(calls_for(put("k")), wait=4, read=2, write=2)
     finally:

@@ -120,6 +120,11 @@ fn a_repeated_request_that_takes_effect_again_is_caught() {
 }
 
 #[test]
+fn an_increment_that_outlives_its_predecessor_is_caught() {
+    assert_flaw_is_caught(Flaw::LooseChains, "the sum is right");
+}
+
+#[test]
 fn adds_and_checks_without_guards_are_caught() {
     for promise in ["the sum is right", "a check holds at the commit", "a failed check is true"] {
         assert_flaw_is_caught(Flaw::UnguardedSteps, promise);

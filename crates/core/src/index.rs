@@ -430,7 +430,7 @@ impl VersionIndex {
 
     /// Removes keys that have had no value since before `before`. Such a key reads as if it had never been written. Each call
     /// examines at most `max` keys, and continues where the last call stopped. `may_go` says whether a commit may be
-    /// forgotten now.
+    /// forgotten now. Returns the removed versions.
     ///
     /// A deleted key stays as long as the index needs the commit that deleted it for another key. Otherwise a later write of
     /// the key could get a smaller timestamp than the deletion, and would be lost when the node reads the log again.
@@ -439,7 +439,7 @@ impl VersionIndex {
         before: Timestamp,
         max: usize,
         may_go: impl Fn(&Commit) -> bool,
-    ) -> usize {
+    ) -> Vec<(Key, Version)> {
         let from = self.ended_up_to.take().map_or(Bound::Unbounded, Bound::Excluded);
         let examined: Vec<_> = (self.ending.range((from, Bound::Unbounded)).take(max))
             .take_while(|(end, _)| *end < before)
@@ -448,7 +448,7 @@ impl VersionIndex {
         if examined.len() == max {
             self.ended_up_to = examined.last().cloned();
         }
-        let (mut staying, mut dropped) = (BTreeSet::new(), 0);
+        let (mut staying, mut dropped) = (BTreeSet::new(), Vec::new());
         for (end, key) in examined {
             let versions = self.keys.get(&key).map_or(&[][..], |known| &known.commits[..]);
             let Some(commit) = versions.iter().find(|c| ends(c, &key) == Some(end)).cloned() else {
@@ -462,7 +462,7 @@ impl VersionIndex {
             if may_go(&commit)
                 && commit.keys.iter().all(|w| self.has_ended(&w.key, &commit, before))
             {
-                dropped += self.forget_ended(&commit);
+                self.forget_ended(&commit, &mut dropped);
             } else {
                 staying.insert(commit.version.clone());
             }
@@ -486,21 +486,19 @@ impl VersionIndex {
     }
 
     /// Removes all keys whose only version is that of `commit`.
-    fn forget_ended(&mut self, commit: &Arc<Commit>) -> usize {
-        let mut dropped = 0;
+    fn forget_ended(&mut self, commit: &Arc<Commit>, dropped: &mut Vec<(Key, Version)>) {
         for written in &commit.keys {
             let known = self.keys.get(&written.key).map(|known| &known.commits[..]);
             if matches!(known, Some([only]) if only.version == commit.version) {
                 self.keys.swap_remove(&written.key);
                 self.ordered.remove(&written.key);
                 self.versions -= 1;
-                dropped += 1;
+                dropped.push((written.key.clone(), commit.version.clone()));
             }
             if let Some(end) = ends(commit, &written.key) {
                 self.ending.remove(&(end, written.key.clone()));
             }
         }
-        dropped
     }
 
     /// The known commits that delete a key or write a value that expires. A commit may occur several times.

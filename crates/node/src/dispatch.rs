@@ -207,6 +207,7 @@ impl Parts {
                 let epochs = &mut transactions.attempts.running.epochs;
                 garbage.look_for_garbage(turn, &mut transactions.replication, epochs);
             }
+            Timer::DropEnded => garbage.drop_ended(turn, &mut transactions.replication),
             Timer::CollectPart => garbage.collect_more(turn, &mut transactions.replication),
             Timer::Again(op) if transactions.store_ops.has(op) => transactions.ask_again(turn, op),
             Timer::Again(op) => {

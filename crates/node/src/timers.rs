@@ -26,6 +26,8 @@ pub(super) enum Timer {
     Collect,
     /// Continue to drop garbage, and to sweep.
     CollectPart,
+    /// Continue to drop keys that were deleted or have expired.
+    DropEnded,
     /// Send a heartbeat to the listeners.
     Heartbeat,
 }

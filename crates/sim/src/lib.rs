@@ -240,6 +240,8 @@ pub enum Flaw {
     IgnoresIds,
     /// Checks of versions and adds to counters commit without their isolation level.
     UnguardedSteps,
+    /// An increment takes effect although the one that it follows does not.
+    LooseChains,
     /// A message of the outbox is written at once, outside of its transaction.
     EmitsBeforeCommit,
     /// The door finds only the first group of a topic.

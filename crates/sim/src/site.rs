@@ -433,7 +433,8 @@ impl World<'_> {
                     self.tell(request_id, answer);
                 }
             }
-            Effect::Store { op, request } => {
+            Effect::Store { op, mut request } => {
+                self.spoil_chain(&mut request);
                 self.note(number, op.0, &request);
                 self.store_is_asked(number, op, request);
             }

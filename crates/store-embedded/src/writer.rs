@@ -52,6 +52,9 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 const FLUSH_AT_END_MAX: Duration = Duration::from_secs(2);
 /// A start flushes what it has read from the journal, if that takes more memory than this.
 const RECOVERED_BYTES_MAX: u64 = 16 << 20;
+/// After this time without a write, the store flushes its memtables if they are larger than this, to free their memory.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+const IDLE_BYTES_MAX: u64 = 8 << 20;
 
 type WriteResult = Result<WriteReply, StorageError>;
 
@@ -293,14 +296,18 @@ impl Writer {
 
     pub(super) fn serve_all(&mut self) {
         loop {
-            let first = if self.engine.get().is_some() {
-                self.queue.recv().map_err(RecvTimeoutError::from)
-            } else {
-                let pause = self.retry_at.saturating_sub(self.runtime.since_boot());
-                self.queue.recv_timeout(pause)
+            let first = match self.engine.get().map(|engine| engine.unflushed_bytes()) {
+                Some(0..=IDLE_BYTES_MAX) => self.queue.recv().map_err(RecvTimeoutError::from),
+                Some(_) => self.queue.recv_timeout(IDLE_AFTER),
+                None => {
+                    self.queue.recv_timeout(self.retry_at.saturating_sub(self.runtime.since_boot()))
+                }
             };
             match first {
                 Ok(first) => self.serve(first),
+                Err(RecvTimeoutError::Timeout) if self.engine.get().is_some() => {
+                    self.flush(Duration::ZERO);
+                }
                 Err(RecvTimeoutError::Timeout) => drop(self.engine_or_retry()),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -323,7 +330,7 @@ impl Writer {
     /// Closes the store and empties the journal, so that the next start has no journal to read. Emptying the
     /// journal is the last step. So a process that is killed on the way loses nothing.
     fn end(&mut self) {
-        let is_flushed = self.flush_at_end();
+        let is_flushed = self.flush(FLUSH_AT_END_MAX);
         let is_closed = self.engine.close();
         self.ack_watermark.sync();
         if is_flushed
@@ -335,11 +342,12 @@ impl Writer {
         }
     }
 
-    fn flush_at_end(&self) -> bool {
+    /// Writes the memtables to data files. Returns whether that is done within `limit`.
+    fn flush(&self, limit: Duration) -> bool {
         let Some(engine) = self.engine.get() else {
             return false;
         };
-        match engine.flush_within(FLUSH_AT_END_MAX) {
+        match engine.flush_within(limit) {
             Ok(is_flushed) => is_flushed,
             Err(error) => {
                 tracing::warn!(event = "embedded.not_flushed", %error, "cannot flush all data, so the next start reads the journal");

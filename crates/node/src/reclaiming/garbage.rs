@@ -27,6 +27,7 @@ use crate::replication::Replication;
 use crate::store_ops::StoreOps;
 use crate::timers::Timer;
 use crate::{NodeConfig, StoreRequest, Turn};
+use aft_core::timers::TimerId;
 use aft_core::{Commit, Key, Version};
 use aft_storage::{Garbage, Share, StorageError, Superseded, Swept};
 
@@ -54,6 +55,8 @@ pub(crate) struct GarbageCollector {
     needed: BTreeMap<Version, usize>,
     pub(crate) store_ops: StoreOps<Upkeep>,
     is_running: bool,
+    /// The timer for the next part of the keys that have ended.
+    next_ended: Option<TimerId>,
     is_evicting: bool,
     /// Whether the node is shutting down. It then begins nothing new.
     is_draining: bool,
@@ -116,6 +119,7 @@ impl GarbageCollector {
             needed: BTreeMap::new(),
             store_ops: StoreOps::new(hasher),
             is_running: false,
+            next_ended: None,
             is_evicting: false,
             is_draining: false,
             counts: GarbageCounts::default(),
@@ -300,9 +304,18 @@ impl GarbageCollector {
     /// Drops deleted and expired keys from the index when no transaction can need them. The next sweep deletes them from
     /// the store. If other programs use the store, the keys stay: there may be an older foreign value, which counts as
     /// deleted, too.
-    fn drop_ended(&mut self, turn: &Turn<'_>, replication: &mut Replication) {
-        if !self.config.plain_keys {
-            self.counts.ended += replication.drop_ended(turn.now, KEYS_AT_ONCE);
+    ///
+    /// Keys may end as fast as they are written. So the next part follows soon if this one was large.
+    pub(crate) fn drop_ended(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
+        self.next_ended.take().into_iter().for_each(|timer| turn.timers.cancel(timer));
+        if self.config.plain_keys {
+            return;
+        }
+        let dropped = replication.drop_ended(turn.now, KEYS_AT_ONCE);
+        self.counts.ended += dropped;
+        if dropped >= KEYS_AT_ONCE as u64 / 2 {
+            self.next_ended =
+                Some(turn.timers.set(turn.now.elapsed + PART_PAUSE, Timer::DropEnded));
         }
     }
 

@@ -50,7 +50,9 @@ impl Replication {
                 && !failovers.suspects(&commit.version)
                 && !commit.keys.iter().any(|written| latest_versions.is_looked_up(&written.key))
         };
-        self.index.drop_ended(before, max, may_go) as u64
+        let dropped = self.index.drop_ended(before, max, may_go);
+        dropped.iter().for_each(|(key, version)| self.values.remove(key, version));
+        dropped.len() as u64
     }
 
     /// Selects keys to evict if the version index has too many. Returns at most `max` keys, each with its only version.

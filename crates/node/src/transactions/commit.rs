@@ -354,7 +354,9 @@ impl Transactions {
 
     /// Caches the values of a commit. If other programs read plain keys, also publishes the values.
     fn keep_values(&mut self, turn: &mut Turn<'_>, batch: &CommitBatch) {
-        for (written, value) in batch.commit.keys.iter().zip(&batch.values) {
+        let written = batch.commit.keys.iter().zip(&batch.values);
+        // No read needs the value of a deletion.
+        for (written, value) in written.filter(|(written, _)| written.expires != Timestamp(0)) {
             let (key, version) = (written.key.clone(), batch.commit.version.clone());
             self.replication.values.insert(key, version, value.clone());
         }

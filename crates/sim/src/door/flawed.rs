@@ -3,7 +3,7 @@
 use aft_api::reserved::{GROUPS, MESSAGES, RESULTS, STEM};
 use aft_api::v1::TransactRequest;
 use aft_core::Key;
-use aft_node::{ClientReply, Event, Isolation, Lifetime, NewValue};
+use aft_node::{ClientReply, Event, Isolation, Lifetime, NewValue, StoreRequest};
 
 use crate::Flaw;
 use crate::world::World;
@@ -18,6 +18,7 @@ impl Flaw {
                 | Self::IgnoresScopes
                 | Self::IgnoresIds
                 | Self::UnguardedSteps
+                | Self::LooseChains
                 | Self::EmitsBeforeCommit
                 | Self::OverlooksGroups
                 | Self::RemovesWithoutLogScan
@@ -43,6 +44,13 @@ impl World<'_> {
     pub(super) fn spoil_call(&self, request: &mut TransactRequest) {
         if self.options.flaw == Some(Flaw::IgnoresScopes) {
             request.once.iter_mut().for_each(|once| once.scope.clear());
+        }
+    }
+
+    pub(crate) fn spoil_chain(&self, request: &mut StoreRequest) {
+        if let (Some(Flaw::LooseChains), StoreRequest::Commit(batch)) = (self.options.flaw, request)
+        {
+            batch.guards.iter_mut().for_each(|guards| guards.is_exact = false);
         }
     }
 
