@@ -273,7 +273,11 @@ impl Chooser<'_> {
         known: KnownVersions<'_>,
         reads: &ReadSet,
     ) -> Choice {
-        if let Some((fetched, _)) = get.fetched.get(key) {
+        // A value that only proves that its key still exists was never the choice. A session may need a newer version.
+        let was_chosen = |(version, _): &&(Version, _)| {
+            !get.forgotten.contains_key(&(key.clone(), version.clone()))
+        };
+        if let Some((fetched, _)) = get.fetched.get(key).filter(was_chosen) {
             let until = known.versions.partition_point(|commit| commit.version <= *fetched);
             let versions = known.versions.get(..until).unwrap_or_default();
             let choice = self.consistency.choose(key, KnownVersions { versions, ..known }, reads);
@@ -424,6 +428,32 @@ mod tests {
     use crate::event::{PendingRequest, RequestId};
     use crate::testing::{Turns, attempt, commit, key};
     use aft_core::{ReadAtomic, Timestamp};
+
+    #[test]
+    fn a_value_that_was_fetched_as_a_proof_hides_no_newer_version() {
+        let (mut turns, hasher) = (Turns::new(), FixedState::with_seed(1));
+        let config = Arc::new(NodeConfig::default());
+        let mut replication = Replication::new(config.clone(), &hasher);
+        let (old, new) = (commit(1, &["x"]), commit(2, &["x"]));
+        [&old, &new].iter().for_each(|one| replication.learn_confirmed(&mut turns.at(0), one));
+        for (is_proof, expected) in [(false, &old), (true, &new)] {
+            let asked = PendingRequest { request_id: RequestId(1), at: Duration::ZERO };
+            let mut get = Get::new(asked, None, Timestamp(0), vec![key("x")], &hasher);
+            get.keep_fetched(&mut replication, key("x"), old.version.clone(), "v".into());
+            get.forgotten.extend(is_proof.then(|| ((key("x"), old.version.clone()), false)));
+            let chooser = Chooser {
+                now: Now { wall_ns: 0, elapsed: Duration::ZERO },
+                config: &config,
+                hasher: &hasher,
+                consistency: &ReadAtomic,
+                replication: &replication,
+                absent: &Absent::new(Duration::ZERO, &hasher),
+                attempt: None,
+            };
+            let chosen = chooser.choose(&mut get, &mut ReadSet::new(&hasher)).ok().unwrap();
+            assert!(matches!(&chosen[..], [Chosen::Version(commit)] if commit == expected));
+        }
+    }
 
     #[test]
     fn keys_of_one_commit_are_read_together_or_not_at_all() {
