@@ -13,7 +13,7 @@ export interface Transport {
   close?(): void;
 }
 
-const HOST_AND_PORT = /^(\[[\da-f:.]+\]|[\w.-]*):\d+$/i;
+const HOST_AND_PORT = /^(\[[\da-f:.]+\]|[\w.-]*):\d+\/*$/i;
 const PROTOBUF = "application/x-protobuf";
 /** How much longer than on the socket a reply may take, in milliseconds. */
 const NETWORK_DELAY_MS = 4000;

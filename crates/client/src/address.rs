@@ -87,7 +87,7 @@ impl FromStr for Address {
             return Self::of_url(&scheme, rest).ok_or_else(refused);
         }
         let is_directory = Path::new(text).is_dir();
-        match host_and_port(text.trim()).filter(|_| !is_directory) {
+        match host_and_port(text.trim().trim_end_matches('/')).filter(|_| !is_directory) {
             Some((host, port)) => Ok(Self::Port { is_grpc: false, has_tls: false, host, port }),
             None if !is_directory && text.ends_with(['\r', '\n']) => Err(BadAddress(format!(
                 "{text:?} ends with a carriage return or a line feed: save the file that sets it with Unix line ends"
@@ -151,6 +151,7 @@ mod tests {
             ("./localhost:8080", "./localhost:8080"),
             ("unix:///run/my%20aft", "/run/my aft"),
             ("localhost:8080", "http://localhost:8080"),
+            ("localhost:8080/", "http://localhost:8080"),
             (":8080", "http://127.0.0.1:8080"),
             ("[::1]:8080\r", "http://[::1]:8080"),
             ("HTTPS://example.com/", "https://example.com:443"),
