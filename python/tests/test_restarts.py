@@ -69,7 +69,8 @@ def test_the_wait_is_paced_and_ends_at_the_deadline(name: str) -> None:
     with pytest.raises(aft.SidecarAway) as caught:
         CALLS[name](fake.client())
     assert caught.value.is_restart
-    assert fake._now_s == pytest.approx(30)
+    # An increment takes the real time of its wait for the key from the deadline.
+    assert 28 < fake._now_s < 30.001
     assert sum(1000 - plan.times for plan in fake._plans[:3]) < 250, "at most about 8 looks in a second"
 
 

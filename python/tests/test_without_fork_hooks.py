@@ -45,7 +45,7 @@ def awaiting():
 
 def adapter():
     sidecar = CloudburstSidecar(os.environ["AFT_IPC_DIR"].removeprefix("unix://"))
-    return lambda name: sidecar.get([name], None)[name].value
+    return lambda name: sidecar.get([name])[0].value
 
 
 def on(platform):

@@ -85,7 +85,8 @@ def test_a_node_dies_before_what_is_needed_of_it(cluster: Cluster) -> None:
     """
     a, b, c = cluster
     early = begin(a, early=b"v")
-    unread, held, empty = begin(a, unread=b"v"), begin(a, held=b"v"), begin(a)
+    stays_behind = bytes(100_000)  # smaller values travel with the transaction
+    unread, held, empty = begin(a, unread=stays_behind), begin(a, held=stays_behind), begin(a)
     for tid in (unread, held, empty):
         a.raw.get("other", tid)
         go_on(tid, b, a, **{f"b-{tid}": b"v"})

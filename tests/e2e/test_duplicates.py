@@ -8,7 +8,9 @@ import aft.aio
 import pytest
 from aft import dag
 from aft_cloudburst._errors import AlreadyCommitted, TemporaryError
-from aft_cloudburst._sidecar import Sidecar, Write
+from aft_cloudburst._plan import Handover, Plan
+from aft_cloudburst._sidecar import Sidecar
+from aft_cloudburst._transaction import Transaction
 
 
 @pytest.fixture
@@ -114,9 +116,11 @@ def test_a_join_on_a_third_node_learns_of_the_commit(cluster):
 
 def test_an_executor_of_cloudburst_finds_the_commit_with_its_next_try(cluster):
     sidecar = Sidecar(str(cluster[0].daemon.ipc))
-    attempt = sidecar.begin("call")
-    duplicate(cluster, "call-0")
+    first, second = (Transaction(sidecar, Plan(transaction_id="call"), Handover()) for _ in range(2))
+    first.open()
+    duplicate(cluster, "call")
+    first.put("k", b"second")
     with pytest.raises(TemporaryError):
-        sidecar.put([Write("k", b"second")], attempt)
+        first.flush()
     with pytest.raises(AlreadyCommitted):
-        sidecar.begin("call")
+        second.open()

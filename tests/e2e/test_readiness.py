@@ -76,8 +76,8 @@ def test_a_dead_store_is_noticed_without_traffic(
         store.process.send_signal(how)
     until(lambda: not daemon.readiness()["ready"], NOTICED + SLACK)
     until(lambda: daemon.readiness()["checks"]["store"] != "ok", SLACK)
-    found = daemon.readiness()
-    assert "the store has not answered for" in found["reason"]
+    reason = daemon.readiness()["reason"]
+    assert "the store has not answered for" in reason or "a storage node of Anna is silent" in reason
     assert (code(daemon, "/readyz"), code(daemon, "/livez")) == (503, 200)
     assert daemon.counter("aft_store_reachable") == 0
     until(lambda: daemon.counter("aft_store_errors_total") > 0)

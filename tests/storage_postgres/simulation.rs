@@ -42,7 +42,8 @@ fn every_fault_of_the_servers_happens_and_breaks_no_promise() {
 
 #[test]
 fn readers_that_pass_unwritten_transaction_numbers_are_caught() {
-    assert_caught(Flaw::TrustsUnwrittenNumbers, "commits are seen everywhere");
+    // Such a reader also misses that a promoted standby has lost commits.
+    assert_caught(Flaw::TrustsUnwrittenNumbers, "no dirty reads");
 }
 
 #[test]
