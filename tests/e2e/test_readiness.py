@@ -75,11 +75,11 @@ def test_a_dead_store_is_noticed_without_traffic(
     else:
         store.process.send_signal(how)
     until(lambda: not daemon.readiness()["ready"], NOTICED + SLACK)
+    until(lambda: daemon.counter("aft_store_reachable") == 0, NOTICED + SLACK)
     until(lambda: daemon.readiness()["checks"]["store"] != "ok", SLACK)
     reason = daemon.readiness()["reason"]
     assert "the store has not answered for" in reason or "a storage node of Anna is silent" in reason
     assert (code(daemon, "/readyz"), code(daemon, "/livez")) == (503, 200)
-    assert daemon.counter("aft_store_reachable") == 0
     until(lambda: daemon.counter("aft_store_errors_total") > 0)
     until(lambda: daemon.readiness()["checks"]["log_followed"] != "ok")
     if how == signal.SIGKILL:
