@@ -144,7 +144,8 @@ fn a_million_requests_leave_no_memory_in_use() {
     const TRANSACTIONS: usize = 250_000;
     let mut lone = Lone::new(NodeConfig {
         collects: true,
-        recent_outcomes_max: 20_000,
+        // Deleted entries make a hash table double once. With this number it is almost full, so it doubles before the samples.
+        recent_outcomes_max: 14_000,
         ..NodeConfig::default()
     });
     let bytes_each = slope(TRANSACTIONS, |number| {
