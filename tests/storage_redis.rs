@@ -42,6 +42,13 @@ pub(crate) fn options(urls: &str) -> RedisOptions {
 }
 
 pub(crate) async fn open(options: RedisOptions) -> Arc<RedisStore> {
+    // On a busy machine, a new server may miss the short time limit of a test. A sidecar tries again, too.
+    for _ in 0..10 {
+        match RedisStore::open(options.clone()).await {
+            Err(OpenError::Away { .. }) => {}
+            opened => return Arc::new(opened.expect("the store opens")),
+        }
+    }
     Arc::new(RedisStore::open(options).await.expect("the store opens"))
 }
 
