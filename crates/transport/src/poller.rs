@@ -277,7 +277,7 @@ mod tests {
         let (path, mut sockets) = (place.path().join("call"), in_runtime());
         sockets.bind_unix_server(&path, 4 << 20).unwrap();
         let client = std::thread::spawn(move || {
-            let mut client = UnixClient::open(&path, SOON).unwrap();
+            let mut client = UnixClient::open(&path, WAIT_MAX).unwrap();
             (0..500usize).all(|number| {
                 let request = vec![number as u8; 3 << (number % 100).min(20)];
                 let request = &request[..if number % 100 > 20 { 4 } else { request.len() }];
@@ -287,7 +287,10 @@ mod tests {
         let (mut answered, mut readable) = (0, Vec::new());
         while answered < 500 {
             sockets.waker().may_sleep();
-            sockets.wait_in_runtime(None, &mut readable).await;
+            let waiting = sockets.wait_in_runtime(None, &mut readable);
+            // The timer would end a wait that misses its event after `WAIT_MAX`.
+            let woke = tokio::time::timeout(WAIT_MAX / 2, waiting).await;
+            assert!(woke.is_ok(), "an event after {answered} requests is lost");
             assert!(readable.is_empty() || readable == [UNIX_SOCKET_INDEX]);
             while let Some(UnixEvent::Request(call)) = sockets.next_unix_event(Duration::ZERO) {
                 let to = ReplyTo::Connection(call.handle);

@@ -43,7 +43,7 @@ impl Sockets {
             self.outbox.can_flush();
         }
         let has_served_all = self.poller.has_found_only_requests()
-            && self.unix_server.as_mut().is_none_or(UnixServer::has_read_all);
+            && self.unix_server.as_mut().is_none_or(UnixServer::has_left_nothing);
         self.poller.wait_in_runtime(timeout, &self.wake, !has_served_all).await;
         self.note_events(readable);
     }

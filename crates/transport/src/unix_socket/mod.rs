@@ -114,8 +114,8 @@ pub(super) struct UnixServer {
     signalled: Vec<Source>,
     /// Whether a wait has ended since the last turns began.
     is_new_round: bool,
-    /// Whether a connection may have bytes left that have signalled already.
-    may_have_unread: bool,
+    /// Whether a connection may be ready without signalling again.
+    may_have_left: bool,
     message_bytes_max: usize,
     limits: OutboxLimits,
     connections: HashMap<u64, Connection>,
@@ -159,7 +159,7 @@ impl UnixServer {
             epoll,
             signalled: Vec::new(),
             is_new_round: false,
-            may_have_unread: false,
+            may_have_left: false,
             message_bytes_max,
             limits,
             connections: HashMap::default(),
@@ -238,7 +238,7 @@ impl UnixServer {
             }
         });
         self.scratch = scratch;
-        self.may_have_unread |=
+        self.may_have_left |=
             self.connections.get(&id).is_none_or(|connection| !connection.has_read_all);
         match received? {
             Received::Nothing => None,
@@ -268,9 +268,9 @@ impl UnixServer {
         self.signalled.push(source);
     }
 
-    /// Whether all reads since the last call have left no bytes behind.
-    pub(super) fn has_read_all(&mut self) -> bool {
-        !std::mem::take(&mut self.may_have_unread)
+    /// Whether each connection that is ready, or gets ready, will signal that. Covers the time since the last call.
+    pub(super) fn has_left_nothing(&mut self) -> bool {
+        !std::mem::take(&mut self.may_have_left)
     }
 
     fn take_signals(&mut self) {
@@ -386,6 +386,8 @@ impl UnixServer {
         }
         let interest = connection.interest();
         if std::mem::replace(&mut connection.registered_interest, interest) != interest {
+            // If the last wait has reported this connection, Linux does not signal that it is ready for the new interest.
+            self.may_have_left = true;
             let data = Source::Connection(id).data();
             if epoll::modify(&self.epoll, connection.as_fd(), data, interest).is_err() {
                 self.close(id);
