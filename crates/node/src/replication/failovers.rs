@@ -84,9 +84,14 @@ impl Replication {
         self.doubt_again(turn, doubted);
     }
 
-    /// Removes a suspect that the store has lost.
+    /// Removes a suspect that the store does not have. The store has lost it, or has swept it with all older versions of its
+    /// keys. Only a fetch of an older value tells which, so the cache must not answer in the store's place.
     pub(super) fn retract_suspect(&mut self, lost: &Commit) {
         for written in &lost.keys {
+            let known = self.index.known(&written.key).versions.iter();
+            for older in known.take_while(|commit| commit.version < lost.version) {
+                self.values.remove(&written.key, &older.version);
+            }
             // The index has not taken versions below its floor from the log.
             if self.index.known(&written.key).floor > Timestamp(0) {
                 self.index.mark_incomplete(&written.key);
