@@ -121,6 +121,19 @@ fn no_promise_is_broken_on_a_simulated_postgres() {
 }
 
 #[test]
+fn a_swept_deletion_is_not_taken_for_lost_after_a_failover() {
+    assert_eq!(aft_sim::run(20_089, &on(StoreKind::Postgres)).violations, []);
+}
+
+#[test]
+fn a_commit_that_is_logged_after_its_key_was_forgotten_blocks_no_read() {
+    let options = Options { nodes: 3, dag: true, ..on(StoreKind::DynamoDb) };
+    for seed in [22_358, 22_773] {
+        assert_eq!(aft_sim::run(seed, &options).violations, [], "seed {seed}");
+    }
+}
+
+#[test]
 fn no_promise_is_broken_in_a_cluster_on_a_simulated_redis() {
     let options = |seed| Options { store: StoreKind::Redis, ..cluster(seed % 3, true) };
     let total = unbroken(seeds() / 10, options);

@@ -137,7 +137,7 @@ impl Engine {
     }
 
     /// Whether the value of a committed version was collected. `outcome` is the outcome of its transaction id.
-    fn is_collected(&self, key: &Key, version: &Version, outcome: Option<&Found>) -> bool {
+    pub fn is_collected(&self, key: &Key, version: &Version, outcome: Option<&Found>) -> bool {
         match outcome {
             Some(Ok((outcome, _))) => {
                 !outcome.commits(version) || matches!(outcome.value(key), ValueLocation::Missing)
@@ -252,7 +252,7 @@ impl Engine {
 
     /// Decodes a stored latest version. The commit has no keys if its record is large. Returns `None` if the object is
     /// damaged.
-    async fn decode_latest_version(
+    pub async fn decode_latest_version(
         &self,
         key: &Key,
         object: Object,

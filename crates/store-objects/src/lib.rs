@@ -87,6 +87,7 @@ pub mod service;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod unlogged;
 mod usage;
 
 use std::collections::BTreeSet;

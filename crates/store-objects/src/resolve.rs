@@ -41,7 +41,7 @@ impl Engine {
             if found.is_only_remains() || self.is_in_log(&found).await? {
                 return Ok(found.outcome);
             }
-            if self.append_again(&found, tag).await? {
+            if self.append_unlogged(&found, tag).await? {
                 return Ok(found.outcome);
             }
             let again = self.find_outcome(id).await?;

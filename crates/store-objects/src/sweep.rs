@@ -433,7 +433,9 @@ impl Engine {
         // Either the writer died before its entry landed, or another process died while it collected the commit. The
         // commit counts as collected only if newer versions supersede all its versions.
         if !is_there || !live_set.supersedes(found) {
-            self.append_again(found, tag).await?;
+            if !self.append_unlogged(found, tag).await? {
+                self.outcome(id).await?;
+            }
             return Ok(false);
         }
         let Some(remains) = found.remains() else { return Ok(false) };

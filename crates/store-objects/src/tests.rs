@@ -100,6 +100,26 @@ fn write(name: &str, timestamp: u64) -> CommitBatch {
     }
 }
 
+fn deletion() -> CommitBatch {
+    let batch = write("deletion", 2);
+    let ended = WrittenKey { expires: Timestamp(0), ..WrittenKey::new(key(), false) };
+    let commit = Arc::new(Commit::new(batch.commit.version.clone(), vec![ended], "".into()));
+    CommitBatch { commit, ..batch }
+}
+
+fn sweep_long_after() -> Sweep {
+    let (long_after, never) = (Timestamp(10), Timestamp(0));
+    Sweep {
+        superseded_before: long_after,
+        ended_before: long_after,
+        outcomes_before: never,
+        late_before: never,
+        orphans_before: never,
+        share: Share::ALL,
+        entries_max: 100,
+    }
+}
+
 async fn segment(service: &MemoryService) -> String {
     loop {
         if let Some(segment) = inspect::segments(service).pop() {
@@ -194,26 +214,14 @@ async fn a_repair_does_not_show_a_commit_that_is_in_no_log() {
 /// The segment of the deleted value is damaged before each request of the sweep in turn.
 #[tokio::test]
 async fn damage_during_a_sweep_brings_no_deleted_key_back() {
-    let (long_after, never) = (Timestamp(10), Timestamp(0));
-    let sweep = Sweep {
-        superseded_before: long_after,
-        ended_before: long_after,
-        outcomes_before: never,
-        late_before: never,
-        orphans_before: never,
-        share: Share::ALL,
-        entries_max: 100,
-    };
+    let sweep = sweep_long_after();
     for profile in [OBJECTS, TABLE] {
         for before in 0.. {
             let service = Arc::new(MemoryService::new(profile.clone(), 1000));
             let open = |incarnation| {
                 ObjectStore::new(service.clone(), Arc::new(TokioRuntime), incarnation, "node")
             };
-            let (value, mut deletion) = (write("value", 1), write("deletion", 2));
-            let ended = WrittenKey { expires: Timestamp(0), ..WrittenKey::new(key(), false) };
-            let version = deletion.commit.version.clone();
-            deletion.commit = Arc::new(Commit::new(version, vec![ended], "".into()));
+            let (value, deletion) = (write("value", 1), deletion());
             open(1).commit(value.clone()).await.unwrap();
             let (segment, requests) = (segment(&service).await, AtomicUsize::new(0));
             open(2).commit(deletion).await.unwrap();
@@ -229,5 +237,33 @@ async fn damage_during_a_sweep_brings_no_deleted_key_back() {
                 break;
             }
         }
+    }
+}
+
+/// The writer of the first commit has died, and only its outcome has landed. The sweep finds it after it has forgotten the key.
+#[tokio::test]
+async fn a_commit_that_was_in_no_log_brings_no_forgotten_key_back() {
+    for profile in [OBJECTS, TABLE] {
+        let service = Arc::new(MemoryService::new(profile, 1000));
+        let open = |incarnation| {
+            ObjectStore::new(service.clone(), Arc::new(TokioRuntime), incarnation, "node")
+        };
+        let (mut unlogged, other) = (write("unlogged", 1), Key::parse("other").unwrap());
+        let keys = [key(), other.clone()].map(|key| WrittenKey::new(key, false));
+        let version = unlogged.commit.version.clone();
+        unlogged.commit = Arc::new(Commit::new(version.clone(), keys.into(), "".into()));
+        unlogged.values.push(Bytes::from_static(b"stays"));
+        open(1).commit(unlogged.clone()).await.unwrap();
+        service.apply(&Request::Delete { name: segment(&service).await, tag: None }, 0);
+        let (store, deletion) = (open(2), deletion());
+        store.commit(deletion.clone()).await.unwrap();
+        store.set_latest_versions(&[(key(), deletion.commit)]).await.unwrap();
+
+        while !store.sweep(&sweep_long_after()).await.unwrap().end {}
+
+        let (reader, keys) = (open(3), [key(), other]);
+        assert_eq!(reader.latest_versions(&keys).await, Ok(vec![None, Some(unlogged.commit)]));
+        let values = reader.versions(&keys.map(|key| (key, version.clone()))).await;
+        assert_eq!(values, Ok(vec![None, Some(Bytes::from_static(b"stays"))]));
     }
 }

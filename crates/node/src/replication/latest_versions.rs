@@ -165,7 +165,11 @@ impl Replication {
         // A store with plain keys never forgets a deleted key. If it has no version, it has lost them.
         let collected = self.latest_versions.collected.remove(key);
         if let Some(collected) = collected.filter(|_| head.is_some() || !self.config.plain_keys) {
-            // If the store has no newer version, the key itself was deleted since.
+            // If the store has no newer version, the key itself was deleted since. The store may still name an older version,
+            // which reached its log after the deletion had left it.
+            let may_be_forgotten = self.config.forgets_keys()
+                && collected.timestamp < self.config.superseded_before(turn.now.wall_ns);
+            head = head.filter(|head| !(may_be_forgotten && head.version < collected));
             self.index.forget_up_to(key, &collected);
             if head.is_none() {
                 self.forgotten_keys.note(key, &collected);
