@@ -18,7 +18,7 @@ pub fn return_unused() {
     mi_collect(false);
 }
 
-/// Returns all free memory.
+/// Returns all free memory, except in the pages that other threads own.
 pub fn return_all() {
     mi_collect(true);
 }

@@ -7,6 +7,7 @@
 //! - `writer`: does all writes. All requests that are waiting become one batch with one sync. So
 //!   many concurrent commits share the cost of a sync, and a single commit does not wait for others.
 //! - `engine`, `names`, `outcome_record`: the layout of the data in the engine's tables.
+//! - `memtables`: says when an idle store frees memory.
 //! - `sweep`: finds garbage that was not collected.
 //! - `snapshot`: reads the whole store as of one moment, for backups.
 //! - `directory`: makes sure that the directory belongs to one process, and that it holds a store of aft or
@@ -101,6 +102,7 @@ mod listing;
 mod local;
 pub mod machine;
 mod manifest;
+mod memtables;
 mod names;
 mod outcome_record;
 mod resync;

@@ -30,6 +30,7 @@ use super::fjall_tables::panic_text;
 use super::guards::GuardCheck;
 use super::journal::{self, BatchHeader};
 use super::machine::{Access, Machine, WriteError};
+use super::memtables::Memtables;
 use super::resync::{self, Synced};
 use super::space::DiskSpace;
 use super::{OpenError, manifest};
@@ -52,9 +53,6 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 const FLUSH_AT_END_MAX: Duration = Duration::from_secs(2);
 /// A start flushes what it has read from the journal, if that takes more memory than this.
 const RECOVERED_BYTES_MAX: u64 = 16 << 20;
-/// After this time without a write, the store flushes its memtables if they are larger than this, to free their memory.
-const IDLE_AFTER: Duration = Duration::from_secs(5);
-const IDLE_BYTES_MAX: u64 = 8 << 20;
 
 type WriteResult = Result<WriteReply, StorageError>;
 
@@ -295,23 +293,35 @@ impl Writer {
     }
 
     pub(super) fn serve_all(&mut self) {
+        let mut memtables = Memtables::default();
         loop {
-            let first = match self.engine.get().map(|engine| engine.unflushed_bytes()) {
-                Some(0..=IDLE_BYTES_MAX) => self.queue.recv().map_err(RecvTimeoutError::from),
-                Some(_) => self.queue.recv_timeout(IDLE_AFTER),
-                None => {
-                    self.queue.recv_timeout(self.retry_at.saturating_sub(self.runtime.since_boot()))
-                }
+            let unflushed = self.engine.get().map(|engine| engine.unflushed_bytes());
+            let now = self.runtime.since_boot();
+            if unflushed.is_some_and(|bytes| memtables.is_flush_due(bytes, now)) {
+                self.free_memtables();
+            }
+            let until = if unflushed.is_some() { memtables.look_at() } else { Some(self.retry_at) };
+            let first = match until {
+                Some(until) => self.queue.recv_timeout(until.saturating_sub(now)),
+                None => self.queue.recv().map_err(RecvTimeoutError::from),
             };
             match first {
                 Ok(first) => self.serve(first),
-                Err(RecvTimeoutError::Timeout) if self.engine.get().is_some() => {
-                    self.flush(Duration::ZERO);
-                }
                 Err(RecvTimeoutError::Timeout) => drop(self.engine_or_retry()),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
+    }
+
+    /// Begins a flush. An empty batch comes first, because fjall does nothing for memtables without content.
+    fn free_memtables(&mut self) {
+        let (request, (reply, _)) =
+            (WriteRequest::Delete(Deletions::default()), oneshot::channel());
+        // `answers` logs a failure of the engine.
+        self.answers(&[QueuedRequest { request, bytes: 0, reply }]);
+        self.flush(Duration::ZERO);
+        // This thread has allocated the memtables, and no other thread can return their pages.
+        aft_allocator::return_all();
     }
 
     /// Serves the requests that are waiting, as one batch, and never waits for a request. Breaks when the store was closed.
