@@ -155,7 +155,10 @@ fn check(config: &Config, checks: Checks) -> ExitCode {
             Ok(what) => output::print_line(format_args!("ok      --{}: {what}", finding.option)),
             Err(why) => {
                 is_usable = false;
-                output::print_error(format_args!("--{}: {why}", finding.option));
+                match why.starts_with("--") {
+                    true => output::print_error(why),
+                    false => output::print_error(format_args!("--{}: {why}", finding.option)),
+                }
             }
         }
     }

@@ -43,7 +43,8 @@ pub async fn check(config: &Config, asks_store: bool) -> Vec<Finding> {
             let result = options.check_files().map(|()| "the certificates and tokens are valid");
             findings.push(match options.tls.as_ref().and_then(TlsFiles::date_fault) {
                 Some(why) if result.is_ok() => Finding { option: "tls-cert", result: Err(why) },
-                _ => finding("grpc", result.map(str::to_owned)),
+                _ if options.tls.is_some() => finding("tls-cert", result.map(str::to_owned)),
+                _ => finding("tokens", result.map(str::to_owned)),
             });
         }
     }
