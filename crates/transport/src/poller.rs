@@ -207,9 +207,14 @@ fn rounded(time: Duration) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+    use std::net::Shutdown;
+    use std::os::unix::net::UnixStream;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    use super::super::{OutboxLimits, ReplyTo, Sockets, UNIX_SOCKET_INDEX, UnixClient, UnixEvent};
+    use super::super::{
+        OutboxLimits, ReplyTo, Sockets, UNIX_SOCKET_INDEX, UnixClient, UnixEvent, unix_socket,
+    };
     use super::*;
 
     const SOON: Duration = Duration::from_secs(10);
@@ -268,6 +273,24 @@ mod tests {
                 }
             }
             assert!(sockets.inbox(0).unwrap().receive().is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn the_end_of_a_stream_behind_a_request_needs_no_timer() {
+        let place = tempfile::tempdir().unwrap();
+        let (path, mut sockets) = (place.path().join("call"), in_runtime());
+        sockets.bind_unix_server(&path, 100).unwrap();
+        let mut client = UnixStream::connect(&path).unwrap();
+        client.write_all(&unix_socket::request(1, 2, b"k").unwrap()).unwrap();
+        client.shutdown(Shutdown::Write).unwrap();
+        let mut has_asked = false;
+        while !has_asked || sockets.unix_clients() > 0 {
+            let waiting = async { sockets.wait_in_runtime(None, &mut Vec::new()).await };
+            tokio::time::timeout(SOON, waiting).await.unwrap();
+            while sockets.next_unix_event(Duration::ZERO).is_some() {
+                has_asked = true;
+            }
         }
     }
 

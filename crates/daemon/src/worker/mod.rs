@@ -348,7 +348,8 @@ impl Worker {
             return any;
         }
         self.begin_share();
-        while self.has_share() {
+        // The first poll does not depend on the clock: the worker sleeps if it finds nothing.
+        while !any || self.has_share() {
             let Some(event) = self.store.next() else { break };
             any = true;
             self.observer.stored(&event);

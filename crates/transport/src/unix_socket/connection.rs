@@ -15,6 +15,9 @@ use super::frame::{self, ANSWER_HEAD_BYTES, BadFrame, Frame, ReadBuffer};
 /// The most bytes written to one connection at once, because other clients wait meanwhile.
 const WRITE_BYTES: usize = 1 << 20;
 
+/// The events of a connection without waiting replies. A short read does not show that the end of the stream follows.
+pub(super) const READING: EventFlags = EventFlags::IN.union(EventFlags::RDHUP);
+
 /// The most memory slices in one write.
 const SLICES_MAX: usize = 64;
 
@@ -89,7 +92,7 @@ impl Connection {
             read_at: Duration::ZERO,
             is_queued: false,
             has_read_all: false,
-            registered_interest: EventFlags::IN,
+            registered_interest: READING,
         }
     }
 
@@ -183,7 +186,7 @@ impl Connection {
 
     /// The events that epoll should report. While replies wait, the server reads no more requests from the client.
     pub(super) fn interest(&self) -> EventFlags {
-        if self.answers.is_empty() { EventFlags::IN } else { EventFlags::OUT }
+        if self.answers.is_empty() { READING } else { EventFlags::OUT }
     }
 
     /// Whether the connection waits for the client to read a reply or to finish sending a request.

@@ -38,7 +38,7 @@ use super::descriptors::DescriptorBudget;
 use super::poller::Source;
 use super::socket_file::SocketFile;
 use super::{DropCounts, MessageParts, OutboxLimits, TransportError};
-use connection::{Connection, Received};
+use connection::{Connection, READING, Received};
 use frame::READ_BYTES;
 pub use frame::parse;
 pub use frame::{BadFrame, BodyTooLarge};
@@ -323,7 +323,7 @@ impl UnixServer {
     fn register(&mut self, stream: UnixStream) {
         let data = Source::Connection(self.next).data();
         let is_ready = stream.set_nonblocking(true).is_ok()
-            && epoll::add(&self.epoll, &stream, data, epoll::EventFlags::IN).is_ok();
+            && epoll::add(&self.epoll, &stream, data, READING).is_ok();
         // On an error the stream is closed here, so the client notices.
         if is_ready {
             self.connections.insert(self.next, Connection::new(stream));
