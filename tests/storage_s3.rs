@@ -120,6 +120,11 @@ struct Held {
     met: Arc<AtomicU64>,
 }
 
+async fn until_logged(store: &dyn Storage) {
+    let logged = async { while store.usage().await.unwrap().log_entries == 0 {} };
+    tokio::time::timeout(Duration::from_secs(60), logged).await.expect("no commit is logged");
+}
+
 async fn hold(kind: &'static str) -> Held {
     let server = Server::start();
     let proxy = Proxy::start(server.port).await;
@@ -212,7 +217,7 @@ async fn an_entry_without_an_outcome_counts_for_nothing() {
         async move { commit_at_last(&writer, &lost).await }
     });
     until(&held.met, 1).await;
-    while other.usage().await.unwrap().log_entries == 0 {}
+    until_logged(&*other).await;
     assert!(follower.news().await.is_empty());
     assert_eq!(other.outcome(&id_of(&lost)).await, Ok(None));
     assert_eq!(other.settle_aborted(&id_of(&lost)).await, Ok(Outcome::Aborted));
@@ -237,7 +242,7 @@ async fn what_a_dead_writer_left_is_settled_by_a_sweep() {
     });
     until(&held.met, 1).await;
     let other = held.bucket.open().await;
-    while other.usage().await.unwrap().log_entries == 0 {}
+    until_logged(&*other).await;
     let usage = other.usage().await.unwrap();
     assert_eq!((usage.versions, usage.uncommitted), (1, 1));
     task.abort();
@@ -277,7 +282,7 @@ async fn a_sweep_removes_the_entry_of_a_dead_writer_as_soon_as_it_has_lost() {
     let id = id_of(&dead);
     let task = tokio::spawn(async move { writer.commit(dead).await });
     let other = held.bucket.open().await;
-    while other.usage().await.unwrap().log_entries == 0 {}
+    until_logged(&*other).await;
     task.abort();
     sweep_all(&other, EARLY_SWEEP).await;
     assert_eq!(other.usage().await.unwrap().log_entries, 1, "the commit may still take effect");

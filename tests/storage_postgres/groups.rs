@@ -1,6 +1,7 @@
 //! Commits that wait together share one database transaction.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use aft_core::{Key, KeyRange, Timestamp, Version};
 use aft_storage::{CommitBatch, Guards, Share, Storage, StorageError, Sweep};
@@ -88,9 +89,9 @@ async fn a_chain_of_commits_takes_effect_in_order_up_to_a_missing_link() {
     assert_eq!(answers, expected);
     assert_eq!(server.sql("SELECT count(DISTINCT xmin::text) FROM aft.versions"), "2");
 
-    // Without groups, each commit waits for the one before.
+    // Without groups, each commit waits for the one before. That wait has a time limit, so the chain is short.
     server.sql("DROP FUNCTION aft.decide_group");
-    let links = chain(links[19].commit.version.clone(), 10);
+    let links = chain(links[19].commit.version.clone(), 3);
     let answers = join_all(links.iter().map(|link| store.commit(link.clone()))).await;
     assert_eq!(answers, links.iter().map(|link| Ok(committed(link))).collect::<Vec<_>>());
 }
@@ -127,7 +128,9 @@ async fn a_follower_misses_no_commit_of_a_group() {
                 seen.extend(follower.news().await);
             }
         };
-        let (group, alone, ()) = tokio::join!(join_all(group), alone, reading);
+        let reading = tokio::time::timeout(Duration::from_secs(60), reading);
+        let (group, alone, read) = tokio::join!(join_all(group), alone, reading);
+        assert!(read.is_ok(), "the follower has missed a commit: {seen:?}");
         assert!(group.iter().chain([&alone]).all(Result::is_ok));
     }
 }
