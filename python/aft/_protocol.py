@@ -185,6 +185,7 @@ class Bounds:
 
     def __init__(self, limits: v1.LimitsResponse) -> None:
         self.isolation = limits.isolation
+        self.reads_newest = limits.reads_newest
         self.silence_s = min(limits.idle_ms / 16_000 or SILENCE_MAX_S, SILENCE_MAX_S)
         self.keys_max = limits.keys_max
         self.value_bytes_max = limits.value_bytes_max

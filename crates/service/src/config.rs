@@ -30,6 +30,8 @@ pub struct Config {
     pub connection_transactions_max: usize,
     /// The most requests of one connection that may wait for their replies.
     pub connection_requests_max: usize,
+    /// Whether a repeated read returns the newest value. The door tells it, so that clients keep no values.
+    pub reads_newest: bool,
     /// Gives the address of a node in the spelling of the nodes, or says why a text is no address.
     pub node_address: fn(&str) -> Result<String, String>,
 }
@@ -41,6 +43,7 @@ impl Default for Config {
             keys_max: 65_536,
             connection_transactions_max: 25_000,
             connection_requests_max: 16_384,
+            reads_newest: false,
             node_address: |text| Ok(text.to_owned()),
         }
     }
@@ -67,6 +70,7 @@ impl Config {
             transaction_keys_max: TXN_KEYS_MAX as u64,
             idle_ms: millis(node.idle_max),
             result_bytes_max: RESULT_BYTES_MAX as u64,
+            reads_newest: self.reads_newest,
         }
     }
 }

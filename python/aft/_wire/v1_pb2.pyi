@@ -222,12 +222,13 @@ class LimitsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class LimitsResponse(_message.Message):
-    __slots__ = ["idle_ms", "isolation", "isolation_detail", "keys_max", "message_bytes_max", "result_bytes_max", "retry_window_ms", "scans", "transaction_bytes_max", "transaction_keys_max", "value_bytes_max", "version"]
+    __slots__ = ["idle_ms", "isolation", "isolation_detail", "keys_max", "message_bytes_max", "reads_newest", "result_bytes_max", "retry_window_ms", "scans", "transaction_bytes_max", "transaction_keys_max", "value_bytes_max", "version"]
     IDLE_MS_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_DETAIL_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
     KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    READS_NEWEST_FIELD_NUMBER: _ClassVar[int]
     RESULT_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     RETRY_WINDOW_MS_FIELD_NUMBER: _ClassVar[int]
     SCANS_FIELD_NUMBER: _ClassVar[int]
@@ -240,6 +241,7 @@ class LimitsResponse(_message.Message):
     isolation_detail: str
     keys_max: int
     message_bytes_max: int
+    reads_newest: bool
     result_bytes_max: int
     retry_window_ms: int
     scans: bool
@@ -247,7 +249,7 @@ class LimitsResponse(_message.Message):
     transaction_keys_max: int
     value_bytes_max: int
     version: str
-    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ...) -> None: ...
+    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ..., reads_newest: bool = ...) -> None: ...
 
 class Mark(_message.Message):
     __slots__ = []

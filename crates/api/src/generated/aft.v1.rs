@@ -230,6 +230,9 @@ pub struct LimitsResponse {
     /// The largest result of a commit, in bytes.
     #[prost(uint64, tag = "12")]
     pub result_bytes_max: u64,
+    /// Whether a repeated read returns the newest value, as with `--consistency lww`. A client must then keep no values.
+    #[prost(bool, tag = "13")]
+    pub reads_newest: bool,
 }
 /// A part of a transaction, or a whole one.
 ///

@@ -40,6 +40,8 @@ pub(super) struct Limits {
     idle_ms: u64,
     /// The largest result of a commit, in bytes.
     result_bytes_max: u64,
+    /// Whether a repeated read returns the newest value, as with `--consistency lww`.
+    reads_newest: bool,
 }
 
 impl From<LimitsResponse> for Limits {
@@ -57,6 +59,7 @@ impl From<LimitsResponse> for Limits {
             transaction_keys_max: limits.transaction_keys_max,
             idle_ms: limits.idle_ms,
             result_bytes_max: limits.result_bytes_max,
+            reads_newest: limits.reads_newest,
         }
     }
 }
