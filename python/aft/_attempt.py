@@ -185,14 +185,14 @@ class Attempt(Sender):
                 yield from check_sizes(self._sidecar, given, size, self.settings.deadline_s)
             # The caller may change its own buffers afterwards.
             values = {key: bytes(value) for key, value in given.items()}
+            waiting = list(values.items())
+            while waiting and self.buffers(*waiting[-1], lifetime, BYTES):
+                waiting.pop()
+            step = put_step([(key, value, lifetime) for key, value in waiting]) if waiting else []
         except BaseException as error:
             self._note_failed_write(object(), error, len(writes))
             raise
-        waiting = list(values.items())
-        while waiting and self.buffers(*waiting[-1], lifetime, BYTES):
-            waiting.pop()
         if waiting:
-            step = put_step([(key, value, lifetime) for key, value in waiting])
             yield from self._write(step, len(values), sum(len(k) * 4 + len(v) for k, v in waiting))
             self._written_bytes += WRITE_BYTES * len(waiting)
             self.written.update(dict.fromkeys(values, lifetime is DELETION))
@@ -242,6 +242,9 @@ class Attempt(Sender):
         self._check_running()
         step = add_step(checked_key(key), checked_amount(by), lifetime)
         self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
+        if self._buffer and key in self.written:
+            # In one request with the write, a value that is no number would end the attempt.
+            yield from self._send([], with_buffer=True)
         result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
         self.written[key] = False
         return int(result.total)
@@ -466,10 +469,7 @@ class Attempt(Sender):
             return
         try:
             if hands_on:
-                self._check_running()
-                self._check_writes()
-                yield from self._send([], with_buffer=True, end=HAND_ON)
-                self.phase = Phase.HANDED_ON
+                yield from self._hand_on()
             else:
                 yield from self.commit()
         except GeneratorExit:
@@ -477,6 +477,18 @@ class Attempt(Sender):
         except BaseException as refused:
             yield from self._abort_quietly(refused)
             raise
+
+    def _hand_on(self) -> Flow[None]:
+        self._check_running()
+        self._check_writes()
+        # A write of another task would stay in the buffer.
+        self.phase = ENDING
+        try:
+            yield from self._send([], with_buffer=True, end=HAND_ON)
+        except BaseException:
+            self.phase = Phase.ABORTED
+            raise
+        self.phase = Phase.HANDED_ON
 
     def run(self, call: Flow[object], until: float) -> Flow[object]:
         """Run the user's function and commit with its value, unless it has ended the attempt."""

@@ -115,6 +115,8 @@ class Sender:
     replay: Reply | None = None
     """The reply which said that the id has taken effect in another attempt."""
     _has_waited = False
+    _has_missing = False
+    """Whether `_read` may have missing keys. They may appear, so they stay only until the next reply."""
     _writes = 0
     """Number of writes that have begun."""
     _written_bytes = 0
@@ -172,7 +174,11 @@ class Sender:
         """Begin now, unless that has happened, and read ``keys`` ahead."""
         reply = yield from self._send([get_many_step(keys)] if keys else [], wait_s=wait_s)
         if keys:
-            self._read = values_of(reply.results[0])
+            self._read, self._has_missing = values_of(reply.results[0]), True
+
+    def _forget_missing(self) -> None:
+        self._read = {key: value for key, value in self._read.copy().items() if value is not None}
+        self._has_missing = False
 
     def plain_read(self, key: str) -> bytes | None:
         """Give the request for a key, if the read needs nothing else. `note_read` takes the answer."""
@@ -190,7 +196,8 @@ class Sender:
     def note_read(self, key: str, answer: bytes | Reply) -> bytes | None:
         """Give the value of a key, and keep it for repeated reads."""
         value = answer if isinstance(answer, bytes) else value_in(answer, self.id, self.name)
-        # A missing key may appear.
+        if self._has_missing:
+            self._forget_missing()
         if value is not None and len(value) <= KEPT_VALUE_BYTES_MAX and len(self._read) < KEPT_KEYS_MAX:
             self._read[key] = value
         return value
@@ -239,6 +246,8 @@ class Sender:
 
     def _values_in(self, reply: Reply) -> dict[str, bytes | None]:
         found = values_of(reply.results[-1])
+        if self._has_missing:
+            self._forget_missing()
         if len(found) == 1:
             for key, value in found.items():
                 if value is not None:
@@ -247,8 +256,9 @@ class Sender:
 
     def _known(self, keys: Sequence[str]) -> dict[str, bytes | None]:
         """Give the values for which a read needs no request."""
+        limits = self._sidecar.limits
         # A parallel function may write any key, and the sidecar must see the reads to notice that.
-        if self.branch or self._sidecar.limits is None or time.monotonic() >= self._send_at_s:
+        if self.branch or limits is None or limits.reads_newest or time.monotonic() >= self._send_at_s:
             return {}
         own = self.written.keys() & keys
         found = {key: self._read[key] for key in keys if key in self._read and key not in own}
@@ -299,6 +309,10 @@ class Sender:
         except AftError:
             # `put` raises the error again, and notes that the transaction must not commit.
             return False
+        except BaseException as error:
+            # A signal has interrupted the loop, and only some of the writes wait.
+            self._doubtful_writes[object()] = error
+            raise
         return True
 
     def _has_room(self, limits: Bounds, value: bytes, size: int) -> bool:
@@ -380,6 +394,8 @@ class Sender:
                 # A lifetime counts from the call.
                 left_ms = lifetime["ttl_ms"] - int((time.monotonic() - at_s) * 1000)
                 lifetime = {**lifetime, "ttl_ms": max(left_ms, 1)}
+                if left_ms <= 0 and "keep_ttl" not in lifetime:
+                    value, lifetime = b"", DELETION
             last[key] = key, value, lifetime
         return put_step(last.values())
 
@@ -433,6 +449,8 @@ class Sender:
             self.id, self.node = reply.id, reply.node
             # Without the name of its node, the attempt id is the same on all ways.
             self._note_name(reply.attempt.partition("@")[0])
+        elif self._has_missing:
+            self._forget_missing()
         self._note_request()
 
     def _note_request(self) -> None:

@@ -13,6 +13,7 @@ import aft
 import aft.aio
 from aft import _protocol
 from aft._encoding import parsed
+from aft._sender import Sender
 from tests.responder import until
 from tests.sidecar import BINARY, Sidecar
 from tests.test_fork import child_ends_quietly
@@ -94,6 +95,76 @@ def test_a_lifetime_counts_from_the_put(start):
         time.sleep(0.3)
         left_at_most_s, began = 1000 - 0.3, time.time()
     assert client.ttl("lease") <= left_at_most_s + (time.time() - began) + 0.01
+
+
+def test_a_lifetime_that_ends_in_the_buffer_leaves_no_value(start):
+    client = start()
+    for _ in range(20):
+        client.put("lease", b"old")
+        with client.transaction() as txn:
+            txn.put("lease", b"new", ttl=0.002)
+            time.sleep(0.005)
+        assert client.get("lease") is None
+
+
+@pytest.mark.parametrize(
+    "find", [lambda txn: txn.get_many(["a", "other"])["a"], lambda txn: dict(txn.items("a"))["a"]]
+)
+def test_a_key_that_was_missing_at_the_beginning_stays_once_it_is_found(start, ipc_dir, find):
+    value = bytes(20_000)
+    with start().transaction(keys=["a"]) as txn, aft.Client(ipc_dir) as other:
+        other.put("a", value)
+        time.sleep(_protocol.SILENCE_MAX_S)
+        assert (find(txn), txn.get("a")) == (value, value)
+
+
+def test_each_read_gives_the_newest_value_if_the_sidecar_is_told_so(start, ipc_dir):
+    with start("--consistency=lww").transaction() as txn, aft.Client(ipc_dir) as other:
+        for value in (b"1", b"2", b"3"):
+            other.put("k", value)
+            assert txn.get("k") == value
+
+
+def test_a_function_goes_on_after_its_own_write_was_no_number(start):
+    client = start()
+    with client.transaction() as txn:
+        txn.get("other")
+        txn.put("n", b"text")
+        with pytest.raises(aft.InvalidRequest):
+            txn.increment("n")
+        txn.put("n", b"1")
+    assert client.get("n") == b"1"
+
+
+@pytest.mark.parametrize("count", [4, 40])
+def test_writes_that_a_signal_interrupts_do_not_commit_in_part(start, monkeypatch, count):
+    client, buffers = start(), Sender.buffers
+
+    def interrupted(self, *write):
+        if len(self.written) == 2:
+            raise TimeoutError
+        return buffers(self, *write)
+
+    monkeypatch.setattr(Sender, "buffers", interrupted)
+    with pytest.raises(aft.InvalidRequest, match="a write failed"), client.transaction() as txn:
+        txn.get("other")
+        with pytest.raises(TimeoutError):
+            txn.put_many({f"k{number}": b"1" for number in range(count)})
+    assert list(client.scan()) == []
+
+
+def test_a_write_of_another_task_is_refused_while_the_step_hands_on(start, ipc_dir):
+    async def main():
+        async with aft.aio.AsyncClient(ipc_dir) as client:
+            await client.info()
+            async with client.step() as txn:
+                await txn.put("early", b"1")
+                late = asyncio.create_task(txn.put("late", b"1"))
+            with pytest.raises(aft.InvalidRequest):
+                await late
+
+    start()
+    asyncio.run(main())
 
 
 def test_a_limit_raises_at_the_put(start):

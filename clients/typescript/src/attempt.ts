@@ -130,6 +130,8 @@ export class Attempt {
 
   async #take(step: Step): Promise<StepResult> {
     if (step.add) this.#readAhead.delete(step.add.key!);
+    // The reply may show a key that was missing.
+    for (const [key, { value }] of this.#readAhead) if (value === undefined) this.#readAhead.delete(key);
     if (this.#buffer.steps.length > 0 && !this.#bufferWith(step)) await this.#send();
     return (await this.#send(step)).results?.at(-1) ?? {};
   }

@@ -15,6 +15,16 @@ onBoth("conflicts are retried until no update is lost", async (client) => {
   assert.ok(tries > 20);
 });
 
+onBoth("a key that was missing at the beginning stays once it is found", async (client) => {
+  const read = async (transaction: Transaction) => {
+    await client.put("late", "1");
+    const listed = [];
+    for await (const [key] of transaction.scan("late")) listed.push(key);
+    return [...listed, String(await transaction.get("late"))];
+  };
+  assert.deepEqual((await client.run(read, { keys: ["late"] })).value, ["late", "1"]);
+});
+
 onBoth("of two duplicates, one takes effect and the other gets its result", async (client) => {
   for (const readsAgain of [false, true]) {
     const id = `twice ${readsAgain}`;
