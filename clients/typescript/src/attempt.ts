@@ -20,7 +20,9 @@ export class Attempt {
   #isolation: number;
   #branch?: Buffer;
   #isOver = false;
-  #buffer = { steps: [] as Step[], keys: 0, bytes: 0 };
+  #buffer = { steps: [] as { step: Step; at: number }[], keys: 0, bytes: 0 };
+  /** The reads that have not ended. A write may depend on each of them. */
+  #reads = 0;
   #lastRequestAt = 0;
   /** What the beginning has read, without the keys that were written since. */
   readonly #readAhead = new Map<string, Entry>();
@@ -63,15 +65,27 @@ export class Attempt {
 
   read(keys: readonly string[]): Promise<Entry[]> {
     const get = { keys: [...keys] };
-    return this.#inTurn(async () => {
+    return this.#reading(async () => {
       const known = get.keys.map((key) => this.#readAhead.get(key));
-      return known.includes(undefined) ? ((await this.#take({ get })).entries ?? []) : (known as Entry[]);
+      if (known.includes(undefined)) return (await this.#take({ get })).entries ?? [];
+      // The caller may change its bytes.
+      return (known as Entry[]).map((entry) => ({ ...entry, value: entry.value && Buffer.from(entry.value) }));
     });
+  }
+
+  /** Runs a part of a write that needs no request. After its error, the other writes must not commit. */
+  checked<T>(part: () => T): T {
+    try {
+      return part();
+    } catch (error) {
+      this.failure ??= { error };
+      throw error;
+    }
   }
 
   /** Takes a step whose result the caller needs. */
   step(step: Step): Promise<StepResult> {
-    return this.#inTurn(() => this.#take(step));
+    return step.scan ? this.#reading(() => this.#take(step)) : this.#inTurn(() => this.#take(step));
   }
 
   write(step: Step): Promise<void> {
@@ -80,14 +94,13 @@ export class Attempt {
       const isDue = this.#attempt && performance.now() - this.#lastRequestAt > BUFFER_FOR_MS;
       const grown = this.#bufferWith(step);
       if (!grown || isDue) return void (await this.#take(step));
-      Object.assign(this.#buffer, grown).steps.push(step);
+      Object.assign(this.#buffer, grown).steps.push({ step, at: performance.now() });
     });
   }
 
   /** `undefined` if the work has done nothing. */
   commit(result?: StoredResult): Promise<Reply | undefined> {
-    return this.#inTurn(async () => {
-      this.#isOver = true;
+    return this.#last(async () => {
       if (!this.#attempt && this.#buffer.steps.length === 0) return undefined;
       if (!this.once.id) this.once = { ...this.once, id: this.sidecar.newId(), isGenerated: true };
       const end = { commit: { result }, once: this.once, wantsId: this.once.isGenerated };
@@ -97,8 +110,7 @@ export class Attempt {
 
   /** Sends all that waits. Returns the token for the next function. */
   handOn(): Promise<string> {
-    return this.#inTurn(async () => {
-      this.#isOver = true;
+    return this.#last(async () => {
       const { attempt: named = "", node } = await this.#send(undefined, { handOn: {} });
       const [attempt = ""] = named.split("@");
       const [id, { traceparent: given = "" }] = [attempt.includes("=x") ? this.once.id : "", this.call.options];
@@ -115,6 +127,20 @@ export class Attempt {
     if (!this.#attempt || hasEnded) return;
     // After a failure, the sidecar ends the attempt when it has been idle for long.
     await this.sidecar.transport.exchange({ attempt: this.#attempt, abort: {} }, 1000).catch(() => undefined);
+  }
+
+  #reading<T>(read: () => Promise<T>): Promise<T> {
+    this.#reads += 1;
+    return this.#inTurn(() => read().finally(() => (this.#reads -= 1)));
+  }
+
+  #last<T>(end: () => Promise<T>): Promise<T> {
+    const isEarly = this.#reads > 0;
+    return this.#inTurn(async () => {
+      this.#isOver = true;
+      if (isEarly) throw invalid("ended", "the function has returned before a read: await each read inside of it");
+      return end();
+    });
   }
 
   #inTurn<T>(action: () => Promise<T>): Promise<T> {
@@ -159,11 +185,22 @@ export class Attempt {
 
   /** The next request: the beginning if it is due, the writes that wait, and a step. */
   #request(step?: Step): Request {
-    const { steps } = this.#buffer;
+    const steps = this.#buffer.steps.map(({ step, at }) => aged(step, Math.floor(performance.now() - at)));
     this.#buffer = { steps: [], keys: 0, bytes: 0 };
     if (step) steps.push(step);
     if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation, branch: this.#branch };
     const begin = { waitMs: whole("waitMs", this.call.options.waitMs) };
     return { begin, steps, once: this.once, isolation: this.#isolation };
   }
+}
+
+/** A write that has waited. Its lifetimes count from the call. */
+function aged(step: Step, waitedMs: number): Step {
+  if (waitedMs === 0 || !step.put?.changes?.some((change) => change.ttlMs)) return step;
+  const changes = step.put.changes.map((change) => {
+    if (!change.ttlMs) return change;
+    const isOver = change.ttlMs <= waitedMs && !change.keepTtl;
+    return isOver ? { key: change.key, deletes: true } : { ...change, ttlMs: Math.max(change.ttlMs - waitedMs, 1) };
+  });
+  return { put: { changes } };
 }

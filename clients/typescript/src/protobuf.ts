@@ -38,7 +38,7 @@ function writeMessage(fields: Fields, message: Record<string, unknown>): void {
   for (const name in message) {
     const [value, field] = [message[name], fields[name]];
     if (value === undefined || field === undefined) continue;
-    if (!Array.isArray(value)) writeField(field[0], field[1], value);
+    if (!field[2] || !Array.isArray(value)) writeField(field[0], field[1], value);
     else for (let at = value.length - 1; at >= 0; at--) writeField(field[0], field[1], value[at]);
   }
 }

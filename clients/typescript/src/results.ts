@@ -36,9 +36,9 @@ export function resultOf<T>(found: Found<T>, id: string, replayed: boolean, afte
 function exactly(this: Record<string, unknown>, name: string, value: unknown): unknown {
   const given = this[name];
   const parent = typeof given === "object" && given && !Array.isArray(given) && Object.getPrototypeOf(given);
-  const isLost = typeof given === "function" || (given === undefined && Array.isArray(this));
+  const isLost = ["function", "symbol"].includes(typeof given) || (given === undefined && Array.isArray(this));
   const isChanged = typeof given === "number" ? !Number.isFinite(given) : parent && Object.getPrototypeOf(parent);
-  if (!isLost && !isChanged) return value;
+  if (!isLost && !isChanged && given === value) return value;
   throw new TypeError(`JSON cannot hold ${name ? `the member ${name}` : "the value"}`);
 }
 
@@ -57,12 +57,21 @@ export function stored(value: unknown): StoredResult | undefined {
   }
 }
 
+/** Python stores integers that no `number` holds. */
+function hasRoundedInteger(json: string): boolean {
+  if (!/\d{16}/.test(json)) return false;
+  const words = json.replace(/\\./g, "").match(/"[^"]*"|[\d.eE+-]+/g) ?? [];
+  return words.some((word) => /^-?\d{16,}$/.test(word) && String(Number(word)) !== word);
+}
+
 /** @internal The value of a replay. */
 export function loaded<T>({ format = 0, value = Buffer.of() }: StoredResult = {}): Found<T> {
   const name = FORMATS[format] ?? "unknown";
   if (name === "none" || name === "bytes") return { value: (name === "bytes" ? value : undefined) as T };
   try {
-    return name === "json" ? { value: JSON.parse(value.toString()) } : { missing: name };
+    if (name !== "json") return { missing: name };
+    const text = value.toString();
+    return hasRoundedInteger(text) ? { missing: "needs_bigint" } : { value: JSON.parse(text) };
   } catch {
     return { missing: "unreadable" };
   }

@@ -124,7 +124,8 @@ export class Sidecar {
     const withinMs = STEPS_WITHIN_MS + (request.commit || outbox ? END_WITHIN_MS : 0) + Math.min(waitMs, 60_000);
     request.wantsLimits = !this.limits || undefined;
     request.traceparent = options.traceparent;
-    if (!request.attempt) request.after = this.#session.commits().concat(commits);
+    const catchesUp = !request.attempt || (request.fromNode && commits.length > 0);
+    if (catchesUp) request.after = this.#session.commits().concat(commits);
     const reply = await this.transport.exchange(request, withinMs, options.signal).catch((error: Error) => error);
     if (reply instanceof Error) return reply;
     this.limits ??= reply.limits;

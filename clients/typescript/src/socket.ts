@@ -50,7 +50,11 @@ class Connection {
         signal?.removeEventListener("abort", giveUp);
         return Buffer.isBuffer(result) ? resolve(result) : reject(result);
       };
-      const giveUp = (): void => settle(lost("no_reply", `the sidecar at ${this.path} did not reply in time`));
+      const giveUp = (): void => {
+        settle(lost("no_reply", `the sidecar at ${this.path} did not reply in time`));
+        // An unfinished write would keep the process alive.
+        if (this.#waiting.size === 0 && this.socket.writableLength > 0) this.socket.destroy();
+      };
       const timer = setTimeout(giveUp, withinMs);
       signal?.addEventListener("abort", giveUp);
       this.#waiting.set(number, settle);

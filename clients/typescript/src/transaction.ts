@@ -2,6 +2,7 @@
 
 import type { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
+import type { Step } from "./messages.js";
 import type { Lifetime, ScanOptions, Value } from "./options.js";
 import { addStep, bytesOf, deleteStep, putStep, whole } from "./options.js";
 
@@ -18,8 +19,8 @@ export function sumOf<N extends Amount>(amount: N, total: string): Sum<N> | unde
 /**
  * Reads and writes that take effect together or not at all. The transaction reads its own writes.
  *
- * Writes wait for the next request, so a write that the sidecar refuses may fail a later call. After a failed request, the
- * transaction cannot commit.
+ * Writes wait for the next request, so a write that the sidecar refuses may fail a later call. After a failed request or
+ * write, the transaction cannot commit.
  */
 export class Transaction {
   readonly #attempt: Attempt;
@@ -46,23 +47,26 @@ export class Transaction {
   }
 
   async put(key: string, value: Value, lifetime: Lifetime = {}): Promise<void> {
-    await this.#attempt.write(putStep(key, value, lifetime));
+    await this.#write(() => putStep(key, value, lifetime));
   }
 
   async delete(keys: string | readonly string[]): Promise<void> {
-    await this.#attempt.write(deleteStep(keys));
+    await this.#write(() => deleteStep(keys));
   }
 
   /** Adds to the number that a key holds as decimal text, and returns the sum. The transaction becomes update-atomic. */
   async increment<N extends Amount = number>(key: string, amount = 1 as N, lifetime: Lifetime = {}): Promise<Sum<N>> {
-    const sum = sumOf(amount, (await this.#attempt.step(addStep(key, amount, lifetime))).total!);
-    if (sum === undefined) throw invalid("amount", "the sum is no safe integer: give the amount as a bigint");
-    return sum;
+    const { total } = await this.#attempt.step(this.#attempt.checked(() => addStep(key, amount, lifetime)));
+    return this.#attempt.checked(() => {
+      const sum = sumOf(amount, total!);
+      if (sum === undefined) throw invalid("amount", "the sum is no safe integer: give the amount as a bigint");
+      return sum;
+    });
   }
 
   /** Adds a message to a topic of the outbox. The message exists if and only if the transaction commits. */
   async emit(topic: string, payload: Value): Promise<void> {
-    await this.#attempt.write({ emit: { topic, payload: bytesOf(payload) } });
+    await this.#write(() => ({ emit: { topic, payload: bytesOf(payload) } }));
   }
 
   /** Lists the keys that begin with a prefix, with their values, in the order of their bytes. */
@@ -74,5 +78,9 @@ export class Transaction {
       for (const { key = "", value = Buffer.of() } of entries) yield [key, value];
       [startAfter, left] = [next, next ? left - entries.length : 0];
     }
+  }
+
+  #write(make: () => Step): Promise<void> {
+    return this.#attempt.write(this.#attempt.checked(make));
   }
 }

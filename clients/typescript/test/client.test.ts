@@ -1,7 +1,11 @@
 /** What the shared scenarios leave out: types of JavaScript, concurrency, lifetimes, tokens and signals. */
 
 import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { AlreadyCommittedError, Client, IdReusedError, InvalidRequestError, type Transaction } from "../src/index.js";
+import { FORMATS } from "../src/messages.js";
+import { loaded } from "../src/results.js";
 import { onBoth } from "./sidecar.js";
 
 onBoth("conflicts are retried until no update is lost", async (client) => {
@@ -46,10 +50,26 @@ onBoth("a replay has an equal value, or says that it has none", async (client) =
     assert.equal((await client.run(() => value, { id })).value, value);
     return client.run(() => assert.fail("the function ran"), { id });
   };
-  for (const [at, value] of [undefined, null, 0, "", { a: [1.5, "é"] }, Buffer.of(0, 255)].entries()) {
+  for (const [at, value] of [
+    undefined,
+    null,
+    0,
+    "",
+    { a: [1.5, "é", 2 ** 60, '"1798317063901621241'] },
+    Buffer.of(0, 255),
+  ].entries()) {
     assert.deepEqual((await replay(value, `exact ${at}`)).value, value);
   }
-  for (const [at, value] of [new Date(), { map: new Map() }, NaN, 1n, [undefined], "x".repeat(2 << 20)].entries()) {
+  for (const [at, value] of [
+    new Date(),
+    { map: new Map() },
+    NaN,
+    1n,
+    [undefined],
+    "x".repeat(2 << 20),
+    { toJSON: () => 1 },
+    [Symbol()],
+  ].entries()) {
     const result = await replay(value, `other ${at}`);
     assert.deepEqual([result.replayed, result.hasValue], [true, false]);
     assert.throws(() => result.value, { name: "AlreadyCommittedError", reason: "not_stored" });
@@ -103,9 +123,57 @@ onBoth(
   ["--value-bytes-max=4096"],
 );
 
+onBoth("no write commits beside one that has failed or may still come", async (client) => {
+  await client.put("n", String(Number.MAX_SAFE_INTEGER));
+  const others = [
+    (transaction: Transaction) => void transaction.put("b", 7 as never).catch(() => undefined),
+    (transaction: Transaction) => transaction.increment("n").catch(() => undefined),
+    (transaction: Transaction) =>
+      void transaction
+        .get("b")
+        .then(() => transaction.put("b", "1"))
+        .catch(() => undefined),
+  ];
+  for (const other of others) {
+    const work = async (transaction: Transaction) => (await transaction.put("a", "1"), await other(transaction));
+    await assert.rejects(client.run(work));
+  }
+  assert.deepEqual((await client.getMany(["a", "b", "n"])).map(String), ["undefined", "undefined", "9007199254740991"]);
+});
+
+onBoth("a lifetime counts from the put", async (client) => {
+  await client.put("short", "old");
+  let latestEnd = 0;
+  await client.run(async (transaction) => {
+    await transaction.put("short", "1", { ttlMs: 20 });
+    await transaction.put("long", "1", { ttlMs: 3_600_000 });
+    await sleep(200);
+    latestEnd = 3_600_000 - 190;
+  });
+  latestEnd += Date.now();
+  assert.equal(await client.get("short"), undefined);
+  assert.ok(Number((await client.run((transaction) => transaction.expiresAt("long"))).value) <= latestEnd);
+});
+
+onBoth("a change of bytes that were read shows in no later read", async (client) => {
+  await client.put("a", "1");
+  const work = async (transaction: Transaction) => (
+    (await transaction.get("a"))!.fill(0),
+    String(await transaction.get("a"))
+  );
+  assert.equal((await client.run(work, { keys: ["a"] })).value, "1");
+});
+
+test("a replay rounds no integer of Python", () => {
+  const stored = { format: FORMATS.indexOf("json"), value: Buffer.from('{"\\"": [1798317063901621241]}') };
+  assert.deepEqual(loaded(stored), { missing: "needs_bigint" });
+});
+
 onBoth("wrong arguments are refused, and nothing is written", async (client) => {
   await assert.rejects(client.put("a", 7 as never), TypeError);
   await assert.rejects(client.put("a\ud800", "1"), TypeError);
+  await assert.rejects(client.put(["a", "b"] as never, "1"));
+  await assert.rejects(client.put("a", "1", { id: ["order", "1"] as never }));
   await assert.rejects(client.increment("a", 0.5), InvalidRequestError);
   for (const options of [
     { id: "" },
