@@ -38,11 +38,11 @@ class Dispatcher:
         self._context: Any = zmq.Context.instance()
         self._socket = self._context.socket(zmq.ROUTER)
         self._socket.bind(address)
-        self._pushers: Dict[str, Any] = {}
         self._wakes, self._wake = os.pipe()
         os.set_blocking(self._wake, False)
         #: Guards all fields below.
         self._lock = threading.Lock()
+        self._pushers: Dict[str, Any] = {}
         self._session = Session()
         self.presence = Presence()
         self._relay = Relay(self._socket, self.presence)
@@ -56,18 +56,20 @@ class Dispatcher:
         self._paused: List[Tuple[float, int, Start]] = []
         threading.Thread(target=self._run, name="aft dispatcher", daemon=True).start()
 
-    def start(self, pushers: Any, start: Start, pause_s: float) -> None:
-        """Start a call that reads the writes of all calls that have answered."""
+    def start(self, start: Start, pause_s: float) -> None:
+        """Start a call that reads the writes of all calls that have answered.
+
+        Calls start in their order, through one socket. A call that overtook the one whose future it
+        needs would block its executor.
+        """
         with self._lock:
             if pause_s > 0:
                 heapq.heappush(self._paused, (time.monotonic() + pause_s, next(self._numbers), start))
                 self._wake_up()
-                return
-            if self._committing:
+            elif self._committing or self._held:
                 self._held.append((next(self._numbers), start))
-                return
-            tokens = self._session.tokens()
-        pushers.get(start.endpoint).send(start.make(tokens))
+            else:
+                self._push(start)
 
     def put(self, key: str, value: bytes) -> int:
         """Commit a value through the sidecar of any executor, and return the timestamp."""
@@ -99,10 +101,8 @@ class Dispatcher:
                 _log.exception("cannot handle a message on the port %d", link.PORT)
             with self._lock:
                 self._relay.send_due()
-                due = self._due()
-                tokens = self._session.tokens() if due else []
-            for start in due:
-                self._push(start.endpoint, start.make(tokens))
+                for start in self._due():
+                    self._push(start)
 
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         with self._lock:
@@ -135,7 +135,8 @@ class Dispatcher:
             due.append(self._held.popleft()[1])
         return due
 
-    def _push(self, endpoint: str, message: bytes) -> None:
+    def _push(self, start: Start) -> None:
+        endpoint, message = start.endpoint, start.make(self._session.tokens())
         try:
             if endpoint not in self._pushers:
                 pusher = self._context.socket(zmq.PUSH)

@@ -86,7 +86,7 @@ class _Calls:
         if outbox.last is not None:
             endpoint, message = outbox.last
             start = Start(endpoint, lambda after: message + Note(plan, after).encode())
-            self._dispatcher.start(pushers, start, plan.pause_s)
+            self._dispatcher.start(start, plan.pause_s)
         socket.send(responses[0])
 
     def call_dag(
@@ -115,7 +115,7 @@ class _Calls:
         if outbox.last is not None:
             endpoint, trigger = outbox.last
             start = Start(endpoint, lambda after: trigger + self._first_handover(after))
-            self._dispatcher.start(pushers, start, plan.pause_s)
+            self._dispatcher.start(start, plan.pause_s)
         return response
 
     def _first_handover(self, after: List[str]) -> bytes:

@@ -112,6 +112,18 @@ def test_each_call_of_a_batch_is_a_transaction(
     assert does != "writes" or cloudburst.result(prefix + "n") == 1
 
 
+def test_a_call_does_not_overtake_the_one_whose_future_it_needs(cloudburst: Cloudburst) -> None:
+    dag, futures = cloudburst.dag("a"), []
+    for _ in range(60):
+        call = dag.call({"a": []})
+        call.function_args[dag.name + "a"].values.extend(dump(Reference(one)) for one in futures[-1:])
+        futures.append(cloudburst.submit(call))
+    result, depth = cloudburst.result(futures[-1]), 1
+    while result["inputs"]:
+        (result,), depth = result["inputs"], depth + 1
+    assert depth == 60
+
+
 def test_a_call_learns_of_the_last_commit_from_its_node(cloudburst: Cloudburst, prefix: str) -> None:
     dags = [cloudburst.dag("a"), cloudburst.dag("a")]
     before = store_calls(cloudburst, "outcome")
