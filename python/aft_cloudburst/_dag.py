@@ -7,6 +7,7 @@ from typing import Any, Dict, List, Optional, Sequence
 from ._errors import AlreadyCommitted, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, STATES, Handover, Plan
+from ._repairs import BatchSize
 from ._session import encode
 from ._sidecar import Sidecar
 from ._sink import Sink, Step
@@ -72,6 +73,7 @@ class DagCalls:
         self._functions = functions
         self._sink = sink
         self._watcher = watcher
+        self._batches = BatchSize(cloudburst.server)
 
     def execute(
         self,
@@ -87,6 +89,8 @@ class DagCalls:
         batching: bool,
     ) -> List[bool]:
         """Replace Cloudburst's ``exec_dag_function``. ``True`` makes Cloudburst forget a schedule."""
+        if batching:
+            self._batches.follow(schedules)
         parts = [
             self._enter(
                 Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers),

@@ -1,4 +1,4 @@
-"""What Cloudburst needs to run with newer libraries, and without the original AFT's repository."""
+"""What Cloudburst needs to run with newer libraries, without the original AFT, and to lose no call."""
 
 import pickle
 import random
@@ -35,6 +35,23 @@ def repair_serializer() -> None:
 def repair_policy() -> None:
     """Let the scheduler draw from a set, which Python 3.11 refuses."""
     vars(import_module("cloudburst.server.scheduler.policy.default_policy"))["sys_random"] = _Random()
+
+
+class BatchSize:
+    """Allows batches only while no call has waited for several triggers on this executor.
+
+    Cloudburst's main loop drops a call of a batch if some of its triggers are still missing.
+    """
+
+    def __init__(self, server: Any) -> None:
+        self._server, self._size = server, server.BATCH_SIZE_MAX
+        server.BATCH_SIZE_MAX = 1
+
+    def follow(self, schedules: List[Any]) -> None:
+        """Take note of calls that are about to run."""
+        if any(len(schedule.triggers) > 1 for schedule in schedules):
+            self._size = 1
+        self._server.BATCH_SIZE_MAX = self._size
 
 
 class _Random(random.SystemRandom):

@@ -372,3 +372,15 @@ def test_no_error_and_no_fracture_while_sidecars_fail(cloudburst: Cloudburst, pr
     for future in reads:
         assert isinstance(result := cloudburst.result(future), dict), result
         assert result["inputs"][0]["inputs"][0]["read"][left] == result["read"][right]
+
+
+def test_no_call_is_lost_in_the_batches_of_a_last_sink(cloudburst: Cloudburst, tmp_path: Path) -> None:
+    dag = cloudburst.dag("ac b", batching=True)
+    try:
+        futures = [cloudburst.submit(dag.call({"c": gate(tmp_path)}))]
+        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        # Triggers of both predecessors pile up at the last sink.
+        futures += [cloudburst.submit(dag.call({})) for _ in range(30)]
+    finally:
+        (tmp_path / "open").touch()
+    assert {cloudburst.result(future)["batch"] for future in futures} == {1}

@@ -15,6 +15,8 @@ from cloudburst.shared.serializer import Serializer
 
 AnnaTcpClient = None
 
+BATCH_SIZE_MAX = 20
+
 
 def exec_function(exec_socket, kvs, user_library, cache, function_cache):
     raise NotImplementedError("aft replaces this function")
@@ -98,10 +100,16 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
             run_complete([(schedule.id, schedule.target_function)])
 
     def take_triggers(socket):
-        arrived = list(map(DagTrigger.FromString, _waiting(socket)))
+        count = BATCH_SIZE_MAX if batching else None
+        arrived = list(map(DagTrigger.FromString, itertools.islice(_waiting(socket), count)))
         for trigger in arrived:
             triggers[trigger.id, trigger.target_function].append(trigger)
-        run_complete(dict.fromkeys((trigger.id, trigger.target_function) for trigger in arrived))
+        keys = dict.fromkeys((trigger.id, trigger.target_function) for trigger in arrived)
+        known = [key for key in keys if key in schedules]
+        run_complete(keys)
+        # Cloudburst forgets the triggers of one call of a batch, also if that call has not run.
+        if batching and any(key not in schedules for key in known):
+            triggers.pop(known[-1], None)
 
     for kind, port, handler in [
         (zmq.REP, utils.PIN_PORT, pin),
