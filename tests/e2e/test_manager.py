@@ -4,6 +4,7 @@ again.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import os
@@ -246,7 +247,9 @@ def test_garbage_does_no_harm(manager: Manager, join: Callable[..., Node]) -> No
     wrong = manager.socket(zmq.PUSH, MEMBERS), manager.socket(zmq.REQ, GOSSIP)
     for kind in wrong:
         kind.linger = 0
-        kind.send(b"not of your kind", zmq.DONTWAIT)
+        # The manager may have refused the handshake already.
+        with contextlib.suppress(zmq.Again):
+            kind.send(b"not of your kind", zmq.DONTWAIT)
     for round_ in range(50):
         asker.send_multipart([rng.randbytes(rng.randrange(20)) or b"x" for _ in range(round_ % 5 + 1)])
         teller.send(rng.randbytes(rng.randrange(200)))
