@@ -213,12 +213,13 @@ class Cloudburst:
             self.store.put_object(prefix + name, value)
         return name
 
-    def dag(self, links: str, **member: Any) -> Dag:
+    def dag(self, links: str, batched: str = "", **member: Any) -> Dag:
         """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d."""
         dag = Dag(uuid.uuid4().hex, "".join(sorted(set(links) - {" "})))
         message = messages().Dag(name=dag.name)
         for letter in dag.letters:
-            message.functions.add(name=self.function(dag.name + letter), **member)
+            own = {**member, "batching": True} if letter in batched else member
+            message.functions.add(name=self.function(dag.name + letter), **own)
         for link in links.split():
             if len(link) == 2:
                 message.connections.add(source=dag.name + link[0], sink=dag.name + link[1])

@@ -64,7 +64,11 @@ class Postgres:
                 with (self.place / "log").open("ab") as log:
                     self.process = subprocess.Popen(command, stderr=log, cwd="/", **self.user)
             file = self.place / "data" / "postmaster.pid"
-            lines = file.read_text().split() if file.exists() else []
+            try:
+                lines = file.read_text().split()
+            except FileNotFoundError:
+                # A starting server removes the file of the one that was killed.
+                lines = []
             return lines[:1] == [str(self.process.pid)] and lines[-1] == "ready"
 
         until(is_started, 60)
