@@ -282,6 +282,14 @@ mod tests {
         let (path, mut sockets) = (place.path().join("call"), in_runtime());
         sockets.bind_unix_server(&path, 100).unwrap();
         let mut client = UnixStream::connect(&path).unwrap();
+        // A signal that is left from the connection's beginning would end a later wait, too.
+        let (mut readable, quiet) = (Vec::new(), Duration::from_millis(10));
+        while tokio::time::timeout(quiet, sockets.wait_in_runtime(None, &mut readable))
+            .await
+            .is_ok()
+        {
+            assert!(sockets.next_unix_event(Duration::ZERO).is_none());
+        }
         client.write_all(&unix_socket::request(1, 2, b"k").unwrap()).unwrap();
         client.shutdown(Shutdown::Write).unwrap();
         let mut has_asked = false;
