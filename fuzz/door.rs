@@ -9,8 +9,8 @@ use std::time::Duration;
 use aft_api::ErrorCode;
 use aft_api::v1::{Begin, TransactRequest, TransactResponse};
 use aft_core::ReadAtomic;
+use aft_door::{CallId, Caller, Config, Door, Output, Rights};
 use aft_node::{Effect, Event, Node, NodeConfig, Now, store_requests};
-use aft_service::{CallId, Caller, Config, Door, Output, Rights};
 use aft_storage::Storage;
 use aft_storage::memory::MemoryStore;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ const ENDS_WITHIN: Duration = Duration::from_secs(90);
 
 /// Sends the request twice, then with few rights, and then as a part of a running attempt.
 pub fn transact(bytes: &[u8]) {
-    let Ok(request) = aft_service::decode(Bytes::copy_from_slice(bytes), KEYS_MAX) else { return };
+    let Ok(request) = aft_door::decode(Bytes::copy_from_slice(bytes), KEYS_MAX) else { return };
     let mut sidecar = Sidecar::new();
     let rights = Rights { prefixes: vec!["k".to_owned()], is_read_only: true, ..Rights::all() };
     let reader = Caller { connection: 1, rights: Some(Arc::new(rights)), is_remote: true };
@@ -74,7 +74,7 @@ impl Sidecar {
         let response = self.responses.remove(0);
         let code = response.error.as_ref().map(|failure| failure.error_code());
         assert_ne!(code, Some(ErrorCode::Internal), "{response:?}");
-        let encoded = aft_service::encode(response.clone()).concat();
+        let encoded = aft_door::encode(response.clone()).concat();
         assert_eq!(TransactResponse::decode(&encoded[..]).as_ref(), Ok(&response));
         response
     }

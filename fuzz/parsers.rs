@@ -15,7 +15,7 @@ pub type Parser = fn(&[u8]);
 
 /// All parsers, with their names.
 pub const ALL: &[(&str, Parser)] = &[
-    ("requests", aft_compat::parse_request),
+    ("requests", aft_unix_zeromq::parse_request),
     ("calls", aft_transport::parse_unix_requests),
     ("transact", door::transact),
     ("peers", peer::parse),
@@ -25,7 +25,7 @@ pub const ALL: &[(&str, Parser)] = &[
     ("embedded", aft_store_embedded::parse),
     ("redis", aft_store_redis::parse),
     ("objects", aft_store_objects::parse),
-    ("s3", aft_store_cloud::s3::parse),
+    ("s3", aft_store_dynamodb_s3::s3::parse),
     ("ids", ids),
     ("addresses", addresses),
     ("config", config),
@@ -54,7 +54,7 @@ fn ids(bytes: &[u8]) {
         assert_eq!(TransactionId::parse(id.as_str()).as_ref(), Ok(&id));
     }
     drop(Key::parse(&text));
-    drop(aft_compat::parse_token(&text));
+    drop(aft_unix_zeromq::parse_token(&text));
 }
 
 fn addresses(bytes: &[u8]) {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use aft_client::grpc::{Connection, connect, origin};
 use aft_client::{Client, ErrorCode};
-use aft_gateway::grpc::proto::original::aft_client::AftClient as OriginalClient;
-use aft_gateway::grpc::proto::original::aft_key_request::KeyPair;
-use aft_gateway::grpc::proto::original::{AftKeyRequest, TransactionStatus};
-use aft_gateway::grpc::proto::v1::aft_client::AftClient;
-use aft_gateway::grpc::proto::v1::{self, Change, Entry, Isolation};
+use aft_grpc_http::grpc::proto::original::aft_client::AftClient as OriginalClient;
+use aft_grpc_http::grpc::proto::original::aft_key_request::KeyPair;
+use aft_grpc_http::grpc::proto::original::{AftKeyRequest, TransactionStatus};
+use aft_grpc_http::grpc::proto::v1::aft_client::AftClient;
+use aft_grpc_http::grpc::proto::v1::{self, Change, Entry, Isolation};
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 

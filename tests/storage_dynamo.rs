@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aft_core::{Key, Timestamp};
 use aft_ops::clock::random_seed;
 use aft_storage::{CommitBatch, GuardSupport, Guards, Storage, StorageError};
-use aft_store_cloud::OpenError;
-use aft_store_cloud::dynamo::{self, ConnectOptions, Credentials, DynamoOptions};
+use aft_store_dynamodb_s3::OpenError;
+use aft_store_dynamodb_s3::dynamo::{self, ConnectOptions, Credentials, DynamoOptions};
 use aws_config::{BehaviorVersion, Region};
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::primitives::Blob;
@@ -112,6 +112,7 @@ impl Table {
     async fn client(&self) -> Client {
         let connection = self.connection();
         let mut loader = aws_config::defaults(BehaviorVersion::latest())
+            .http_client(dynamo::https_client())
             .endpoint_url(&self.url)
             .region(Region::from_static("us-east-1"));
         if let Some(credentials) = connection.credentials {

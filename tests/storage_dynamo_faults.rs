@@ -11,8 +11,8 @@ use aft_storage::{
     CommitBatch, Garbage, LogPosition, LogScope, Share, Storage, StorageError, Superseded, Sweep,
     Swept,
 };
-use aft_store_cloud::OpenError;
-use aft_store_cloud::dynamo::{self, ConnectOptions, Credentials, DynamoOptions};
+use aft_store_dynamodb_s3::OpenError;
+use aft_store_dynamodb_s3::dynamo::{self, ConnectOptions, Credentials, DynamoOptions};
 use aft_store_objects::ObjectStore;
 use bytes::Bytes;
 use futures_util::future::{join_all, join4};

@@ -13,8 +13,8 @@ use aft_storage::{
     CommitBatch, Garbage, LogPosition, LogScope, Share, Storage, StorageError, Superseded, Sweep,
     Swept,
 };
-use aft_store_cloud::OpenError;
-use aft_store_cloud::s3::{self, ConnectOptions, Credentials, S3Options};
+use aft_store_dynamodb_s3::OpenError;
+use aft_store_dynamodb_s3::s3::{self, ConnectOptions, Credentials, S3Options};
 use aft_store_objects::ObjectStore;
 use aft_wire::LogSegment;
 use object_store::ObjectStoreExt;
@@ -528,6 +528,7 @@ async fn what_the_original_left_is_read() {
     let (_server, mut bucket) = Bucket::serve();
     bucket.open().await;
     let credentials = bucket.connection().credentials;
+    let _ = rustls::crypto::ring::default_provider().install_default();
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(&bucket.name)
         .with_endpoint(&bucket.url)

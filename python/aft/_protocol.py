@@ -49,7 +49,7 @@ from aft.tokens import session_of_commit
 
 T = TypeVar("T")
 
-VERSION = "0.3.0"
+VERSION = "0.4.0"
 """The version of this package. A test compares it with pyproject.toml."""
 
 Request: TypeAlias = v1.TransactRequest

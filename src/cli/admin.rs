@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_config::Parsed;
-use aft_ops::units::seconds;
+use aft_options::units::seconds;
 use clap::{Arg, Args};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

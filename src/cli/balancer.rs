@@ -10,7 +10,7 @@ use aft_cluster::channels::KeyOptions;
 use aft_cluster::peer;
 use aft_config::{AdminOptions, LogFormat, Parsed, dns_name, ip_address, socket_address};
 use aft_ops::logging;
-use aft_ops::units::seconds;
+use aft_options::units::seconds;
 use clap::{ArgAction, ArgGroup, Args};
 
 /// Name a live node to each client.

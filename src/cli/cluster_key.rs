@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aft_cluster::channels::describe_key;
 use aft_link::{KeyError, KeyFile};
-use aft_ops::units::seconds;
+use aft_options::units::seconds;
 use aft_storage::clock::wall_ns;
 use clap::{Args, Subcommand};
 use tempfile::NamedTempFile;
@@ -119,7 +119,7 @@ fn change(
     let (shown, mut text) = (path.display(), Vec::new());
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|why| format!("cannot read {shown}: {why}"))?;
-    let keys = KeyFile::parse(&aft_gateway::text_file::normalized(&text)).and_then(step);
+    let keys = KeyFile::parse(&aft_grpc_http::text_file::normalized(&text)).and_then(step);
     let keys = keys.map_err(|why| format!("{shown}: {why}"))?;
     let replace = || {
         let (target, before) = (path.canonicalize()?, fs::metadata(path)?);

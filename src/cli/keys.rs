@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aft_api::reserved;
 use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan, SessionToken};
-use aft_ops::units::seconds;
+use aft_options::units::seconds;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use serde_json::{Value, json};

@@ -6,8 +6,8 @@ use std::time::Duration;
 use aft_cluster::channels::KeyOptions;
 use aft_cluster::manager::{self, ManagerError, Options};
 use aft_config::Parsed;
-use aft_ops::units::seconds;
-use aft_stores::StoreError;
+use aft_options::units::seconds;
+use aft_store_open::StoreError;
 use clap::{Arg, Args};
 
 use super::store::{self, StoreArgs};

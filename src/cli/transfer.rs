@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_config::Config;
-use aft_stores::StorageKind;
+use aft_store_open::StorageKind;
 use aft_tools::transfer::{self, Totals, TransferError};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};

@@ -150,7 +150,7 @@ def anchors_of(page: str) -> set[str]:
 
 
 def test_each_page_that_a_message_names_exists() -> None:
-    code = sources("src/**/*.rs", "crates/*/src/**/*.rs", "cluster/prometheus/alerts.yaml")
+    code = sources("src/**/*.rs", "crates/**/src/**/*.rs", "cluster/prometheus/alerts.yaml")
     messages = re.sub(r"^ *//.*", "", code, flags=re.MULTILINE)
     named = set(re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", messages))
     assert ("docs/operations.md", "garbage") in named

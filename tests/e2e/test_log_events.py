@@ -28,7 +28,7 @@ CALL = re.compile(
 
 def lines() -> Iterator[tuple[str, str, str, str]]:
     """The event, level, code and message of each call that logs."""
-    sources = [*ROOT.glob("src/**/*.rs"), *ROOT.glob("crates/*/src/**/*.rs")]
+    sources = [*ROOT.glob("src/**/*.rs"), *ROOT.glob("crates/**/src/**/*.rs")]
     for path in sources:
         for level, arguments in CALL.findall(path.read_text()):
             fields = dict(re.findall(r'\b(event|code) = "([^"]+)"', arguments))

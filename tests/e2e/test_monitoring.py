@@ -73,7 +73,7 @@ def test_each_query_names_metrics_and_labels_that_exist(cluster: Cluster, place:
     promtool("check", "metrics", text=daemon.admin("/metrics"))
     text = metrics_after_work(daemon) + metrics_of(place, "lb", "--peer", "127.0.0.1")
     # This counter appears with the first panic, which a test cannot cause.
-    assert '"aft_panics_total"' in (ROOT / "crates/ops/src/panics.rs").read_text()
+    assert '"aft_panics_total"' in (ROOT / "crates/program/ops/src/panics.rs").read_text()
     text += "aft_panics_total 1\n"
     for query in QUERIES + [rule["expr"] for rule in RULES if rule["alert"] != "AftDown"]:
         names = re.findall(r"\b(?:aft|process)_\w+", query)

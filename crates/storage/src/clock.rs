@@ -1,4 +1,4 @@
-//! The only module that reads the machine's clocks.
+//! The only module that reads the machine's clocks and its source of random numbers.
 //!
 //! It reads both clocks through the C library, as other programs do. So a tool that gives a process a different time
 //! affects the whole process. Such tools are used in tests, and in containers with their own time.
@@ -26,4 +26,11 @@ pub fn process_cpu() -> Duration {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     let seconds = u64::try_from(used.tv_sec).unwrap_or_default();
     Duration::new(seconds, u32::try_from(used.tv_nsec).unwrap_or_default())
+}
+
+/// A random number of 64 bits, which in practice no other incarnation of any node has.
+pub fn random_seed() -> std::io::Result<u64> {
+    let mut seed = [0; 8];
+    rustix::rand::getrandom(&mut seed, rustix::rand::GetRandomFlags::empty())?;
+    Ok(u64::from_le_bytes(seed))
 }

@@ -8,9 +8,9 @@ use prost::Message;
 
 /// The files that are made, and their places in `crates`.
 const FILES: [(&str, &str); 3] = [
-    ("_.rs", "gateway/src/generated/original.rs"),
-    ("aft.v1.rs", "api/src/generated/aft.v1.rs"),
-    ("descriptors.bin", "gateway/src/generated/descriptors.bin"),
+    ("_.rs", "ways-in/grpc-http/src/generated/original.rs"),
+    ("aft.v1.rs", "messages/client-api/src/generated/aft.v1.rs"),
+    ("descriptors.bin", "ways-in/grpc-http/src/generated/descriptors.bin"),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

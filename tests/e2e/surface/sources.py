@@ -11,7 +11,7 @@ METRIC = re.compile(
 
 def rust(root):
     """The Rust code of the product, without tests."""
-    for path in sorted([*root.glob("src/**/*.rs"), *root.glob("crates/*/src/**/*.rs")]):
+    for path in sorted([*root.glob("src/**/*.rs"), *root.glob("crates/**/src/**/*.rs")]):
         if not {"tests", "tests.rs"} & set(path.relative_to(root).parts):
             yield without_tests(path.read_text())
 

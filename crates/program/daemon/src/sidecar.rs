@@ -1,0 +1,470 @@
+//! Runs a sidecar from start to end: open the store, read the commit log, bind the sockets, serve, and drain.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
+use super::drain;
+use super::gateway;
+use super::health::SidecarHealth;
+use super::history::HistoryWriter;
+use super::log_pace::LogPace;
+use super::reload::{self, ConfigFile, Loaded};
+use super::store_tasks;
+use super::worker::{Command, Handle, Worker, WorkerError};
+use aft_cluster::channels::{self, Channels, KeyOptions};
+use aft_cluster::members::{self, Members};
+use aft_cluster::peer::{NodeAddress, PeerError, PeerSockets};
+use aft_config::{Config, ConsistencyKind, DEFAULT_ADMIN, guards, node_config};
+use aft_core::{Consistency, LastWriterWins, ReadAtomic};
+use aft_door::Door;
+use aft_node::Node;
+use aft_ops::admin;
+use aft_ops::announce::announce;
+use aft_ops::clock::{self, Clock};
+use aft_ops::startup::{Process, SystemError, system};
+use aft_ops::store_health::{self, MonitoredStore};
+use aft_ops::systemd;
+use aft_ops::traces;
+use aft_storage::clock::wall_ns;
+use aft_storage::{LogPosition, LogScope, Storage, StorageError};
+use aft_store_open::{self as stores, StorageKind, StoreError};
+use aft_tools::transfer::handout;
+use aft_transport::{OutboxLimits, Sockets, TooFewDescriptors, TransportError, check_descriptors};
+use aft_unix_zeromq::{DirectoryError, Frontend, RequestKind, RequestLimits, SocketDirectory};
+
+/// How often the start checks whether the node knows another clock.
+const LOOKS_EACH: Duration = Duration::from_millis(10);
+
+/// A start, get, put or continue is answered within this time.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(4);
+/// One client may have one tenth of all running transactions.
+const CLIENT_SHARE: usize = 10;
+/// One client may always have this number of running transactions, even if it is more than the client's share.
+const CLIENT_TXN_MIN: usize = 1_000;
+
+/// How long the sidecar waits at the start for a commit log that cannot be read.
+const LOG_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Pause between two reads of a commit log that cannot be read.
+const LOG_PAUSE: Duration = Duration::from_millis(200);
+
+/// Why a sidecar did not start, or stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum SidecarError {
+    /// The socket directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The sockets for clients cannot be used.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    /// The process may not open enough files.
+    #[error(transparent)]
+    Descriptors(#[from] TooFewDescriptors),
+    /// The store cannot be opened.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The sockets for other nodes cannot be opened.
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    /// The commit log cannot be read.
+    #[error("cannot read the commit log: {0}")]
+    Log(StorageError),
+    /// This machine's clock is far behind the node's newest commit.
+    #[error(transparent)]
+    ClockBehind(#[from] ClockBehind),
+    /// The admin endpoint cannot be opened.
+    #[error("cannot listen on {address} for the admin endpoint: {source}; choose another --admin")]
+    Admin {
+        /// The address that was tried.
+        address: SocketAddr,
+        /// The error of the operating system.
+        source: std::io::Error,
+    },
+    /// The gateway cannot serve.
+    #[error(transparent)]
+    Gateway(#[from] aft_grpc_http::GatewayError),
+    /// The history file cannot be created.
+    #[error("cannot write the history to {}: {source}", path.display())]
+    History {
+        /// The path of the history file.
+        path: PathBuf,
+        /// The error of the operating system.
+        source: std::io::Error,
+    },
+    /// The node has panicked, which is a fault of this program.
+    #[error(
+        "the sidecar has panicked, which is a fault of this program. All acknowledged commits are in the store. Start \
+         the sidecar again, and report the panic from the log"
+    )]
+    Panicked,
+    /// The operating system refused a resource.
+    #[error(transparent)]
+    System(#[from] SystemError),
+}
+
+/// Runs a sidecar in the calling thread until a signal ends it. `file` is the configuration file, if there is one.
+pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError> {
+    let config = &loaded.config;
+    tracing::info!(event = "daemon.starting",
+        version = env!("CARGO_PKG_VERSION"),
+        storage = config.store.description(),
+        node = config.node_address(),
+        ipc_dir = %config.serving.ipc_dir.display(),
+        "starting"
+    );
+    let Process { runtime, prometheus, mut signals, hangup } =
+        Process::start(StorageKind::built_names())?;
+    check_descriptors()?;
+    let local_runtime = runtime_of_store(config.store.kind)?;
+    let store_runtime = local_runtime.as_ref().unwrap_or(&runtime);
+    // This thread polls the store's futures, which may use the timers and threads of the store's runtime.
+    let context = store_runtime.handle().clone();
+    let entered = context.enter();
+
+    let directory = SocketDirectory::lock(&config.serving.ipc_dir)?;
+    let refused = |source| SidecarError::Admin { address: config.serving.admin, source };
+    let admin =
+        runtime.block_on(admin::open(config.serving.admin, DEFAULT_ADMIN)).map_err(refused)?;
+    let admin_address = admin.as_ref().map(|(_, address)| *address);
+    crate::admin_note::write(&config.serving.ipc_dir, admin_address);
+    let admin_access = aft_grpc_http::AdminAccess::open(&config.admin_options())?;
+    let gateway = gateway::open(config)?;
+    let channels = config.cluster.is_clustered().then(|| open_channels(config)).transpose()?;
+    let store_config = config.store_config();
+    let opening = signals.unless_terminated(stores::open(&store_config, runtime.handle()));
+    let Some(store) = store_runtime.block_on(opening) else {
+        // A thread may still be opening the store. The end of the process loses no data then.
+        drop(entered);
+        local_runtime
+            .into_iter()
+            .chain([runtime])
+            .for_each(tokio::runtime::Runtime::shutdown_background);
+        return Ok(());
+    };
+    let store = store?;
+    let mut history = open_history(config)?;
+    let mut node = new_node(config, &*store)?;
+    let clock = Clock::start();
+    let loading = signals.unless_terminated(async {
+        let whose = store.profile().is_shared.then(|| config.node_address().into());
+        let loaded = load(&*store, &mut node, clock, whose, history.as_mut()).await?;
+        loaded.newest.check(config, clock.now())?;
+        if store.profile().is_shared {
+            // The first maintenance runs before the node serves, so that the node notices all that the store forgets
+            // from now on. If the maintenance fails, its next run logs the failure.
+            let _ = store.maintain().await;
+            if let Some(reading) = store.clock().await {
+                node.store_clock(clock.now(), reading);
+            }
+        }
+        Ok::<_, SidecarError>(loaded)
+    });
+    let Some(log) = store_runtime.block_on(loading) else {
+        store_runtime.block_on(drain::close_store(&*store, signals.termination()));
+        drop(entered);
+        local_runtime
+            .into_iter()
+            .chain([runtime])
+            .for_each(tokio::runtime::Runtime::shutdown_background);
+        return Ok(());
+    };
+    let log = log?;
+    let commits = log.commits;
+    aft_allocator::return_all();
+
+    let limits =
+        OutboxLimits { peers_max: config.limits.reply_sockets_max, ..OutboxLimits::default() };
+    let mut sockets = Sockets::new(limits)?;
+    let limits = RequestLimits {
+        message_bytes_max: config.limits.message_bytes_max,
+        value_bytes_max: config.limits.value_bytes_max,
+        keys_max: config.limits.keys_max,
+        client_txn_max: (config.limits.txn_max / CLIENT_SHARE).max(CLIENT_TXN_MIN),
+        request_timeout: ANSWERED_WITHIN,
+        retry_window: config.transactions.retry_window,
+        guards: guards(config, &*store),
+    };
+    let door = new_door(&node, &limits, config.transactions.consistency)?;
+    let frontend = Frontend::bind(directory, &mut sockets, config.node_address(), limits)?;
+    let peers = if let Some(channels) = channels.clone() {
+        let bound = RequestKind::WITH_SOCKET.len();
+        let mut peers = PeerSockets::bind(&mut sockets, bound, channels, config.cluster.manager())?;
+        peers.set_client_ports(gateway::client_ports(gateway.as_ref()));
+        Some(peers)
+    } else {
+        None
+    };
+    let ready_for_balancers = peers.as_ref().map(PeerSockets::ready);
+    let monitored = MonitoredStore::new(store.clone());
+    runtime.spawn(store_health::watch(monitored.clone()));
+    if config.store.kind == StorageKind::Embedded {
+        runtime.spawn(handout::serve(store.clone(), config.store.data_dir.clone()));
+    }
+    let tracer = traces::start(
+        config.traces.endpoint.as_deref(),
+        config.traces.share,
+        config.node_address(),
+    );
+    let recorders = (history, tracer.map_err(system("a thread for traces"))?);
+    let worker =
+        Worker::new((node, door), frontend, peers, sockets, monitored.clone(), clock, recorders);
+    let handle = worker.handle();
+    runtime.spawn(feed_watchdog(handle.clone()));
+    let members =
+        channels.as_ref().map(|channels| follow_members(&runtime, config, channels, &handle));
+    let ports = gateway::client_ports(gateway.as_ref());
+    let ports: Vec<_> = ports.grpc.iter().chain(&ports.http).map(SocketAddr::port).collect();
+    let about = serde_json::json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "address": config.node_address(),
+        "ipc_dir": config.serving.ipc_dir,
+        "client_ports": ports,
+        "storage": config.store.kind,
+        "consistency": config.transactions.consistency,
+        "commits_loaded": commits,
+        "collects_garbage": config.garbage.collect_garbage && store.profile().collects_garbage,
+    });
+    let health = Arc::new(SidecarHealth {
+        worker: handle.clone(),
+        store: monitored.clone(),
+        about,
+        kind: config.store.kind,
+        channels,
+        counting: tokio::sync::Mutex::default(),
+        sampler: parking_lot::Mutex::default(),
+    });
+    if let Some((listener, _)) = admin {
+        runtime.spawn(admin::serve(listener, health.clone(), prometheus, admin_access));
+    }
+    if store.profile().is_shared {
+        let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
+        store_tasks::start(&runtime, &monitored, &handle, log.position, LogPace::new(config), each);
+    }
+    let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());
+    let gateway = gateway.map(|ports| gateway::Running::start(ports, handle.service())).transpose();
+    let gateway = gateway.map_err(system("threads for the network"))?;
+    if config.cluster.is_clustered() {
+        runtime.spawn(announce_when_clocks_are_known(handle.clone(), ready));
+    } else {
+        announce(ready);
+    }
+    let listeners = gateway.iter().map(gateway::Running::ready).chain(ready_for_balancers);
+    runtime.spawn(health.pass_readiness_on(listeners.collect()));
+    let begins_to_end = gateway.as_ref().map(gateway::Running::draining);
+    let mut second_signal = drain::on_signal(&runtime, signals, handle, begins_to_end);
+    runtime.spawn(reload::on_signal(hangup, file, loaded.clone(), members));
+    let has_panicked = match worker.run(local_runtime.as_ref()) {
+        Ok(()) => false,
+        Err(WorkerError::Panicked) => true,
+        Err(WorkerError::Transport(error)) => return Err(error.into()),
+    };
+    if let Some(gateway) = gateway {
+        gateway.end();
+    }
+    let closing = drain::close_store(&*store, second_signal.received());
+    local_runtime.as_ref().unwrap_or(&runtime).block_on(closing);
+    // The end does not wait for the resolution of a host name.
+    local_runtime.into_iter().for_each(tokio::runtime::Runtime::shutdown_background);
+    // The end does not wait for a manager that does not answer.
+    drop(entered);
+    runtime.shutdown_background();
+    tracing::info!(event = "daemon.ended", "ended");
+    if has_panicked { Err(SidecarError::Panicked) } else { Ok(()) }
+}
+
+/// A runtime without threads for the client of Redis, which has little work to do. The worker's thread runs the tasks
+/// of this runtime, so a value arrives without a switch of threads. Other stores use the common runtime.
+fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runtime>, SidecarError> {
+    if storage != StorageKind::Redis {
+        return Ok(None);
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    Ok(Some(runtime.map_err(system("an asynchronous runtime"))?))
+}
+
+fn open_channels(config: &Config) -> Result<Channels, PeerError> {
+    let (cluster, serving) = (&config.cluster, &config.serving);
+    let key = KeyOptions { file: cluster.cluster_key.clone(), plain_peers: cluster.plain_peers };
+    Ok(Channels::open(NodeAddress::new(serving.ip, serving.port_offset), &key)?)
+}
+
+/// Sends the worker the list of the other nodes now, and after each change.
+fn follow_members(
+    runtime: &tokio::runtime::Runtime,
+    config: &Config,
+    channels: &Channels,
+    worker: &Handle,
+) -> Members {
+    if let Some(why) = config.address_warning() {
+        tracing::warn!(event = "node.address_local", "{why}");
+    }
+    let own = Some(config.node_address().into());
+    let listener = worker.clone();
+    let members = Members::new(own, move |nodes| listener.send(Command::Members(nodes)));
+    members.set_peers(config.cluster.peers());
+    runtime.spawn(members::resolve_peers(config.serving.ip, members.clone()));
+    runtime.spawn(channels.clone().follow_key());
+    let manager = config.cluster.manager();
+    runtime.spawn(channels::find_key_demands(channels.clone(), members.clone(), manager.clone()));
+    if let Some(manager) = manager {
+        worker.send(Command::Listeners(vec![manager.clone()]));
+        runtime.spawn(members::poll_manager(manager, channels.clone(), members.clone()));
+    }
+    if let Some(name) = &config.cluster.dns {
+        runtime.spawn(members::resolve(name.clone(), config.serving.port_offset, members.clone()));
+    }
+    members
+}
+
+/// The line that tells the parent process that the sidecar serves.
+fn ready(config: &Config, admin: Option<SocketAddr>, commits: usize) -> String {
+    let storage = config.store.description();
+    let ipc = config.serving.ipc_dir.display();
+    let admin = admin.map_or("none".to_owned(), |address| address.to_string());
+    format!("ready ipc={ipc} storage={storage:?} admin={admin} commits={commits}")
+}
+
+/// Announces the sidecar when the node can commit. A node of a cluster first waits for the reading of another clock.
+async fn announce_when_clocks_are_known(worker: Handle, ready: String) {
+    while let Some((node, _)) = worker.status().await {
+        if node.clock_off.is_none_or(|off| !off.from.is_empty()) {
+            return announce(ready);
+        }
+        tokio::time::sleep(LOOKS_EACH).await;
+    }
+}
+
+/// Tells systemd that the sidecar lives, while the worker answers.
+async fn feed_watchdog(worker: Handle) {
+    let Some(watchdog) = systemd::Watchdog::of_this_process() else { return };
+    while worker.status().await.is_some() {
+        watchdog.feed().await;
+    }
+}
+
+fn open_history(config: &Config) -> Result<Option<HistoryWriter>, SidecarError> {
+    let Some(path) = &config.logs.history else { return Ok(None) };
+    let failed = |source| SidecarError::History { path: path.clone(), source };
+    HistoryWriter::create(path).map(Some).map_err(failed)
+}
+
+fn new_door(
+    node: &Node,
+    limits: &RequestLimits,
+    consistency: ConsistencyKind,
+) -> Result<Door, SidecarError> {
+    let config = aft_door::Config {
+        message_bytes_max: limits.message_bytes_max,
+        keys_max: limits.keys_max,
+        connection_transactions_max: limits.client_txn_max,
+        reads_newest: matches!(consistency, ConsistencyKind::Lww),
+        node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),
+        ..aft_door::Config::default()
+    };
+    Ok(Door::new(config, node, clock::random_seed().map_err(system("random bytes"))?))
+}
+
+fn new_node(config: &Config, store: &dyn Storage) -> Result<Node, SidecarError> {
+    let random = || clock::random_seed().map_err(system("random bytes"));
+    // The incarnation is public. The secret is not: by the secret, a node recognizes replies to its own requests.
+    let (incarnation, secret) = (random()?, random()?);
+    let consistency: Box<dyn Consistency> = match config.transactions.consistency {
+        ConsistencyKind::ReadAtomic => Box::new(ReadAtomic),
+        ConsistencyKind::Lww => Box::new(LastWriterWins),
+    };
+    let mut node = node_config(config, store, incarnation);
+    node.forgotten_before =
+        clock_behind::forgotten_before(config, node.forgotten_before, wall_ns());
+    Ok(Node::new(node, consistency, secret))
+}
+
+/// The result of reading the commit log at the start.
+struct LoadedLog {
+    /// Number of commits in the log.
+    commits: usize,
+    /// The end of the log, where later reads continue.
+    position: LogPosition,
+    newest: NewestOwnCommit,
+}
+
+/// Reads the store's whole log into the node. `whose` is the address that marks this node's own commits. `None`: all
+/// commits are the node's own.
+async fn load(
+    store: &dyn Storage,
+    node: &mut Node,
+    clock: Clock,
+    whose: Option<Arc<str>>,
+    mut history: Option<&mut HistoryWriter>,
+) -> Result<LoadedLog, SidecarError> {
+    let mut position = LogPosition::default();
+    let (mut commits, mut damaged) = (0, 0);
+    let mut failed_since = None;
+    let mut newest = NewestOwnCommit::new(whose);
+    let now = clock.now();
+    loop {
+        let page = match store.commits_since(&position, LogScope::All).await {
+            Ok(page) => page,
+            // A busy store may refuse requests for a while.
+            Err(error @ (StorageError::Unconfirmed(_) | StorageError::Refused(_)))
+                if clock.elapsed()
+                    < *failed_since.get_or_insert(clock.elapsed()) + LOG_WAIT_MAX =>
+            {
+                tracing::warn!(
+                    event = "log.read_repeated",
+                    code = "STORE_UNAVAILABLE",
+                    "reading the commit log again: {error}"
+                );
+                tokio::time::sleep(LOG_PAUSE).await;
+                continue;
+            }
+            Err(error) => return Err(SidecarError::Log(error)),
+        };
+        failed_since = None;
+        for commit in &page.commits {
+            node.load(now, commit);
+            newest.note(commit);
+            if let Some(history) = &mut history {
+                history.load(commit);
+            }
+        }
+        if page.damaged > 0 {
+            node.distrust_log();
+        }
+        damaged += page.damaged;
+        make_room(store, node).await;
+        commits += page.commits.len();
+        tracing::debug!(commits, "reading the commit log");
+        position = page.next;
+        if page.end {
+            if damaged > 0 {
+                tracing::warn!(
+                    event = "log.incomplete",
+                    damaged,
+                    "entries of the commit log cannot be read; each key is looked up in the store before it is read"
+                );
+            }
+            return Ok(LoadedLog { commits, position, newest });
+        }
+    }
+}
+
+/// Evicts keys while the log is read, if the version index has too many. The keys stay if the store cannot record their
+/// latest versions.
+async fn make_room(store: &dyn Storage, node: &mut Node) {
+    let heads = node.to_evict();
+    if heads.is_empty() {
+        return;
+    }
+    match store.set_latest_versions(&heads).await {
+        Ok(()) => node.evict(&heads),
+        Err(error) => {
+            tracing::warn!(
+                event = "index.over_limit",
+                "more keys than --index-keys-max stay in memory, because the store cannot record latest versions: {error}"
+            );
+            node.keep(&heads);
+        }
+    }
+}

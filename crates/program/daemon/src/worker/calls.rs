@@ -1,0 +1,188 @@
+//! Drives the door: hands it the requests of the socket `call` and of the gateway, and carries out its orders.
+
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, Sender, unbounded};
+use tokio::sync::oneshot;
+
+use super::Worker;
+use crate::work;
+use aft_api::ErrorCode;
+use aft_api::v1::{TransactRequest, TransactResponse};
+use aft_core::Map;
+use aft_door::{CallId, Caller, Output};
+use aft_node::{ClientReply, Event, Now, RequestId};
+use aft_ops::traces::TraceParent;
+use aft_transport::{ClientId, ReplyTo, RequestHandle};
+use aft_unix_zeromq::{RequestKind, reply_to_transact};
+
+/// Sets the numbers of network connections apart from those of the socket `call`.
+const NETWORK_BIT: u64 = 1 << 63;
+
+/// A request from the gateway.
+pub(super) struct NetworkCall {
+    pub(super) at: Duration,
+    pub(super) caller: Caller,
+    pub(super) request: TransactRequest,
+    pub(super) reply: oneshot::Sender<TransactResponse>,
+}
+
+enum Route {
+    Socket(RequestHandle),
+    Network(oneshot::Sender<TransactResponse>),
+}
+
+struct Open {
+    route: Route,
+    connection: u64,
+    trace: Option<TraceParent>,
+}
+
+/// The requests that are in the door.
+pub(super) struct Calls {
+    /// The gateway bounds its requests, so the queue needs no bound of its own.
+    network: (Sender<NetworkCall>, Receiver<NetworkCall>),
+    open: Map<CallId, Open>,
+    last: u64,
+    /// The door's events that the node has not answered, with the connection behind each. Metrics count them as requests.
+    asked: Map<RequestId, (RequestKind, Duration, u64)>,
+    reads_traceparents: bool,
+}
+
+impl Calls {
+    pub(super) fn new(reads_traceparents: bool) -> Self {
+        let (open, asked) = Default::default();
+        Self { network: unbounded(), open, last: 0, asked, reads_traceparents }
+    }
+
+    pub(super) fn sender(&self) -> Sender<NetworkCall> {
+        self.network.0.clone()
+    }
+
+    pub(super) fn has_network_calls(&self) -> bool {
+        !self.network.1.is_empty()
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.open.len()
+    }
+}
+
+impl Worker {
+    pub(super) fn serve_network(&mut self) {
+        if !self.calls.has_network_calls() {
+            return;
+        }
+        self.begin_share();
+        while self.has_share() {
+            let Ok(NetworkCall { at, mut caller, request, reply }) =
+                self.calls.network.1.try_recv()
+            else {
+                break;
+            };
+            caller.connection |= NETWORK_BIT;
+            self.take(self.clock.now(), at, caller, request, Route::Network(reply));
+        }
+    }
+
+    pub(super) fn take_local(
+        &mut self,
+        now: Now,
+        at: Duration,
+        handle: RequestHandle,
+        request: TransactRequest,
+    ) {
+        let ClientId::Connection(connection) = ReplyTo::Connection(handle).client() else { return };
+        let caller = Caller { connection, ..Caller::default() };
+        self.take(now, at, caller, request, Route::Socket(handle));
+    }
+
+    fn take(
+        &mut self,
+        now: Now,
+        at: Duration,
+        caller: Caller,
+        request: TransactRequest,
+        route: Route,
+    ) {
+        let calls = &mut self.calls;
+        let trace = calls.reads_traceparents.then(|| TraceParent::parse(&request.traceparent));
+        calls.last += 1;
+        let id = CallId(calls.last);
+        calls
+            .open
+            .insert(id, Open { route, connection: caller.connection, trace: trace.flatten() });
+        self.work.add(work::MESSAGE);
+        self.guarded(|worker| {
+            worker.door.call(now, &worker.node, at, id, caller, request);
+            worker.serve_door(now);
+        });
+    }
+
+    /// Carries out the orders of the door, until it waits.
+    pub(super) fn serve_door(&mut self, now: Now) {
+        while let Some(output) = self.door.next(now, &mut self.node) {
+            match output {
+                Output::Event { call, asked_at, branch, event } => {
+                    self.note_event(now, call, asked_at, &event);
+                    self.step(now, asked_at, branch, event);
+                }
+                Output::Response { call, response } => self.respond(call, response),
+            }
+        }
+    }
+
+    fn note_event(&mut self, now: Now, call: Option<CallId>, asked_at: Duration, event: &Event) {
+        let open = call.and_then(|call| self.calls.open.get(&call));
+        let (connection, trace) = open.map_or((0, None), |open| (open.connection, open.trace));
+        self.observer.requested(now, asked_at, event, trace);
+        if let Some(history) = &mut self.history {
+            history.requested(event);
+        }
+        if let Some((request_id, kind)) = kind_of(event) {
+            self.calls.asked.insert(request_id, (kind, now.elapsed, connection));
+        }
+    }
+
+    pub(super) fn answer_door(&mut self, request_id: RequestId, answer: ClientReply) {
+        if let Some((kind, since, connection)) = self.calls.asked.remove(&request_id) {
+            if let Some(history) = &mut self.history {
+                history.answered(request_id, &answer, &format!("door {connection}"));
+            }
+            self.observer.answered(kind, self.clock.elapsed().saturating_sub(since));
+        }
+        self.door.answered(request_id, answer);
+    }
+
+    fn respond(&mut self, call: CallId, response: TransactResponse) {
+        let Some(Open { route, .. }) = self.calls.open.remove(&call) else { return };
+        self.observer.counters.responded(response.error.as_ref());
+        if let Some(failure) =
+            response.error.as_ref().filter(|one| one.error_code() != ErrorCode::Conflict)
+        {
+            let (code, reason) = (failure.code.as_str(), failure.reason.as_str());
+            tracing::debug!(event = "request.refused", code, reason, "{:?}", failure.detail);
+        }
+        match route {
+            Route::Socket(handle) => {
+                let copied = reply_to_transact(&mut self.sockets, handle, response);
+                self.work.add(work::of_bytes(copied));
+            }
+            // The client may have gone.
+            Route::Network(reply) => drop(reply.send(response)),
+        }
+    }
+}
+
+fn kind_of(event: &Event) -> Option<(RequestId, RequestKind)> {
+    Some(match event {
+        Event::Start { request_id, .. } => (*request_id, RequestKind::Start),
+        Event::Get { request_id, .. } => (*request_id, RequestKind::Get),
+        Event::Scan { request_id, .. } => (*request_id, RequestKind::Scan),
+        Event::Put { request_id, .. } => (*request_id, RequestKind::Put),
+        Event::Continue { request_id, .. } => (*request_id, RequestKind::Continue),
+        Event::Commit { request_id, .. } => (*request_id, RequestKind::Commit),
+        Event::Abort { request_id, .. } => (*request_id, RequestKind::Abort),
+        _ => return None,
+    })
+}

@@ -1,0 +1,167 @@
+//! The admin endpoint of a daemon. It works for every daemon that is a `HealthSource`.
+//!
+//! | path | content |
+//! | --- | --- |
+//! | `/metrics` | for Prometheus |
+//! | `/livez`, `/readyz` | for probes |
+//! | `/` | a page for people. The page itself holds no data |
+//! | `/overview`, `/events` | the data of the page and of `aft top`: once, and as a stream |
+//! | `/status`, `/inspect`, `/transactions`, `/explain`, `/outcome`, `/log-level` | for the commands of operators |
+//!
+//! If other machines can reach the port, the paths of the last two rows need a token. No path shows a value.
+
+pub mod explanation;
+mod history;
+mod live;
+mod operations;
+pub mod overview;
+mod page;
+mod process_metrics;
+mod prometheus;
+mod readiness;
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use aft_core::Key;
+use aft_grpc_http::AdminAccess;
+use aft_node::RunningTransaction;
+use aft_transport::http::{self, EVENTS_PATH, INSPECT_PATH};
+use async_trait::async_trait;
+use axum::extract::{FromRef, State};
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use axum::{Json, Router};
+use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+
+use explanation::{Explanation, IdFacts};
+use live::Live;
+pub use operations::TRANSACTIONS_MAX;
+use overview::Overview;
+pub use prometheus::SECONDS;
+pub(crate) use prometheus::{install_recorder, run_metrics_upkeep};
+pub use readiness::{Check, Readiness};
+
+/// A daemon that reports its health.
+#[async_trait]
+pub trait HealthSource: Send + Sync + 'static {
+    /// Whether the thread that serves requests still runs. If not, the supervisor should restart the process.
+    async fn is_alive(&self) -> bool;
+    /// Whether the daemon can take new work, and if not, why.
+    async fn readiness(&self) -> Readiness;
+    /// The state of the daemon for `/status`. `None` if the daemon has ended.
+    async fn status(&self) -> Option<serde_json::Value>;
+    /// The state of the daemon, and what has happened since the last call. One task calls this, once a second.
+    async fn overview(&self) -> Overview;
+    /// Counts the contents of the daemon's store. `None` if the daemon has no store or has ended.
+    async fn inspect(&self) -> Option<serde_json::Value> {
+        None
+    }
+    /// The oldest running transactions, at most `max`. `None` if the daemon runs no transactions or has ended.
+    async fn transactions(&self, _max: usize) -> Option<Vec<RunningTransaction>> {
+        None
+    }
+    /// What the daemon and its store know of a key. `None` if the daemon has no keys or has ended.
+    async fn explain(&self, _key: Key) -> Option<Explanation> {
+        None
+    }
+    /// What the daemon's store knows of a transaction id, of a token's owner or of none. `None` if the daemon runs no transactions.
+    async fn outcome(&self, _id: String, _owner: Option<String>) -> Option<IdFacts> {
+        None
+    }
+    /// Brings the metrics up to date. Returns further metrics in Prometheus's text format: those whose labels come and go.
+    async fn publish(&self) -> String;
+}
+
+#[derive(Clone)]
+struct Admin {
+    daemon: Arc<dyn HealthSource>,
+    prometheus: PrometheusHandle,
+    /// Permits for inspections. Each inspection reads the whole store, and holds a connection until the end.
+    inspections: Arc<Semaphore>,
+    questions: Arc<operations::Questions>,
+    live: Arc<Live>,
+    access: AdminAccess,
+}
+
+impl FromRef<Admin> for AdminAccess {
+    fn from_ref(admin: &Admin) -> Self {
+        admin.access.clone()
+    }
+}
+
+/// Opens the admin port. Returns `None` if the port is the default one and in use.
+pub async fn open(
+    address: SocketAddr,
+    default: SocketAddr,
+) -> std::io::Result<Option<(TcpListener, SocketAddr)>> {
+    match TcpListener::bind(address).await {
+        Ok(listener) => {
+            // For port 0, the system has chosen a port.
+            let address = listener.local_addr()?;
+            tracing::info!(event = "admin.listening", %address, "admin endpoint");
+            Ok(Some((listener, address)))
+        }
+        Err(error) if address == default && error.kind() == ErrorKind::AddrInUse => {
+            tracing::warn!(event = "admin.port_in_use", %address, "the default admin port is in use, so there is no admin endpoint; choose another --admin");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Serves the admin endpoint until the runtime ends.
+pub async fn serve(
+    listener: TcpListener,
+    daemon: Arc<dyn HealthSource>,
+    prometheus: PrometheusHandle,
+    access: AdminAccess,
+) {
+    tokio::spawn(access.clone().refresh());
+    let inspections = Arc::new(Semaphore::new(operations::INSPECTIONS_MAX));
+    let questions = Arc::new(operations::Questions::new());
+    let live = Live::start(daemon.clone());
+    let router = Router::new()
+        .route("/", get(page::show))
+        .route("/metrics", get(show_metrics))
+        .route("/livez", get(livez))
+        .route("/readyz", get(readyz))
+        .route("/overview", get(live::overview))
+        .route(EVENTS_PATH, get(live::events))
+        .route("/status", get(operations::status))
+        .route(INSPECT_PATH, get(operations::inspect))
+        .route("/transactions", get(operations::transactions))
+        .route("/explain", get(operations::explain))
+        .route("/outcome", get(operations::outcome))
+        .route("/log-level", get(operations::log_level).put(operations::set_log_level))
+        .with_state(Admin { daemon, prometheus, inspections, questions, live, access });
+    http::serve(listener, router).await;
+}
+
+async fn show_metrics(State(admin): State<Admin>) -> impl IntoResponse {
+    let further = admin.daemon.publish().await;
+    process_metrics::publish();
+    admin.prometheus.run_upkeep();
+    let content_type = [("content-type", "text/plain; version=0.0.4")];
+    (content_type, admin.prometheus.render() + &further + &process_metrics::render_cpu())
+}
+
+async fn livez(State(admin): State<Admin>) -> impl IntoResponse {
+    match admin.daemon.is_alive().await {
+        true => (StatusCode::OK, "ok\n"),
+        false => {
+            let why = "the thread that serves requests has ended or does not answer\n";
+            (StatusCode::SERVICE_UNAVAILABLE, why)
+        }
+    }
+}
+
+async fn readyz(State(admin): State<Admin>) -> impl IntoResponse {
+    let readiness = admin.daemon.readiness().await;
+    let code = if readiness.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (code, Json(readiness.to_json()))
+}

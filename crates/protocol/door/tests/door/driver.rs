@@ -1,0 +1,128 @@
+//! Drives a door. The store answers, and time passes, only when a test says so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{self, Isolation, TransactRequest, TransactResponse, step::Step};
+use aft_core::ReadAtomic;
+use aft_door::{CallId, Caller, Config, Door, Output};
+use aft_node::{Effect, Event, Node, NodeConfig, Now, OpId, StoreRequest, store_requests};
+use aft_storage::Storage;
+use aft_storage::memory::MemoryStore;
+use futures_util::FutureExt;
+
+pub struct Driver {
+    node: Node,
+    door: Door,
+    store: Arc<dyn Storage>,
+    pub elapsed: Duration,
+    calls: u64,
+    effects: Vec<Effect>,
+    pub in_flight: Vec<(OpId, StoreRequest)>,
+    pub responses: BTreeMap<CallId, TransactResponse>,
+}
+
+impl Driver {
+    pub fn new() -> Self {
+        let store = Arc::new(MemoryStore::new());
+        let (guards, chains_commits) = (store.profile().guards, store.profile().chains_commits);
+        let config =
+            NodeConfig { guards, chains_commits, lists_keys: true, ..NodeConfig::default() };
+        let node = Node::new(config, Box::new(ReadAtomic), 1);
+        let door = Door::new(Config::default(), &node, 2);
+        let (elapsed, calls, effects, in_flight, responses) = Default::default();
+        Self { node, door, store, elapsed, calls, effects, in_flight, responses }
+    }
+
+    fn now(&self) -> Now {
+        let wall_ns = 1_790_000_000_000_000_000 + self.elapsed.as_nanos() as u64;
+        Now { wall_ns, elapsed: self.elapsed }
+    }
+
+    pub fn send(&mut self, connection: u64, request: TransactRequest) -> CallId {
+        self.calls += 1;
+        let (id, caller) = (CallId(self.calls), Caller { connection, ..Caller::default() });
+        self.door.call(self.now(), &self.node, self.elapsed, id, caller, request);
+        self.serve_door();
+        id
+    }
+
+    pub fn ask(&mut self, connection: u64, request: TransactRequest) -> TransactResponse {
+        let call = self.send(connection, request);
+        self.response(call)
+    }
+
+    pub fn response(&mut self, call: CallId) -> TransactResponse {
+        for _ in 0..20_000 {
+            if let Some(response) = self.responses.remove(&call) {
+                return response;
+            }
+            self.round();
+        }
+        panic!("{call:?} has no response")
+    }
+
+    /// A millisecond passes, and the store answers what was in flight.
+    pub fn round(&mut self) {
+        self.elapsed += Duration::from_millis(1);
+        for (op, request) in std::mem::take(&mut self.in_flight) {
+            let result = store_requests::execute(self.store.clone(), request).now_or_never();
+            self.handle(Event::Stored { op, result: result.expect("memory answers at once") });
+            self.serve_door();
+        }
+        self.handle(Event::Tick);
+        self.serve_door();
+    }
+
+    fn serve_door(&mut self) {
+        while let Some(output) = self.door.next(self.now(), &mut self.node) {
+            match output {
+                Output::Event { event, .. } => self.handle(event),
+                Output::Response { call, response } => drop(self.responses.insert(call, response)),
+            }
+        }
+    }
+
+    fn handle(&mut self, mut event: Event) {
+        self.door.before(self.now(), &self.node, &mut event);
+        self.node.handle(self.now(), event, &mut self.effects);
+        for mut effect in self.effects.drain(..) {
+            self.door.after(&mut effect);
+            match effect {
+                Effect::Reply { request_id, answer } => self.door.answered(request_id, answer),
+                Effect::Store { op, request } => self.in_flight.push((op, request)),
+                _ => {}
+            }
+        }
+    }
+}
+
+pub fn get(keys: impl IntoIterator<Item = impl ToString>) -> Step {
+    let keys = keys.into_iter().map(|key| key.to_string()).collect();
+    Step::Get(v1::Get { keys, ..v1::Get::default() })
+}
+
+pub fn put(keys: impl IntoIterator<Item = impl ToString>) -> Step {
+    let change = |key: String| v1::Change { key, value: "v".into(), ..v1::Change::default() };
+    Step::Put(v1::Put { changes: keys.into_iter().map(|key| change(key.to_string())).collect() })
+}
+
+/// A request that is a transaction of its own.
+pub fn alone(step: Step) -> TransactRequest {
+    TransactRequest { steps: vec![v1::Step { step: Some(step) }], ..TransactRequest::default() }
+}
+
+pub fn begin(isolation: Isolation, step: Step) -> TransactRequest {
+    TransactRequest {
+        begin: Some(v1::Begin::default()),
+        isolation: isolation.into(),
+        ..alone(step)
+    }
+}
+
+pub fn commit(begun: &TransactResponse, step: Step) -> TransactRequest {
+    let end = Some(End::Commit(v1::Commit::default()));
+    TransactRequest { attempt: begun.attempt.clone(), end, ..alone(step) }
+}

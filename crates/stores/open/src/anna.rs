@@ -1,0 +1,238 @@
+//! The store in Anna.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_storage::Storage;
+use clap::{ArgAction, Args, ValueEnum};
+
+use super::{StoreConfig, StoreError};
+use aft_options::ConfigError;
+use aft_options::units::{bytes_or_none, seconds};
+
+/// Options of the store in Anna.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Anna")]
+pub struct Anna {
+    /// Addresses of Anna's routing tier
+    ///
+    /// Without a port, the sidecar tries the ports 6450 to 6453. Give several addresses with commas or by repeating the
+    /// option.
+    #[arg(id = "anna-routing", long = "anna-routing", value_name = "HOST[:PORT],...", default_value = "127.0.0.1",
+          value_delimiter = ',', action = ArgAction::Append)]
+    pub routing: Vec<String>,
+    /// Replicas that must acknowledge a write to Anna
+    #[arg(
+        id = "anna-durability",
+        long = "anna-durability",
+        value_name = "REPLICAS",
+        value_enum,
+        default_value = "any"
+    )]
+    pub durability: AnnaDurability,
+    /// Form of the committed values that the sidecar publishes in Anna under their plain keys
+    ///
+    /// The sidecar reads both forms.
+    #[arg(
+        id = "anna-publish",
+        long = "anna-publish",
+        value_name = "FORM",
+        value_enum,
+        default_value = "bytes"
+    )]
+    pub publish: AnnaPublish,
+    /// Key prefixes whose values the sidecar does not publish in Anna under their plain keys
+    ///
+    /// Functions (funcs:) are read through sidecars only.
+    #[arg(id = "anna-unpublished", long = "anna-unpublished", value_name = "PREFIX,...", default_value = "funcs:",
+          value_delimiter = ',', action = ArgAction::Append)]
+    pub unpublished: Vec<String>,
+    /// Memory for values of 256 KiB or more that other programs have written to Anna; 0 reads them anew each time
+    ///
+    /// The sidecar keeps such a value for about a second, and so sees a change that much later.
+    #[arg(id = "anna-foreign-bytes-max", long = "anna-foreign-bytes-max", value_name = "SIZE", default_value = "256MiB",
+          value_parser = bytes_or_none)]
+    pub foreign_bytes_max: usize,
+    /// Longest time after which a write of a dead sidecar may still reach Anna
+    ///
+    /// After a crash, the next incarnation takes over the old log when this time has passed.
+    #[arg(id = "anna-lands-within", long = "anna-lands-within", value_name = "DURATION", default_value = "10s",
+          value_parser = seconds(0.0..=1e6))]
+    pub lands_within: Duration,
+    /// Time between two reports of the cached keys, which Cloudburst's scheduler reads; 0 turns the reports off
+    #[arg(id = "anna-cache-report", long = "anna-cache-report", value_name = "DURATION", default_value = "10s",
+          value_parser = seconds(0.0..=1e6))]
+    pub cache_report: Duration,
+}
+
+/// Replicas that must acknowledge a write to Anna.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum AnnaDurability {
+    /// One replica. A node of Anna that dies before it passed the write on takes the write with it
+    Any,
+    /// All replicas that answer. A replica that has been silent for long does not count
+    Living,
+    /// All replicas. While one is dead, nothing is committed until Anna's routing drops that replica
+    All,
+}
+
+/// Form of the values that the sidecar publishes under plain keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum AnnaPublish {
+    /// The bytes of the value, and then 15 bytes that protobuf parsers skip. All clients of Cloudburst read this form
+    Bytes,
+    /// The value inside a protobuf message, as the original AFT wrote it. Only Cloudburst's branch aft-support reads this form
+    #[value(name = "KeyValuePair")]
+    KeyValuePair,
+}
+
+impl Anna {
+    /// The addresses as one text, with commas.
+    pub(super) fn routing(&self) -> String {
+        self.routing.join(",")
+    }
+
+    pub(super) fn check(&self) -> Result<(), ConfigError> {
+        #[cfg(feature = "anna")]
+        aft_anna::client::parse_routing(&self.routing())
+            .map_err(|why| aft_options::refused("anna-routing", why))?;
+        Ok(())
+    }
+
+    /// The routing nodes as `HOST:PORT`.
+    pub(super) fn hosts(&self) -> Vec<(&'static str, String)> {
+        self.routing.iter().map(|host| ("anna-routing", host.trim().to_owned())).collect()
+    }
+}
+
+#[cfg(not(feature = "anna"))]
+pub(super) async fn open(_: &StoreConfig<'_>) -> Result<Arc<dyn Storage>, StoreError> {
+    Err(StoreError::NotBuilt("anna"))
+}
+
+#[cfg(not(feature = "anna"))]
+pub(super) async fn probe(_: &StoreConfig<'_>) -> Result<String, StoreError> {
+    Err(StoreError::NotBuilt("anna"))
+}
+
+#[cfg(not(feature = "anna"))]
+pub(super) fn open_to_read(_: IpAddr, _: &str, _: &Anna) -> Result<Arc<dyn Storage>, StoreError> {
+    Err(StoreError::NotBuilt("anna"))
+}
+
+#[cfg(feature = "anna")]
+pub(super) use with_client::{open, open_to_read, probe};
+
+#[cfg(feature = "anna")]
+mod with_client {
+    use aft_anna::client::{Acks, Client, ClientConfig, parse_routing};
+    use aft_storage::StorageError;
+    use aft_store_anna::{
+        AnnaOptions, AnnaStore, Connection, Publication, PublishedForm, check_format,
+    };
+
+    use super::super::wait;
+    use super::{
+        Anna, AnnaDurability, AnnaPublish, Arc, Duration, IpAddr, Storage, StoreConfig, StoreError,
+    };
+
+    /// Largest number of concurrent operations on Anna.
+    const REQUESTS_MAX: usize = 65_536;
+    /// Name under which a probe talks to Anna.
+    const PROBE: &str = "aft-check-config";
+
+    /// Opens the store.
+    pub async fn open(config: &StoreConfig<'_>) -> Result<Arc<dyn Storage>, StoreError> {
+        let anna = &config.store.anna;
+        let defaults = ClientConfig::default();
+        let client = client(ClientConfig {
+            ip: config.ip,
+            routing: routing(anna)?,
+            requests_max: REQUESTS_MAX,
+            bytes_max: config.buffer_bytes_max.max(defaults.bytes_max),
+            message_bytes_max: config.message_bytes_max.max(defaults.message_bytes_max),
+            ..defaults
+        })?;
+        let acks = match anna.durability {
+            AnnaDurability::Any => Acks::Any,
+            AnnaDurability::Living => Acks::Living,
+            AnnaDurability::All => Acks::All,
+        };
+        let form = match anna.publish {
+            AnnaPublish::Bytes => PublishedForm::Bytes,
+            AnnaPublish::KeyValuePair => PublishedForm::KeyValuePair,
+        };
+        let kv = Arc::new(Connection::new(client, acks));
+        let unpublished = anna.unpublished.iter().filter(|prefix| !prefix.is_empty());
+        let options = AnnaOptions {
+            node: config.node.clone(),
+            host: config.ip.to_string(),
+            incarnation: format!("{:016x}", super::super::incarnation()?),
+            publication: Publication { except: unpublished.cloned().collect(), form },
+            collects: config.collects,
+            write_delay_max: anna.lands_within,
+            foreign_bytes_max: anna.foreign_bytes_max,
+            ..AnnaOptions::default()
+        };
+        let open = async || AnnaStore::open(kv.clone(), options.clone()).await;
+        let servers = format!("Anna at {}", anna.routing());
+        let is_away = |why: &StorageError| !matches!(why, StorageError::Newer(_));
+        match wait::until_available(&servers, is_away, open).await {
+            Ok(store) => Ok(Arc::new(store)),
+            Err(StoreError::Away { why, waited }) => {
+                let ip = config.ip;
+                let why = format!(
+                    "Anna does not answer at {} (--anna-routing): {why}. Is Anna running, and can Anna reach this machine \
+                     at {ip} (--ip)?",
+                    anna.routing()
+                );
+                Err(StoreError::Away { why, waited })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens the store to read the logs. Other nodes do not learn of this process.
+    pub fn open_to_read(
+        ip: IpAddr,
+        name: &str,
+        anna: &Anna,
+    ) -> Result<Arc<dyn Storage>, StoreError> {
+        let client =
+            client(ClientConfig { ip, routing: routing(anna)?, ..ClientConfig::default() })?;
+        let options = AnnaOptions {
+            node: name.to_owned(),
+            host: ip.to_string(),
+            incarnation: String::new(),
+            publication: Publication::default(),
+            write_delay_max: Duration::ZERO,
+            // No other process would find what an unregistered process writes.
+            collects: false,
+            ..AnnaOptions::default()
+        };
+        Ok(Arc::new(AnnaStore::open_to_read(Arc::new(Connection::new(client, Acks::Any)), options)))
+    }
+
+    /// Asks Anna for a key.
+    pub async fn probe(config: &StoreConfig<'_>) -> Result<String, StoreError> {
+        let anna = &config.store.anna;
+        let routing = routing(anna)?;
+        let client = client(ClientConfig { ip: config.ip, routing, ..ClientConfig::default() })?;
+        let failed = |why: String| StoreError::Unusable(format!("--anna-routing: {why}"));
+        client.get(PROBE).await.map_err(|why| failed(why.to_string()))?;
+        let format = check_format(&Connection::new(client, Acks::Any)).await;
+        format.map_err(|why| failed(why.to_string()))?;
+        Ok(format!("Anna answers at {}", anna.routing()))
+    }
+
+    fn client(config: ClientConfig) -> Result<Client, StoreError> {
+        Client::open(config)
+            .map_err(|why| StoreError::Unusable(format!("cannot talk to Anna: {why} (--ip)")))
+    }
+
+    fn routing(anna: &Anna) -> Result<Vec<String>, StoreError> {
+        parse_routing(&anna.routing())
+            .map_err(|why| StoreError::Unusable(format!("--anna-routing: {why}")))
+    }
+}

@@ -1,0 +1,219 @@
+//! The tasks of a process around its backend. They do the same as the daemon: `load` in
+//! `crates/program/daemon/src/sidecar.rs`, and `store_tasks.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_core::Commit;
+use aft_node::{Event, OpId, StoreRequest, store_requests};
+use aft_storage::runtime::Runtime;
+use aft_storage::{ClockReading, LogPage, LogPosition, LogScope, Storage, StorageError};
+use parking_lot::Mutex;
+
+use super::{Incarnation, SimulatedStore};
+use crate::Flaw;
+use crate::site::FOLLOWED_EACH;
+
+/// How long a process repeats a step of its start that fails.
+const REPEATED_FOR: Duration = Duration::from_secs(30);
+const OPENING_PAUSE: Duration = Duration::from_millis(500);
+const LOG_PAUSE: Duration = Duration::from_millis(200);
+const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
+const MAINTAINED_EACH: Duration = Duration::from_secs(1);
+
+/// What the tasks report to the world.
+pub(super) enum Message {
+    /// The store is open and its log was read, so the node can serve.
+    Opened(OpenStore),
+    /// The store could not be opened, or its log could not be read.
+    Failed(StorageError),
+    /// An event for the node.
+    Event(Event),
+    /// The store was closed.
+    Closed,
+}
+
+/// A store whose log was read to the end.
+pub(super) struct OpenStore {
+    pub(super) store: Arc<dyn Storage>,
+    /// All commits in the log.
+    pub(super) commits: Vec<Arc<Commit>>,
+    /// Whether a part of the log was unreadable.
+    pub(super) is_damaged: bool,
+    /// The end of the log.
+    position: LogPosition,
+    clock: Option<ClockReading>,
+}
+
+/// Runs a backend. Each task has a clone of its own.
+#[derive(Clone)]
+pub(super) struct Driver {
+    runtime: Arc<dyn Runtime>,
+    /// Messages that the world has not received yet.
+    messages: Arc<Mutex<Vec<Message>>>,
+    /// With [`Flaw::Secretive`], the node is not told about unreadable log entries.
+    hides_damage: bool,
+}
+
+impl Driver {
+    pub(super) fn new(runtime: Arc<dyn Runtime>, flaw: Option<Flaw>) -> Self {
+        let hides_damage = flaw == Some(Flaw::Secretive);
+        Self { runtime, messages: Arc::default(), hides_damage }
+    }
+
+    pub(super) fn take_messages(&self) -> Vec<Message> {
+        std::mem::take(&mut self.messages.lock())
+    }
+
+    fn send(&self, message: Message) {
+        self.messages.lock().push(message);
+    }
+
+    fn tell(&self, event: Event) {
+        self.send(Message::Event(event));
+    }
+
+    /// Opens the store and reads its log.
+    pub(super) async fn open(self, service: Arc<dyn SimulatedStore>, incarnation: Incarnation) {
+        let opened = self.try_to_open(&*service, incarnation).await;
+        self.send(opened.map_or_else(Message::Failed, Message::Opened));
+    }
+
+    async fn try_to_open(
+        &self,
+        service: &dyn SimulatedStore,
+        incarnation: Incarnation,
+    ) -> Result<OpenStore, StorageError> {
+        let store = self.repeat(OPENING_PAUSE, || service.open(incarnation.clone())).await?;
+        let (mut commits, mut is_damaged) = (Vec::new(), false);
+        let mut position = LogPosition::default();
+        loop {
+            let read = || store.commits_since(&position, LogScope::All);
+            let LogPage { commits: found, next, end, damaged } =
+                self.repeat(LOG_PAUSE, read).await?;
+            commits.extend(found);
+            is_damaged |= damaged > 0 && !self.hides_damage;
+            position = next;
+            if end {
+                break;
+            }
+        }
+        let mut clock = None;
+        if store.profile().is_shared {
+            // An error needs no handling, because maintenance runs again.
+            let _ = store.maintain().await;
+            clock = store.clock().await;
+        }
+        Ok(OpenStore { store, commits, is_damaged, position, clock })
+    }
+
+    /// Takes a step of the start, and repeats it while it fails for a reason that may pass.
+    async fn repeat<T, F>(&self, pause: Duration, step: impl Fn() -> F) -> Result<T, StorageError>
+    where
+        F: Future<Output = Result<T, StorageError>>,
+    {
+        let mut failed_since = None;
+        loop {
+            match step().await {
+                Err(error) if may_pass(&error) => {
+                    let now = self.runtime.since_boot();
+                    if now >= *failed_since.get_or_insert(now) + REPEATED_FOR {
+                        return Err(error);
+                    }
+                    self.runtime.sleep(pause).await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// Executes a request of the node.
+    pub(super) async fn execute(self, store: Arc<dyn Storage>, op: OpId, request: StoreRequest) {
+        let result = store_requests::execute(store, request).await;
+        self.tell(Event::Stored { op, result });
+    }
+
+    /// Closes the store.
+    pub(super) async fn close(self, store: Arc<dyn Storage>) {
+        store.close().await;
+        self.send(Message::Closed);
+    }
+
+    /// The tasks that run beside the node if other processes use the same store.
+    pub(super) fn beside_node(&self, opened: &OpenStore) -> [aft_storage::runtime::Task; 3] {
+        if let Some(reading) = opened.clock {
+            self.tell(Event::StoreClock(reading));
+        }
+        let store = || opened.store.clone();
+        [
+            Box::pin(self.clone().follow(store(), opened.position.clone())),
+            Box::pin(self.clone().maintain(store())),
+            Box::pin(self.clone().recover_dead_logs(store())),
+        ]
+    }
+
+    /// Looks for commits of other processes in the log.
+    async fn follow(self, store: Arc<dyn Storage>, mut position: LogPosition) {
+        let mut begins = true;
+        let (mut scope, mut failovers) = (LogScope::Others, 0);
+        loop {
+            if std::mem::take(&mut begins) {
+                self.tell(Event::LogScanStarted);
+                // The node must know of the scan before the log is read. So this task waits until the event has arrived.
+                self.runtime.sleep(Duration::from_nanos(1)).await;
+            }
+            if let Some(reading) = store.clock().await {
+                self.tell(Event::StoreClock(reading));
+            }
+            let page = store.commits_since(&position, scope).await;
+            if store.failovers() != failovers {
+                (position, scope, failovers) =
+                    (LogPosition::default(), LogScope::All, store.failovers());
+                self.tell(Event::StoreFailedOver);
+                continue;
+            }
+            let mut is_end = true;
+            // After an error, the next read continues at the same position.
+            if let Ok(page) = page {
+                (position, is_end) = (page.next, page.end);
+                if !page.commits.is_empty() {
+                    self.tell(Event::CommitsInLog(page.commits));
+                }
+                if page.damaged > 0 && !self.hides_damage {
+                    self.tell(Event::LogDamaged);
+                }
+                if is_end {
+                    scope = LogScope::Others;
+                    self.tell(Event::LogScanFinished);
+                }
+            }
+            if is_end {
+                begins = true;
+                self.runtime.sleep(FOLLOWED_EACH).await;
+            }
+        }
+    }
+
+    async fn maintain(self, store: Arc<dyn Storage>) {
+        loop {
+            // An error needs no handling, because maintenance runs again.
+            let _ = store.maintain().await;
+            self.runtime.sleep(MAINTAINED_EACH).await;
+        }
+    }
+
+    async fn recover_dead_logs(self, store: Arc<dyn Storage>) {
+        self.runtime.sleep(store.profile().write_delay_max.unwrap_or_default()).await;
+        loop {
+            match store.recover_dead_logs(self.runtime.wall_ns()).await {
+                Ok(commits) => return self.tell(Event::CommitsInLog(commits)),
+                Err(_) => self.runtime.sleep(CLEAR_UP_PAUSE).await,
+            }
+        }
+    }
+}
+
+/// Whether the reason of an error may pass without a change by an operator.
+pub(super) fn may_pass(error: &StorageError) -> bool {
+    matches!(error, StorageError::Unconfirmed(_) | StorageError::Refused(_))
+}

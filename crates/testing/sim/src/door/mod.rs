@@ -1,0 +1,93 @@
+//! A run with doors: a [`Door`](aft_door::Door) stands in front of each node, and clients send it requests of
+//! `aft.v1`. Store, network, clocks and nodes fail as in any other run.
+//!
+//! - `driver` connects door and node, as the daemon's worker does. `flawed` has the canaries.
+//! - `writers`, `attempts` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
+//! - `record` is what they saw. The judge for it is in `judge/door`.
+
+mod attempts;
+mod audit;
+mod consumers;
+mod driver;
+mod flawed;
+mod line;
+pub(crate) mod record;
+mod requests;
+mod writers;
+
+use std::time::Duration;
+
+use aft_core::Key;
+use fastrand::Rng;
+
+use self::audit::Audit;
+pub(crate) use self::driver::DoorEvent;
+use self::line::Callers;
+use self::record::{COUNTER, REGISTER};
+use self::writers::Setting;
+use crate::judge::door::{Circumstances, count, judge};
+use crate::world::{Workload, World};
+use crate::{Options, Report, canary};
+
+/// A work stands for this number of [`Options::requests`].
+const REQUESTS_PER_WORK: usize = 20;
+
+/// The state of a run with doors, beside that of every run.
+pub(crate) struct DoorRun {
+    callers: Callers,
+    /// Time of the store's last failover.
+    pub(crate) failed_over: Option<Duration>,
+}
+
+impl DoorRun {
+    pub(crate) fn new(seed: u64, sites: usize) -> Self {
+        let callers = Callers::new(Rng::with_seed(!seed), (0..sites).collect());
+        Self { callers, failed_over: None }
+    }
+}
+
+/// Runs the door's clients under one seed.
+pub(crate) fn run(seed: u64, options: &Options) -> Report {
+    let consistency = || canary::consistency(None);
+    let mut world = World::new(seed, options, Workload::Door, &consistency);
+    world.note(0, 0, &"the run with doors begins");
+    let line = world.doors.callers.line();
+    let setting = Setting { has_short_window: world.faults.short_window };
+    let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
+    consumers::set_out(&line);
+    (0..options.clients).for_each(|_| line.spawn(writers::write(line.clone(), setting, works)));
+    world.run_callers();
+
+    world.end_faults();
+    world.come_to_rest();
+    let roomy = (0..world.sites.len()).filter(|site| !world.sites[*site].is_tight);
+    let roomy = line.rng().choice(roomy.collect::<Vec<_>>());
+    let expects_commits = roomy.is_some() && !world.is_anything_ahead() && !world.is_unreadable;
+    line.spawn(
+        Audit { line: line.clone(), site: roomy.unwrap_or_default(), expects_commits }.run(),
+    );
+    world.run_callers();
+    world.doors_keep_nothing();
+
+    let circumstances = Circumstances {
+        retry_window: world.retry_window(),
+        failed_over: world.doors.failed_over,
+        had_wild_clock: world.was_wild(),
+        is_unreadable: world.is_unreadable,
+        expects_commits,
+    };
+    let commits = world.history.landed.len();
+    let mut report = Report { commits, ..world.into_report() };
+    line.record(|record| {
+        report.violations.extend(judge(record, &circumstances));
+        count(record, &mut report.counts);
+        report.attempts = record.tries.len();
+        report.reads = record.reads.len() + record.last_reads.len();
+    });
+    report
+}
+
+/// One of the keys that all writers of a run with doors use.
+pub(crate) fn shared_key(rng: &mut Rng) -> Option<Key> {
+    Key::parse(if rng.bool() { COUNTER } else { REGISTER }).ok()
+}

@@ -1,0 +1,116 @@
+//! Who has sent a request, and the sender's way to the door.
+
+use std::sync::Arc;
+
+use aft_api::v1::step::Step;
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{Mark, TransactRequest, TransactResponse};
+use aft_door::Service;
+use bytes::Bytes;
+use http::{Extensions, HeaderMap};
+
+use crate::connections::OpenRequest;
+use crate::error::Error;
+use crate::token;
+
+/// The header with which a request names its branch.
+pub(crate) const BRANCH: &str = "aft-branch";
+/// A longer header `traceparent` is ignored. Today's form has 55 bytes.
+const TRACEPARENT_BYTES_MAX: usize = 256;
+
+/// The sender of a request, with what its headers say about all calls of the door.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    door: Arc<dyn Service>,
+    sender: aft_door::Caller,
+    request: Arc<OpenRequest>,
+    after: Vec<Bytes>,
+    branch: u64,
+    traceparent: String,
+}
+
+impl Caller {
+    pub(crate) fn new(
+        door: Arc<dyn Service>,
+        sender: aft_door::Caller,
+        request: Arc<OpenRequest>,
+        headers: &HeaderMap,
+    ) -> Result<Self, Error> {
+        let traceparent = headers.get("traceparent").and_then(|text| text.to_str().ok());
+        let traceparent = traceparent.filter(|text| text.len() <= TRACEPARENT_BYTES_MAX);
+        let traceparent = traceparent.unwrap_or_default().to_owned();
+        let (after, branch) = (session(headers)?, branch(headers)?);
+        Ok(Self { door, sender, request, after, branch, traceparent })
+    }
+
+    /// The sender of the request with these extensions. Fails if the request has no valid token, and needs one.
+    pub(crate) fn of(extensions: &Extensions) -> Result<Self, Error> {
+        let missing = || Error::new(aft_api::ErrorCode::Unauthenticated, "no_token", "");
+        extensions.get::<Result<Self, Error>>().ok_or_else(missing)?.clone()
+    }
+
+    /// Hands a request to the door. Waits until there is memory for the response, whose size `bytes` estimates.
+    pub(crate) async fn transact(
+        &self,
+        mut request: TransactRequest,
+        bytes: impl FnOnce(&TransactResponse) -> usize,
+    ) -> Result<TransactResponse, Error> {
+        self.add_headers(&mut request);
+        let (begins, only_reads) = (request.begin.is_some(), only_reads(&request));
+        let reply = Error::check(self.door.transact(self.sender.clone(), request).await)?;
+        // The reply to a request with an effect must tell that effect, so it is never refused.
+        if let Err(error) = self.request.make_room(bytes(&reply), only_reads).await {
+            if begins && !reply.attempt.is_empty() {
+                self.abandon(reply.attempt);
+            }
+            return Err(error);
+        }
+        Ok(reply)
+    }
+
+    /// Aborts an attempt without waiting for the reply.
+    pub(crate) fn abandon(&self, attempt: String) {
+        let end = Some(End::Abort(Mark {}));
+        let abort = TransactRequest { attempt, end, ..TransactRequest::default() };
+        drop(self.door.transact(self.sender.clone(), abort));
+    }
+
+    /// Fields of the request count more than headers.
+    fn add_headers(&self, request: &mut TransactRequest) {
+        let is_of_outbox = |step: &aft_api::v1::Step| {
+            matches!(step.step, Some(Step::Receive(_) | Step::Declare(_)))
+        };
+        let has_steps = request.steps.first().is_some_and(|step| !is_of_outbox(step));
+        if has_steps || request.begin.is_some() {
+            request.after.extend(self.after.iter().cloned());
+            if request.branch == 0 {
+                request.branch = self.branch;
+            }
+        }
+        if request.traceparent.is_empty() {
+            request.traceparent.clone_from(&self.traceparent);
+        }
+    }
+}
+
+fn only_reads(request: &TransactRequest) -> bool {
+    let reads = |step: &aft_api::v1::Step| {
+        matches!(step.step, Some(Step::Get(_) | Step::Scan(_) | Step::Check(_)))
+    };
+    request.end.is_none() && request.steps.iter().all(reads)
+}
+
+/// The session tokens in the headers. One header may have several, between commas.
+fn session(headers: &HeaderMap) -> Result<Vec<Bytes>, Error> {
+    let lists = headers.get_all(token::HEADER).iter().map(|list| list.to_str().unwrap_or("?"));
+    let texts = lists.flat_map(|list| list.split(',')).map(str::trim);
+    texts.filter(|text| !text.is_empty()).map(token::parse).collect()
+}
+
+fn branch(headers: &HeaderMap) -> Result<u64, Error> {
+    let Some(branch) = headers.get(BRANCH) else { return Ok(0) };
+    branch.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
+        let why = format!("the header {BRANCH} must be a decimal number below 2^64");
+        Error::invalid("bad_header", why)
+    })
+}

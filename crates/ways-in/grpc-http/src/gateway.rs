@@ -1,0 +1,143 @@
+//! The gateway from its start to its end.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_door::Service;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{interval, timeout};
+use tonic_health::server::HealthReporter;
+
+use crate::connections::Connections;
+use crate::files::FromFiles;
+use crate::options::{GatewayError, Options, REFRESH_EACH};
+use crate::server::{Port, Protocol};
+use crate::shared::Shared;
+use crate::{grpc, http as http_api};
+
+/// How long the last responses may take when the sidecar ends.
+const END_MAX: Duration = Duration::from_secs(2);
+
+/// The addresses on which the gateway serves. If an option asked for port 0, this is the port that the system chose.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Addresses {
+    /// The address of gRPC.
+    pub grpc: Option<SocketAddr>,
+    /// The address of HTTP.
+    pub http: Option<SocketAddr>,
+}
+
+/// The open ports. Connections wait until the gateway [serves](Gateway::serve) them.
+pub struct Gateway {
+    shared: Arc<Shared>,
+    grpc: Option<TcpListener>,
+    http: Option<TcpListener>,
+    connections: Arc<Connections>,
+}
+
+/// A gateway that serves.
+pub struct Serving {
+    shared: Arc<Shared>,
+    tasks: JoinSet<()>,
+}
+
+impl Gateway {
+    /// Reads the files and opens the ports.
+    pub fn open(options: Options) -> Result<Self, GatewayError> {
+        let (tls, tokens) = options.files()?;
+        let ready = watch::Sender::new(true);
+        let (draining, ending) = (watch::Sender::new(false), watch::Sender::new(false));
+        Ok(Self {
+            grpc: listen("grpc", options.grpc)?,
+            http: listen("http", options.http)?,
+            connections: Connections::new(options.connections_max),
+            shared: Arc::new(Shared { options, tls, tokens, draining, ready, ending }),
+        })
+    }
+
+    /// The addresses of the open ports.
+    pub fn addresses(&self) -> Addresses {
+        let address = |listener: &Option<TcpListener>| listener.as_ref()?.local_addr().ok();
+        Addresses { grpc: address(&self.grpc), http: address(&self.http) }
+    }
+
+    /// Serves in tasks of a runtime, and hands the requests to `door`.
+    pub fn serve(self, runtime: &Handle, door: Arc<dyn Service>) -> io::Result<Serving> {
+        let _entered = runtime.enter();
+        let addresses = self.addresses();
+        let Self { shared, grpc, http, connections } = self;
+        let health = HealthReporter::new();
+        let mut tasks = JoinSet::new();
+        let ports = [
+            (grpc, Protocol::Grpc, grpc::router(&shared, health.clone())),
+            (http, Protocol::Http, http_api::router(&shared, addresses.http)),
+        ];
+        for (listener, protocol, router) in ports {
+            let Some(listener) = listener else { continue };
+            let listener = tokio::net::TcpListener::from_std(listener)?;
+            let is_loopback = listener.local_addr()?.ip().is_loopback();
+            let (shared, door, connections) = (shared.clone(), door.clone(), connections.clone());
+            let port = Port::new(shared, door, connections, protocol, router, is_loopback);
+            tasks.spawn(Arc::new(port).serve(listener));
+        }
+        tasks.spawn(connections.guard());
+        if shared.tls.is_some() || shared.tokens.is_some() {
+            tasks.spawn(refresh(shared.clone()));
+        }
+        tokio::spawn(grpc::report_health(shared.clone(), health));
+        Ok(Serving { shared, tasks })
+    }
+}
+
+impl Serving {
+    /// Set this to true when the sidecar begins to end, so that clients learn it. Running transactions go on.
+    pub fn draining(&self) -> watch::Sender<bool> {
+        self.shared.draining.clone()
+    }
+
+    /// Set this to whether the sidecar can take new work, for the health service of gRPC.
+    pub fn ready(&self) -> watch::Sender<bool> {
+        self.shared.ready.clone()
+    }
+
+    /// Closes the ports, and waits a while for the last responses.
+    pub async fn end(mut self) {
+        self.tasks.shutdown().await;
+        self.shared.draining.send_replace(true);
+        self.shared.ending.send_replace(true);
+        // Each connection holds a receiver until it ends.
+        let _ = timeout(END_MAX, self.shared.ending.closed()).await;
+    }
+}
+
+fn listen(
+    option: &'static str,
+    address: Option<SocketAddr>,
+) -> Result<Option<TcpListener>, GatewayError> {
+    let Some(address) = address else { return Ok(None) };
+    let open = || {
+        let listener = TcpListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        Ok(Some(listener))
+    };
+    open().map_err(|source| GatewayError::Listen { option, address, source })
+}
+
+/// Keeps certificates and tokens current.
+async fn refresh(shared: Arc<Shared>) {
+    let mut ticks = interval(REFRESH_EACH);
+    loop {
+        ticks.tick().await;
+        let shared = shared.clone();
+        // Reading may block.
+        let reading = tokio::task::spawn_blocking(move || {
+            shared.tls.iter().for_each(FromFiles::refresh);
+            shared.tokens.iter().for_each(FromFiles::refresh);
+        });
+        let _ = reading.await;
+    }
+}

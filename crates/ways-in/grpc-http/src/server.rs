@@ -1,0 +1,228 @@
+//! Accepts connections, and serves their requests.
+//!
+//! If a port has too many connections, a new connection replaces the one that has been idle longest. So a client that
+//! sends its request at once gets a response, however many connections others hold open.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_api::ErrorCode;
+use axum::Router;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use http::{Request, Version};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tower::Service;
+
+use crate::caller::Caller;
+use crate::connections::{Connections, Usage};
+use crate::error::Error;
+use crate::framing::Checked;
+use crate::http::{Problem, plain_get};
+use crate::shared::Shared;
+use crate::transfer::{Received, Sent};
+use crate::{grpc, web_page};
+
+/// How long the TLS handshake may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the head of an HTTP/1 request may take. The time starts when the connection opens, or after its last
+/// response.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest head of a request, in bytes.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// The most requests at the same time on one HTTP/2 connection.
+const STREAMS_MAX: u32 = 256;
+/// The most of these that anybody may send: those of health checks and reflection.
+const PUBLIC_STREAMS_MAX: usize = 16;
+/// How many bytes a client may send before the server has read them: in one stream, and on the whole connection.
+const STREAM_WINDOW: u32 = 1 << 20;
+const CONNECTION_WINDOW: u32 = 4 << 20;
+/// A silent HTTP/2 client is asked for a sign of life after this time, and must reply within the second time.
+const PING_AFTER: Duration = Duration::from_secs(30);
+const PONG_WITHIN: Duration = Duration::from_secs(20);
+/// How long the server waits before it accepts again, after the system had no descriptor for a new connection.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a port speaks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Grpc,
+    Http,
+}
+
+/// How a request gets its response.
+enum Way {
+    Refused(Response),
+    PlainGet(Caller, String),
+    Routed(Router, Request<Body>),
+}
+
+/// One port with its routes.
+pub(crate) struct Port {
+    shared: Arc<Shared>,
+    door: Arc<dyn aft_door::Service>,
+    protocol: Protocol,
+    is_loopback: bool,
+    router: Router,
+    http: Builder<TokioExecutor>,
+    connections: Arc<Connections>,
+}
+
+impl Port {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        door: Arc<dyn aft_door::Service>,
+        connections: Arc<Connections>,
+        protocol: Protocol,
+        router: Router,
+        is_loopback: bool,
+    ) -> Self {
+        let mut http = Builder::new(TokioExecutor::new());
+        http.http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIMEOUT)
+            .max_buf_size(HEAD_BYTES_MAX);
+        http.http2()
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(STREAMS_MAX)
+            .max_header_list_size(HEAD_BYTES_MAX as u32)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .keep_alive_interval(PING_AFTER)
+            .keep_alive_timeout(PONG_WITHIN);
+        // Without this call, the router would build its routes anew for each connection.
+        Self {
+            shared,
+            door,
+            protocol,
+            is_loopback,
+            router: router.with_state(()),
+            http,
+            connections,
+        }
+    }
+
+    /// Accepts and serves connections until the task is aborted.
+    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
+        loop {
+            let stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot accept a network connection");
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            self.connections.make_room().await;
+            let usage = Usage::new(&self.connections);
+            let task = tokio::spawn(self.clone().serve_one(stream, usage.clone()));
+            self.connections.add(task.abort_handle(), usage);
+        }
+    }
+
+    async fn serve_one(self: Arc<Self>, stream: TcpStream, usage: Arc<Usage>) {
+        // Without this, small replies would wait for the client's acknowledgement of the reply before.
+        let _ = stream.set_nodelay(true);
+        let Some(tls) = &self.shared.tls else { return self.serve_http(stream, usage).await };
+        let acceptor = TlsAcceptor::from((*tls.get()).clone());
+        match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+            Ok(Ok(stream)) => self.serve_http(stream, usage).await,
+            Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake has failed"),
+            Err(_) => tracing::debug!("a TLS handshake took too long"),
+        }
+    }
+
+    async fn serve_http<S>(&self, stream: S, usage: Arc<Usage>)
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        let service = service_fn(|request| self.answer(request, &usage));
+        let connection = self.http.serve_connection(TokioIo::new(Checked::new(stream)), service);
+        let mut connection = std::pin::pin!(connection);
+        let mut ending = self.shared.ending.subscribe();
+        // An error of the connection means that the client broke the protocol or went away.
+        tokio::select! {
+            _ = connection.as_mut() => return,
+            _ = ending.wait_for(|ending| *ending) => connection.as_mut().graceful_shutdown(),
+        }
+        let _ = connection.await;
+    }
+
+    /// Answers one request. The connection counts as busy until the response has been sent.
+    fn answer(
+        &self,
+        request: Request<Incoming>,
+        usage: &Arc<Usage>,
+    ) -> impl Future<Output = Result<hyper::Response<Sent>, Infallible>> + use<> {
+        let rights = self.shared.rights(request.headers());
+        let refusal = self.refusal(&request, usage);
+        let is_public = self.protocol == Protocol::Grpc && !grpc::needs_caller(request.uri());
+        let open = usage.begin(is_public || rights.is_err() || refusal.is_some());
+        let caller = rights.and_then(|rights| {
+            let sender = aft_door::Caller { connection: usage.number, rights, is_remote: true };
+            Caller::new(self.door.clone(), sender, open.clone(), request.headers())
+        });
+        let plain_key = (self.protocol == Protocol::Http).then(|| plain_get::key_of(&request));
+        let way = match (refusal, caller, plain_key.flatten()) {
+            (Some(refusal), ..) => Way::Refused(refusal),
+            (None, Ok(caller), Some(key)) => Way::PlainGet(caller, key),
+            (None, caller, _) => {
+                let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
+                request.extensions_mut().insert(caller);
+                Way::Routed(self.router.clone(), request)
+            }
+        };
+        async move {
+            let response = match way {
+                Way::Refused(refusal) => refusal,
+                Way::PlainGet(caller, key) => Box::pin(plain_get::serve(caller, key)).await,
+                Way::Routed(mut router, request) => router.call(request).await?,
+            };
+            Ok(response.map(|body| Sent::new(body, open)))
+        }
+    }
+
+    /// The response to a request that must not reach the routes.
+    fn refusal<B>(&self, request: &Request<B>, usage: &Usage) -> Option<Response> {
+        if let Err(why) = self.check_for_web_page(request) {
+            return Some(Problem::from(why).into_response());
+        }
+        if self.protocol == Protocol::Http {
+            return None;
+        }
+        // A failed call has the HTTP status 200, which other clients would take for a success.
+        if !grpc::is_call(request) {
+            let why = "this port serves only gRPC: send other requests to the port of --http";
+            return Some(Problem::unsupported_type(why).into_response());
+        }
+        let is_full = usage.public_requests() >= PUBLIC_STREAMS_MAX;
+        (is_full && !grpc::needs_caller(request.uri())).then(|| {
+            let why = format!(
+                "a connection may have {PUBLIC_STREAMS_MAX} health checks and reflections at once"
+            );
+            grpc::refusal(Error::new(ErrorCode::Overloaded, "too_many_streams", why))
+        })
+    }
+
+    /// A web page has no token. But it reaches loopback, and its browser may have a certificate.
+    fn check_for_web_page<B>(&self, request: &Request<B>) -> Result<(), Error> {
+        if self.shared.needs_tokens() || !(self.is_loopback || self.shared.tls.is_some()) {
+            return Ok(());
+        }
+        web_page::check_origin(request.uri(), request.headers())?;
+        // Clients of gRPC name any host. A browser speaks HTTP/2 only to a host that has a certificate for its name.
+        let is_grpc = self.protocol == Protocol::Grpc && request.version() == Version::HTTP_2;
+        if self.is_loopback && !is_grpc {
+            web_page::check_host(request.uri(), request.headers())?;
+        }
+        Ok(())
+    }
+}
