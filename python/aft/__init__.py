@@ -9,12 +9,13 @@ Other modules: `aft.aio` has the asyncio client, `aft.cloudburst` replaces Cloud
 `aft.testing` has an in-memory sidecar for your tests.
 """
 
-from aft._collections import Map, Message
-from aft._functions import transactional, use
-from aft._nesting import Nested
-from aft._protocol import VERSION as _VERSION
-from aft._protocol import SidecarInfo
-from aft._transports import Credentials
+from aft._flows.messages import Message
+from aft._functions.decorating import transactional
+from aft._functions.defaults import use
+from aft._maps import Map
+from aft._protocol.sidecar import SidecarInfo
+from aft._transport.targets import Credentials
+from aft._version import VERSION as _VERSION
 from aft.client import Client
 from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
 from aft.decorator import Transactional, default_client
@@ -36,7 +37,7 @@ from aft.errors import (
     WrongType,
 )
 from aft.ids import base_of, new_id
-from aft.policy import Isolation, Retry, RetryPolicy
+from aft.policy import Isolation, Nested, Retry, RetryPolicy
 from aft.results import Outcome, Result, Serializer, Uncommitted
 from aft.tokens import Token
 from aft.transaction import Transaction

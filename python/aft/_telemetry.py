@@ -12,7 +12,8 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from aft._protocol import VERSION, Flow
+from aft._protocol.flow import Flow
+from aft._version import VERSION
 from aft.errors import AftError, Conflict, quoted
 from aft.policy import Retry
 

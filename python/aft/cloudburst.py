@@ -26,13 +26,15 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from aft import _flows
-from aft._adapter import raise_if_failed
-from aft._ipc import IpcDir
-from aft._operations import settings_for
-from aft._protocol import NeedsId, Request, away, error_of
-from aft._steps import Get, Items, Put, Status, Tag, last_writer_wins
-from aft._transports import Driver, LocalTransport
+from aft._flows import outcomes, retries
+from aft._flows.settings import settings_for
+from aft._older.keys import raise_if_failed
+from aft._older.steps import Get, Items, Put, Status, Tag, last_writer_wins
+from aft._protocol.flow import NeedsId, Request
+from aft._protocol.replies import away, error_of
+from aft._transport.directory import IpcDir
+from aft._transport.driver import Driver
+from aft._transport.local import LocalTransport
 from aft._wire import anna_pb2 as anna
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, InvalidRequest, RetryableError, SidecarUnavailable
@@ -93,14 +95,14 @@ class AftIpcClient:
     def start(self) -> Tag:
         """Begin a transaction. The other methods take the ``id`` of the result."""
         request = Request(begin=v1.Begin(), after=self._settings.session.commits())
-        reply = self._driver.drive(_flows.ask_patiently(self._settings, request))
+        reply = self._driver.drive(retries.ask_patiently(self._settings, request))
         return Tag(reply.attempt, Status.RUNNING, reply.node)
 
     def continue_txn(self, tid: str, address: str, my_ip: str) -> Tag:
         """Continue a transaction that ran on the node ``address``, unless that is this node."""
         if address != my_ip:
             request = Request(attempt=tid, from_node=address)
-            self._driver.drive(_flows.continue_attempt(self._settings, request, id_of_attempt(tid)))
+            self._driver.drive(outcomes.continue_attempt(self._settings, request, id_of_attempt(tid)))
         return Tag(tid, Status.RUNNING, address)
 
     def commit(self, tag: Any, ip_address: str | None = None, schedule: Any = None) -> None:
@@ -115,15 +117,15 @@ class AftIpcClient:
 
     def _commit(self, attempt: str, nodes: list[str]) -> None:
         request, id = Request(attempt=attempt, commit=v1.Commit(nodes=nodes)), id_of_attempt(attempt)  # noqa: A001
-        reply = self._driver.drive(_flows.decide(self._settings, request, id, None))
+        reply = self._driver.drive(outcomes.decide(self._settings, request, id, None))
         if reply.state != v1.STATE_COMMITTED:
             raise error_of(reply, id, attempt)
-        _flows.note_commit(self._settings, reply)
+        outcomes.note_commit(self._settings, reply)
 
     def abort(self, tag: Any) -> None:
         """Abort the transaction; raises unless the outcome is ABORTED."""
         attempt = _id_of(tag)
-        self._driver.drive(_flows.abort(self._settings, attempt, id_of_attempt(attempt)))
+        self._driver.drive(outcomes.abort(self._settings, attempt, id_of_attempt(attempt)))
         self._with_failed_puts.discard(attempt)
 
     def get(self, keys: str | Sequence[str], txn_id: str | None = None) -> dict[str, Lattice | None]:
@@ -191,7 +193,7 @@ class AftIpcClient:
             try:
                 return self._ask_once(step)
             except RetryableError as error:
-                time.sleep(_flows.restart_pause_s(settings, error, until, has_waited))
+                time.sleep(retries.restart_pause_s(settings, error, until, has_waited))
                 has_waited = True
 
     def _ask_once(self, step: Get | Put) -> Items:

@@ -8,13 +8,12 @@ import types
 from collections.abc import Callable, Iterable
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from aft import _functions
-from aft._functions import Decorated, Options
-from aft._nesting import Nested
+from aft._functions import calls, defaults
+from aft._functions.decorated import Decorated, Options, is_class_method_call
 from aft.client import Client
 from aft.errors import AlreadyCommitted, WrongType
 from aft.ids import checked_id
-from aft.policy import DUPLICATE_WAIT_S, RUN_DEADLINE_S, Isolation, RetryPolicy
+from aft.policy import DUPLICATE_WAIT_S, RUN_DEADLINE_S, Isolation, Nested, RetryPolicy
 from aft.results import Result, Serializer
 from aft.transaction import Transaction
 
@@ -26,11 +25,11 @@ T = TypeVar("T")
 
 def default_client() -> Client[Any]:
     """Give the client of `aft.use`, or else the process's client of the sidecar in ``AFT_IPC_DIR``."""
-    return _functions.client_of(Client)
+    return defaults.client_of(Client)
 
 
 # Programs call this to make the default client read the environment again.
-vars(default_client)["cache_clear"] = _functions.forget
+vars(default_client)["cache_clear"] = defaults.forget
 
 
 class Transactional(Decorated, Generic[P, T]):
@@ -49,7 +48,7 @@ class Transactional(Decorated, Generic[P, T]):
         if options is None:
             options = client if isinstance(client, Options) else Options(client, retries, deadline)
         super().__init__(function, options)
-        _functions.check_function(self._function)
+        calls.check_function(self._function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function in a transaction, or in the one that runs already, and return its value."""
@@ -114,11 +113,11 @@ class Transactional(Decorated, Generic[P, T]):
         def call(txn: Transaction[Any]) -> T:
             return self._call(txn, args, kwargs)
 
-        setattr(call, _functions.OPERATION, options.name)
+        setattr(call, calls.OPERATION, options.name)
         return self._chosen_client().run(call, id=id, **options.of_run(id is not None, args, kwargs))
 
     def _call(self, txn: Transaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
-        has_receiver = _functions.is_class_method_call(self, args) and self._is_method is not False
+        has_receiver = is_class_method_call(self, args) and self._is_method is not False
         args = (args[0], txn, *args[1:]) if has_receiver else (txn, *args)
         call: Callable[..., T] = self._function_for(args, kwargs)
         return call(*args, **kwargs)
@@ -128,7 +127,7 @@ class Transactional(Decorated, Generic[P, T]):
         if given is None:
             return default_client()
         client = given() if callable(given) and not isinstance(given, Client) else given
-        if not _functions.is_of_kind(client, Client):
+        if not defaults.is_of_kind(client, Client):
             raise WrongType(f"{self!r} needs an aft.Client, not {type(client).__name__}")
         return cast("Client[Any]", client)
 

@@ -43,6 +43,18 @@ Isolation: TypeAlias = Literal["read-atomic", "update-atomic", "serializable"]
 """The isolation levels as texts. Each one includes those before it."""
 
 
+Nested: TypeAlias = Literal["join", "refuse", "separate"]
+"""What a call does inside a running transaction: it becomes a part of that transaction, raises
+``InvalidRequest``, or runs in a transaction of its own."""
+
+
+def checked_nested(nested: Nested) -> Nested:
+    """Return the option ``nested``, or raise if it has no meaning."""
+    if nested not in ("join", "refuse", "separate"):
+        raise InvalidRequest(f"nested is {quoted(nested)}, and must be 'join', 'refuse' or 'separate'")
+    return nested
+
+
 class Level(enum.IntEnum):
     """An isolation level, with its number in the protocol. A greater level includes the smaller ones."""
 

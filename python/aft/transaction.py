@@ -11,23 +11,18 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
-from aft import _operations, _telemetry
-from aft._attempt import Attempt
-from aft._collections import Scanner
-from aft._encoding import Sendable, value_or_reply
-from aft._flows import Settings
-from aft._nesting import Block, EntryStack, entry_stack
-from aft._operations import Options
-from aft._protocol import (
-    UNLIMITED,
-    Answer,
-    Lifetime,
-    checked_key,
-    decoded_values,
-    distinct_keys,
-    lifetime_of,
-)
-from aft._transports import Driver
+from aft import _telemetry
+from aft._flows import blocks
+from aft._flows.attempt import Attempt
+from aft._flows.nesting import Block, EntryStack, entry_stack
+from aft._flows.options import Options
+from aft._flows.scans import Scanner
+from aft._flows.settings import Settings
+from aft._protocol.arguments import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
+from aft._protocol.encoding import Sendable, value_or_reply
+from aft._protocol.flow import Answer
+from aft._protocol.replies import decoded_values
+from aft._transport.driver import Driver
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
 from aft.errors import InvalidRequest, UnexpectedValue, about_key, quoted
 from aft.ids import AttemptId
@@ -378,7 +373,7 @@ class TransactionScope(Generic[V]):
                 )
             attempt = self._without_request(span)
             if attempt is None:
-                enter = _operations.enter(
+                enter = blocks.enter(
                     self._settings, driver.transport, self._level, self._options, self._tokens
                 )
                 attempt = driver.drive(_telemetry.below(span, enter))

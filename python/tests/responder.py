@@ -15,11 +15,11 @@ from typing import Any, TypeAlias
 
 import zmq
 
-from aft._adapter import spell_out
-from aft._frames import TRANSACT
-from aft._ipc import CALL
-from aft._protocol import Request
-from aft._steps import ORIGINAL_KINDS, Kind, Stepwise
+from aft._older.adapter import spell_out
+from aft._older.steps import ORIGINAL_KINDS, Kind, Stepwise
+from aft._protocol.flow import Request
+from aft._transport.directory import CALL
+from aft._transport.frames import TRANSACT
 from aft._wire import v1_pb2 as v1
 from aft.testing._node import Node
 

@@ -11,9 +11,10 @@ import pytest
 
 import aft
 import aft.aio
-from aft import _protocol
-from aft._encoding import parsed
-from aft._sender import Sender
+from aft._flows.sender import Sender
+from aft._protocol import sidecar as _sidecar
+from aft._protocol.encoding import parsed
+from aft._protocol.sidecar import BUFFER_BYTES_MAX, BUFFER_KEYS_MAX, SILENCE_MAX_S
 from tests.responder import until
 from tests.sidecar import BINARY, Sidecar
 from tests.test_fork import child_ends_quietly
@@ -114,7 +115,7 @@ def test_a_key_that_was_missing_at_the_beginning_stays_once_it_is_found(start, i
     value = bytes(20_000)
     with start().transaction(keys=["a"]) as txn, aft.Client(ipc_dir) as other:
         other.put("a", value)
-        time.sleep(_protocol.SILENCE_MAX_S)
+        time.sleep(SILENCE_MAX_S)
         assert (find(txn), txn.get("a")) == (value, value)
 
 
@@ -188,15 +189,15 @@ def test_the_buffer_is_bounded(start):
     with client.transaction() as txn:
         for number in range(2500):
             txn.put(f"k{number}", bytes(2000 * (number < 1000)))
-            assert len(txn._attempt._buffer) <= _protocol.BUFFER_KEYS_MAX
-            assert txn._attempt._buffered_bytes <= _protocol.BUFFER_BYTES_MAX
+            assert len(txn._attempt._buffer) <= BUFFER_KEYS_MAX
+            assert txn._attempt._buffered_bytes <= BUFFER_BYTES_MAX
     assert sum(1 for _ in client.scan()) == 2500
 
 
 def test_a_put_after_a_silence_reaches_the_sidecar(start):
     with start().transaction() as txn:
         txn.get("a")
-        time.sleep(_protocol.SILENCE_MAX_S)
+        time.sleep(SILENCE_MAX_S)
         txn.put("a", b"1")
         assert txn._attempt._buffer == []
 
@@ -247,8 +248,8 @@ def test_a_forked_process_takes_no_id_of_its_parent(start):
 
 def test_a_wrong_clock_does_not_keep_a_client_from_writing(start, monkeypatch):
     client = start()
-    monkeypatch.setattr(_protocol, "NEXT_ID_S", -1)
-    monkeypatch.setattr(_protocol, "new_id", lambda: "0193f2a4-5b6c-7d8e-9f01-23456789abcd")
+    monkeypatch.setattr(_sidecar, "NEXT_ID_S", -1)
+    monkeypatch.setattr(_sidecar, "new_id", lambda: "0193f2a4-5b6c-7d8e-9f01-23456789abcd")
     client.run(lambda txn: txn.put("n", b"1"))
     assert client.increment("n") == 2
 

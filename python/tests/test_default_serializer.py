@@ -7,7 +7,8 @@ import logging
 import pytest
 
 import aft
-from aft import _attempt, dag
+from aft import dag
+from aft._flows import attempt as _attempt
 from aft.testing import FakeAft, MemorySidecar
 from tests.sidecar import BINARY
 

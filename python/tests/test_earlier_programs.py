@@ -7,7 +7,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._functions import Options
+from aft._functions.decorated import Options
 from aft.testing import FakeAft
 
 

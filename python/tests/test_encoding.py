@@ -4,8 +4,10 @@ import itertools
 
 import pytest
 
-from aft import _encoding as encoding
-from aft._protocol import DELETION, Reply, Request, value_in
+from aft._protocol import encoding
+from aft._protocol.arguments import DELETION
+from aft._protocol.flow import Reply, Request
+from aft._protocol.replies import value_in
 from aft._wire import v1_pb2 as v1
 
 KEYS = ["k", "ü\n\x12", *("k" * size for size in (119, 123, 124, 127, 128, 20_000))]

@@ -11,7 +11,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._nesting import Block
+from aft._flows.nesting import Block
 from tests.responder import Responder
 
 

@@ -3,13 +3,14 @@
 import pytest
 
 import aft
-from aft import _network
+from aft._transport.grpc_service import GrpcService
+from aft._transport.http_service import HttpService
 from tests.test_outbox import emit, payloads
 
 
 @pytest.mark.parametrize("world", ["grpc", "http"], indirect=True)
 def test_single_steps_take_the_place_of_the_batched_request(world, monkeypatch):
-    for service in (_network.GrpcService, _network.HttpService):
+    for service in (GrpcService, HttpService):
         monkeypatch.setattr(service, "transact", lambda *_: None)
     client = world.client
     client.put_many({"a": b"1", "b": b"2"}, ttl=600)

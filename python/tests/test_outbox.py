@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import aft
-from aft._adapter import PAGE_MESSAGES
+from aft._older.groups import PAGE_MESSAGES
 from aft.testing import FakeAft, Fault
 from tests.world import World
 

@@ -17,8 +17,8 @@ import pytest
 
 import aft
 import aft.aio
-from aft._ipc import ZmqChannel
-from aft._steps import Kind
+from aft._older.steps import Kind
+from aft._transport.zmq_channel import ZmqChannel
 from aft._wire import anna_pb2 as anna
 from aft.testing import FakeAft, Fault
 from tests.responder import BATCHED, Responder, until

@@ -5,19 +5,9 @@ from __future__ import annotations
 import pytest
 from google.protobuf import descriptor_pool
 
-from aft._adapter import exception_for
-from aft._protocol import TRANSACTION_ID
-from aft._steps import (
-    Abort,
-    Commit,
-    Continue,
-    Get,
-    Item,
-    Put,
-    Start,
-    Status,
-    last_writer_wins,
-)
+from aft._older.keys import exception_for
+from aft._older.steps import Abort, Commit, Continue, Get, Item, Put, Start, Status, last_writer_wins
+from aft._protocol.arguments import TRANSACTION_ID
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.errors import (

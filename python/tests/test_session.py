@@ -3,9 +3,9 @@
 import pickle
 import threading
 
-from aft import _session
-from aft._protocol import Request
-from aft._session import CUMULATIVE, INCARNATIONS_MAX, RECENT_MAX, Session, in_session
+from aft._flows import session as _session
+from aft._flows.session import CUMULATIVE, INCARNATIONS_MAX, RECENT_MAX, Session, in_session
+from aft._protocol.flow import Request
 from aft._wire import aft_pb2 as wire
 
 

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import pytest
 
 import aft
-from aft._steps import Limits
+from aft._older.steps import Limits
 from aft.results import RESULT_BYTES_MAX
 from aft.testing import FakeAft, Fault
 from aft.testing._node import Node

@@ -12,8 +12,9 @@ import sys
 import pytest
 
 import aft
-from aft import _ipc
-from aft._transports import pem_of, target_of
+from aft._transport import directory as _directory
+from aft._transport.directory import development_dir
+from aft._transport.targets import pem_of, target_of
 from tests.responder import BATCHED, Responder
 from tests.sidecar import BINARY, Sidecar
 
@@ -92,13 +93,13 @@ def test_line_ends_of_other_systems(monkeypatch, tmp_path):
 def test_a_client_without_an_address_finds_the_sidecar_for_development(ipc_dir, monkeypatch):
     monkeypatch.setenv("AFT_IPC_DIR", "")
     monkeypatch.setenv("TMPDIR", str(ipc_dir))
-    monkeypatch.setattr(_ipc, "DEFAULT_DIR", str(ipc_dir / "requests"))
-    monkeypatch.setattr(_ipc, "find_program", lambda _: None)
+    monkeypatch.setattr(_directory, "DEFAULT_DIR", str(ipc_dir / "requests"))
+    monkeypatch.setattr(_directory, "find_program", lambda _: None)
     with aft.Client() as client:
         with pytest.raises(aft.SidecarUnavailable, match=r"aft dev.*aft-dev-.*requests.*not installed"):
             client.get("a")
-        os.mkdir(_ipc.development_dir())
-        with contextlib.closing(Responder(_ipc.development_dir(), BATCHED)):
+        os.mkdir(development_dir())
+        with contextlib.closing(Responder(development_dir(), BATCHED)):
             assert client.get("a") is None
 
 

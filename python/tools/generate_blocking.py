@@ -4,7 +4,7 @@
 Change a module in aft/aio, run this program, and commit both files. An argument names another folder for
 the result; tests/test_generated.py uses it to compare the files.
 
-What differs between threads and tasks is written by hand in both packages: `_transports.py`.
+What differs between threads and tasks is written by hand: `aio/_transports.py` and `_transport/`.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ REPLACEMENTS = (
     (r"# blocking: ?", ""),
     # Modules.
     *((rf"\baft\.aio\.{source}\b", f"aft.{target}") for source, target in MODULES.items()),
+    (r"\baft\.aio\._transports\b", "aft._transport.driver"),
     (r"\baft\.aio\b", "aft"),
     # Syntax and special methods.
     (r"\basync (?=def |for |with )", ""),

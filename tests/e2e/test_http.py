@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import aft
 import pytest
-from aft._protocol import PREFIXES
+from aft._protocol.arguments import PREFIXES
 from openapi_spec_validator import validate
 
 from daemon import Daemon, until

@@ -11,7 +11,7 @@ from unittest import mock
 
 import aft
 import pytest
-from aft._ipc import CALL, IpcDir
+from aft._transport.directory import CALL, IpcDir
 
 from cluster import Cluster
 from daemon import Daemon
@@ -37,7 +37,7 @@ def clients_of() -> Iterator[Callable[[Daemon], list[aft.Client]]]:
 
         def clients_of(daemon: Daemon) -> list[aft.Client]:
             urls = (daemon.ipc, daemon.url("grpc"), daemon.url("http"))
-            with mock.patch("aft._transports.IpcDir", WithoutCall):
+            with mock.patch("aft._transport.targets.IpcDir", WithoutCall):
                 made: list[aft.Client] = [aft.Client(daemon.ipc, deadline=60)]
             made += [aft.Client(url, deadline=60) for url in urls]
             return [clients.enter_context(client) for client in made]

@@ -6,7 +6,7 @@
 ...     await txn.put("greeting", b"hello")
 """
 
-from aft._collections import AsyncMap
+from aft._maps import AsyncMap
 from aft.aio._client import AsyncClient
 from aft.aio._decorator import AsyncTransactional, default_client, transactional
 from aft.aio._transaction import AsyncTransaction

@@ -9,32 +9,41 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
-from aft import _functions, _nesting, _operations, _telemetry
-from aft._attempt import Attempt
-from aft._collections import AsyncMap, Consumer, Message, Scanner, declare, remove_group
-from aft._encoding import TRACEPARENT, field, get_many_step, get_step, joined, put_step, value_or_reply
-from aft._flows import Settings
-from aft._functions import given
-from aft._nesting import Nested
-from aft._operations import Options
-from aft._protocol import (
-    CHECKED_BYTES_MIN,
+from aft import _telemetry
+from aft._flows import autocommit, dags, nesting, runs
+from aft._flows.attempt import Attempt
+from aft._flows.messages import Consumer, Message, declare, remove_group
+from aft._flows.options import Options
+from aft._flows.scans import Scanner
+from aft._flows.settings import Settings, checked_deadline, settings_for
+from aft._functions import calls
+from aft._functions.calls import given
+from aft._maps import AsyncMap
+from aft._protocol.arguments import (
     DELETION,
     UNLIMITED,
     Lifetime,
-    NeedsId,
-    SidecarInfo,
     bytes_of,
-    check_sizes,
     checked_key,
     distinct_keys,
     encoded_writes,
-    error_of,
     lifetime_of,
-    value_in,
-    values_of,
 )
-from aft._transports import Credentials, LocalTransport, Remote, Transport, target_of
+from aft._protocol.encoding import (
+    TRACEPARENT,
+    field,
+    get_many_step,
+    get_step,
+    joined,
+    put_step,
+    value_or_reply,
+)
+from aft._protocol.flow import NeedsId
+from aft._protocol.replies import error_of, value_in, values_of
+from aft._protocol.sidecar import CHECKED_BYTES_MIN, SidecarInfo, check_sizes
+from aft._transport.driver import Transport
+from aft._transport.local import LocalTransport
+from aft._transport.targets import Credentials, Remote, target_of
 from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction, AsyncTransactionScope
 from aft.aio._transports import AsyncDriver, turn
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
@@ -46,6 +55,7 @@ from aft.policy import (
     RUN_DEADLINE_S,
     Isolation,
     Level,
+    Nested,
     Retry,
     RetryPolicy,
 )
@@ -101,7 +111,7 @@ class AsyncClient(Generic[V]):
         ``http://HOST:PORT``, or with TLS ``grpcs://`` and ``https://``. ``credentials`` has the token
         and the certificates for such a sidecar. ``unix:///DIR`` is a directory.
         """
-        self._settings = _operations.settings_for(
+        self._settings = settings_for(
             deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
         )
         self._driver = AsyncDriver(_transport_for(ipc_dir, credentials))
@@ -137,7 +147,7 @@ class AsyncClient(Generic[V]):
 
     def _enclosing_or_self(self) -> AsyncTransaction[V] | AsyncClient[V]:
         """Give the transaction that runs in this context, or else this client."""
-        attempt = _nesting.enclosing(self._driver.transport.address)
+        attempt = nesting.enclosing(self._driver.transport.address)
         return self if attempt is None else AsyncTransaction(self._driver, attempt, self._settings.codec)
 
     async def get(self, key: str) -> V | None:
@@ -152,7 +162,7 @@ class AsyncClient(Generic[V]):
             answer = await self._driver.exchange(request, settings.deadline_s, value_or_reply)
             data: Any = answer if isinstance(answer, bytes) else value_in(answer)
         except RetryableError as error:
-            data = value_in(await self._driver.drive(_operations.read_again(settings, request, error)))
+            data = value_in(await self._driver.drive(autocommit.read_again(settings, request, error)))
         value: V | None = (
             data if settings.codec is BYTES or data is None else decoded(settings.codec, key, data)
         )
@@ -171,12 +181,12 @@ class AsyncClient(Generic[V]):
             if reply.HasField("error"):
                 raise error_of(reply, None)
         except RetryableError as error:
-            reply = await self._driver.drive(_operations.read_again(settings, request, error))
+            reply = await self._driver.drive(autocommit.read_again(settings, request, error))
         return values_of(reply.results[0], settings.codec)
 
     async def ttl(self, key: str) -> float | None:
         """Give the rest of a key's lifetime, as `AsyncTransaction.ttl` does, without a transaction."""
-        return await self._driver.drive(_operations.ttl(self._settings, key))
+        return await self._driver.drive(autocommit.ttl(self._settings, key))
 
     async def put(
         self,
@@ -208,7 +218,7 @@ class AsyncClient(Generic[V]):
     ) -> bool:
         """Write a key if it is missing, and commit at once. Returns whether it was missing."""
         lifetime, data = lifetime_of(ttl, expires_at), bytes_of(self._settings.codec, key, value)
-        write = _operations.put_if_absent(self._settings, self._driver.transport, key, data, lifetime)
+        write = autocommit.put_if_absent(self._settings, self._driver.transport, key, data, lifetime)
         return await self._driver.drive(write)
 
     async def put_many(
@@ -256,7 +266,7 @@ class AsyncClient(Generic[V]):
             settings.session.add(reply.token, self._driver.transport.is_local)
             return
         except (RetryableError, NeedsId) as error:
-            again = _operations.write_again(settings, self._driver.transport, request, error)
+            again = autocommit.write_again(settings, self._driver.transport, request, error)
         await self._driver.drive(again)
 
     async def update(
@@ -282,9 +292,7 @@ class AsyncClient(Generic[V]):
         def change(txn: AsyncTransaction[V]) -> Awaitable[bytes | None]:
             return self._driver.drive(txn._attempt.update(key, function, lifetime, codec))
 
-        async with turn(
-            self._driver.transport.address, key, _operations.checked_deadline(deadline)
-        ) as left_s:
+        async with turn(self._driver.transport.address, key, checked_deadline(deadline)) as left_s:
             options.deadline = left_s
             done = await self._run(change, options)
         if not done.has_value:
@@ -311,11 +319,11 @@ class AsyncClient(Generic[V]):
         """
         transport, options = self._driver.transport, Options(id, scope, deadline=deadline)
         lifetime = lifetime_of(ttl, None, keep_ttl)
-        add = _operations.increment(self._settings, transport, checked_key(key), by, lifetime, options)
+        add = autocommit.increment(self._settings, transport, checked_key(key), by, lifetime, options)
         if transport.limits is not None:
             # This sidecar lets the increments of a key take turns.
             return await self._driver.drive(add)
-        async with turn(transport.address, key, _operations.checked_deadline(deadline)) as left_s:
+        async with turn(transport.address, key, checked_deadline(deadline)) as left_s:
             options.deadline = left_s
             return await self._driver.drive(add)
 
@@ -421,11 +429,11 @@ class AsyncClient(Generic[V]):
         def call(attempt: Attempt) -> Awaitable[T]:
             return function(AsyncTransaction(driver, attempt, settings.codec))
 
-        return await driver.drive(_operations.run(settings, driver.transport, call, options))
+        return await driver.drive(runs.run(settings, driver.transport, call, options))
 
     async def info(self) -> SidecarInfo:
         """Ask the sidecar for its version, and for what it and its store can do."""
-        return await self._driver.drive(_operations.info(self._settings))
+        return await self._driver.drive(autocommit.info(self._settings))
 
     def transaction(
         self,
@@ -550,9 +558,9 @@ class AsyncClient(Generic[V]):
 
         Raises ``OutcomeUnknown`` if the commit was sent and its outcome did not become known in time.
         """
-        _functions.check_coroutine_function(function)
+        calls.check_coroutine_function(function)
         if name is None:
-            name = getattr(function, _functions.OPERATION, None)
+            name = getattr(function, calls.OPERATION, None)
         options = Options(
             id,
             scope,
@@ -625,11 +633,11 @@ class AsyncClient(Generic[V]):
         The id takes effect at most once. When a retry has committed, an earlier try can no longer
         commit.
         """
-        _functions.check_coroutine_function(dag)
+        calls.check_coroutine_function(dag)
         options = Options(
             id, scope, (), isolation, (), 0.0, retries, deadline, serializer, fingerprint, name
         )
-        run = _operations.run_dag(self._settings, self._driver.transport, dag, options)
+        run = dags.run_dag(self._settings, self._driver.transport, dag, options)
         return await self._driver.drive(_telemetry.traced("aft.run_dag", run))
 
     # blocking: def function(self, body: F, /) -> F:
@@ -647,7 +655,7 @@ class AsyncClient(Generic[V]):
         becomes ABORTED. While an attempt still runs there is no outcome; then ``OutcomeUnknown`` is
         raised when the deadline has passed.
         """
-        return await self._driver.drive(_operations.resolve(self._settings, what, scope, deadline))
+        return await self._driver.drive(autocommit.resolve(self._settings, what, scope, deadline))
 
     async def aclose(self) -> None:
         """Close the sockets and remove their files."""
@@ -674,6 +682,6 @@ def _transport_for(where: str | os.PathLike[str] | None, credentials: Credential
     if not isinstance(target, Remote):
         return LocalTransport(target)
     # Most programs use local sockets, and should not wait for this import.
-    from aft._network import NetworkTransport
+    from aft._transport.network import NetworkTransport
 
     return NetworkTransport(target)

@@ -7,14 +7,13 @@ import types
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from aft import _functions
-from aft._functions import Decorated, Options
-from aft._nesting import Nested
+from aft._functions import calls, defaults
+from aft._functions.decorated import Decorated, Options, is_class_method_call
 from aft.aio._client import AsyncClient
 from aft.aio._transaction import AsyncTransaction
 from aft.errors import AlreadyCommitted, WrongType
 from aft.ids import checked_id
-from aft.policy import DUPLICATE_WAIT_S, RUN_DEADLINE_S, Isolation, RetryPolicy
+from aft.policy import DUPLICATE_WAIT_S, RUN_DEADLINE_S, Isolation, Nested, RetryPolicy
 from aft.results import Result, Serializer
 
 __all__ = ["AsyncTransactional", "transactional"]
@@ -25,11 +24,11 @@ T = TypeVar("T")
 
 def default_client() -> AsyncClient[Any]:
     """Give the client of `aft.use`, or else the process's client of the sidecar in ``AFT_IPC_DIR``."""
-    return _functions.client_of(AsyncClient)
+    return defaults.client_of(AsyncClient)
 
 
 # Programs call this to make the default client read the environment again.
-vars(default_client)["cache_clear"] = _functions.forget
+vars(default_client)["cache_clear"] = defaults.forget
 
 
 class AsyncTransactional(Decorated, Generic[P, T]):
@@ -48,7 +47,7 @@ class AsyncTransactional(Decorated, Generic[P, T]):
         if options is None:
             options = client if isinstance(client, Options) else Options(client, retries, deadline)
         super().__init__(function, options)
-        _functions.check_coroutine_function(self._function)
+        calls.check_coroutine_function(self._function)
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the function in a transaction, or in the one that runs already, and return its value."""
@@ -113,7 +112,7 @@ class AsyncTransactional(Decorated, Generic[P, T]):
         def call(txn: AsyncTransaction[Any]) -> Awaitable[T]:
             return self._call(txn, args, kwargs)
 
-        setattr(call, _functions.OPERATION, options.name)
+        setattr(call, calls.OPERATION, options.name)
         return await self._chosen_client().run(
             call, id=id, **options.of_run(id is not None, args, kwargs)
         )
@@ -121,7 +120,7 @@ class AsyncTransactional(Decorated, Generic[P, T]):
     def _call(
         self, txn: AsyncTransaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[T]:
-        has_receiver = _functions.is_class_method_call(self, args) and self._is_method is not False
+        has_receiver = is_class_method_call(self, args) and self._is_method is not False
         args = (args[0], txn, *args[1:]) if has_receiver else (txn, *args)
         call: Callable[..., Awaitable[T]] = self._function_for(args, kwargs)
         return call(*args, **kwargs)
@@ -131,7 +130,7 @@ class AsyncTransactional(Decorated, Generic[P, T]):
         if given is None:
             return default_client()
         client = given() if callable(given) and not isinstance(given, AsyncClient) else given
-        if not _functions.is_of_kind(client, AsyncClient):
+        if not defaults.is_of_kind(client, AsyncClient):
             raise WrongType(f"{self!r} needs an aft.aio.AsyncClient, not {type(client).__name__}")
         return cast("AsyncClient[Any]", client)
 

@@ -16,25 +16,17 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
-from aft import _ipc
-from aft._adapter import UNDO_S
-from aft._encoding import Encoded, Sendable, parsed, serialized
-from aft._frames import TRANSACT
-from aft._functions import call_coroutine_function
-from aft._ipc import CONNECT_RETRY_S, CallChannel
+from aft._functions.calls import call_coroutine_function
 from aft._process import PerProcess
-from aft._protocol import Flow, Reply, Request, ShieldedError, too_large, undo
-from aft._transports import (
-    CHANNELS_MAX,
-    HELLO,
-    IDLE_CHANNELS_MAX,
-    TURN_WAIT_S,
-    Driver,
-    LocalTransport,
-    Transport,
-    explain,
-    is_stale,
-)
+from aft._protocol.encoding import Encoded, Sendable, parsed, serialized
+from aft._protocol.flow import Flow, Reply, Request, ShieldedError
+from aft._protocol.replies import undo
+from aft._protocol.sidecar import too_large
+from aft._transport.call_channel import CONNECT_RETRY_S, CallChannel, parts_of
+from aft._transport.driver import HELLO, TURN_WAIT_S, UNDO_S, Driver, Transport
+from aft._transport.failures import is_from_signal_handler, not_answered, not_sent
+from aft._transport.frames import TRANSACT
+from aft._transport.local import CHANNELS_MAX, IDLE_CHANNELS_MAX, LocalTransport, explain, is_stale
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable
 
 T = TypeVar("T")
@@ -64,6 +56,10 @@ class AsyncDriver:
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle without the connections: the receiver opens its own."""
         return AsyncDriver, (self.transport,)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Load a pickle of 0.1.0 or 0.2.0."""
+        AsyncDriver.__init__(self, state["exchange"])
 
     async def drive(self, flow: Flow[T]) -> T:
         """Run a flow to its end and return its result."""
@@ -253,7 +249,7 @@ def _release_after_fork(inherited: list[_Channels]) -> None:
 
 
 def _too_many() -> SidecarUnavailable:
-    return _ipc.not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
+    return not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
 
 
 async def _connect(transport: LocalTransport, request: Sendable, until: float) -> CallChannel | None:
@@ -288,7 +284,7 @@ async def _send(channel: CallChannel, message: Encoded, until: float) -> None:
     try:
         while not (channel.is_connected or channel.try_to_connect(until)):  # noqa: ASYNC110
             await asyncio.sleep(CONNECT_RETRY_S)
-        for part in _ipc.parts_of(head, message):
+        for part in parts_of(head, message):
             rest = memoryview(part)
             while rest:
                 try:
@@ -297,7 +293,7 @@ async def _send(channel: CallChannel, message: Encoded, until: float) -> None:
                     if not await _changed(connection.fileno(), until, is_written=True):
                         raise TimeoutError from None
     except OSError as error:
-        if _ipc.is_from_signal_handler(error, until):
+        if is_from_signal_handler(error, until):
             raise
         raise channel.directory.send_error(error, None) from error
 
@@ -309,7 +305,7 @@ async def _receive(channel: CallChannel, until: float) -> Reply:
             received = channel.connection.recv_into(frames.room)
         except BlockingIOError:
             if not await _changed(channel.connection.fileno(), until):
-                raise _ipc.not_answered(within_s, None) from None
+                raise not_answered(within_s, None) from None
             continue
         except ConnectionError as error:
             raise channel.ended(error) from None

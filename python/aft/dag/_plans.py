@@ -16,7 +16,8 @@ from dataclasses import dataclass, field, replace
 from queue import Empty, SimpleQueue
 from typing import Any, Concatenate, Generic, NoReturn, TypeVar
 
-from aft import _functions, _telemetry
+from aft import _telemetry
+from aft._functions import calls
 from aft.client import Client
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._tasks import (
@@ -147,7 +148,7 @@ class Schedule:
         """Run the plan. Returns its value and the tokens of the branches to commit."""
         outer = _current.set(self), is_in_function.set(False)
         try:
-            value = self.join(_functions.call_function(plan))
+            value = self.join(calls.call_function(plan))
             self._check_all_joined()
             return Uncommitted(value, _tokens_of(self._joined))
         finally:
@@ -336,7 +337,7 @@ def run(
     ``timeout`` is the longest wait for one function in seconds, including its time in a queue. The other
     options are those of `aft.Client.run`.
     """
-    _functions.check_function(plan)
+    calls.check_function(plan)
     # Written so that NaN is refused, too.
     if not 0 < timeout <= TIMEOUT_MAX_S:
         raise InvalidRequest(f"timeout must be above 0 and at most {TIMEOUT_MAX_S:g} seconds")
@@ -361,7 +362,7 @@ def run(
         deadline=deadline,
         serializer=serializer,
         fingerprint=fingerprint,
-        **_functions.given(scope=scope, name=name),
+        **calls.given(scope=scope, name=name),
     )
 
 

@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 from types import FunctionType, ModuleType
 from typing import Any, NoReturn, TypeAlias, TypeVar
 
-from aft import _functions, _telemetry
+from aft import _telemetry
+from aft._functions import calls
 from aft.client import Client
 from aft.decorator import default_client
 from aft.errors import (
@@ -76,7 +77,7 @@ def function(body: F, /, *, client: Client[Any] | None = None) -> F:
     """
     if not isinstance(body, FunctionType):
         raise WrongType(f"a DAG calls plain functions, not {type(body).__name__!r}")
-    _functions.check_function(body)
+    calls.check_function(body)
     setattr(body, _CLIENT, client)
     return body
 
@@ -252,7 +253,7 @@ class Task:
             raise InvalidRequest(f"{self.name} may not commit a part of its DAG: run commits", txn.id)
 
         txn.commit = refuse  # type: ignore[method-assign]
-        return _functions.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
+        return calls.call_function(lambda: self.function(txn, *self.args, **self.kwargs))
 
 
 def _picklable(error: Exception) -> Exception:

@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
-from aft import _ipc, _operations
-from aft._flows import Settings
-from aft._nesting import Nested
-from aft._protocol import is_reserved
-from aft._steps import Continue, Get, Kind, LookUp, Put, Scan, SingleStep, Start
-from aft._transports import Driver, Transport
+from aft._flows.settings import Settings, settings_for
+from aft._older.steps import Continue, Get, Kind, LookUp, Put, Scan, SingleStep, Start
+from aft._protocol.arguments import is_reserved
+from aft._transport.directory import NOT_INSTALLED, find_program
+from aft._transport.driver import Driver, Transport
+from aft._transport.failures import not_answered, not_sent
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.aio import AsyncClient
@@ -29,7 +29,7 @@ from aft.client import Client
 from aft.codecs import Codec, V
 from aft.errors import InvalidRequest, SidecarUnavailable, WrongType
 from aft.ids import name_of_id
-from aft.policy import DEADLINE_S, RESTART_DEADLINE_S, Isolation, Level, Retry
+from aft.policy import DEADLINE_S, RESTART_DEADLINE_S, Isolation, Level, Nested, Retry
 from aft.results import Outcome
 from aft.testing._cluster import Cluster
 from aft.testing._node import Node, default_limits, tag
@@ -161,7 +161,7 @@ class FakeAft:
         on_retry: Callable[[Retry], object] | None = None,
     ) -> Client[V]:
         """Make a client of a node; nodes count from 0. The options are those of `Client`."""
-        settings = _operations.settings_for(
+        settings = settings_for(
             deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
         )
         driver = Driver(_InMemory(self, self._nodes[node]), self._pass)
@@ -180,7 +180,7 @@ class FakeAft:
         on_retry: Callable[[Retry], object] | None = None,
     ) -> AsyncClient[V]:
         """Make an asyncio client of a node, with the options of `client`."""
-        settings = _operations.settings_for(
+        settings = settings_for(
             deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
         )
         driver = AsyncDriver(_InMemory(self, self._nodes[node]), self._pass_async)
@@ -257,7 +257,7 @@ class FakeAft:
             if fault is Fault.KILL or (attempt is not None and attempt in self._dead):
                 raise Killed(f"killed before {request.kind.value}")
             if fault in (Fault.NO_SIDECAR, Fault.RESTARTING):
-                error = _ipc.not_sent("there is no sidecar: planned by the test", request.transaction_id)
+                error = not_sent("there is no sidecar: planned by the test", request.transaction_id)
                 error.is_restart = fault is Fault.RESTARTING
                 raise error
             frame = None
@@ -266,7 +266,7 @@ class FakeAft:
                 frame = self._served(node, request, fault)
             if frame is None:
                 self._now_s += within_s
-                raise _ipc.not_answered(within_s, request.transaction_id)
+                raise not_answered(within_s, request.transaction_id)
             answer = request.decode(frame)
             assert answer is not None, "the answer does not fit the request"
             return answer
@@ -366,12 +366,12 @@ class MemorySidecar:
         if the sidecar does not start.
         """
         wanted = os.fspath(program or os.environ.get("AFT_BIN") or "aft")
-        found = _ipc.find_program(wanted)
+        found = find_program(wanted)
         if found is None:
             missing = SidecarUnavailable(
                 f"the program {wanted!r} is not installed: set AFT_BIN to its path"
             )
-            missing.hint = _ipc.NOT_INSTALLED if wanted == "aft" else "correct the path"
+            missing.hint = NOT_INSTALLED if wanted == "aft" else "correct the path"
             raise missing
         # Not a directory of pytest: its paths can be too long for a Unix socket.
         self._directory = Path(tempfile.mkdtemp(prefix="aft"))

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from aft._adapter import COMMITTED_ALREADY
-from aft._protocol import TRANSACTION_ID
-from aft._steps import AskLimits, Kind, Limits, last_writer_wins
+from aft._older.keys import COMMITTED_ALREADY
+from aft._older.steps import AskLimits, Kind, Limits, last_writer_wins
+from aft._protocol.arguments import TRANSACTION_ID
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.errors import InvalidRequest

@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
-from aft._functions import use
-from aft._ipc import DEFAULT_DIR, DIR_VARIABLE, IpcDir, development_dir
-from aft._transports import Driver, LocalTransport, Remote, Transport, target_of
+from aft._functions.defaults import use
+from aft._transport.directory import DEFAULT_DIR, DIR_VARIABLE, IpcDir, development_dir
+from aft._transport.driver import Driver, Transport
+from aft._transport.local import LocalTransport
+from aft._transport.targets import Remote, target_of
 from aft.aio._transports import AsyncDriver
 from aft.errors import InvalidRequest
 from aft.testing import FakeAft, MemorySidecar

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
 from typing import Any, NamedTuple, Protocol
 
-from aft._protocol import Lifetime, Reply
-from aft._steps import (
+from aft._older.steps import (
     Abort,
     AskLimits,
     Commit,
@@ -24,10 +24,15 @@ from aft._steps import (
     Status,
     Tag,
 )
+from aft._protocol.arguments import Lifetime
+from aft._protocol.flow import Reply
 from aft._wire import anna_pb2 as anna
 from aft.errors import Unsupported
 from aft.ids import AttemptId
 from aft.policy import Level
+
+REQUEST_HEADERS: ContextVar[tuple[tuple[str, str], ...]] = ContextVar("aft_headers", default=())
+"""The headers that name the trace and the branch of the request in progress."""
 
 
 class Refused(Exception):

@@ -6,8 +6,22 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from aft import _flows, _telemetry, results
-from aft._encoding import (
+from aft import _telemetry, results
+from aft._flows import outcomes, retries
+from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
+from aft._flows.settings import Settings, session_for
+from aft._process import NOTED_PID
+from aft._protocol.arguments import (
+    DELETION,
+    Lifetime,
+    bytes_of,
+    checked_amount,
+    checked_key,
+    checked_name,
+    distinct_keys,
+    encoded_writes,
+)
+from aft._protocol.encoding import (
     COMMIT,
     HAND_ON,
     ONCE,
@@ -22,33 +36,16 @@ from aft._encoding import (
     parsed,
     put_step,
 )
-from aft._flows import Settings
-from aft._process import NOTED_PID
-from aft._protocol import (
+from aft._protocol.flow import Answer, Flow, Reply, Request, shielded
+from aft._protocol.replies import decoded_values, error_of, ttl_of
+from aft._protocol.sidecar import (
     BUFFER_BYTES_MAX,
     BUFFER_KEYS_MAX,
     CHECKED_BYTES_MIN,
-    DELETION,
     WRITE_BYTES,
-    Answer,
-    Flow,
-    Lifetime,
-    Reply,
-    Request,
     Sidecar,
-    bytes_of,
     check_sizes,
-    checked_amount,
-    checked_key,
-    checked_name,
-    decoded_values,
-    distinct_keys,
-    encoded_writes,
-    error_of,
-    shielded,
-    ttl_of,
 )
-from aft._sender import COMMITTED, ENDING, RUNNING, Phase, Sender
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec, decoded, encoded
 from aft.errors import (
@@ -148,11 +145,14 @@ class Attempt(Sender):
             self._isolation = strongest(self._isolation, tokens)
             self._session = tuple(Token(commits=token.commits) for token in tokens)
             if commits := commits_of(tokens):
-                after = _flows.session_for(self.settings, commits)
+                after = session_for(self.settings, commits)
         for node in dict.fromkeys([token.node for token in tokens]):
             request = Request(from_node=node, after=after)
             request.MergeFromString(self._address())
-            self.node, after = (yield from _flows.continue_attempt(self.settings, request, self.id)), ()
+            self.node, after = (
+                (yield from outcomes.continue_attempt(self.settings, request, self.id)),
+                (),
+            )
         self._note_request()
 
     def get(self, keys: Sequence[str], codec: Codec[Any] = BYTES) -> Flow[dict[str, Any]]:
@@ -337,7 +337,7 @@ class Attempt(Sender):
         if until is None:
             until = self.settings.clock() + self.settings.commit_deadline_s
         try:
-            reply: Reply = yield request, _flows.outcome_wait_s(self.settings, until)
+            reply: Reply = yield request, outcomes.outcome_wait_s(self.settings, until)
         except AftError as error:
             return (yield from self._decide(request, error, until))
         return reply if self.note_commit(reply) else (yield from self._decide(request, reply, until))
@@ -396,7 +396,7 @@ class Attempt(Sender):
         try:
             while True:
                 try:
-                    reply = yield from _flows.decide(self.settings, request, self.id, until, first)
+                    reply = yield from outcomes.decide(self.settings, request, self.id, until, first)
                     if reply.HasField("error") or reply.replayed:
                         self._check_is_winner(reply)
                     break
@@ -452,7 +452,7 @@ class Attempt(Sender):
         self.phase = Phase.ENDING
         try:
             if self.name:
-                yield from _flows.abort(self.settings, self.name, self.id)
+                yield from outcomes.abort(self.settings, self.name, self.id)
         except AftError as error:
             self.phase = Phase.COMMITTED if isinstance(error, AlreadyCommitted) else Phase.ABORTED
             raise
@@ -496,7 +496,7 @@ class Attempt(Sender):
             value = yield from call
         except BaseException as error:
             # A retryable error would say that nothing took effect. After a commit this is wrong.
-            if _flows.is_retryable(error, begun=True):
+            if retries.is_retryable(error, begun=True):
                 self._check_not_committed(error)
             raise
         is_early = self._commit is not None
@@ -510,7 +510,7 @@ class Attempt(Sender):
         if self.phase is RUNNING:
             for failed in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
                 # The function has ignored that a write failed. A retry repeats all writes.
-                if failed is not None and _flows.is_retryable(failed, begun=True):
+                if failed is not None and retries.is_retryable(failed, begun=True):
                     raise failed
             yield from self._commit_with(None if is_early else value, until)
         if is_early and self.stores_result and self.serializer is not None:
@@ -551,7 +551,7 @@ class Attempt(Sender):
         request = Request(once=self._once_in_use(), late_result=self._result_of(value, is_late=True))
         request.late_result.SetInParent()
         try:
-            yield from _flows.ask_patiently(self.settings, request)
+            yield from retries.ask_patiently(self.settings, request)
         except AftError as error:
             _telemetry.logger().warning("a replay will have no value: %s", error)
 
@@ -562,7 +562,7 @@ class Attempt(Sender):
             raise AlreadyCommitted(why, self.id, self.token) from failure
         if self.phase in (Phase.ENDING, Phase.UNKNOWN) and self._commit is not None:
             why = f"the function has sent its commit, and failed then: {failure}"
-            is_repeatable = _flows.is_repeatable(parsed(self._commit))
+            is_repeatable = outcomes.is_repeatable(parsed(self._commit))
             raise OutcomeUnknown(why, self.id, self.name or None, is_repeatable) from failure
 
     def _check_writes(self) -> None:

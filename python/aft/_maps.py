@@ -1,8 +1,7 @@
-"""Keys as collections: maps, scans, and the messages of a topic."""
+"""The keys with one prefix, as a mapping."""
 
 from __future__ import annotations
 
-import math
 from collections.abc import (
     AsyncIterator,
     Callable,
@@ -12,36 +11,15 @@ from collections.abc import (
     MutableMapping,
     ValuesView,
 )
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from aft import _flows
-from aft._attempt import Attempt
-from aft._flows import Settings
-from aft._operations import checked_deadline
-from aft._protocol import Flow, Request, checked_key, checked_name, checked_prefix, checked_text
-from aft._wire import v1_pb2 as v1
+from aft._protocol.arguments import checked_prefix, checked_text
 from aft.codecs import BYTES, Codec, V, decoded, encoded
-from aft.errors import InvalidRequest, WrongType, quoted
 
 if TYPE_CHECKING:
     from aft.aio._client import AsyncClient
     from aft.client import Client
     from aft.transaction import Transaction
-
-PAGE_KEYS = 1000
-"""The most keys that one request lists."""
-
-
-LIMIT_MAX = 1_000_000
-"""The greatest limit of a scan. Without a limit, a scan lists all keys."""
-
-
-RECEIVE_WAIT_S = 5.0
-"""How long one request of a consumer waits for a message, in seconds."""
-
-POLL_S = 0.25
-"""How often a consumer that waits asks a sidecar that cannot wait, in seconds."""
 
 T = TypeVar("T")
 
@@ -222,134 +200,3 @@ class AsyncMap(Generic[V]):
 
     def _key(self, name: str) -> str:
         return self._prefix + checked_text(name, "a key")
-
-
-class Scanner:
-    """The position of a scan, with the options that the user chose."""
-
-    def __init__(
-        self, prefix: str, start_after: str | None, limit: int | None, values: bool, codec: Codec[Any]
-    ) -> None:
-        self._scan = v1.Scan(prefix=checked_prefix(prefix), values=bool(values))
-        self._scan.start_after = "" if start_after is None else _checked_start(start_after, prefix)
-        self._left = None if limit is None else _checked_limit(limit)
-        self._codec = codec
-        self.is_done = False
-
-    def next_page(self, settings: Settings, attempt: Attempt | None) -> Flow[list[Any]]:
-        """List the next keys, or pairs of keys and values. A page may be empty."""
-        self._scan.limit = 0 if self._left is None or self._left >= PAGE_KEYS else self._left
-        step = v1.Step(scan=self._scan)
-        if attempt is None:
-            page = (yield from _flows.ask_patiently(settings, Request(steps=[step]))).results[0]
-        else:
-            page = yield from attempt.step(step)
-        self._scan.start_after = page.next
-        if self._left is not None:
-            self._left -= len(page.entries)
-        self.is_done = not page.next or self._left == 0
-        if not self._scan.values:
-            return [entry.key for entry in page.entries]
-        return [(entry.key, decoded(self._codec, entry.key, entry.value)) for entry in page.entries]
-
-
-def _checked_start(start_after: str, prefix: str) -> str:
-    try:
-        checked_key(start_after)
-    except InvalidRequest as error:
-        raise type(error)(f"start_after must be a key: {error.message}") from None
-    if not start_after.startswith(prefix):
-        raise InvalidRequest(
-            f"start_after is {quoted(start_after)}, and must be a key with the prefix {quoted(prefix)}"
-        )
-    return start_after
-
-
-def _checked_limit(limit: int) -> int:
-    if isinstance(limit, bool) or not isinstance(limit, int):
-        raise WrongType(f"limit must be an int, not {type(limit).__name__}")
-    if not 1 <= limit <= LIMIT_MAX:
-        raise InvalidRequest(f"limit is {limit}, and must be from 1 to {LIMIT_MAX}; None lists all keys")
-    return limit
-
-
-@dataclass(frozen=True)
-class Message:
-    """A message that a committed transaction has emitted."""
-
-    id: str
-    """A receiver that remembers the ids can ignore a message that it receives again."""
-
-    topic: str
-    payload: bytes
-
-
-class Consumer:
-    """Takes a topic's messages for a group. Each request acknowledges the last message."""
-
-    def __init__(
-        self, settings: Settings, topic: str, group: str, poll: float | None, wait: float | None
-    ) -> None:
-        self._settings = settings
-        self._receive = v1.Receive(
-            topic=checked_name(topic, "topic"), group=checked_name(group, "group"), limit=1
-        )
-        # Written so that NaN is refused, too.
-        if poll is not None and not poll > 0:
-            raise InvalidRequest(f"poll is {poll}, and must be more than 0 seconds")
-        if wait is not None and checked_deadline(wait) < 0:
-            raise InvalidRequest(f"wait is {wait}, and must be at least 0 seconds")
-        self._poll_s = poll or POLL_S
-        self._wait_s = wait if wait is not None else 0.0 if poll is None else math.inf
-
-    def take(self) -> Flow[Message | None]:
-        """Acknowledge the last message, and give the next one. ``None`` if none has come in time."""
-        settings, receive = self._settings, self._receive
-        until = settings.clock() + self._wait_s
-        while True:
-            asked_s = settings.clock()
-            wait_s = max(min(until - asked_s, RECEIVE_WAIT_S), 0.0)
-            receive.wait_ms = math.ceil(wait_s * 1000)
-            request = Request(steps=[v1.Step(receive=receive)])
-            result = (yield from _flows.ask_patiently(settings, request, wait_s)).results[0]
-            receive.start_after, receive.acknowledge[:] = (
-                result.next,
-                [one.key for one in result.entries],
-            )
-            if result.entries:
-                return Message(result.entries[0].key, receive.topic, result.entries[0].value)
-            now_s = settings.clock()
-            if not result.next and now_s >= until:
-                return None
-            if not result.next and now_s < asked_s + wait_s / 2:
-                # This sidecar cannot wait.
-                yield min(self._poll_s, until - now_s)
-
-
-def declare(
-    settings: Settings, topic: str, group: str, deliveries_max: int | None, dead_letter_topic: str | None
-) -> Flow[None]:
-    """Create or change a group."""
-    step = v1.Declare(topic=checked_name(topic, "topic"), group=checked_name(group, "group"))
-    if (deliveries_max is None) != (dead_letter_topic is None):
-        raise InvalidRequest("a group needs both deliveries_max and dead_letter_topic, or neither")
-    if deliveries_max is not None and dead_letter_topic is not None:
-        if isinstance(deliveries_max, bool) or not isinstance(deliveries_max, int):
-            raise WrongType(f"deliveries_max must be an int, not {type(deliveries_max).__name__}")
-        if not 1 <= deliveries_max < 1 << 32:
-            raise InvalidRequest(
-                f"deliveries_max is {deliveries_max}, and must be from 1 to {(1 << 32) - 1}"
-            )
-        step.deliveries_max, step.dead_letter_topic = (
-            deliveries_max,
-            checked_name(dead_letter_topic, "dead_letter_topic"),
-        )
-    yield from _flows.ask_patiently(settings, Request(steps=[v1.Step(declare=step)]))
-
-
-def remove_group(settings: Settings, topic: str, group: str) -> Flow[None]:
-    """Remove a group."""
-    step = v1.Declare(
-        topic=checked_name(topic, "topic"), group=checked_name(group, "group"), removes=True
-    )
-    yield from _flows.ask_patiently(settings, Request(steps=[v1.Step(declare=step)]))

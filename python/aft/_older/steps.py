@@ -16,10 +16,12 @@ from typing import Any, ClassVar, Generic, TypeVar
 from google.protobuf.message import DecodeError
 
 from aft import _telemetry
-from aft._protocol import CHECKED_BYTES_MIN, RESERVED, TRANSACTION_ID, VERSION, Lifetime, Sidecar
+from aft._older.records import RESULT_LIFETIME_MS
+from aft._protocol.arguments import TRANSACTION_ID, Lifetime
+from aft._protocol.sidecar import CHECKED_BYTES_MIN, Sidecar
+from aft._version import VERSION
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
-from aft._wire import v1_pb2 as v1
 from aft.codecs import Value
 from aft.errors import InvalidRequest, Unsupported, about_key, quoted
 from aft.ids import AttemptId, escaped, id_of_attempt, name_of_attempt, name_of_id
@@ -30,22 +32,6 @@ R = TypeVar("R")
 
 
 _request_numbers = itertools.count(1)
-
-
-RESULT_LIFETIME_MS = 4 * 3_600_000
-"""Twice the default retry window of a sidecar. For so long, the sidecar keeps outcomes."""
-
-_FORMATS = {
-    v1.RESULT_FORMAT_JSON: b"j",
-    v1.RESULT_FORMAT_BYTES: b"b",
-    v1.RESULT_FORMAT_PICKLE: b"p",
-    v1.RESULT_FORMAT_TAGGED_JSON: b"-t",
-    v1.RESULT_FORMAT_NOT_STORED: b"-?",
-    v1.RESULT_FORMAT_PENDING: b"-!",
-    v1.RESULT_FORMAT_NONE: b"-",
-}
-"""A record has the first byte of its format, the length of the fingerprint, the fingerprint, the second
-byte of its format, and the value."""
 
 
 class Kind(enum.Enum):
@@ -605,31 +591,6 @@ def _item(tuple_: anna.KeyTuple, kind: Kind) -> Item:
     except DecodeError:
         return Item(error=anna.LATTICE)
     return Item(value.timestamp, value.value, expires_ms=tuple_.expires_ms)
-
-
-def result_key(id: str) -> str:  # noqa: A002
-    """Give the key of the record of a transaction id."""
-    return f"{RESERVED}results/{name_of_id(id)}"
-
-
-def record_of(fingerprint: bytes, result: v1.StoredResult) -> bytes:
-    """Make the record of a result."""
-    code = _FORMATS[result.format]
-    return code[:1] + bytes([len(fingerprint)]) + fingerprint + code[1:] + result.value
-
-
-def parse_record(record: bytes | None, result: v1.StoredResult) -> bytes:
-    """Fill in the result of a record. Returns the fingerprint."""
-    if record is None:
-        return b""
-    body_at = 2 + (record[1:2] or b"\0")[0]
-    coded = record[:1] + record[body_at:]
-    result.format = v1.RESULT_FORMAT_NOT_STORED
-    for number, code in _FORMATS.items():
-        if coded.startswith(code) and (code != b"-" or coded == code):
-            result.format, result.value = number, coded[len(code) :]
-            break
-    return record[2:body_at]
 
 
 def transaction_id_of(attempt: str | None) -> str | None:

@@ -7,7 +7,7 @@ import io
 import struct
 from typing import Any, cast
 
-from aft._protocol import Reply
+from aft._protocol.flow import Reply
 
 TRANSACT = 8
 """The kind of the batched request on the socket ``call``."""

@@ -22,14 +22,10 @@ import weakref
 from collections.abc import Iterator
 from contextvars import ContextVar
 from types import FrameType
-from typing import Any, Literal, TypeAlias
+from typing import Any
 
-from aft._attempt import Attempt
-from aft.errors import InvalidRequest, quoted
-
-Nested: TypeAlias = Literal["join", "refuse", "separate"]
-"""What a call does inside a running transaction: it becomes a part of that transaction, raises
-``InvalidRequest``, or runs in a transaction of its own."""
+from aft._flows.attempt import Attempt
+from aft.errors import InvalidRequest
 
 _blocks: ContextVar[tuple[Block, ...]] = ContextVar("aft_blocks", default=())
 
@@ -90,13 +86,6 @@ def enclosing(address: object) -> Attempt | None:
         if block.is_open and attempt.is_running and block.includes_caller():
             return attempt
     return None
-
-
-def checked_nested(nested: Nested) -> Nested:
-    """Return the option ``nested``, or raise if it has no meaning."""
-    if nested not in ("join", "refuse", "separate"):
-        raise InvalidRequest(f"nested is {quoted(nested)}, and must be 'join', 'refuse' or 'separate'")
-    return nested
 
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR

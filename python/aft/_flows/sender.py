@@ -16,8 +16,11 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from aft import _flows
-from aft._encoding import (
+from aft._flows import outcomes, retries
+from aft._flows.settings import Settings, session_for
+from aft._process import NOTED_PID, pid
+from aft._protocol.arguments import DELETION, UNLIMITED, Lifetime, checked_key
+from aft._protocol.encoding import (
     ATTEMPT,
     BEGIN,
     BRANCH,
@@ -31,25 +34,9 @@ from aft._encoding import (
     joined,
     put_step,
 )
-from aft._flows import Settings
-from aft._process import NOTED_PID, pid
-from aft._protocol import (
-    DELETION,
-    SILENCE_MAX_S,
-    UNLIMITED,
-    WRITE_BYTES,
-    Answer,
-    Bounds,
-    Flow,
-    Lifetime,
-    Reply,
-    Request,
-    Sidecar,
-    checked_key,
-    error_of,
-    value_in,
-    values_of,
-)
+from aft._protocol.flow import Answer, Flow, Reply, Request
+from aft._protocol.replies import error_of, value_in, values_of
+from aft._protocol.sidecar import SILENCE_MAX_S, WRITE_BYTES, Bounds, Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec
 from aft.errors import (
@@ -382,7 +369,7 @@ class Sender:
             error.id = self.id
         if self.name or self.waits_until is None:
             raise error
-        wait_s = _flows.restart_pause_s(self.settings, error, self.waits_until, self._has_waited)
+        wait_s = retries.restart_pause_s(self.settings, error, self.waits_until, self._has_waited)
         self._has_waited = True
         return wait_s
 
@@ -405,7 +392,7 @@ class Sender:
                 reply, reply.id or self.id or (self.once.id if self.once else None), self.name or None
             )
         self.id, self.replay = reply.id or self.id, None if reply.HasField("error") else reply
-        return _flows.already_committed(self.settings, reply, self.id)
+        return outcomes.already_committed(self.settings, reply, self.id)
 
     def _wait_for_sender(self) -> Flow[None]:
         until = time.monotonic() + self.settings.outcome_s
@@ -433,7 +420,7 @@ class Sender:
         if self.traceparent:
             fields += field(TRACEPARENT, self.traceparent.encode())
         if self.after:
-            after = _flows.session_for(self.settings, self.after)
+            after = session_for(self.settings, self.after)
             return fields + Request(after=after).SerializeToString()
         return fields + self.settings.session.fields(self.stays and self._sidecar.is_local)
 
@@ -462,7 +449,7 @@ class Sender:
         if self.is_of_this_process:
             if self.phase is RUNNING:
                 self.phase = Phase.ABORTED
-            yield from _flows.abort_quietly(self.name, self.id, error)
+            yield from outcomes.abort_quietly(self.name, self.id, error)
 
     def _check_running(self) -> None:
         if self.phase is not RUNNING:

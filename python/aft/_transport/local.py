@@ -1,4 +1,4 @@
-"""What carries the requests of a blocking client: the interface, the choice, and the local sockets.
+"""Carries the requests of a blocking client over the sockets in the IPC directory.
 
 The sidecar limits the connections of all processes together. So a client bounds its channels, and closes
 most of them when they are idle.
@@ -9,28 +9,33 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
-import re
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable
 from typing import Any, TypeAlias, TypeVar
-from urllib.parse import unquote, urlsplit
 
 from google.protobuf.message import DecodeError
 
-from aft import _ipc
-from aft._adapter import UNDO_S, spell_out
-from aft._encoding import Encoded, Parts, Sendable, parsed
-from aft._frames import TRANSACT
-from aft._functions import call_function
-from aft._ipc import CALL, DIR_VARIABLE, CallChannel, Endpoint, IpcDir, StepSockets, ZmqChannel
+from aft._older.steps import WITHOUT_CALL, AskLimits, Kind, Limits, SingleStep
 from aft._process import NOTED_PID, PerProcess
-from aft._protocol import Bounds, Flow, Reply, Request, ShieldedError, unanswered, undo
-from aft._steps import WITHOUT_CALL, AskLimits, Kind, Limits, SingleStep, Stepwise
-from aft.errors import AftError, InvalidRequest, SidecarUnavailable, quoted
-from aft.ids import sha256
+from aft._protocol.encoding import Encoded, Parts, Sendable, parsed
+from aft._protocol.flow import Reply, Request
+from aft._protocol.replies import unanswered, undo
+from aft._protocol.sidecar import Bounds
+from aft._transport.call_channel import SOCKET_WAIT_MIN_S, CallChannel
+from aft._transport.directory import CALL, ENDED, Endpoint, IpcDir
+from aft._transport.driver import HELLO, UNDO_S, Transport
+from aft._transport.failures import (
+    is_raised_by_python,
+    not_answered,
+    not_sent,
+    socket_errors,
+    system_error,
+)
+from aft._transport.frames import TRANSACT
+from aft._transport.zmq_channel import StepSockets, ZmqChannel
+from aft.errors import AftError, InvalidRequest, SidecarUnavailable
 
 T = TypeVar("T")
 Channel: TypeAlias = CallChannel | ZmqChannel
@@ -46,229 +51,8 @@ IDLE_CHANNELS_MAX = 16
 POLL_PAUSES_S = (0.0005, 0.02)
 """Pause between two looks for a free channel, in seconds: the first and the longest."""
 
-
-TURN_WAIT_S = 1.0
-"""Longest wait for a turn, in seconds. So one update that hangs does not hold up the others."""
-
-
-HELLO = Request(wants_limits=True, wants_id=True)
-"""The first request to a sidecar. It does no harm, and an older sidecar refuses it."""
-
 _decode_reply = Reply.FromString
-_last_in_queue: dict[object, Any] = {}
 _open_transports: weakref.WeakSet[LocalTransport] = weakref.WeakSet()
-
-
-class Transport(Stepwise):
-    """Carries requests to a sidecar, and replies back, for any number of threads."""
-
-    is_in_memory = False
-    """Whether a request never waits, so that an event loop may send it."""
-
-    def transact(self, request: Sendable, within_s: float) -> Reply:
-        """Send a request and wait for the reply.
-
-        Raises ``SidecarAway`` if no reply comes and nothing took effect, else ``SidecarUnavailable``.
-        """
-        return spell_out(self, parsed(request), within_s)
-
-    def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
-        """Do what `transact` does. A transport that has the bytes of the reply may use ``decode``."""
-        return self.transact(message, within_s)
-
-    def close(self) -> None:
-        """Accept no more requests. Close the connections when their requests have ended."""
-
-
-class Driver:
-    """Performs the effects of flows, one after the other."""
-
-    def __init__(self, transport: Transport, sleep: Callable[[float], None] = time.sleep) -> None:
-        # The plug-in of pytest redirects the first.
-        self.transport = self._own_transport = transport
-        self._sleep = sleep
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return Driver, (self.transport,)
-
-    def drive(self, flow: Flow[T]) -> T:
-        """Run a flow to its end and return its result."""
-        answer: Any = None
-        error: BaseException | None = None
-        while True:
-            try:
-                effect = flow.send(answer) if error is None else flow.throw(error)
-            except StopIteration as end:
-                result: T = end.value
-                return result
-            except ShieldedError as shielded:
-                raise shielded.error from None
-            answer, error = None, None
-            try:
-                if isinstance(effect, tuple):
-                    answer = self.transport.transact(effect[0], effect[1])
-                elif callable(effect):
-                    answer = call_function(effect)
-                else:
-                    self._sleep(effect)
-            except BaseException as raised:
-                error = raised
-
-    drive_now = drive
-
-    def close(self) -> None:
-        """Close the transport."""
-        self._own_transport.close()
-
-
-@contextlib.contextmanager
-def turn(address: str, key: str, deadline_s: float) -> Iterator[float]:
-    """Wait for this process's earlier updates of a key. Gives what is left of the deadline.
-
-    Of several updates that run at once, only one commits, and the others have used the processor in
-    vain. The sidecar still guards each commit, so a lost turn loses no update.
-    """
-    queue, began, own = (os.getpid(), address, key), time.monotonic(), threading.RLock()
-    with own:
-        try:
-            previous = _last_in_queue.get(queue)
-            _last_in_queue[queue] = own
-            if previous is not None:
-                previous.acquire(timeout=max(min(TURN_WAIT_S, deadline_s), 0))
-            yield deadline_s - (time.monotonic() - began)
-        finally:
-            if _last_in_queue.get(queue) is own:
-                _last_in_queue.pop(queue, None)
-
-
-File: TypeAlias = str | os.PathLike[str]
-
-TOKEN_VARIABLE = "AFT_TOKEN"
-
-_DEFAULT_PORTS = {"grpc": 7654, "grpcs": 7654, "http": 80, "https": 443}
-_URL = re.compile("[A-Za-z][A-Za-z0-9+.-]*://")
-_ADDRESS = re.compile(r"([\w.-]*|\[[\w:.%]+\]):[0-9]+/?")
-_HOST = re.compile(rb"[\w.:%-]+")
-_TOKEN = re.compile("[!-~]([ -~]*[!-~])?")
-_FORMS = "grpc://HOST:PORT, grpcs://HOST:PORT, http://HOST:PORT, https://HOST:PORT or unix:///DIR"
-
-
-@dataclass(frozen=True, kw_only=True)
-class Credentials:
-    """What a client needs for a sidecar that other machines can reach. The files are in PEM format."""
-
-    token: str | None = field(default=None, repr=False)
-    """A token from the sidecar's ``--tokens``. The default is the environment variable ``AFT_TOKEN``."""
-
-    ca: File | None = None
-    """The authorities that the client trusts. The default is the public ones."""
-
-    cert: File | None = None
-    """The client's certificate, for a sidecar with ``--tls-client-ca``."""
-
-    key: File | None = None
-    """The private key of ``cert``."""
-
-
-@dataclass(frozen=True)
-class Remote:
-    """A port of a sidecar."""
-
-    scheme: str
-    host: str
-    port: int
-    credentials: Credentials
-    given: Credentials
-    """The credentials without the token of the environment."""
-
-    @property
-    def name(self) -> str:
-        """The URL, with a mark of the credentials: only clients with equal ones share transactions."""
-        if self.credentials == Credentials():
-            return str(self)
-        digest = sha256(f"{self.credentials.token} {self.credentials}".encode())
-        return f"{self} as {digest[:8].hex()}"
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle without the token of the environment: the receiver has its own."""
-        return _remote, (str(self), self.given)
-
-    @property
-    def has_tls(self) -> bool:
-        """Whether the port needs TLS."""
-        return self.scheme in {"grpcs", "https"}
-
-    @property
-    def address(self) -> str:
-        """``HOST:PORT``."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
-
-    @property
-    def authorization(self) -> dict[str, str]:
-        """The header with the token, if there is a token."""
-        token = self.credentials.token
-        return {} if token is None else {"authorization": f"Bearer {token}"}
-
-    def __str__(self) -> str:
-        return f"{self.scheme}://{self.address}"
-
-
-def target_of(where: File | None, credentials: Credentials | None) -> IpcDir | Remote:
-    """Read a directory or a URL. ``None`` stands for the environment variable, or else the default."""
-    text = os.environ.get(DIR_VARIABLE) if where is None else where
-    url = text.strip() if isinstance(text, str) else ""
-    if url.lower().startswith("unix:///"):
-        where = unquote(url[len("unix://") :])
-    elif _URL.match(url):
-        return _remote(url, credentials or Credentials())
-    elif _ADDRESS.fullmatch(url) and not os.path.isdir(url):
-        return _remote(f"http://{'127.0.0.1' * url.startswith(':')}{url}", credentials or Credentials())
-    if credentials is not None:
-        raise InvalidRequest("credentials are for a URL of gRPC or HTTP: local sockets need none")
-    return IpcDir(where)
-
-
-def _remote(url: str, credentials: Credentials) -> Remote:
-    if "@" in url:
-        # The message must not repeat a password.
-        raise InvalidRequest("a URL cannot hold a user or a password: use aft.Credentials(token=...)")
-    try:
-        parts = urlsplit(url)
-        port = parts.port or _DEFAULT_PORTS[parts.scheme]
-        rest = parts.path.strip("/") or parts.query or parts.fragment
-        if rest or parts.scheme not in _DEFAULT_PORTS or not parts.hostname:
-            raise ValueError
-        if not _HOST.fullmatch(parts.hostname.encode("idna")):
-            raise ValueError
-    except (ValueError, KeyError):
-        raise InvalidRequest(f"{quoted(url)} is not one of {_FORMS}") from None
-    token = credentials.token or os.environ.get(TOKEN_VARIABLE, "").strip() or None
-    remote = Remote(parts.scheme, parts.hostname, port, replace(credentials, token=token), credentials)
-    _check(remote)
-    return remote
-
-
-def _check(remote: Remote) -> None:
-    given = remote.credentials
-    if given.token is not None and not _TOKEN.fullmatch(given.token):
-        raise InvalidRequest("a token consists of printable ASCII: remove line ends and outer spaces")
-    if (given.cert is None) != (given.key is None):
-        raise InvalidRequest("the credentials need both cert and key, or neither")
-    for name, path in (("ca", given.ca), ("cert", given.cert), ("key", given.key)):
-        if path is not None and not remote.has_tls:
-            raise InvalidRequest(f"{remote} has no TLS, so {name} is of no use: use {remote.scheme}s://")
-        if path is not None and not (os.path.isfile(path) and os.access(path, os.R_OK)):
-            raise InvalidRequest(f"{name} is {quoted(os.fspath(path))}, which is no readable file")
-    if given.key is not None and b"ENCRYPTED" in pem_of(given.key):
-        raise InvalidRequest(
-            f"the key {quoted(os.fspath(given.key))} is encrypted: give one without a password"
-        )
-
-
-def pem_of(path: File) -> bytes:
-    """Read a PEM file, also one that an editor of Windows has saved."""
-    with open(path, "rb") as file:
-        return file.read().removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n")
 
 
 class Channels:
@@ -301,7 +85,7 @@ class Channels:
                     self._open.add(channel := self._new(endpoint))
                     return channel
             if time.monotonic() > until:
-                raise _ipc.not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
+                raise not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
             time.sleep(pause_s)
             pause_s = min(pause_s * 2, longest_s)
 
@@ -361,6 +145,10 @@ class LocalTransport(Transport):
         """Pickle without the channels: the receiver opens its own."""
         return type(self), (self.directory,)
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Load a pickle of 0.1.0."""
+        LocalTransport.__init__(self, state["_directory"])
+
     def transact(self, request: Sendable, within_s: float) -> Reply:
         message = request if isinstance(request, (bytes, Parts)) else request.SerializeToString()
         return self.exchange(message, within_s, _decode_reply)
@@ -374,9 +162,9 @@ class LocalTransport(Transport):
         if channel is None:
             until = time.monotonic() + within_s
             if (channel := self._connect(channels, message, until)) is None:
-                return spell_out(self, parsed(message), within_s)
+                return super().transact(message, within_s)
             channel.limits = self.limits
-            within_s = max(until - time.monotonic(), _ipc.SOCKET_WAIT_MIN_S)
+            within_s = max(until - time.monotonic(), SOCKET_WAIT_MIN_S)
         try:
             reply = channel.call(message, within_s, decode)
         except BaseException as error:
@@ -407,7 +195,7 @@ class LocalTransport(Transport):
     def learn(self, endpoint: Endpoint, answer: Reply | SidecarUnavailable) -> bool:
         """Take the answer to `HELLO`. Returns whether the sidecar takes batched requests."""
         if isinstance(answer, SidecarUnavailable):
-            if answer.reason != _ipc.ENDED:
+            if answer.reason != ENDED:
                 # The caller's own request has not left.
                 answer.sent = False
                 raise answer
@@ -460,7 +248,7 @@ class LocalTransport(Transport):
                 # A late answer must not reach another request.
                 self._release(channels, channels.stepwise if trip.is_complete else None, channel)
             if answer is None:
-                raise _ipc.not_answered(within_s, None)
+                raise not_answered(within_s, None)
             return answer
         except BaseException as error:
             explained = _of_sidecar(error, trip.is_sent)
@@ -534,7 +322,7 @@ class _Trip:
     def _undo(self, channel: Channel, endpoint: Endpoint, request: SingleStep[Any]) -> None:
         """Abort the transaction that an interrupted start has begun: the caller never learns its id."""
         self.until = time.monotonic() + UNDO_S
-        with contextlib.suppress(AftError, *_ipc.socket_errors()):
+        with contextlib.suppress(AftError, *socket_errors()):
             channel.wait_until(self.until)
             answer = self._receive(channel, request)
             if answer is not None and (abort := request.undo(answer)) is not None:
@@ -556,7 +344,7 @@ def _exchange(channel: CallChannel, request: Request | None, until: float) -> Re
     else:
         channel.send(TRANSACT, request.SerializeToString(), until)
     if (message := channel.receive(until)) is None:
-        raise _ipc.not_answered(within_s, None)
+        raise not_answered(within_s, None)
     return channel.frames.reply_in(message)
 
 
@@ -572,12 +360,12 @@ def _undo(channel: CallChannel, request: Request) -> None:
 def _of_sidecar(error: BaseException, is_sent: bool) -> BaseException:
     """Make ``SidecarUnavailable`` of an error of the system, but not of one from a signal handler."""
     # Channels handle the time-outs of their sockets.
-    is_of_system = isinstance(error, (DecodeError, *_ipc.socket_errors())) and not isinstance(
+    is_of_system = isinstance(error, (DecodeError, *socket_errors())) and not isinstance(
         error, TimeoutError
     )
-    if not (isinstance(error, Exception) and is_of_system) or _ipc.is_raised_by_python(error):
+    if not (isinstance(error, Exception) and is_of_system) or is_raised_by_python(error):
         return error
-    made = _ipc.system_error(error, None, is_sent=is_sent)
+    made = system_error(error, None, is_sent=is_sent)
     made.__cause__ = error
     return made
 

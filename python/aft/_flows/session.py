@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeAlias
 
-from aft._encoding import AFTER, field
+from aft._protocol.encoding import AFTER, field
 from aft._wire import aft_pb2 as wire
 
 RECENT_MAX = 12

@@ -9,38 +9,34 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import os
 import re
-import time
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeVar
 
-from aft import _steps as steps
-from aft._protocol import (
-    DELETION,
-    PREFIXES,
-    RESERVED,
-    UNKNOWN_EXPIRY,
-    UNLIMITED,
-    VERSION,
-    Lifetime,
-    NeedsId,
-    Reply,
-    Request,
-    away,
-    is_reserved,
+from aft._older import steps
+from aft._older.groups import Group, emit
+from aft._older.keys import COMMITTED_ALREADY, PAGE_KEYS, Keys, exception_for
+from aft._older.records import RESULT_LIFETIME_MS, parse_record, record_of, result_key
+from aft._older.steps import (
+    Abort,
+    Commit,
+    Put,
+    Status,
+    Stepwise,
+    transaction_id_of,
 )
-from aft._steps import Abort, Commit, Item, Items, Put, SingleStep, Status, Stepwise, transaction_id_of
+from aft._protocol.arguments import DELETION, PREFIXES, UNLIMITED, Lifetime, is_reserved
+from aft._protocol.flow import NeedsId, Reply, Request
+from aft._protocol.replies import UNKNOWN_EXPIRY
+from aft._transport.driver import UNDO_S
+from aft._version import VERSION
 from aft._wire import anna_pb2 as anna
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AftError,
-    Conflict,
     IdReused,
     InvalidRequest,
     OutcomeUnknown,
     SidecarUnavailable,
-    StoreUnavailable,
     TransactionAborted,
     UnexpectedValue,
     Unsupported,
@@ -62,51 +58,6 @@ from aft.ids import (
 from aft.policy import Level
 from aft.tokens import attempt_of_commit, session_of_commit
 
-R = TypeVar("R")
-
-GROUP_LIFETIME: Lifetime = {"ttl_ms": 7 * 86_400_000}
-"""For so long, messages wait for a group that was not declared and does not consume."""
-
-RENEWAL_S = 3600.0
-"""How often a consumer that waits renews the lifetime of its group, in seconds."""
-
-PAGE_KEYS = 1000
-PAGE_MESSAGES = 20
-"""The most messages that one request looks at."""
-
-UNDO_S = 1.0
-"""How long an interrupted beginning may take to abort its attempt, in seconds."""
-
-_EXCEPTIONS: dict[int, type[AftError]] = {
-    anna.TIMEOUT: StoreUnavailable,
-    anna.LATTICE: InvalidRequest,
-    anna.NO_SERVERS: StoreUnavailable,
-    anna.RETRY: TransactionAborted,
-    anna.INVALID: InvalidRequest,
-    anna.UNDECIDED: OutcomeUnknown,
-    anna.CONFLICT: Conflict,
-}
-
-
-_MESSAGES: dict[int, str] = {
-    anna.TIMEOUT: "the store did not answer in time",
-    anna.LATTICE: "only last-writer-wins values can be written",
-    anna.NO_SERVERS: "the store cannot be reached",
-    anna.RETRY: "the transaction was aborted",
-    anna.INVALID: "the sidecar cannot serve this request",
-    anna.UNDECIDED: "the outcome is not known yet",
-    anna.CONFLICT: "another transaction has changed a key that this one has read",
-}
-
-
-_DRAINING = "this sidecar is shutting down"
-"""The refusal of a sidecar that drains begins with this text: see docs/api.md."""
-
-
-COMMITTED_ALREADY = "the transaction has committed already"
-"""The refusal of a request whose id has taken effect begins with this text: see docs/api.md."""
-
-
 _DECIDE = "ask"
 """A commit of the attempt ``<id>.ask`` returns the id's outcome. An open id becomes ABORTED."""
 
@@ -115,20 +66,12 @@ _PEEK = "look"
 """A commit of the attempt ``<id>.look`` returns the id's outcome. An open id stays open."""
 
 
-_NOT_CONFIRMED = "the outcome is not known yet"
-"""The answer about an outcome that the store has not told begins with this text."""
-
-
 _NUMBER = re.compile(rb"-?[0-9]{1,1000}")
-
-
-_message_numbers = itertools.count()
-_renewed_s: dict[tuple[str, str], float] = {}
 
 
 def spell_out(sidecar: Stepwise, request: Request, within_s: float) -> Reply:
     """Answer as a newer sidecar would. Raises ``SidecarUnavailable`` if a step gets no answer."""
-    spelling = _Spelling(sidecar, request, within_s)
+    spelling = Spelling(sidecar, request, within_s)
     reply = spelling.reply
     try:
         spelling.serve()
@@ -146,89 +89,7 @@ def spell_out(sidecar: Stepwise, request: Request, within_s: float) -> Reply:
     return reply
 
 
-def exception_for(
-    error: int,
-    detail: str,
-    id: str | None,  # noqa: A002
-    attempt: str | None = None,
-) -> AftError:
-    """Make the exception for an error code. ``detail`` is the sidecar's own message, or empty."""
-    if error not in anna.AnnaError.values():
-        why = f"the sidecar answered with unknown error code {error}, so it is newer than this client"
-        return Unsupported(f"{why} ({VERSION}): update the client. {detail}".rstrip(), id)
-    if error == anna.INVALID and detail.startswith(COMMITTED_ALREADY):
-        return UsedAfterCommit(COMMITTED_ALREADY, id)
-    kind = _EXCEPTIONS.get(error, InvalidRequest)
-    message = detail or _MESSAGES.get(error) or f"the sidecar answered with the error code {error}"
-    made = OutcomeUnknown(message, id, attempt) if kind is OutcomeUnknown else kind(message, id)
-    if error == anna.TIMEOUT:
-        made.code = "STORE_TIMEOUT"
-    if error == anna.NO_SERVERS and detail.startswith(_DRAINING):
-        made.code, made.reason, made.is_restart = "SIDECAR_UNAVAILABLE", "draining", True
-    if error == anna.UNDECIDED and detail.startswith(_NOT_CONFIRMED):
-        made.reason = "undecided"
-    return made
-
-
-def raise_if_failed(items: Items, wanted: Iterable[str], attempt: str | None) -> None:
-    """Raise if the answer has an error for one of the wanted keys, or lacks the key."""
-    transaction_id = transaction_id_of(attempt)
-    for key in wanted:
-        item = items.by_key.get(key)
-        error = items.error if item is None or item.error == anna.NO_ERROR else item.error
-        if item is None and error == anna.NO_ERROR:
-            raise exception_for(
-                anna.TIMEOUT, f"the answer leaves out the key {quoted(key)}", transaction_id
-            )
-        if error != anna.NO_ERROR:
-            raise about_key(exception_for(error, items.detail, transaction_id, attempt), key)
-
-
-class _Keys:
-    """Reads, writes and lists keys in an attempt, or without a transaction."""
-
-    def __init__(self, sidecar: Stepwise, within_s: float) -> None:
-        self.sidecar = sidecar
-        self.attempt: AttemptId | None = None
-        self.level = Level.READ_ATOMIC
-        self.within_s = within_s
-
-    def ask(self, step: SingleStep[R]) -> R:
-        """Send a step. Raises ``SidecarAway`` if there is no answer, and nothing took effect."""
-        try:
-            return self.sidecar.ask(step, self.within_s)
-        except SidecarUnavailable as error:
-            if error.sent and step.can_take_effect:
-                raise
-            raise away(error) from error.__cause__
-
-    def get(self, keys: Sequence[str]) -> Mapping[str, Item]:
-        """Read keys."""
-        if not keys:
-            return {}
-        items = self.ask(steps.Get(self.attempt, keys, self.level))
-        raise_if_failed(items, keys, self.attempt)
-        return items.by_key
-
-    def value(self, key: str) -> bytes | None:
-        """Read one key."""
-        return self.get([key])[key].value
-
-    def put(self, writes: Mapping[str, bytes], lifetime: Lifetime, kind: type[Put] = Put) -> bytes:
-        """Write keys. Returns the token of the commit, if there is no attempt."""
-        items = self.ask(kind(self.attempt, writes, lifetime))
-        raise_if_failed(items, writes, self.attempt)
-        return items.token
-
-    def scan(self, prefix: str, after: str, limit: int, values: bool = False) -> steps.Page:
-        """List one page, also of reserved keys."""
-        page = self.ask(steps.Scan(self.attempt, prefix, after, limit, values))
-        if page.error != anna.NO_ERROR:
-            raise exception_for(page.error, page.detail, transaction_id_of(self.attempt), self.attempt)
-        return page
-
-
-class _Spelling(_Keys):
+class Spelling(Keys):
     """One request, with the reply that it has so far."""
 
     def __init__(self, sidecar: Stepwise, request: Request, within_s: float) -> None:
@@ -275,11 +136,11 @@ class _Spelling(_Keys):
 
     def _serve_alone(self, step: v1.Step) -> None:
         if step.HasField("receive"):
-            _Group(self, step.receive.topic, step.receive.group).receive(
+            Group(self, step.receive.topic, step.receive.group).receive(
                 step.receive, self.reply.results.add()
             )
         elif step.HasField("declare"):
-            _Group(self, step.declare.topic, step.declare.group).declare(step.declare)
+            Group(self, step.declare.topic, step.declare.group).declare(step.declare)
         elif any(change.keep_ttl for change in step.put.changes):
             raise NeedsId
         else:
@@ -418,7 +279,7 @@ class _Spelling(_Keys):
             case "add":
                 result.total = self._add(step.add)
             case "emit":
-                result.message_id = _emit(self, escaped(step.emit.topic), step.emit.payload)
+                result.message_id = emit(self, escaped(step.emit.topic), step.emit.payload)
 
     def _read(self, keys: Sequence[str], result: v1.StepResult) -> None:
         found = self.get(list(keys))
@@ -507,14 +368,14 @@ class _Spelling(_Keys):
                 self._put_records(self.reply.result)
 
     def _put_records(self, result: v1.StoredResult) -> None:
-        key, records, operation = steps.result_key(self._id), {}, self._request.once.operation
+        key, records, operation = result_key(self._id), {}, self._request.once.operation
         # A missing record stands for a function that has returned nothing.
         if result.format != v1.RESULT_FORMAT_NONE or self._fingerprint:
-            records[key] = steps.record_of(self._fingerprint, result)
+            records[key] = record_of(self._fingerprint, result)
         if operation:
             records[f"{key}.once"] = v1.Identity(operation=operation).SerializeToString()
         if records:
-            self.put(records, {"ttl_ms": steps.RESULT_LIFETIME_MS}, steps.PutRecords)
+            self.put(records, {"ttl_ms": RESULT_LIFETIME_MS}, steps.PutRecords)
 
     def _replay(self, token: bytes) -> None:
         """Answer with the records of a commit, which another node may have written."""
@@ -529,9 +390,9 @@ class _Spelling(_Keys):
         if not self._id or (self._request.once.is_generated and not self._is_increment):
             return
         self._catch_up([self.reply.token] if self.reply.token else [])
-        key, asked = steps.result_key(self._id), self._request.once.operation
+        key, asked = result_key(self._id), self._request.once.operation
         found = self.get([key, f"{key}.once"])
-        fingerprint = steps.parse_record(found[key].value, self.reply.result)
+        fingerprint = parse_record(found[key].value, self.reply.result)
         operation = v1.Identity.FromString(found[f"{key}.once"].value or b"").operation
         if asked and operation and asked != operation:
             raise _because("operation", IdReused(f"the id has taken effect as {quoted(operation)}"))
@@ -539,18 +400,18 @@ class _Spelling(_Keys):
             raise _because("fingerprint", IdReused("the id has taken effect with another fingerprint"))
 
     def _store_late(self) -> None:
-        key, earlier = steps.result_key(self._id), v1.StoredResult()
-        fingerprint = steps.parse_record(self.value(key), earlier)
+        key, earlier = result_key(self._id), v1.StoredResult()
+        fingerprint = parse_record(self.value(key), earlier)
         if earlier.format == v1.RESULT_FORMAT_PENDING:
-            record = steps.record_of(fingerprint, self._request.late_result)
-            self.put_alone({key: record}, {"ttl_ms": steps.RESULT_LIFETIME_MS}, steps.PutRecords)
+            record = record_of(fingerprint, self._request.late_result)
+            self.put_alone({key: record}, {"ttl_ms": RESULT_LIFETIME_MS}, steps.PutRecords)
 
     def put_alone(self, writes: Mapping[str, bytes], lifetime: Lifetime, kind: type[Put] = Put) -> None:
         """Write keys that may be written twice. Some ways to a sidecar need a transaction for that."""
         try:
             self.put(writes, lifetime, kind)
         except NeedsId:
-            own = _Spelling(self.sidecar, Request(), self.within_s)
+            own = Spelling(self.sidecar, Request(), self.within_s)
             attempt = own._start(None, ()).id
             own._name_attempt(attempt, own._id)
             own.put(writes, lifetime, kind)
@@ -560,119 +421,3 @@ class _Spelling(_Keys):
 def _because(reason: str, error: AftError) -> AftError:
     error.reason = reason
     return error
-
-
-def _emit(keys: _Keys, topic: str, payload: bytes) -> str:
-    """Write a message of an escaped topic. Returns its id, which sorts by the time."""
-    # The number keeps the order of messages for which the clock shows the same time.
-    message_id = f"{time.time_ns():020d}-{next(_message_numbers) % 1_000_000:06d}-{os.urandom(4).hex()}"
-    keys.put({f"{RESERVED}messages/{topic}/{message_id}": payload}, UNLIMITED, steps.Emit)
-    return message_id
-
-
-class _Group:
-    """A group of a topic. Messages, groups and acknowledgements are keys.
-
-    The last group that acknowledges a message deletes the message and its acknowledgements.
-    """
-
-    def __init__(self, spelling: _Spelling, topic: str, name: str) -> None:
-        self._keys = spelling
-        self._topic, self._name = escaped(topic), escaped(name)
-        self._messages, self._groups = (
-            f"{RESERVED}messages/{self._topic}/",
-            f"{RESERVED}groups/{self._topic}/",
-        )
-        self._declaration_key = f"{RESERVED}groups/{self._topic}.declared/{self._name}"
-        self._declaration: v1.Declaration | None = None
-
-    def declare(self, declare: v1.Declare) -> None:
-        if declare.dead_letter_topic == declare.topic:
-            raise InvalidRequest("a topic is not its own dead-letter topic")
-        settings = v1.Declaration(
-            deliveries_max=declare.deliveries_max, dead_letter_topic=escaped(declare.dead_letter_topic)
-        )
-        writes = {self._groups + self._name: b"", self._declaration_key: settings.SerializeToString()}
-        self._keys.put_alone(writes, DELETION if declare.removes else UNLIMITED)
-
-    def receive(self, receive: v1.Receive, result: v1.StepResult) -> None:
-        self._join(is_new=not (receive.start_after or receive.wait_ms))
-        self._acknowledge(receive.acknowledge)
-        # After the last page, begin again: a transaction may commit after one with later messages.
-        for after in dict.fromkeys((receive.start_after, "")):
-            page = self._keys.scan(self._messages, after and self._messages + after, PAGE_MESSAGES)
-            for message_id in self._unhandled(
-                [key.removeprefix(self._messages) for key, _ in page.items]
-            ):
-                payload = self._keys.value(self._messages + message_id)
-                if payload is not None and self._may_deliver(message_id, payload):
-                    result.entries.add(key=message_id, value=payload)
-                    result.next = message_id
-                    return
-            if page.next:
-                result.next = page.next.removeprefix(self._messages)
-                return
-
-    def _join(self, is_new: bool) -> None:
-        own, now_s = self._groups + self._name, time.monotonic()
-        found = self._keys.get([own, self._declaration_key])
-        if (declared := found[self._declaration_key].value) is not None:
-            self._declaration = v1.Declaration.FromString(declared)
-        elif (
-            is_new
-            or found[own].value is None
-            or now_s > _renewed_s.get((self._keys.sidecar.address, own), -RENEWAL_S) + RENEWAL_S
-        ):
-            self._keys.put_alone({own: b""}, GROUP_LIFETIME)
-            _renewed_s[self._keys.sidecar.address, own] = now_s
-
-    def _unhandled(self, message_ids: list[str]) -> list[str]:
-        found = self._keys.get([self._acknowledgement(one, self._name) for one in message_ids])
-        handled = [
-            one for one in message_ids if found[self._acknowledgement(one, self._name)].value is not None
-        ]
-        # Groups that acknowledge at the same time do not see each other, and leave the message to later.
-        self._acknowledge(handled, is_noted=True)
-        return [one for one in message_ids if one not in handled]
-
-    def _acknowledge(self, message_ids: Sequence[str], is_noted: bool = False) -> None:
-        # These groups include all that existed at the commit of the messages.
-        others = [name for name in self._all_groups() if name != self._name] if message_ids else []
-        for one in message_ids:
-            own, theirs = (
-                self._acknowledgement(one, self._name),
-                [self._acknowledgement(one, name) for name in others],
-            )
-            if self._declaration is not None and self._declaration.deliveries_max and not is_noted:
-                self._keys.put_alone({f"{own}.deliveries": b""}, DELETION)
-            if all(item.value is not None for item in self._keys.get(theirs).values()):
-                self._keys.put_alone(dict.fromkeys((self._messages + one, own, *theirs), b""), DELETION)
-            elif not is_noted:
-                self._keys.put_alone(
-                    {own: b""}, GROUP_LIFETIME if self._declaration is None else UNLIMITED
-                )
-
-    def _all_groups(self) -> list[str]:
-        pages = [self._keys.scan(self._groups, "", PAGE_KEYS)]
-        while pages[-1].next:
-            pages.append(self._keys.scan(self._groups, pages[-1].next, PAGE_KEYS))
-        return [key.removeprefix(self._groups) for page in pages for key, _ in page.items]
-
-    def _may_deliver(self, message_id: str, payload: bytes) -> bool:
-        """Count a delivery, or move a message that has had all its deliveries to the dead letters."""
-        if self._declaration is None or not self._declaration.deliveries_max:
-            return True
-        key = f"{self._acknowledgement(message_id, self._name)}.deliveries"
-        deliveries = int(self._keys.value(key) or 0)
-        if deliveries < self._declaration.deliveries_max:
-            self._keys.put_alone({key: b"%d" % (deliveries + 1)}, GROUP_LIFETIME)
-            return True
-        self._keys.put_alone(
-            {f"{RESERVED}messages/{self._declaration.dead_letter_topic}/{message_id}": payload},
-            UNLIMITED,
-        )
-        self._acknowledge([message_id])
-        return False
-
-    def _acknowledgement(self, message_id: str, group: str) -> str:
-        return f"{RESERVED}acknowledged/{self._topic}/{message_id}/{group}"

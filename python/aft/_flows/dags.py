@@ -1,0 +1,137 @@
+"""Runs the functions of a DAG, until their transaction id has taken effect."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any
+
+from aft._flows import outcomes, retries
+from aft._flows.blocks import join
+from aft._flows.options import Options
+from aft._flows.retries import count_tries, is_restart, is_retryable, pause_s, single_errors
+from aft._flows.runs import replay_of
+from aft._flows.session import in_session
+from aft._flows.settings import Settings, checked_deadline
+from aft._protocol.flow import Flow
+from aft._protocol.sidecar import Sidecar
+from aft._wire import v1_pb2 as v1
+from aft.errors import (
+    AlreadyCommitted,
+    InvalidRequest,
+    OutcomeUnknown,
+    TransactionAborted,
+)
+from aft.ids import SUCCESSORS_MAX, id_of_attempt, new_id, scoped, successor
+from aft.policy import (
+    Retry,
+)
+from aft.results import Result, Uncommitted
+from aft.tokens import as_tuple, session_of_commit
+
+
+def run_dag(
+    settings: Settings, sidecar: Sidecar, call: Callable[[str], Any], options: Options
+) -> Flow[Result[Any]]:
+    """Call the function that runs a DAG, and retry until the transaction id has taken effect.
+
+    An unknown outcome is retried, too: the id takes effect at most once, and the next attempt learns the
+    outcome. A try that has met a restart does not count against the retries of the policy.
+    """
+    until, policy = settings.clock() + checked_deadline(options.deadline), options.policy(settings)
+    level, once = settings.level(options.isolation), options.once() or v1.Once(id=new_id())
+    yield from retries.outlasting(settings, lambda: options.mend_id(settings, once), until)
+    # Another client may begin the transaction, and the id is all that it gets.
+    id = once.id = scoped(once.scope, once.id)  # noqa: A001
+    once.scope, failures, counted = "", 0, 0
+    #: An earlier try may have committed.
+    is_unknown = False
+    while True:
+        began = settings.clock()
+        try:
+            value = yield lambda: call(in_session(id, settings.session))
+            if isinstance(value, Uncommitted):
+                _check_is_of(value, id)
+                attempt = yield from join(settings, sidecar, level, value.tokens)
+                attempt.once, attempt.serializer = once, options.serializer
+                attempt.stores_result = options.id is not None
+                token = yield from attempt.finish(value.value, until)
+                return Result(attempt.id, value.value, False, failures + 1, token)
+            if options.isolation is not None:
+                raise InvalidRequest(
+                    "the functions have committed, and run_dag can guard only what it commits itself: "
+                    "return aft.Uncommitted, or give isolation to the first step, and not to run_dag",
+                    id,
+                )
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            failures += 1
+            if (done := _find_already_committed(error, id)) is not None:
+                replay = yield from replay_of(settings, options, once, done, None, until)
+                return dataclasses.replace(replay, attempts=failures)
+            count_tries(error, failures)
+            if not is_retryable(error, begun=False):
+                if is_unknown and isinstance(error, Exception):
+                    raise _unknown_after(error, id) from error
+                raise
+            is_unknown = is_unknown or any(
+                isinstance(one, OutcomeUnknown) for one in single_errors(error)
+            )
+            counted += not all(map(is_restart, single_errors(error)))
+            wait_s = pause_s(settings, policy, counted, until, settings.clock() - began, error)
+            if wait_s is None:
+                replay = yield from _give_up_dag(settings, options, once, error, is_unknown)
+                return dataclasses.replace(replay, attempts=failures)
+            retry = Retry(id, failures, error, wait_s)
+        else:
+            reply = yield from outcomes.find_replay(settings, once, until, needs_result=False)
+            if reply is None:
+                refused = InvalidRequest("the functions are done, and none of them has committed", id)
+                raise _unknown_after(refused, id) if is_unknown else refused
+            return Result(reply.id or id, value, False, failures + 1, session_of_commit(reply.token))
+        yield from retries.retry_after(settings, retry)
+
+
+def _give_up_dag(
+    settings: Settings, options: Options, once: v1.Once, error: BaseException, is_unknown: bool
+) -> Flow[Result[Any]]:
+    """Raise the error of a DAG's last try, unless a duplicate has taken effect."""
+    if isinstance(error, TransactionAborted) and not is_unknown:
+        reply = yield from outcomes.look_for_replay(settings, once)
+        if reply is not None:
+            done = outcomes.already_committed(settings, reply, once.id)
+            return (yield from replay_of(settings, options, once, done, reply, settings.clock()))
+    if is_unknown and not isinstance(error, OutcomeUnknown):
+        raise _unknown_after(error, once.id) from error
+    raise error
+
+
+def _check_is_of(dag: Uncommitted[Any], id: str) -> None:  # noqa: A002
+    """Refuse the tokens of another transaction: it would take effect again with each retry."""
+    for token in as_tuple(dag.tokens):
+        of = token.id or id_of_attempt(token.attempt)
+        if token.attempt and not _is_successor(of, id):
+            raise InvalidRequest(
+                "the functions began another transaction: begin it with step(id=id)", id
+            )
+
+
+def _unknown_after(error: BaseException, id: str) -> OutcomeUnknown:  # noqa: A002
+    """Make the error for a failed last try, if an earlier try may still take effect."""
+    return OutcomeUnknown(f"an earlier try may have committed, and the last one failed: {error}", id)
+
+
+def _is_successor(found: str | None, id: str) -> bool:  # noqa: A002
+    """Whether ``found`` is ``id`` or one of its successors."""
+    for _ in range(SUCCESSORS_MAX):
+        if found == id:
+            return True
+        id = successor(id)  # noqa: A001
+    return False
+
+
+def _find_already_committed(error: BaseException, id: str) -> AlreadyCommitted | None:  # noqa: A002
+    """Find the error which says that ``id`` has taken effect, also inside an exception group."""
+    found = (one for one in single_errors(error) if isinstance(one, AlreadyCommitted))
+    return next((done for done in found if _is_successor(done.id, id)), None)

@@ -1,0 +1,217 @@
+"""Runs a function in a transaction, until it has committed or is a replay."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any
+
+from aft import _telemetry, results
+from aft._flows import nesting, outcomes, retries
+from aft._flows.attempt import Attempt
+from aft._flows.nesting import Block
+from aft._flows.options import WAIT_MAX_S, Options, checked_wait
+from aft._flows.retries import count_tries, is_retryable, pause_s, single_errors
+from aft._flows.settings import Settings, checked_deadline
+from aft._protocol.arguments import (
+    distinct_keys,
+)
+from aft._protocol.flow import Flow, Reply
+from aft._protocol.sidecar import Sidecar
+from aft._wire import v1_pb2 as v1
+from aft.errors import (
+    AlreadyCommitted,
+    Conflict,
+    InvalidRequest,
+    TransactionAborted,
+    UsedAfterCommit,
+)
+from aft.policy import (
+    Retry,
+    checked_nested,
+)
+from aft.results import Result
+from aft.tokens import Token, commits_of, session_of_commit
+
+TURN_TRIES_MAX = 10
+"""Number of conflicts that are retried without a pause: the sidecar lets the losers take turns."""
+
+
+def run(
+    settings: Settings, sidecar: Sidecar, call: Callable[[Attempt], Any], options: Options
+) -> Flow[Result[Any]]:
+    """Run a function in the enclosing transaction on the sidecar, or in a new one."""
+    nested = settings.nested if options.nested is None else checked_nested(options.nested)
+    # An id names a transaction, so a call with an id cannot be a part of another transaction.
+    is_separate = nested == "separate" or (nested == "join" and options.id is not None)
+    outer = None if is_separate else nesting.enclosing(sidecar.address)
+    if outer is None:
+        return _telemetry.traced("aft.run", _Run(settings, sidecar, call, options).flow())
+    if nested == "refuse":
+        why = "a transaction runs already, and this call has nested='refuse'"
+        raise InvalidRequest(why, outer.tell_id())
+    return _run_joined(settings, outer, call, options)
+
+
+def _run_joined(
+    settings: Settings, outer: Attempt, call: Callable[[Attempt], Any], options: Options
+) -> Flow[Result[Any]]:
+    """Run a function once. Retries and the commit belong to the enclosing transaction."""
+
+    def call_once() -> Flow[Any]:
+        return (yield lambda: call(outer))
+
+    # Wrong options are errors here, too.
+    options.once()
+    value = yield from outer.nest(call_once(), settings.level(options.isolation), options.session())
+    return Result(outer.tell_id(), value, False, 1, None, joined=True)
+
+
+class _Run:
+    """Runs a function in a transaction, and retries until the transaction has committed.
+
+    All attempts use the transaction id of the first. A new attempt fences the earlier one. If the
+    earlier one has committed, the sidecar says so, and the function does not run again.
+    """
+
+    def __init__(
+        self, settings: Settings, sidecar: Sidecar, call: Callable[[Attempt], Any], options: Options
+    ) -> None:
+        self._settings, self._sidecar, self._call, self._options = settings, sidecar, call, options
+        self._until = settings.clock() + checked_deadline(options.deadline)
+        self._level, self._once = settings.level(options.isolation), options.once()
+        self._after, self._policy = options.session(), options.policy(settings)
+        self._keys = distinct_keys(options.keys) if options.keys else ()
+        #: How long the next beginning waits for a running attempt of the id, in seconds.
+        self._wait_s = 0.0 if self._once is None else checked_wait(options.wait)
+        self._failures = 0
+        #: The last attempt that has begun, and its error.
+        self._last: tuple[Attempt, BaseException] | None = None
+
+    def flow(self) -> Flow[Result[Any]]:
+        settings, options = self._settings, self._options
+        while True:
+            attempt, has_run, began = self._new_attempt(), False, settings.clock()
+            try:
+                if options.id is not None and "." in options.id:
+                    yield from retries.outlasting(
+                        settings, lambda: options.mend_id(settings, self._once), self._until
+                    )
+                if self._once is not None or self._keys or not attempt.can_begin_later():
+                    yield from attempt.begin(
+                        self._keys, max(min(self._wait_s, (self._until - began) / 2), 0)
+                    )
+                has_run, began = True, settings.clock()
+                value = yield from attempt.run(self._in_block(attempt), self._until)
+                token = attempt.token if attempt.has_committed else None
+                return results.result_of_run(attempt.tell_id(), value, self._failures + 1, token)
+            except GeneratorExit:
+                raise
+            except BaseException as error:
+                if not attempt.is_of_this_process:
+                    raise
+                next_step = yield from self._after_failure(
+                    attempt, error, has_run, settings.clock() - began
+                )
+            if isinstance(next_step, Result):
+                return next_step
+            try:
+                yield from retries.retry_after(settings, next_step)
+            except GeneratorExit:
+                raise
+            except BaseException:
+                yield from self._abort_last()
+                raise
+
+    def _new_attempt(self) -> Attempt:
+        attempt = Attempt(self._settings, self._sidecar, self._level, self._after)
+        attempt.once, attempt.waits_until, attempt.stays = self._once, self._until, True
+        attempt.traceparent = _telemetry.traceparent()
+        if self._options.id is not None:
+            attempt.stores_result, attempt.serializer = True, self._options.serializer
+            attempt.after = (*self._options.brought(), *attempt.after)
+        return attempt
+
+    def _in_block(self, attempt: Attempt) -> Flow[Any]:
+        """Call the function so that the calls in it can join its attempt."""
+        block = Block(attempt, self._sidecar.address)
+        try:
+            value = yield lambda: self._call(attempt)
+        except BaseException:
+            block.close(has_failed=True)
+            raise
+        block.close(has_failed=False)
+        return value
+
+    def _after_failure(
+        self, attempt: Attempt, error: BaseException, has_run: bool, took_s: float
+    ) -> Flow[Result[Any] | Retry]:
+        """Decide on a replay or a retry, or raise the error."""
+        settings, has_own_id = self._settings, self._options.id is not None
+        if self._once is None and attempt.id:
+            self._once = v1.Once(id=attempt.id, is_generated=True)
+        for one in single_errors(error):
+            if isinstance(one, AlreadyCommitted) and (
+                not has_run or (attempt.id and attempt.id == one.id)
+            ):
+                return (yield from self._replay(one, attempt.replay, self._failures + has_run))
+        self._failures += 1
+        attempt.give_up()
+        self._last = (attempt, error) if attempt.name else self._last
+        wait_s = pause_s(settings, self._policy, self._failures, self._until, took_s, error)
+        if wait_s is not None and is_retryable(error, begun=has_run):
+            takes_turns = self._sidecar.limits is not None and isinstance(error, Conflict)
+            if takes_turns and self._failures <= TURN_TRIES_MAX:
+                wait_s = 0.0
+            # A duplicate that fences an attempt is alive. Otherwise the running attempt may be ours.
+            is_fenced = isinstance(error, TransactionAborted) and error.reason == "fenced"
+            if is_fenced or attempt.name:
+                self._wait_s = WAIT_MAX_S if is_fenced and self._options.wait else 0.0
+            return Retry(attempt.id or self._options.id, self._failures, error, wait_s)
+        count_tries(error, self._failures)
+        yield from self._abort_last()
+        # A duplicate that has taken effect may have caused the failure. No retry finds that out.
+        if has_own_id and self._once is not None and isinstance(error, TransactionAborted):
+            reply = yield from outcomes.look_for_replay(settings, self._once)
+            if reply is not None:
+                done = outcomes.already_committed(settings, reply, None)
+                return (yield from self._replay(done, reply, self._failures))
+        raise error
+
+    def _replay(self, done: AlreadyCommitted, reply: Reply | None, tries: int) -> Flow[Result[Any]]:
+        once = self._once or v1.Once(id=done.id)
+        replay = yield from replay_of(self._settings, self._options, once, done, reply, self._until)
+        session = Token.merge((Token(commits=commits_of(self._after)), replay.token or Token()))
+        return dataclasses.replace(replay, attempts=tries, token=session)
+
+    def _abort_last(self) -> Flow[None]:
+        """Free what the sidecar holds for the last attempt, since no new attempt fences it."""
+        if self._last is not None:
+            attempt, error = self._last
+            yield from outcomes.abort_quietly(attempt.name, attempt.id, error)
+
+
+def replay_of(
+    settings: Settings,
+    options: Options,
+    once: v1.Once,
+    done: AlreadyCommitted,
+    reply: Reply | None,
+    until: float,
+) -> Flow[Result[Any]]:
+    """Make the result for an id that has taken effect. ``reply`` has its stored value."""
+    # The refusal of a read or a write has no session token, and the store has not confirmed it.
+    is_confirmed = done.token is not None or not isinstance(done, UsedAfterCommit)
+    if reply is None and (options.id is not None or done.token is None):
+        reply = yield from outcomes.find_replay(settings, once, until, done if is_confirmed else None)
+    id = (reply and reply.id) or done.id or once.id  # noqa: A001
+    token = (reply and session_of_commit(reply.token)) or done.token
+    # The client of a DAG's function may have found the commit.
+    for commit in commits_of(token):
+        settings.session.add(commit)
+    if options.id is None:
+        return Result(id, None, True, 0, token)
+    has_value, value = (
+        (False, None) if reply is None else results.loaded(reply.result, options.serializer, id)
+    )
+    return Result(id, value, True, 0, token, has_value=has_value)

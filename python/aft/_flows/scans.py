@@ -1,0 +1,74 @@
+"""Lists keys, page by page."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from aft._flows import retries
+from aft._flows.attempt import Attempt
+from aft._flows.settings import Settings
+from aft._protocol.arguments import checked_key, checked_prefix
+from aft._protocol.flow import Flow, Request
+from aft._wire import v1_pb2 as v1
+from aft.codecs import Codec, decoded
+from aft.errors import InvalidRequest, WrongType, quoted
+
+if TYPE_CHECKING:
+    pass
+
+
+PAGE_KEYS = 1000
+"""The most keys that one request lists."""
+
+
+LIMIT_MAX = 1_000_000
+"""The greatest limit of a scan. Without a limit, a scan lists all keys."""
+
+
+class Scanner:
+    """The position of a scan, with the options that the user chose."""
+
+    def __init__(
+        self, prefix: str, start_after: str | None, limit: int | None, values: bool, codec: Codec[Any]
+    ) -> None:
+        self._scan = v1.Scan(prefix=checked_prefix(prefix), values=bool(values))
+        self._scan.start_after = "" if start_after is None else _checked_start(start_after, prefix)
+        self._left = None if limit is None else _checked_limit(limit)
+        self._codec = codec
+        self.is_done = False
+
+    def next_page(self, settings: Settings, attempt: Attempt | None) -> Flow[list[Any]]:
+        """List the next keys, or pairs of keys and values. A page may be empty."""
+        self._scan.limit = 0 if self._left is None or self._left >= PAGE_KEYS else self._left
+        step = v1.Step(scan=self._scan)
+        if attempt is None:
+            page = (yield from retries.ask_patiently(settings, Request(steps=[step]))).results[0]
+        else:
+            page = yield from attempt.step(step)
+        self._scan.start_after = page.next
+        if self._left is not None:
+            self._left -= len(page.entries)
+        self.is_done = not page.next or self._left == 0
+        if not self._scan.values:
+            return [entry.key for entry in page.entries]
+        return [(entry.key, decoded(self._codec, entry.key, entry.value)) for entry in page.entries]
+
+
+def _checked_start(start_after: str, prefix: str) -> str:
+    try:
+        checked_key(start_after)
+    except InvalidRequest as error:
+        raise type(error)(f"start_after must be a key: {error.message}") from None
+    if not start_after.startswith(prefix):
+        raise InvalidRequest(
+            f"start_after is {quoted(start_after)}, and must be a key with the prefix {quoted(prefix)}"
+        )
+    return start_after
+
+
+def _checked_limit(limit: int) -> int:
+    if isinstance(limit, bool) or not isinstance(limit, int):
+        raise WrongType(f"limit must be an int, not {type(limit).__name__}")
+    if not 1 <= limit <= LIMIT_MAX:
+        raise InvalidRequest(f"limit is {limit}, and must be from 1 to {LIMIT_MAX}; None lists all keys")
+    return limit

@@ -1,0 +1,152 @@
+"""What a reply means: its values, and its failure or its absence as an exception."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from aft._protocol.flow import Reply, Request
+from aft._version import VERSION
+from aft._wire import v1_pb2 as v1
+from aft.codecs import BYTES, Codec, decoded
+from aft.errors import (
+    AccessDenied,
+    AftError,
+    Conflict,
+    IdReused,
+    InvalidRequest,
+    OutcomeUnknown,
+    SidecarAway,
+    SidecarUnavailable,
+    StoreUnavailable,
+    TransactionAborted,
+    UnexpectedValue,
+    Unsupported,
+    UsedAfterCommit,
+    about_key,
+    quoted,
+)
+from aft.ids import id_of_attempt
+from aft.tokens import session_of_commit
+
+UNKNOWN_EXPIRY = (1 << 64) - 1
+"""The adapter gives this ``expires_ms`` for a sidecar that does not tell the lifetimes of keys."""
+
+
+_EXCEPTIONS: dict[str, type[AftError]] = {
+    "ABORTED": TransactionAborted,
+    "CONFLICT": Conflict,
+    "STORE_TIMEOUT": StoreUnavailable,
+    "STORE_UNAVAILABLE": StoreUnavailable,
+    "SIDECAR_UNAVAILABLE": StoreUnavailable,
+    "OVERLOADED": StoreUnavailable,
+    "PRECONDITION_FAILED": UnexpectedValue,
+    "INVALID": InvalidRequest,
+    "TOO_LARGE": InvalidRequest,
+    "ID_REUSED": IdReused,
+    "UNSUPPORTED": Unsupported,
+    "UNAUTHENTICATED": AccessDenied,
+    "FORBIDDEN": AccessDenied,
+    "WRONG_NODE": TransactionAborted,
+    "INTERNAL": AftError,
+}
+
+
+def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftError:  # noqa: A002
+    """Make the exception for the failure in a reply."""
+    failure = reply.error
+    why = failure.detail
+    if failure.key and quoted(failure.key)[1:-1] not in why:
+        why = f"{why} (key {quoted(failure.key)})"
+    error: AftError
+    if failure.code in ("OUTCOME_UNKNOWN", "DEADLINE_EXCEEDED"):
+        error = OutcomeUnknown(why, id, attempt)
+    elif failure.code == "ALREADY_COMMITTED":
+        error = UsedAfterCommit(why, id, session_of_commit(reply.token))
+    else:
+        error = _plain_error(failure.code, why, id)
+    error.reason, error.key = failure.reason, failure.key or None
+    error.is_restart = failure.code == "SIDECAR_UNAVAILABLE"
+    return error
+
+
+def _plain_error(code: str, why: str, id: str | None) -> AftError:  # noqa: A002
+    if code not in _EXCEPTIONS:
+        newer = f"the sidecar answered with unknown error code {code}, so it is newer than this client"
+        return Unsupported(f"{newer} ({VERSION}): update the client. {why}".rstrip(), id)
+    error = _EXCEPTIONS[code](why, id)
+    if code not in ("TOO_LARGE", "WRONG_NODE"):
+        error.code = code
+    return error
+
+
+def refusal(code: str, reason: str, detail: str, key: str = "") -> Reply:
+    """Make the reply to a request that has not reached the sidecar's transactions."""
+    return Reply(error=v1.Failure(code=code, reason=reason, detail=detail, key=key))
+
+
+def is_anonymous_write(request: Request) -> bool:
+    """Whether a request commits without an id, so that it must not be sent twice."""
+    is_alone = not request.attempt and not request.HasField("begin")
+    return is_alone and any(step.HasField("put") for step in request.steps)
+
+
+def unanswered(error: SidecarUnavailable, request: Request) -> SidecarUnavailable:
+    """Give the error for a request without a reply: ``SidecarAway`` if nothing took effect."""
+    error.id = request.once.id or id_of_attempt(request.attempt) or None
+    end = request.WhichOneof("end")
+    can_decide = end in ("commit", "abort") or (end == "outcome" and not request.outcome.keep_open)
+    return error if error.sent and (can_decide or is_anonymous_write(request)) else away(error)
+
+
+def away(error: SidecarUnavailable) -> SidecarAway:
+    """Say of a request without a reply that nothing took effect."""
+    made = SidecarAway(error.message, error.id, error.sent)
+    made.hint, made.is_restart, made.__cause__ = error.hint, error.is_restart, error.__cause__
+    return made
+
+
+def undo(request: Request, reply: Reply) -> Request | None:
+    """Make the request that aborts what a request has begun, for a caller that was interrupted."""
+    if request.HasField("begin") and reply.state == v1.STATE_RUNNING and reply.attempt:
+        return Request(attempt=reply.attempt, abort=v1.Mark())
+    return None
+
+
+def values_of(result: v1.StepResult, codec: Codec[Any] = BYTES) -> dict[str, Any]:
+    """Give the values that a get has read, by key."""
+    found: dict[str, Any] = {}
+    for entry in result.entries:
+        key, value = entry.key, entry.value
+        if entry.lattice:
+            why = f"the key {quoted(key)} holds a lattice value other than last-writer-wins"
+            raise about_key(InvalidRequest(why), key)
+        if value or entry.HasField("value"):
+            found[key] = value if codec is BYTES else decoded(codec, key, value)
+        else:
+            found[key] = None
+    return found
+
+
+def decoded_values(found: dict[str, bytes | None], codec: Codec[Any]) -> dict[str, Any]:
+    """Give the values of keys' bytes."""
+    if codec is BYTES:
+        return found
+    return {key: None if data is None else decoded(codec, key, data) for key, data in found.items()}
+
+
+def value_in(reply: Reply, id: str | None = None, attempt: str | None = None) -> bytes | None:  # noqa: A002
+    """Give the value in the reply to a get of one key, or raise the failure of the reply."""
+    if reply.HasField("error"):
+        raise error_of(reply, id, attempt)
+    value: bytes | None = values_of(reply.results[0]).popitem()[1]
+    return value
+
+
+def ttl_of(entry: v1.Entry, now_s: float) -> float | None:
+    """Give the rest of an entry's lifetime, in seconds."""
+    if not entry.HasField("value"):
+        return None
+    if entry.expires_ms == UNKNOWN_EXPIRY:
+        raise Unsupported(f"the sidecar is too old to tell the lifetime of a key [client {VERSION}]")
+    return max(entry.expires_ms / 1000 - now_s, 0.0) if entry.expires_ms else math.inf

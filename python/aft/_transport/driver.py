@@ -1,0 +1,121 @@
+"""Runs flows for a blocking client, on any transport."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, TypeVar
+
+from aft._functions.calls import call_function
+from aft._older.steps import (
+    Stepwise,
+)
+from aft._protocol.encoding import Encoded, Sendable, parsed
+from aft._protocol.flow import Flow, Reply, Request, ShieldedError
+
+T = TypeVar("T")
+
+
+TURN_WAIT_S = 1.0
+"""Longest wait for a turn, in seconds. So one update that hangs does not hold up the others."""
+
+
+HELLO = Request(wants_limits=True, wants_id=True)
+"""The first request to a sidecar. It does no harm, and an older sidecar refuses it."""
+_last_in_queue: dict[object, Any] = {}
+
+
+class Transport(Stepwise):
+    """Carries requests to a sidecar, and replies back, for any number of threads."""
+
+    is_in_memory = False
+    """Whether a request never waits, so that an event loop may send it."""
+
+    def transact(self, request: Sendable, within_s: float) -> Reply:
+        """Send a request and wait for the reply.
+
+        Raises ``SidecarAway`` if no reply comes and nothing took effect, else ``SidecarUnavailable``.
+        """
+        # Only older sidecars need the adapter, so most programs never import it.
+        from aft._older.adapter import spell_out
+
+        return spell_out(self, parsed(request), within_s)
+
+    def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+        """Do what `transact` does. A transport that has the bytes of the reply may use ``decode``."""
+        return self.transact(message, within_s)
+
+    def close(self) -> None:
+        """Accept no more requests. Close the connections when their requests have ended."""
+
+
+class Driver:
+    """Performs the effects of flows, one after the other."""
+
+    def __init__(self, transport: Transport, sleep: Callable[[float], None] = time.sleep) -> None:
+        # The plug-in of pytest redirects the first.
+        self.transport = self._own_transport = transport
+        self._sleep = sleep
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Driver, (self.transport,)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Load a pickle of 0.2.0."""
+        Driver.__init__(self, state["exchange"])
+
+    def drive(self, flow: Flow[T]) -> T:
+        """Run a flow to its end and return its result."""
+        answer: Any = None
+        error: BaseException | None = None
+        while True:
+            try:
+                effect = flow.send(answer) if error is None else flow.throw(error)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            except ShieldedError as shielded:
+                raise shielded.error from None
+            answer, error = None, None
+            try:
+                if isinstance(effect, tuple):
+                    answer = self.transport.transact(effect[0], effect[1])
+                elif callable(effect):
+                    answer = call_function(effect)
+                else:
+                    self._sleep(effect)
+            except BaseException as raised:
+                error = raised
+
+    drive_now = drive
+
+    def close(self) -> None:
+        """Close the transport."""
+        self._own_transport.close()
+
+
+@contextlib.contextmanager
+def turn(address: str, key: str, deadline_s: float) -> Iterator[float]:
+    """Wait for this process's earlier updates of a key. Gives what is left of the deadline.
+
+    Of several updates that run at once, only one commits, and the others have used the processor in
+    vain. The sidecar still guards each commit, so a lost turn loses no update.
+    """
+    queue, began, own = (os.getpid(), address, key), time.monotonic(), threading.RLock()
+    with own:
+        try:
+            previous = _last_in_queue.get(queue)
+            _last_in_queue[queue] = own
+            if previous is not None:
+                previous.acquire(timeout=max(min(TURN_WAIT_S, deadline_s), 0))
+            yield deadline_s - (time.monotonic() - began)
+        finally:
+            if _last_in_queue.get(queue) is own:
+                _last_in_queue.pop(queue, None)
+
+
+UNDO_S = 1.0
+"""How long an interrupted beginning may take to abort its attempt, in seconds."""

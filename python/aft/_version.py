@@ -1,0 +1,4 @@
+"""The version of this package."""
+
+VERSION = "0.4.0"
+"""The version of this package. A test compares it with pyproject.toml."""
