@@ -88,6 +88,7 @@ fn view_of(visited: impl Iterator<Item = Hop>) -> TransactionView {
         age: Duration::ZERO,
         required: Vec::new(),
         as_of: Timestamp(0),
+        demands: Default::default(),
     }
 }
 

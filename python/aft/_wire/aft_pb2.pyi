@@ -476,7 +476,7 @@ class TransactionList(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
-    __slots__ = ["ageUs", "appeared", "asOfNs", "commits", "depth", "error", "expiries", "firstSay", "fresh", "held", "id", "incarnation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
+    __slots__ = ["ageUs", "appeared", "asOfNs", "commits", "depth", "error", "expiries", "firstSay", "fresh", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
     class ReadSetEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -493,14 +493,17 @@ class TransactionRecord(_message.Message):
     EXPIRIES_FIELD_NUMBER: _ClassVar[int]
     FIRSTSAY_FIELD_NUMBER: _ClassVar[int]
     FRESH_FIELD_NUMBER: _ClassVar[int]
+    HASCOMMITTED_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    ISOLATION_FIELD_NUMBER: _ClassVar[int]
     LOSTUPDATE_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     OWNREADS_FIELD_NUMBER: _ClassVar[int]
     READSET_FIELD_NUMBER: _ClassVar[int]
+    READSFRESH_FIELD_NUMBER: _ClassVar[int]
     READS_FIELD_NUMBER: _ClassVar[int]
     REPLICAID_FIELD_NUMBER: _ClassVar[int]
     SCANNED_FIELD_NUMBER: _ClassVar[int]
@@ -519,15 +522,18 @@ class TransactionRecord(_message.Message):
     expiries: _containers.RepeatedCompositeFieldContainer[Expiry]
     firstSay: bool
     fresh: _containers.RepeatedScalarFieldContainer[int]
+    hasCommitted: bool
     held: _containers.RepeatedCompositeFieldContainer[HeldWrite]
     id: str
     incarnation: str
+    isolation: int
     lostUpdate: str
     missing: _containers.RepeatedScalarFieldContainer[str]
     number: int
     ownReads: _containers.RepeatedScalarFieldContainer[str]
     readSet: _containers.ScalarMap[str, str]
     reads: _containers.RepeatedCompositeFieldContainer[ReadVersion]
+    readsFresh: bool
     replicaId: str
     scanned: _containers.RepeatedCompositeFieldContainer[ScannedRange]
     shown: _containers.RepeatedCompositeFieldContainer[ShownCommit]
@@ -536,7 +542,7 @@ class TransactionRecord(_message.Message):
     timestamp: int
     visited: _containers.RepeatedCompositeFieldContainer[Visit]
     writeSet: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ..., isolation: _Optional[int] = ..., readsFresh: bool = ..., hasCommitted: bool = ...) -> None: ...
 
 class TransactionTag(_message.Message):
     __slots__ = ["address", "detail", "error", "id", "status", "token"]

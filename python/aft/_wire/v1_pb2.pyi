@@ -174,18 +174,20 @@ class ErrorInfo(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., domain: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Failure(_message.Message):
-    __slots__ = ["code", "detail", "key", "node", "reason"]
+    __slots__ = ["code", "detail", "key", "node", "reason", "retry"]
     CODE_FIELD_NUMBER: _ClassVar[int]
     DETAIL_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    RETRY_FIELD_NUMBER: _ClassVar[int]
     code: str
     detail: str
     key: str
     node: str
     reason: str
-    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
+    retry: Retry
+    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ..., node: _Optional[str] = ..., retry: _Optional[_Union[Retry, _Mapping]] = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ["content_types", "keys", "known_versions"]
@@ -222,7 +224,8 @@ class LimitsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class LimitsResponse(_message.Message):
-    __slots__ = ["idle_ms", "isolation", "isolation_detail", "keys_max", "message_bytes_max", "reads_newest", "result_bytes_max", "retry_window_ms", "scans", "transaction_bytes_max", "transaction_keys_max", "value_bytes_max", "version"]
+    __slots__ = ["features", "idle_ms", "isolation", "isolation_detail", "keys_max", "message_bytes_max", "reads_newest", "result_bytes_max", "retry_window_ms", "scans", "transaction_bytes_max", "transaction_keys_max", "value_bytes_max", "version"]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
     IDLE_MS_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_DETAIL_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
@@ -236,6 +239,7 @@ class LimitsResponse(_message.Message):
     TRANSACTION_KEYS_MAX_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    features: _containers.RepeatedScalarFieldContainer[str]
     idle_ms: int
     isolation: Isolation
     isolation_detail: str
@@ -249,7 +253,7 @@ class LimitsResponse(_message.Message):
     transaction_keys_max: int
     value_bytes_max: int
     version: str
-    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ..., reads_newest: bool = ...) -> None: ...
+    def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ..., reads_newest: bool = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Mark(_message.Message):
     __slots__ = []
@@ -272,18 +276,20 @@ class MigrateResponse(_message.Message):
     def __init__(self, attempt: _Optional[str] = ..., node: _Optional[str] = ...) -> None: ...
 
 class Once(_message.Message):
-    __slots__ = ["fingerprint", "id", "is_generated", "operation", "scope"]
+    __slots__ = ["fingerprint", "id", "is_generated", "operation", "remember_ms", "scope"]
     FINGERPRINT_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     IS_GENERATED_FIELD_NUMBER: _ClassVar[int]
     OPERATION_FIELD_NUMBER: _ClassVar[int]
+    REMEMBER_MS_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
     fingerprint: bytes
     id: str
     is_generated: bool
     operation: str
+    remember_ms: int
     scope: str
-    def __init__(self, id: _Optional[str] = ..., scope: _Optional[str] = ..., operation: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., is_generated: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., scope: _Optional[str] = ..., operation: _Optional[str] = ..., fingerprint: _Optional[bytes] = ..., is_generated: bool = ..., remember_ms: _Optional[int] = ...) -> None: ...
 
 class Outcome(_message.Message):
     __slots__ = ["keep_open"]
@@ -340,6 +346,14 @@ class Receive(_message.Message):
     topic: str
     wait_ms: int
     def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., acknowledge: _Optional[_Iterable[str]] = ..., limit: _Optional[int] = ..., start_after: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class Retry(_message.Message):
+    __slots__ = ["pause_ms", "wait_ms"]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    pause_ms: int
+    wait_ms: int
+    def __init__(self, pause_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class Scan(_message.Message):
     __slots__ = ["bytes_max", "limit", "prefix", "start_after", "values"]
@@ -446,13 +460,16 @@ class StoredResult(_message.Message):
     def __init__(self, format: _Optional[_Union[ResultFormat, str]] = ..., value: _Optional[bytes] = ..., is_optional: bool = ...) -> None: ...
 
 class TransactRequest(_message.Message):
-    __slots__ = ["abort", "after", "attempt", "begin", "branch", "commit", "from_node", "hand_on", "isolation", "late_result", "once", "outcome", "reserved", "steps", "traceparent", "wants_id", "wants_limits"]
+    __slots__ = ["abort", "after", "age_ms", "attempt", "begin", "branch", "commit", "confirm", "fresh", "from_node", "hand_on", "isolation", "late_result", "once", "outcome", "reserved", "steps", "traceparent", "tries", "wants_id", "wants_limits"]
     ABORT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     BEGIN_FIELD_NUMBER: _ClassVar[int]
     BRANCH_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    CONFIRM_FIELD_NUMBER: _ClassVar[int]
+    FRESH_FIELD_NUMBER: _ClassVar[int]
     FROM_NODE_FIELD_NUMBER: _ClassVar[int]
     HAND_ON_FIELD_NUMBER: _ClassVar[int]
     ISOLATION_FIELD_NUMBER: _ClassVar[int]
@@ -462,14 +479,18 @@ class TransactRequest(_message.Message):
     RESERVED_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
+    TRIES_FIELD_NUMBER: _ClassVar[int]
     WANTS_ID_FIELD_NUMBER: _ClassVar[int]
     WANTS_LIMITS_FIELD_NUMBER: _ClassVar[int]
     abort: Mark
     after: _containers.RepeatedScalarFieldContainer[bytes]
+    age_ms: int
     attempt: str
     begin: Begin
     branch: int
     commit: Commit
+    confirm: bool
+    fresh: bool
     from_node: str
     hand_on: Mark
     isolation: Isolation
@@ -479,9 +500,10 @@ class TransactRequest(_message.Message):
     reserved: bool
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     traceparent: str
+    tries: int
     wants_id: bool
     wants_limits: bool
-    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ...) -> None: ...
+    def __init__(self, attempt: _Optional[str] = ..., begin: _Optional[_Union[Begin, _Mapping]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., commit: _Optional[_Union[Commit, _Mapping]] = ..., abort: _Optional[_Union[Mark, _Mapping]] = ..., hand_on: _Optional[_Union[Mark, _Mapping]] = ..., outcome: _Optional[_Union[Outcome, _Mapping]] = ..., late_result: _Optional[_Union[StoredResult, _Mapping]] = ..., once: _Optional[_Union[Once, _Mapping]] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., after: _Optional[_Iterable[bytes]] = ..., from_node: _Optional[str] = ..., branch: _Optional[int] = ..., traceparent: _Optional[str] = ..., wants_limits: bool = ..., wants_id: bool = ..., reserved: bool = ..., fresh: bool = ..., confirm: bool = ..., tries: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class TransactResponse(_message.Message):
     __slots__ = ["attempt", "error", "id", "isolation", "limits", "next_id", "node", "replayed", "result", "results", "state", "timestamp_ns", "token"]

@@ -39,8 +39,15 @@ impl LogPace {
         Self { may_rest, activity: (0, 0), quiet: 0 }
     }
 
-    /// Waits until the next scan is due.
+    /// Waits until the next scan is due. All fresh reads that arrive during one scan share the next one.
     pub(crate) async fn pause(&mut self, worker: &Handle, health: &StoreHealth) {
+        tokio::select! {
+            () = worker.log_scan_urgent() => {}
+            () = self.regular_pause(worker, health) => {}
+        }
+    }
+
+    async fn regular_pause(&mut self, worker: &Handle, health: &StoreHealth) {
         sleep(INTERVAL_MIN).await;
         let mut pause = INTERVAL.saturating_sub(INTERVAL_MIN);
         for _ in 0..REST_INTERVALS {

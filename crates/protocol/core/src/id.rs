@@ -177,6 +177,11 @@ impl AttemptId {
         Self(format!("{base}.{FIRST}").into())
     }
 
+    /// Stands for a question about the outcome of an id, where nodes need the name of an attempt. No such attempt runs.
+    pub fn question(base: &TransactionId, keep_open: bool) -> Self {
+        Self(format!("{base}.{}", if keep_open { LOOKING } else { ASKING }).into())
+    }
+
     /// Whether this is the first attempt at an id that a node generated. No outcome of the id can be older than this
     /// attempt.
     pub fn is_first(&self) -> bool {

@@ -13,7 +13,7 @@ use aft_node::{Address, Advice, ClientReply, Event, Isolation, Refusal, SessionT
 /// uses up the id of a writer nor commits half of a writer's work.
 pub(crate) const READER: &str = "reader-";
 /// How many successors of an aborted id are followed.
-const SUCCESSORS_MAX: usize = 1_024;
+pub(crate) const SUCCESSORS_MAX: usize = 1_024;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Attempt {
@@ -134,10 +134,7 @@ impl Task {
         let (txn, upstream) = (attempt.stored.clone(), node.clone());
         match self.ask(|request_id| Event::Continue { request_id, txn, upstream }).await? {
             ClientReply::Continued => Ok(()),
-            // The other node tells its refusal in words only.
-            ClientReply::Refused(Refusal::Elsewhere(_, why))
-                if why == Refusal::AlreadyCommitted.to_string() =>
-            {
+            ClientReply::Refused(Refusal::CommittedElsewhere(_)) => {
                 Err(refused(&Refusal::AlreadyCommitted))
             }
             other => Err(failure_in(other)),
@@ -174,23 +171,29 @@ impl Task {
         let mut tried = id.to_owned();
         for successors in 0..SUCCESSORS_MAX {
             // A successor stays open, since a retry of the work would go on under it.
-            let nonce = if keep_open || successors > 0 { "look" } else { "ask" };
-            let txn = format!("{}.{nonce}", self.caller.stored_id(&name_of(&tried)?)?);
-            let txn = AttemptId::parse(&txn).map_err(|why| invalid("id", why))?;
-            let (addresses, isolation) = Default::default();
-            let ask = |request_id| Event::Commit { request_id, txn, addresses, isolation };
-            let answer = self.ask(ask).await?;
-            let is_settled = matches!(answer, ClientReply::Decided { .. });
-            match verdict(answer)? {
-                Verdict::Committed(token) => return Ok((tried, Found::Committed(token))),
-                Verdict::Aborted(_) if is_settled => tried = ids::successor(&tried),
-                Verdict::Aborted(_) if keep_open && successors == 0 => {
-                    return Ok((tried, Found::Open));
-                }
-                Verdict::Aborted(_) => break,
+            match self.outcome_of(&name_of(&tried)?, keep_open || successors > 0).await? {
+                Found::Aborted => tried = ids::successor(&tried),
+                Found::Open if !keep_open || successors > 0 => break,
+                found => return Ok((tried, found)),
             }
         }
         Ok((id.to_owned(), Found::Aborted))
+    }
+
+    /// The outcome of one id. Without `keep_open`, an id that no node works on becomes aborted.
+    pub(crate) async fn outcome_of(
+        &self,
+        name: &TransactionId,
+        keep_open: bool,
+    ) -> Result<Found, Failure> {
+        let id = self.caller.stored_id(name)?;
+        let answer = self.ask(|request_id| Event::Outcome { request_id, id, keep_open }).await?;
+        let is_settled = matches!(answer, ClientReply::Decided { .. });
+        Ok(match verdict(answer)? {
+            Verdict::Committed(token) => Found::Committed(token),
+            Verdict::Aborted(_) if is_settled => Found::Aborted,
+            Verdict::Aborted(_) => Found::Open,
+        })
     }
 }
 

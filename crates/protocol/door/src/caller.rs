@@ -9,6 +9,9 @@ use aft_core::{AttemptId, Key, TransactionId, abbreviated};
 
 use crate::failure::invalid;
 
+/// The reason of a failure that repeats the words of another node.
+const ELSEWHERE: &str = "elsewhere";
+
 /// The door, as other threads of the sidecar reach it.
 pub trait Service: Send + Sync {
     /// Hands a request to the door. The request is carried out even if the caller drops the future.
@@ -86,6 +89,22 @@ impl Caller {
         let shown = abbreviated(prefix);
         let why = format!("the token gives no right to all keys that begin with {shown:?}");
         Err(Failure::new(ErrorCode::Forbidden, "prefix", why))
+    }
+
+    /// Removes from a failure the name of a key that the caller may not read. A conflict or an abort can name any key of
+    /// another transaction's commit, and the words of another node can name any key at all.
+    pub(crate) fn hide_foreign_key(&self, failure: &mut Failure) {
+        let Some(rights) = &self.rights else { return };
+        let is_own = rights.prefixes.iter().any(|prefix| failure.key.starts_with(prefix.as_str()));
+        let may_name_key = !failure.key.is_empty() || failure.reason == ELSEWHERE;
+        let is_about_rival = matches!(
+            failure.error_code(),
+            ErrorCode::Conflict | ErrorCode::Aborted | ErrorCode::OutcomeUnknown
+        );
+        if is_about_rival && may_name_key && !is_own {
+            failure.key.clear();
+            failure.detail = "the transaction cannot go on as it is; start it again".to_owned();
+        }
     }
 
     /// The key that the node sees.

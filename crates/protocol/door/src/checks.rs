@@ -74,10 +74,7 @@ pub(crate) async fn earlier_failure(
     plan: &Plan,
     attempt: &Attempt,
 ) -> Result<Option<Failure>, Failure> {
-    // Without a write or a second read, the node would not ask the store about the checked key.
-    let needs_read =
-        keeps_failure(task, plan) || plan.is_whole() && !plan.steps.iter().any(Step::writes);
-    if !needs_read || !plan.steps.iter().any(|step| matches!(step, Step::Check(_))) {
+    if !keeps_failure(task, plan) || !plan.steps.iter().any(|step| matches!(step, Step::Check(_))) {
         return Ok(None);
     }
     let read =
@@ -125,7 +122,6 @@ async fn fail_again(
     attempt: &Attempt,
     check: &Check,
 ) -> Result<Failure, Failure> {
-    // The record is also the second read, without which the node would not ask the store.
     let (txn, record) = (Some(&attempt.stored), once::identity_key(task, &failed.name)?);
     let reads = task.get(txn, vec![check.key.clone(), record.clone()]).await?;
     let [read, before] = &reads[..] else { return Err(mismatch()) };
@@ -143,6 +139,6 @@ async fn fail_again(
     }
     let mut identity = Identity::new(&plan.once);
     identity.failure = Some(failure.clone());
-    task.put(txn, vec![(record, identity.value(task))]).await?;
+    task.put(txn, vec![(record, identity.value(task, &plan.once))]).await?;
     Ok(failure)
 }

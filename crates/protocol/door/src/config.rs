@@ -18,6 +18,10 @@ pub(crate) const PAGE_BYTES: usize = 64 << 20;
 pub(crate) const NAMES_MAX: usize = 1_024;
 /// The longest wait that a request may ask for.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The longest time for which work may ask to be remembered.
+pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
+/// The fields of a request that some releases ignore.
+const FEATURES: [&str; 3] = ["confirm", "fresh", "remember"];
 
 /// What the door needs to know beside the configuration of its node.
 #[derive(Debug, Clone)]
@@ -71,6 +75,7 @@ impl Config {
             idle_ms: millis(node.idle_max),
             result_bytes_max: RESULT_BYTES_MAX as u64,
             reads_newest: self.reads_newest,
+            features: FEATURES.map(str::to_owned).into(),
         }
     }
 }

@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 use crate::config::WAITING_BYTES_MAX;
 use crate::contest::Contest;
 use crate::failure::refused;
+use crate::log_scans::LogScans;
 use crate::outbox::{self, Topics};
-use crate::plan::{End, Once, Plan, Target};
+use crate::plan::{End, Once, Plan, Target, level_of};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
 use crate::turns::{Turn, Turns};
@@ -24,8 +25,7 @@ use aft_api::v1::{Failure, TransactRequest, TransactResponse};
 use aft_core::timers::Timers;
 use aft_core::{AttemptId, Map, TransactionId};
 use aft_node::{
-    AttemptEnd, Branch, ClientReply, Effect, Event, Isolation, Node, Now, PeerMessage, Refusal,
-    RequestId,
+    AttemptEnd, Branch, ClientReply, Effect, Event, Node, Now, PeerMessage, Refusal, RequestId,
 };
 
 /// Identifies a request until its response. The driver chooses the number.
@@ -79,7 +79,6 @@ struct Remembered {
     /// The connection that began the attempt.
     connection: Option<u64>,
     once: Option<Arc<Once>>,
-    isolation: Isolation,
     /// Duplicates wait for the end of the attempt.
     turn: Option<Turn>,
     contest: Contest,
@@ -123,6 +122,7 @@ impl Door {
             answers: Map::with_hasher(hasher.clone()),
             turns: Turns::new(),
             topics: Topics::default(),
+            log_scans: LogScans::default(),
         };
         Self {
             tasks: Map::with_hasher(hasher.clone()),
@@ -154,7 +154,7 @@ impl Door {
         let mut call = Call { id, connection, wants_limits, bytes: 0 };
         let branch = (request.branch != 0).then_some(Branch(request.branch));
         let planned = Plan::of(request, &caller, &self.shared);
-        let admitted = planned.and_then(|plan| self.admit(now, asked_at, call, plan));
+        let admitted = planned.and_then(|plan| self.admit(now, node, asked_at, call, plan));
         self.change_usage(call.connection, |usage| usage.requests += 1);
         match admitted {
             Ok(mut plan) => {
@@ -173,6 +173,7 @@ impl Door {
     fn admit(
         &self,
         now: Now,
+        node: &Node,
         asked_at: Duration,
         call: Call,
         mut plan: Plan,
@@ -201,22 +202,21 @@ impl Door {
         if plan.leaves_new_attempt() && usage.transactions >= max {
             return Err(refused(&Refusal::TooManyOfClient { max }));
         }
-        if let Target::Running { attempt, .. } = &plan.target
-            && let Some(known) = self.attempts.get(&attempt.stored)
-        {
-            plan.isolation = plan.isolation.max(known.isolation);
-            if let Some(once) = known.once.as_ref().filter(|_| !plan.once.names_work()) {
-                plan.once = once.clone();
-            }
+        if let Target::Running { attempt, .. } = &plan.target {
+            plan.isolation = plan.isolation.max(node.demands(&attempt.stored).isolation);
+            let first = self.attempts.get(&attempt.stored).and_then(|known| known.once.as_ref());
+            plan.once = Once::continued(first, plan.once);
         }
         Ok(plan)
     }
 
-    /// What earlier requests of the attempt hold against rivals. Only the commit needs to know of earlier losses.
+    /// What earlier requests of the attempt hold against rivals. Only a request that can lose needs to know of
+    /// earlier losses.
     fn contest_of(&mut self, plan: &Plan) -> Contest {
         let Target::Running { attempt, .. } = &plan.target else { return Contest::default() };
         let Some(known) = self.attempts.get_mut(&attempt.stored) else { return Contest::default() };
-        let retry = known.contest.retry.take_if(|_| matches!(plan.end, End::Commit(_)));
+        let retry =
+            known.contest.retry.take_if(|_| plan.confirms || matches!(plan.end, End::Commit(_)));
         Contest { turn: None, retry, has_turn: known.contest.turn.is_some() }
     }
 
@@ -246,10 +246,6 @@ impl Door {
                 if writes.len() > own && !Self::owns(*request_id) {
                     self.extended_puts.insert(*request_id, own);
                 }
-            }
-            Event::Commit { txn, isolation, .. } => {
-                let known = self.attempts.get(txn).map(|known| known.isolation);
-                *isolation = known.unwrap_or_default().max(*isolation);
             }
             Event::CommitsInLog(commits) => state().note_messages(commits),
             Event::Peer(PeerMessage::Commits(batch)) => state().note_messages(&batch.commits),
@@ -370,7 +366,7 @@ impl Door {
         if let Some(left) = left {
             let known = self.attempts.entry(left.attempt.clone()).or_default();
             known.once = left.once.or(known.once.take());
-            known.isolation = known.isolation.max(left.isolation);
+            response.set_isolation(level_of(node.demand(&left.attempt, left.demands).isolation));
             known.turn = known.turn.take().or(left.turn);
             known.contest.retry = known.contest.retry.take().or(left.contest.retry);
             if let Some(turn) = left.contest.turn {
@@ -416,6 +412,11 @@ impl Door {
         self.shared.state.lock().timers.next_at()
     }
 
+    /// Whether a client has begun to wait for a log scan since the last call. The driver should start the next scan at once.
+    pub fn take_urgent_log_scan(&mut self) -> bool {
+        std::mem::take(&mut self.shared.state.lock().log_scans.is_urgent)
+    }
+
     /// The number of requests that wait for their responses.
     pub fn waiting(&self) -> usize {
         self.usage.values().map(|usage| usage.requests).sum()
@@ -431,5 +432,6 @@ impl Door {
             && state.turns.is_empty()
             && state.answers.is_empty()
             && state.topics.is_empty()
+            && state.log_scans.is_empty()
     }
 }

@@ -14,11 +14,12 @@
 //! Each request is an `async` function that the door polls itself. It waits only for the node, for the driver's clock, and for
 //! other requests, so a run of the simulator repeats exactly.
 //!
-//! - `door` faces the driver. `task` and `turns` are what a request can wait for.
+//! - `door` faces the driver. `task`, `turns` and `log_scans` are what a request can wait for.
 //! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
-//! - `once` stores what took effect under an id, and answers replays.
+//! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
+//! - `confirmation` checks the reads behind a failure.
 //! - `outbox` has topics and groups.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
@@ -27,16 +28,19 @@ mod caller;
 mod checks;
 mod codec;
 mod config;
+mod confirmation;
 mod content_types;
 mod contest;
 mod counter;
 mod door;
 mod failure;
 mod lifetimes;
+mod log_scans;
 mod losses;
 mod once;
 mod outbox;
 mod plan;
+mod remembered;
 mod steps;
 mod task;
 pub mod tokens;

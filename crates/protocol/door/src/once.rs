@@ -16,11 +16,11 @@ use sha2::{Digest, Sha256};
 
 use crate::attempt::Attempt;
 use crate::config::RESULT_BYTES_MAX;
-use crate::counter;
 use crate::failure::mismatch;
 use crate::plan::{End, Once, Plan, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
+use crate::{counter, remembered};
 use aft_api::ErrorCode;
 use aft_api::reserved::RESULTS;
 use aft_api::v1::{self, Failure, ResultFormat, StepResult, StoredResult};
@@ -76,8 +76,8 @@ impl Identity {
         Self::decode(record).ok()
     }
 
-    pub(crate) fn value(&self, task: &Task) -> NewValue {
-        lasting(task, self.encode_to_vec())
+    pub(crate) fn value(&self, task: &Task, once: &Once) -> NewValue {
+        lasting(task, once, self.encode_to_vec())
     }
 
     /// The work in a few words. `None` if nothing is known of it.
@@ -132,12 +132,13 @@ pub(crate) fn digest(steps: &[v1::Step]) -> Bytes {
     Bytes::copy_from_slice(&hash.finalize())
 }
 
-fn lifetime(task: &Task) -> Duration {
-    LIFETIME_MIN.max(task.shared.node.retry_window * 2)
+fn lifetime(task: &Task, once: &Once) -> Duration {
+    LIFETIME_MIN.max(task.shared.node.retry_window * 2).max(once.remember)
 }
 
-fn lasting(task: &Task, record: Vec<u8>) -> NewValue {
-    NewValue { value: record.into(), lifetime: Lifetime::For(lifetime(task)) }
+/// A record that lasts as long as the id of `once` protects.
+pub(crate) fn lasting(task: &Task, once: &Once, record: Vec<u8>) -> NewValue {
+    NewValue { value: record.into(), lifetime: Lifetime::For(lifetime(task, once)) }
 }
 
 /// The key of a result as the caller names it.
@@ -248,7 +249,7 @@ fn records(
             check_value(task, &name, result)?;
         }
         let record = encode_result(&identity.fingerprint, result);
-        writes.push((task.caller.stored_key(&name)?, lasting(task, record)));
+        writes.push((task.caller.stored_key(&name)?, lasting(task, &plan.once, record)));
     }
     // The commit of another node would replace the result, and lose the fingerprint in it.
     let is_handed_on = matches!(plan.end, End::HandOn);
@@ -257,8 +258,9 @@ fn records(
         || identity.lacks_results
         || is_handed_on
     {
-        writes.push((identity_key(task, &attempt.name)?, identity.value(task)));
+        writes.push((identity_key(task, &attempt.name)?, identity.value(task, &plan.once)));
     }
+    writes.extend(remembered::record(task, &plan.once, attempt)?);
     Ok(writes)
 }
 
@@ -284,7 +286,8 @@ pub(crate) async fn replay(
     let (record, identity) = read_records(task, name, token).await?;
     let has_expired = |token: &SessionToken| {
         token.at != SessionToken::NOTHING
-            && Duration::from_nanos(task.now().wall_ns.saturating_sub(token.at.0)) > lifetime(task)
+            && Duration::from_nanos(task.now().wall_ns.saturating_sub(token.at.0))
+                > lifetime(task, &plan.once)
     };
     let (fingerprint, mut result) = match &record {
         Some(ReadValue { value: Some(record), .. }) => decode_result(record),
@@ -297,28 +300,18 @@ pub(crate) async fn replay(
         identity.fingerprint = fingerprint;
     }
     identity.compare(&Identity::new(&plan.once))?;
+    if !is_known {
+        compare_by_effect(task, plan, name, token, &result).await?;
+    }
     let mut results =
         vec![StepResult::default(); if plan.is_whole() { plan.steps.len() } else { 0 }];
-    let has_value = !matches!(result.format(), ResultFormat::None | ResultFormat::Gone);
-    let wants_value =
-        matches!(&plan.end, End::Commit(commit) if commit.result.format() != ResultFormat::None);
     if let (true, [sum], Some(_)) =
         (is_increment(plan), &mut results[..], counter::number(&result.value))
     {
         sum.total = String::from_utf8_lossy(&result.value).into_owned();
         return Ok((result, results));
     }
-    if plan.once.steps.is_some() && !is_known && has_value && !wants_value && !is_increment(plan) {
-        return Err(reused("operation", "as a function that returned a value"));
-    }
-    if let Some(key) = plan.steps.iter().find_map(Step::put_key)
-        && plan.once.steps.is_some()
-        && !is_known
-        && has_not_written(task, token, key).await?
-    {
-        let key = abbreviated(key.as_str());
-        return Err(reused("operation", &format!("as work that did not write {key:?}")));
-    }
+    let has_value = has_value(&result);
     if identity.results.len() == results.len() && identity.steps == Identity::new(&plan.once).steps
     {
         results = identity.results;
@@ -330,15 +323,59 @@ pub(crate) async fn replay(
     Ok((result, results))
 }
 
-/// Whether the commit of `token` has certainly not written a key. This tells other work even without an identity.
+fn has_value(result: &StoredResult) -> bool {
+    !matches!(result.format(), ResultFormat::None | ResultFormat::Gone)
+}
+
+/// Refuses a request that is the whole work, if the id has an effect that this request cannot have had. This tells other
+/// work even without an identity.
+async fn compare_by_effect(
+    task: &Task,
+    plan: &Plan,
+    name: &TransactionId,
+    token: Option<&SessionToken>,
+    result: &StoredResult,
+) -> Result<(), Failure> {
+    if plan.once.steps.is_none() {
+        return Ok(());
+    }
+    // A plain write leaves no value, and an increment leaves a number.
+    let explains_value = match &plan.end {
+        _ if is_increment(plan) => {
+            counter::number(&result.value).is_some() || result.value.is_empty()
+        }
+        End::Commit(commit) => commit.result.format() != ResultFormat::None,
+        _ => false,
+    };
+    if has_value(result) && !explains_value {
+        return Err(reused("operation", "as a function that returned a value"));
+    }
+    let Some(key) = plan.steps.iter().find_map(Step::written_key) else { return Ok(()) };
+    if has_not_written(task, name, token, key).await? {
+        let key = abbreviated(key.as_str());
+        return Err(reused("operation", &format!("as work that did not write {key:?}")));
+    }
+    Ok(())
+}
+
+/// Whether the commit of `token` has certainly not written a key.
 async fn has_not_written(
     task: &Task,
+    name: &TransactionId,
     token: Option<&SessionToken>,
     key: &Key,
 ) -> Result<bool, Failure> {
     let Some(token) = token.filter(|token| token.at != SessionToken::NOTHING) else {
         return Ok(true);
     };
+    // A stored result keeps the record of its commit alive, and that record names all written keys.
+    let result = task.caller.stored_key(&result_name(name))?;
+    let (at, wanted) = (token.at, key.clone());
+    if let Some(wrote) =
+        task.consult(move |_, node| node.wrote_together(&result, at, &wanted)).await
+    {
+        return Ok(!wrote);
+    }
     Ok(match task.get_one(None, key.clone()).await?.source {
         ValueSource::Committed(version) => version.timestamp < token.at,
         // A key that was deleted long ago has left the store.
@@ -378,7 +415,7 @@ pub(crate) async fn store_late(
     }
     let name = result_name(&name_of(once.id.as_deref().ok_or_else(mismatch)?)?);
     let key = task.caller.stored_key(&name)?;
-    let record = task.get_one(None, key.clone()).await?.value;
+    let ReadValue { value: record, expires, .. } = task.get_one(None, key.clone()).await?;
     let pending = record.as_ref().map(decode_result);
     let Some((fingerprint, _)) = pending.filter(|(_, one)| one.format() == ResultFormat::Pending)
     else {
@@ -388,7 +425,9 @@ pub(crate) async fn store_late(
         if !result.value.is_empty() {
             check_value(task, &name, result)?;
         }
-        task.put(None, vec![(key, lasting(task, encode_result(&fingerprint, result)))]).await
+        // The pending record has the lifetime that the work asked for.
+        let value = encode_result(&fingerprint, result).into();
+        task.put(None, vec![(key, NewValue { value, lifetime: Lifetime::Until(expires) })]).await
     };
     stored.await.map(drop)
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::attempt::{Attempt, READER};
+use crate::attempt::{Attempt, READER, SUCCESSORS_MAX};
 use crate::caller::read_only;
-use crate::config::{NAMES_MAX, RESULT_BYTES_MAX, WAIT_MAX};
+use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
@@ -37,6 +37,10 @@ pub(crate) struct Plan {
     /// Whether the node can read all commits of `after`.
     pub(crate) is_caught_up: bool,
     pub(crate) wants_id: bool,
+    /// The reads must see all acknowledged commits.
+    pub(crate) is_fresh: bool,
+    /// The request asks whether the reasons of a failure stand.
+    pub(crate) confirms: bool,
 }
 
 /// What a request is about.
@@ -71,7 +75,7 @@ pub(crate) struct Commit {
 }
 
 /// The work that takes effect once.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(crate) struct Once {
     /// The id in its scope. `None` for a new id.
     pub(crate) id: Option<String>,
@@ -80,11 +84,13 @@ pub(crate) struct Once {
     pub(crate) fingerprint: Bytes,
     /// The digest of the steps and a few words about them, if the request is the whole work.
     pub(crate) steps: Option<(Bytes, String)>,
+    /// The least time for which the id protects. Zero for the retry window.
+    pub(crate) remember: Duration,
 }
 
 impl Once {
     fn of(once: v1::Once) -> Result<Self, Failure> {
-        let v1::Once { id, scope, operation, fingerprint, is_generated } = once;
+        let v1::Once { id, scope, operation, fingerprint, is_generated, remember_ms } = once;
         for (name, bytes, max) in [
             ("scope", scope.len(), SCOPE_BYTES_MAX),
             ("operation", operation.len(), OPERATION_BYTES_MAX),
@@ -103,14 +109,50 @@ impl Once {
                 Some(if is_bare { id } else { ids::scoped(&scope, &id) })
             }
         };
+        let remember = Duration::from_millis(remember_ms);
+        if remember > REMEMBER_MAX {
+            let why = format!("remember_ms is {remember_ms}; at most 366 days are allowed");
+            return Err(invalid("remember", why));
+        }
+        if !remember.is_zero() && (id.is_none() || is_generated) {
+            return Err(invalid("remember", "remember needs an id that the caller has chosen"));
+        }
         // A slice would keep the whole request in memory for as long as the attempt runs.
         let fingerprint = Bytes::copy_from_slice(&fingerprint);
-        Ok(Self { id, is_generated, operation, fingerprint, steps: None })
+        Ok(Self { id, is_generated, operation, fingerprint, steps: None, remember })
     }
 
-    /// Whether a replay can be compared with this work.
+    /// The work of a running attempt, from what its `first` request and a `later` one say.
+    pub(crate) fn continued(first: Option<&Arc<Self>>, later: Arc<Self>) -> Arc<Self> {
+        match first {
+            Some(first) if !later.names_work() => first.clone(),
+            // The later request may have a successor as its id, and a late retry will come with the first id.
+            Some(first) if !first.remember.is_zero() => {
+                let id = first.id.clone();
+                Arc::new(Self { id, remember: first.remember, ..Self::clone(&later) })
+            }
+            _ => later,
+        }
+    }
+
+    /// Refuses an id that is not that of a running attempt. Only a beginning can give an attempt its id.
+    fn check_late_id(&self, attempt: &Attempt) -> Result<(), Failure> {
+        let Some(id) = self.chosen_id() else { return Ok(()) };
+        let name = attempt.name.as_str();
+        let chain = std::iter::successors(Some(id.to_owned()), |id| Some(ids::successor(id)));
+        let is_its_id = |id: String| id == name || name_of(&id).is_ok_and(|id| id == attempt.name);
+        // A caller that may only read runs under an id of its own.
+        if name.starts_with(READER) || chain.take(SUCCESSORS_MAX).any(is_its_id) {
+            return Ok(());
+        }
+        let why = "the attempt has begun under another id, so this id would not protect the work; send the id with the request that begins";
+        Err(invalid("late_id", why))
+    }
+
+    /// Whether the commit must store something about this work, beside its result.
     pub(crate) fn names_work(&self) -> bool {
-        !self.operation.is_empty() || !self.fingerprint.is_empty() || self.steps.is_some()
+        let is_named = !self.operation.is_empty() || !self.fingerprint.is_empty();
+        is_named || self.steps.is_some() || !self.remember.is_zero()
     }
 
     /// The id, if a caller has chosen it. Other requests may then have the same one.
@@ -145,8 +187,20 @@ impl Plan {
         if let Some(first) = steps.first() {
             once.steps = digest.map(|digest| (digest, first.summary()));
         }
-        if is_own && (once.id.is_some() || !Step::need_no_attempt(&steps)) {
+        let isolation = isolation(request.isolation, &steps, shared)?;
+        // Only the commit of an attempt lets the store check reads.
+        let checks_reads = isolation == Isolation::Serializable && steps.iter().any(Step::reads);
+        if is_own && (once.id.is_some() || checks_reads || !Step::need_no_attempt(&steps)) {
             target = Target::New(Duration::ZERO);
+        }
+        if let Target::Running { attempt, .. } = &target {
+            once.check_late_id(attempt)?;
+        }
+        let can_confirm =
+            matches!((&target, &end), (Target::Running { .. }, End::None | End::Abort));
+        if request.confirm && !(can_confirm && steps.is_empty()) {
+            let why = "confirm needs an attempt, and takes no step and no end but abort";
+            return Err(invalid("request", why));
         }
         if let Target::Running { attempt, .. } = &target
             && matches!(end, End::Commit(_) | End::Abort)
@@ -156,7 +210,7 @@ impl Plan {
             return Err(read_only());
         }
         Ok(Self {
-            isolation: isolation(request.isolation, &steps, shared)?,
+            isolation,
             after: session(&request.after)?,
             target,
             steps,
@@ -165,6 +219,8 @@ impl Plan {
             once: Arc::new(once),
             is_caught_up: false,
             wants_id: request.wants_id,
+            is_fresh: request.fresh,
+            confirms: request.confirm,
         })
     }
 
@@ -306,6 +362,15 @@ fn isolation(named: i32, steps: &[Step], shared: &Shared) -> Result<Isolation, F
             Err(refused(&Refusal::NotGuarded(why)))
         }
         _ => Ok(level),
+    }
+}
+
+/// A level as replies name it.
+pub(crate) fn level_of(isolation: Isolation) -> v1::Isolation {
+    match isolation {
+        Isolation::ReadAtomic => v1::Isolation::ReadAtomic,
+        Isolation::UpdateAtomic => v1::Isolation::UpdateAtomic,
+        Isolation::Serializable => v1::Isolation::Serializable,
     }
 }
 

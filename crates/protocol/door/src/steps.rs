@@ -76,6 +76,11 @@ impl Step {
         matches!(self, Self::Put(_) | Self::Add { .. } | Self::Emit { .. })
     }
 
+    /// Whether this step shows stored values to the client.
+    pub(crate) fn reads(&self) -> bool {
+        matches!(self, Self::Get { .. } | Self::Scan(_))
+    }
+
     /// The key that this step reads and that must not change until the commit.
     pub(crate) fn guarded_key(&self) -> Option<Key> {
         match self {
@@ -91,10 +96,9 @@ impl Step {
         keys.iter().map(|(_, key)| key)
     }
 
-    /// The first key that this step puts or deletes.
-    pub(crate) fn put_key(&self) -> Option<&Key> {
-        let Self::Put(changes) = self else { return None };
-        changes.first().map(|change| &change.key)
+    /// The first key that this step puts, deletes or adds to.
+    pub(crate) fn written_key(&self) -> Option<&Key> {
+        self.changes().first().map(|change| &change.key)
     }
 
     fn changes(&self) -> &[Change] {
@@ -290,8 +294,8 @@ pub(crate) struct Work<'a> {
     reply_bytes: usize,
     /// Whether the attempt has writes of this request, because a later step has read them.
     pub(crate) has_written: bool,
-    /// The position of the check that has failed on a stored version.
-    pub(crate) failed_check: Option<usize>,
+    /// The position of the check or the add that has failed on a stored version.
+    pub(crate) failed_step: Option<usize>,
     /// The value that the only step has read from a commit in flight.
     pub(crate) followed: Option<ReadValue>,
 }
@@ -299,7 +303,7 @@ pub(crate) struct Work<'a> {
 impl<'a> Work<'a> {
     pub(crate) fn new(task: &'a Task, txn: Option<&'a AttemptId>) -> Self {
         let (writes, written) = Default::default();
-        let (indexed, reply_bytes, has_written, failed_check, followed) = Default::default();
+        let (indexed, reply_bytes, has_written, failed_step, followed) = Default::default();
         Self {
             task,
             txn,
@@ -308,7 +312,7 @@ impl<'a> Work<'a> {
             indexed,
             reply_bytes,
             has_written,
-            failed_check,
+            failed_step,
             followed,
         }
     }
@@ -348,7 +352,7 @@ impl<'a> Work<'a> {
                 Step::Check(check) => {
                     let read = self.read_one(&check.key).await?;
                     if let Err(failure) = check.judge(&read) {
-                        self.failed_check = (read.source != ValueSource::OwnWrite).then_some(at);
+                        self.failed_step = (read.source != ValueSource::OwnWrite).then_some(at);
                         return Err(failure);
                     }
                 }
@@ -357,7 +361,10 @@ impl<'a> Work<'a> {
                         Some(read) => read,
                         None => self.read_one(&change.key).await?,
                     };
-                    result.total = amount.added_to(&change.key, read.value.as_deref())?;
+                    let total = amount.added_to(&change.key, read.value.as_deref());
+                    let is_stored = read.source != ValueSource::OwnWrite;
+                    self.failed_step = (total.is_err() && is_stored).then_some(at);
+                    result.total = total?;
                     self.write(
                         change,
                         Bytes::copy_from_slice(result.total.as_bytes()),

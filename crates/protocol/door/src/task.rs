@@ -10,6 +10,7 @@ use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::failure::{mismatch, refused};
+use crate::log_scans::LogScans;
 use crate::losses::Losses;
 use crate::outbox::Topics;
 use crate::turns::Turns;
@@ -59,6 +60,7 @@ pub(crate) struct State {
     pub(crate) answers: Map<TaskId, Answer>,
     pub(crate) turns: Turns,
     pub(crate) topics: Topics,
+    pub(crate) log_scans: LogScans,
 }
 
 /// A function that a task runs on the node between two events.

@@ -11,11 +11,11 @@ use crate::plan::{Commit, End, Once, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
-use crate::{checks, once, outbox, tokens};
+use crate::{checks, once, outbox, remembered, tokens};
 use aft_api::ErrorCode;
-use aft_api::v1::{self, Failure, State, TransactResponse};
-use aft_core::{AttemptId, TransactionId};
-use aft_node::{Address, Isolation, Refusal, SessionToken};
+use aft_api::v1::{Failure, State, TransactResponse};
+use aft_core::{AttemptId, Key, TransactionId};
+use aft_node::{Address, Demands, Isolation, Refusal, SessionToken};
 
 /// How often a request that begins and commits is tried, conflicts aside. After a conflict, another transaction has succeeded.
 const TRIES_MAX: usize = 10;
@@ -40,7 +40,7 @@ pub(crate) struct LeftRunning {
     pub(crate) attempt: AttemptId,
     pub(crate) is_new: bool,
     pub(crate) once: Option<Arc<Once>>,
-    pub(crate) isolation: Isolation,
+    pub(crate) demands: Demands,
     pub(crate) turn: Option<Turn>,
     pub(crate) contest: Contest,
 }
@@ -68,6 +68,7 @@ pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
         }
     }
     if let Err(mut failure) = result {
+        task.caller.hide_foreign_key(&mut failure);
         // These codes say that nothing took effect, which only an outcome can say of the first copy.
         if plan.is_repeated()
             && failure.error_code().is_retryable()
@@ -94,6 +95,9 @@ impl Request<'_> {
         if !plan.is_caught_up && !matches!(plan.target, Target::New(_)) {
             Box::pin(self.task.catch_up(&plan.after)).await?;
         }
+        if plan.is_fresh {
+            Box::pin(self.refresh()).await?;
+        }
         // A get is the most frequent request. The boxes keep the other futures out of its allocation.
         match &plan.target {
             Target::Lone => self.lone().await,
@@ -110,6 +114,15 @@ impl Request<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Brings the node up to date. After a failure, a running attempt goes on.
+    async fn refresh(&mut self) -> Result<(), Failure> {
+        let refreshed = self.task.refresh().await;
+        if refreshed.is_err() && matches!(self.plan.target, Target::Running { .. }) {
+            self.reply.set_state(State::Running);
+        }
+        refreshed
     }
 
     async fn lone(&mut self) -> Result<(), Failure> {
@@ -185,6 +198,10 @@ impl Request<'_> {
 
     async fn try_once(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
+        if let Some((name, token)) = remembered::find(&self.task, &plan.once).await? {
+            self.reply.id = plan.once.id.clone().unwrap_or_default();
+            return self.replay(&name, Some(token)).await;
+        }
         let (id, found) = self.task.begin(plan).await?;
         let attempt = match found {
             Found::Running(attempt) => attempt,
@@ -215,15 +232,22 @@ impl Request<'_> {
             take_steps(&self.task, plan, &attempt, &mut work, &mut self.reply).await
         };
         let Err(failure) = taken.await else { return self.end(&attempt, true).await };
-        let failed_check = work.failed_check;
+        let failed_step = work.failed_step.and_then(|at| plan.steps.get(at));
+        if let Some(Step::Check(check)) = failed_step.filter(|_| plan.is_whole()) {
+            self.give_up(&attempt).await;
+            self.reply.attempt.clear();
+            return Err(checks::confirm(&self.task, plan, &attempt, check).await);
+        }
+        let failure = self.confirmed(&attempt, failed_step, failure).await;
         self.give_up(&attempt).await;
         self.reply.attempt.clear();
-        match failed_check.filter(|_| plan.is_whole()).and_then(|at| plan.steps.get(at)) {
-            Some(Step::Check(check)) => {
-                Err(checks::confirm(&self.task, plan, &attempt, check).await)
-            }
-            _ => Err(failure),
-        }
+        Err(failure)
+    }
+
+    /// The failure of a step, or a conflict if the step has failed on an outdated value.
+    async fn confirmed(&self, attempt: &Attempt, step: Option<&Step>, failure: Failure) -> Failure {
+        let Some(key) = step.and_then(Step::guarded_key) else { return failure };
+        self.task.confirm_reads(attempt, Some(&key)).await.err().unwrap_or(failure)
     }
 
     fn writes(&self) -> bool {
@@ -245,6 +269,16 @@ impl Request<'_> {
         if from.is_some() || matches!(self.plan.end, End::HandOn) {
             self.name(attempt);
         }
+        if from.is_some() && !self.plan.is_fresh {
+            // The node on which the attempt began was up to date. This node may not be.
+            let txn = attempt.stored.clone();
+            if self.task.consult(move |_, node| node.demands(&txn)).await.reads_fresh {
+                self.refresh().await?;
+            }
+        }
+        if self.plan.confirms {
+            return self.confirm(attempt).await;
+        }
         if !matches!(self.plan.end, End::Commit(_)) || self.plan.steps.is_empty() {
             return self.step_and_end(attempt).await;
         }
@@ -259,13 +293,78 @@ impl Request<'_> {
         result
     }
 
+    /// Serves a request that asks whether the reasons of a failure stand.
+    async fn confirm(&mut self, attempt: &Attempt) -> Result<(), Failure> {
+        let plan = self.plan;
+        let txn = attempt.stored.clone();
+        let level = self.task.consult(move |_, node| node.demands(&txn)).await.isolation;
+        let reads = match level.max(plan.isolation) {
+            Isolation::ReadAtomic => Ok(()),
+            _ => self.task.confirm_reads(attempt, None).await,
+        };
+        // The id comes second: the commit of a duplicate may be what has made the reads outdated.
+        let failure = match self.task.outcome_beside(attempt, &plan.once).await {
+            Ok((id, Found::Committed(token))) => {
+                self.give_up(attempt).await;
+                let name = id.as_deref().map_or(Ok(attempt.name.clone()), name_of)?;
+                self.reply.id = id.unwrap_or_default();
+                return self
+                    .decided(&Attempt { name, ..attempt.clone() }, Verdict::Committed(token))
+                    .await;
+            }
+            Ok(_) => reads.err(),
+            Err(unknown) => reads.err().or(Some(unknown)),
+        };
+        let Some(mut failure) = failure else { return self.end(attempt, false).await };
+        if failure.error_code() == ErrorCode::Conflict {
+            self.contest.before_commit(&self.task, plan, attempt).await;
+            self.contest.note_failure(&self.task, attempt, &failure);
+        } else if failure.error_code() == ErrorCode::OutcomeUnknown {
+            // That code would say that this attempt may have committed.
+            failure.code = ErrorCode::StoreUnavailable.name().to_owned();
+        }
+        self.give_up(attempt).await;
+        Err(failure)
+    }
+
+    /// Waits until earlier requests of the attempt have taken their steps. The turn must be left.
+    async fn wait_for_earlier_steps(&self, attempt: &Attempt) -> Result<Option<Turn>, Failure> {
+        let plan = self.plan;
+        // A single read is one event of the node. It can wait for the store beside other requests.
+        let is_one_read = matches!(&plan.steps[..], [step] if step.reads());
+        let has_steps = !plan.steps.is_empty() && !is_one_read;
+        if !has_steps && !matches!(plan.end, End::Commit(_) | End::HandOn) {
+            return Ok(None);
+        }
+        let turn = self.task.line_up(Subject::Steps(attempt.stored.clone()));
+        if self.task.state().is_first(&turn) {
+            return Ok(Some(turn));
+        }
+        // The requests wait for the store together, so that their turns are short. A failure shows again in the step.
+        let keys: Vec<Key> = plan.steps.iter().filter_map(Step::guarded_key).collect();
+        let _ = self.task.get(None, keys).await;
+        let until = self.task.asked_at + self.task.shared.node.request_timeout;
+        if self.task.wait_for_turn(&turn, until).await {
+            return Ok(Some(turn));
+        }
+        self.task.state().leave(turn);
+        let why = "earlier requests of this transaction have taken too long; nothing of this one was done";
+        Err(Failure::new(ErrorCode::Overloaded, "late", why))
+    }
+
     async fn step_and_end(&mut self, attempt: &Attempt) -> Result<(), Failure> {
         let plan = self.plan;
+        let turn = self.wait_for_earlier_steps(attempt).await;
+        let turn = turn.inspect_err(|_| self.reply.set_state(State::Running))?;
         self.contest.enter(&self.task, plan, attempt, false).await;
         let mut work = Work::new(&self.task, Some(&attempt.stored));
         let taken = take_steps(&self.task, plan, attempt, &mut work, &mut self.reply).await;
+        // The end goes to the node before the next request runs.
+        turn.into_iter().for_each(|turn| self.task.state().leave(turn));
         let Err(failure) = taken else { return self.end(attempt, false).await };
         let has_written = work.has_written;
+        let failed_step = work.failed_step.and_then(|at| plan.steps.get(at));
+        let failure = self.confirmed(attempt, failed_step, failure).await;
         let code = failure.error_code();
         let is_committing = failure.reason == Refusal::Committing.label();
         let is_over = matches!(code, ErrorCode::Aborted | ErrorCode::AlreadyCommitted);
@@ -289,8 +388,8 @@ impl Request<'_> {
             }
             _ if code == ErrorCode::Aborted => self.reply.set_state(State::Aborted),
             _ if is_over || is_committing => {}
-            // A part of the steps is in the attempt, so nothing of it may take effect.
-            _ if has_written => self.give_up(attempt).await,
+            // Nothing may take effect of an attempt that has a part of the steps, or an outdated read.
+            _ if has_written || code == ErrorCode::Conflict => self.give_up(attempt).await,
             _ => self.reply.set_state(State::Running),
         }
         Err(failure)
@@ -329,16 +428,14 @@ impl Request<'_> {
             }
             End::None | End::HandOn => {
                 self.reply.set_state(State::Running);
-                self.reply.set_isolation(match plan.isolation {
-                    Isolation::ReadAtomic => v1::Isolation::ReadAtomic,
-                    Isolation::UpdateAtomic => v1::Isolation::UpdateAtomic,
-                    Isolation::Serializable => v1::Isolation::Serializable,
-                });
                 self.left = Some(LeftRunning {
                     attempt: attempt.stored.clone(),
                     is_new,
                     once: plan.once.names_work().then(|| plan.once.clone()),
-                    isolation: plan.isolation,
+                    demands: Demands {
+                        isolation: plan.isolation,
+                        reads_fresh: is_new && plan.is_fresh,
+                    },
                     turn: None,
                     contest: Contest::default(),
                 });

@@ -1,5 +1,5 @@
-//! Requests that would get in each other's way take turns, oldest first. No promise depends on this: a request that has waited
-//! long enough goes on, and the node or the store decides between the two.
+//! Requests that would get in each other's way take turns, oldest first. As a rule, a request that has waited long enough
+//! goes on, and the node or the store decides between the two.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,6 +17,9 @@ pub(crate) enum Subject {
     Id(TransactionId),
     /// The repetition of a commit must not take the steps again.
     Commit(AttemptId),
+    /// Requests of one attempt must not come between each other's reads and writes. This is the only turn on which a
+    /// promise depends: a request that does not get it takes no step.
+    Steps(AttemptId),
     /// Guarded commits of one key conflict.
     Key(Key),
 }
@@ -52,8 +55,23 @@ impl Task {
 
     async fn join(
         &self,
-        mut subjects: Vec<Subject>,
+        subjects: Vec<Subject>,
         deadline: Duration,
+        place: fn(&VecDeque<TaskId>) -> usize,
+    ) -> Turn {
+        let turn = self.line_up_at(subjects, place);
+        self.wait_for_turn(&turn, deadline).await;
+        turn
+    }
+
+    /// Takes the last place in a queue, without waiting.
+    pub(crate) fn line_up(&self, subject: Subject) -> Turn {
+        self.line_up_at(vec![subject], VecDeque::len)
+    }
+
+    fn line_up_at(
+        &self,
+        mut subjects: Vec<Subject>,
         place: fn(&VecDeque<TaskId>) -> usize,
     ) -> Turn {
         subjects.sort_unstable();
@@ -63,24 +81,32 @@ impl Task {
             let tasks = &mut state.turns.entry(subject.clone()).or_default().tasks;
             tasks.insert(place(tasks), self.id);
         }
-        let is_first = |state: &State| {
-            let first = |subject| state.turns.get(subject).and_then(|queue| queue.tasks.front());
-            subjects.iter().all(|subject| first(subject) == Some(&self.id))
-        };
+        Turn { task: self.id, subjects }
+    }
+
+    /// Waits until the task is the first in its queues, at most until `deadline`. Returns whether its turn has come.
+    pub(crate) async fn wait_for_turn(&self, turn: &Turn, deadline: Duration) -> bool {
+        let subjects = &turn.subjects;
+        let is_first = |state: &State| state.is_first(turn);
         while !self.wait(deadline.min(self.now().elapsed + CLIENT_PATIENCE), is_first).await {
             let mut state = self.state();
             if state.now.elapsed >= deadline {
                 // Those that still wait now wait for this task.
                 subjects.iter().for_each(|subject| state.put_first(subject, self.id));
-                break;
+                return false;
             }
             subjects.iter().for_each(|subject| state.skip_slow_client(subject));
         }
-        Turn { task: self.id, subjects }
+        true
     }
 }
 
 impl State {
+    pub(crate) fn is_first(&self, turn: &Turn) -> bool {
+        let first = |subject| self.turns.get(subject).and_then(|queue| queue.tasks.front());
+        turn.subjects.iter().all(|subject| first(subject) == Some(&turn.task))
+    }
+
     /// Whether requests take turns on a key now.
     pub(crate) fn is_contended(&self, key: &Key) -> bool {
         !self.turns.is_empty() && self.turns.contains_key(&Subject::Key(key.clone()))

@@ -7,6 +7,7 @@ use super::reads::{Reads, Scan};
 use super::reclaiming::GarbageCollector;
 use super::transactions::Transactions;
 use super::{ClientReply, Timer, Turn};
+use aft_core::AttemptId;
 
 /// Most timers that the node handles in one event.
 const DUE_AT_ONCE: usize = 256;
@@ -119,6 +120,10 @@ impl Parts {
             }
             Event::Commit { request_id, txn, addresses, isolation } => {
                 transactions.commit(turn, turn.pending(request_id), &txn, addresses, isolation);
+            }
+            Event::Outcome { request_id, id, keep_open } => {
+                let question = AttemptId::question(&id, keep_open);
+                transactions.commit_again(turn, turn.pending(request_id), &question);
             }
             Event::Favour { request_id, precedence } => {
                 transactions.favour(turn, precedence);

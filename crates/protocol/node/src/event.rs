@@ -46,6 +46,15 @@ pub enum Isolation {
     Serializable,
 }
 
+/// What a transaction has asked for. Demands only grow, and travel with the transaction to other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Demands {
+    /// The level of the commit.
+    pub isolation: Isolation,
+    /// The reads must see all commits that were acknowledged before the transaction began.
+    pub reads_fresh: bool,
+}
+
 /// A value that a client writes to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewValue {
@@ -145,6 +154,15 @@ pub enum Event {
         addresses: Vec<Address>,
         /// What the commit guarantees beyond read atomicity.
         isolation: Isolation,
+    },
+    /// A client asks for the outcome of a transaction id. The reply has the form of the reply to a commit.
+    Outcome {
+        /// Id of this request.
+        request_id: RequestId,
+        /// The transaction id.
+        id: TransactionId,
+        /// Whether an id without an outcome stays open. Otherwise it becomes aborted, unless a node still works on it.
+        keep_open: bool,
     },
     /// The door asks for precedence for an attempt whose work has lost several conflicts.
     Favour {

@@ -32,6 +32,7 @@ mod event;
 mod leak_check;
 mod peer;
 mod questions;
+mod read_check;
 mod reads;
 mod reclaiming;
 mod refusal;
@@ -67,14 +68,15 @@ pub use attempts::{Branch, JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, TX
 pub use config::NodeConfig;
 pub use details::{KnownVersion, RunningTransaction};
 pub use effect::{AttemptEnd, ClientReply, Effect, ReadValue, StoreRequest, ValueSource};
-pub use event::{Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
+pub use event::{Demands, Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
 pub use peer::{
     Address, BufferedReadReply, BufferedReadRequest, Finished, ForwardReply, ForwardRequest,
     GatherReply, GatherRequest, GossipBatch, GraceReply, GraceRequest, Holder, Hop, LoadReply,
-    LoadRequest, MigrationReply, MigrationRequest, Origin, PeerMessage, Precedence, ProbeReply,
-    ProbeRequest, RecoveredCommits, Reliance, RequiredCommit, ResendRequest, SessionToken,
-    TransactionView,
+    LoadRequest, MigrationRefusal, MigrationReply, MigrationRequest, Origin, PeerMessage,
+    Precedence, ProbeReply, ProbeRequest, RecoveredCommits, Reliance, RequiredCommit,
+    ResendRequest, SessionToken, TransactionView,
 };
+pub use read_check::{ReadsToCheck, SeenValue};
 pub use reads::ReadCounts;
 pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::event::Isolation;
+use crate::event::{Demands, Isolation};
 use aft_core::{AttemptId, Commit, Key, KeyRange, Pinned, Timestamp, Version, Write};
 
 /// Address of a node: `IP` or `IP:OFFSET`. In a `reply_to` field, it may also be an endpoint such as `tcp://IP:PORT`.
@@ -178,6 +178,8 @@ pub struct TransactionView {
     pub required: Vec<RequiredCommit>,
     /// The time at which the transaction judges whether values have expired; 0 if the sender does not tell it.
     pub as_of: Timestamp,
+    /// What the transaction has asked for so far.
+    pub demands: Demands,
 }
 
 /// A commit that a client named with a session token when it started a transaction.
@@ -236,7 +238,16 @@ pub struct MigrationReply {
     /// The requested transaction.
     pub attempt: AttemptId,
     /// The transaction's state, or the reason why it cannot continue.
-    pub view: Result<Box<TransactionView>, String>,
+    pub view: Result<Box<TransactionView>, MigrationRefusal>,
+}
+
+/// Why a transaction cannot continue on another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MigrationRefusal {
+    /// The transaction's id has taken effect.
+    Committed,
+    /// Any other cause, in words.
+    Other(String),
 }
 
 /// Requests a value that a running transaction wrote on the receiver's node.

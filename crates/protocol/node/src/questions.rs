@@ -1,7 +1,7 @@
 //! What the door asks of the node between two events. The answers hold until the next event.
 
 use crate::{
-    Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal, Reliance, SessionToken,
+    Demands, Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal, Reliance, SessionToken,
 };
 use aft_core::{AttemptId, Key, Timestamp, TransactionId};
 
@@ -36,6 +36,25 @@ impl Node {
     /// Whether an attempt runs on this node. If so, an [`Effect::Ended`](crate::Effect::Ended) will tell its end.
     pub fn runs(&self, attempt: &AttemptId) -> bool {
         self.parts.transactions.attempts.get(attempt).is_some()
+    }
+
+    /// What an attempt has asked for so far. Nothing, if it does not run here.
+    pub fn demands(&self, attempt: &AttemptId) -> Demands {
+        self.parts.transactions.attempts.get(attempt).map(|one| one.demands()).unwrap_or_default()
+    }
+
+    /// Adds to the demands of an attempt, and returns them. The store must support the level.
+    pub fn demand(&mut self, attempt: &AttemptId, more: Demands) -> Demands {
+        let Some(attempt) = self.parts.transactions.attempts.get_mut(attempt) else { return more };
+        attempt.demand(more);
+        attempt.demands()
+    }
+
+    /// Whether the commit that wrote `known` at the time `at` also wrote `key`. `None` if this node lacks that commit.
+    pub fn wrote_together(&self, known: &Key, at: Timestamp, key: &Key) -> Option<bool> {
+        let versions = self.parts.transactions.replication.index().known(known).versions;
+        let commit = versions.iter().find(|commit| commit.version.timestamp == at)?;
+        Some(commit.keys.iter().any(|written| written.key == *key))
     }
 
     /// Whether reads on this node see the commit of a session token, or newer versions.

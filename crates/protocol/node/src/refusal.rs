@@ -97,6 +97,9 @@ pub enum Refusal {
     /// Another node has refused the request, for the given reason.
     #[error("node {0} says: {1}")]
     Elsewhere(Arc<str>, String),
+    /// Another node has refused the request, because the transaction's id has taken effect.
+    #[error("node {0} says: {why}", why = Refusal::AlreadyCommitted)]
+    CommittedElsewhere(Arc<str>),
     /// Another node has ended the transaction.
     #[error("node {0} has ended the transaction; start it again")]
     EndedElsewhere(Arc<str>),
@@ -336,6 +339,7 @@ impl Refusal {
             | Self::LostWrite(..)
             | Self::NodeUnreachable(_)
             | Self::Elsewhere(..)
+            | Self::CommittedElsewhere(_)
             | Self::EndedElsewhere(_)
             | Self::Fractured(_)
             | Self::LatePut(_)
@@ -413,7 +417,7 @@ impl Refusal {
             Self::Restarted(_) => "restarted",
             Self::LostWrite(..) => "lost_write",
             Self::NodeUnreachable(_) => "silent",
-            Self::Elsewhere(..) => "elsewhere",
+            Self::Elsewhere(..) | Self::CommittedElsewhere(_) => "elsewhere",
             Self::EndedElsewhere(_) => "ended_elsewhere",
             Self::Fractured(_) => "fractured",
             Self::LatePut(_) => "late_put",

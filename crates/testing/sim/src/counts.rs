@@ -64,6 +64,7 @@ pub(super) fn of_event(event: &Event) -> &'static str {
         Event::Scan { txn: None, .. } => "event: lone scan",
         Event::Commit { addresses, .. } if addresses.is_empty() => "event: commit",
         Event::Commit { .. } => "event: commit that names nodes",
+        Event::Outcome { .. } => "event: outcome",
         Event::Abort { .. } => "event: abort",
         Event::Continue { .. } => "event: continue",
         Event::Favour { .. } => "event: favour",

@@ -625,7 +625,7 @@ impl World<'_> {
 /// The promised answer time for a request of this kind.
 fn answered_within(event: &Event) -> Duration {
     match event {
-        Event::Commit { .. } | Event::Abort { .. } => OUTCOME_WITHIN,
+        Event::Commit { .. } | Event::Outcome { .. } | Event::Abort { .. } => OUTCOME_WITHIN,
         _ => REQUEST_WITHIN,
     }
 }
@@ -637,6 +637,7 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::Put { request_id, .. }
         | Event::Scan { request_id, .. }
         | Event::Commit { request_id, .. }
+        | Event::Outcome { request_id, .. }
         | Event::Abort { request_id, .. }
         | Event::Continue { request_id, .. }
         | Event::Favour { request_id, .. }

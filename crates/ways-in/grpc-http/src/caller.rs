@@ -15,6 +15,8 @@ use crate::token;
 
 /// The header with which a request names its branch.
 pub(crate) const BRANCH: &str = "aft-branch";
+/// The header with which a request asks to see all acknowledged commits.
+const FRESH: &str = "aft-fresh";
 /// A longer header `traceparent` is ignored. Today's form has 55 bytes.
 const TRACEPARENT_BYTES_MAX: usize = 256;
 
@@ -26,6 +28,7 @@ pub(crate) struct Caller {
     request: Arc<OpenRequest>,
     after: Vec<Bytes>,
     branch: u64,
+    is_fresh: bool,
     traceparent: String,
 }
 
@@ -40,7 +43,8 @@ impl Caller {
         let traceparent = traceparent.filter(|text| text.len() <= TRACEPARENT_BYTES_MAX);
         let traceparent = traceparent.unwrap_or_default().to_owned();
         let (after, branch) = (session(headers)?, branch(headers)?);
-        Ok(Self { door, sender, request, after, branch, traceparent })
+        let is_fresh = is_fresh(headers)?;
+        Ok(Self { door, sender, request, after, branch, is_fresh, traceparent })
     }
 
     /// The sender of the request with these extensions. Fails if the request has no valid token, and needs one.
@@ -87,6 +91,7 @@ impl Caller {
                 request.branch = self.branch;
             }
         }
+        request.fresh |= self.is_fresh && (!request.steps.is_empty() || request.begin.is_some());
         if request.traceparent.is_empty() {
             request.traceparent.clone_from(&self.traceparent);
         }
@@ -113,4 +118,11 @@ fn branch(headers: &HeaderMap) -> Result<u64, Error> {
         let why = format!("the header {BRANCH} must be a decimal number below 2^64");
         Error::invalid("bad_header", why)
     })
+}
+
+fn is_fresh(headers: &HeaderMap) -> Result<bool, Error> {
+    let Some(fresh) = headers.get(FRESH) else { return Ok(false) };
+    let fresh = fresh.to_str().ok().and_then(|text| text.trim().parse().ok());
+    let why = || format!("the header {FRESH} must be true or false");
+    fresh.ok_or_else(|| Error::invalid("bad_header", why()))
 }

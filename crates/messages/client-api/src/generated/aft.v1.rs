@@ -233,6 +233,9 @@ pub struct LimitsResponse {
     /// Whether a repeated read returns the newest value, as with `--consistency lww`. A client must then keep no values.
     #[prost(bool, tag = "13")]
     pub reads_newest: bool,
+    /// The fields of a request that this sidecar obeys, and that older ones ignore: `confirm`, `fresh` and `remember`.
+    #[prost(string, repeated, tag = "14")]
+    pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A part of a transaction, or a whole one.
 ///
@@ -240,7 +243,8 @@ pub struct LimitsResponse {
 /// - With neither, the request is a transaction of its own, as if it had `begin` and `commit`.
 ///
 /// The steps are taken in their order, and all or none of them. If a request with `begin` fails, no attempt runs. If a
-/// request that begins and commits meets a conflict, the sidecar runs it again.
+/// request that begins and commits meets a conflict, the sidecar runs it again. Concurrent requests of one attempt act as
+/// if one came after the other.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {
     /// The `attempt` of an earlier reply.
@@ -250,11 +254,11 @@ pub struct TransactRequest {
     pub begin: ::core::option::Option<Begin>,
     #[prost(message, repeated, tag = "3")]
     pub steps: ::prost::alloc::vec::Vec<Step>,
-    /// Names the work. A later request of the attempt may repeat this field, and need not.
+    /// Names the work. A later request of the attempt may repeat this field, and need not. It cannot bring another id.
     #[prost(message, optional, tag = "9")]
     pub once: ::core::option::Option<Once>,
     /// The level of the commit. A beginning fails if the store lacks the level. The highest level that a request of the
-    /// attempt names on this node counts.
+    /// attempt names counts, on any node.
     #[prost(enumeration = "Isolation", tag = "10")]
     pub isolation: i32,
     /// The `token` of earlier replies. The request reads these commits, or newer versions.
@@ -278,6 +282,25 @@ pub struct TransactRequest {
     /// The steps may name the keys that the sidecar keeps for itself, and scans list these keys.
     #[prost(bool, tag = "17")]
     pub reserved: bool,
+    /// The reads see each commit that was acknowledged before this request, on any node. With `begin`, so do all reads of the
+    /// attempt. A key that the attempt has read before keeps its version. On a shared store, this costs a look at the store.
+    #[prost(bool, tag = "18")]
+    pub fresh: bool,
+    /// Asks whether the reasons of a failure stand, before the client reports it. The request has `attempt`, no steps, and
+    /// either no end or `abort`.
+    ///
+    /// - If the id has taken effect meanwhile, the reply is a replay.
+    /// - Above read-atomic, the request fails with CONFLICT if something that the attempt has read is outdated.
+    /// - Any other error means that the sidecar cannot tell.
+    #[prost(bool, tag = "19")]
+    pub confirm: bool,
+    /// How often this work was tried before. The pauses in `Failure.retry` grow with it.
+    #[prost(uint32, tag = "20")]
+    pub tries: u32,
+    /// With `begin`: the client has held the beginning back for this many milliseconds. The transaction judges lifetimes by
+    /// the time at which it began for its user.
+    #[prost(uint32, tag = "21")]
+    pub age_ms: u32,
     #[prost(oneof = "transact_request::End", tags = "4, 5, 6, 7, 8")]
     pub end: ::core::option::Option<transact_request::End>,
 }
@@ -325,6 +348,10 @@ pub struct Once {
     /// of a request that begins and commits with those that took effect under the id.
     #[prost(bool, tag = "5")]
     pub is_generated: bool,
+    /// The id protects, and its result stays, for at least this many milliseconds; at most 366 days. 0 for the sidecar's retry
+    /// window. Each try of the work must have this field.
+    #[prost(uint64, tag = "6")]
+    pub remember_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Begin {
@@ -543,7 +570,7 @@ pub struct TransactResponse {
     /// In a replay, the result of the commit. Otherwise present only if an optional result was not stored.
     #[prost(message, optional, tag = "10")]
     pub result: ::core::option::Option<StoredResult>,
-    /// The level that the commit of a running attempt needs because of its steps. Another node must be told.
+    /// The level that the commit of a running attempt will have.
     #[prost(enumeration = "Isolation", tag = "11")]
     pub isolation: i32,
     #[prost(message, optional, tag = "12")]
@@ -586,6 +613,19 @@ pub struct Failure {
     /// With WRONG_NODE: the node on which the transaction runs.
     #[prost(string, tag = "5")]
     pub node: ::prost::alloc::string::String,
+    /// Present if the work may succeed when it runs again.
+    #[prost(message, optional, tag = "6")]
+    pub retry: ::core::option::Option<Retry>,
+}
+/// How a client tries work again.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Retry {
+    /// The pause before the next try, in milliseconds.
+    #[prost(uint32, tag = "1")]
+    pub pause_ms: u32,
+    /// The `wait_ms` of the next beginning.
+    #[prost(uint32, tag = "2")]
+    pub wait_ms: u32,
 }
 /// What a commit guarantees. Each level includes those above it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

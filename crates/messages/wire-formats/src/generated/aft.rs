@@ -345,6 +345,15 @@ pub struct TransactionRecord {
     /// For migrations only: a key for which one branch has overwritten the update of another one. Empty if there is none.
     #[prost(string, tag = "35")]
     pub lost_update: ::prost::alloc::string::String,
+    /// For migrations only: the highest level that the transaction has asked for, as the number of an `Isolation`.
+    #[prost(int32, tag = "36")]
+    pub isolation: i32,
+    /// For migrations only: the transaction has asked to see all commits that were acknowledged before it began.
+    #[prost(bool, tag = "37")]
+    pub reads_fresh: bool,
+    /// For migrations only: the cause of `error` is that the transaction's id has taken effect.
+    #[prost(bool, tag = "38")]
+    pub has_committed: bool,
 }
 /// A range of keys that a transaction listed: the keys that begin with `prefix`, after `startAfter`, up to and including `upTo`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

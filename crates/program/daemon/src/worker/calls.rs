@@ -181,7 +181,9 @@ fn kind_of(event: &Event) -> Option<(RequestId, RequestKind)> {
         Event::Scan { request_id, .. } => (*request_id, RequestKind::Scan),
         Event::Put { request_id, .. } => (*request_id, RequestKind::Put),
         Event::Continue { request_id, .. } => (*request_id, RequestKind::Continue),
-        Event::Commit { request_id, .. } => (*request_id, RequestKind::Commit),
+        Event::Commit { request_id, .. } | Event::Outcome { request_id, .. } => {
+            (*request_id, RequestKind::Commit)
+        }
         Event::Abort { request_id, .. } => (*request_id, RequestKind::Abort),
         _ => return None,
     })

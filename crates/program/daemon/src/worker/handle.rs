@@ -57,6 +57,7 @@ pub(crate) struct Handle {
     pub(super) calls: Sender<NetworkCall>,
     pub(super) wake: Arc<Wake>,
     pub(super) log_scan_wish: Arc<Notify>,
+    pub(super) urgent_log_scan: Arc<Notify>,
     pub(super) requests: Arc<AtomicU64>,
     pub(super) clock: Clock,
 }
@@ -148,6 +149,11 @@ impl Handle {
     /// Returns when a client waits for the next scan of the log.
     pub(crate) async fn log_scan_wanted(&self) {
         self.log_scan_wish.notified().await;
+    }
+
+    /// Returns when a client waits for a fresh read, so that the next scan of the log should begin at once.
+    pub(crate) async fn log_scan_urgent(&self) {
+        self.urgent_log_scan.notified().await;
     }
 
     /// The status of the node and of the sockets. `None` if the worker has ended.

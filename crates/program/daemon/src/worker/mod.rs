@@ -77,6 +77,7 @@ pub(super) struct Worker {
     commands: Arc<SegQueue<Command>>,
     wake: Arc<Wake>,
     log_scan_wish: Arc<Notify>,
+    urgent_log_scan: Arc<Notify>,
     /// Number of the requests of clients since the start.
     requests: Arc<AtomicU64>,
     effects: Vec<Effect>,
@@ -131,6 +132,7 @@ impl Worker {
             commands: Arc::new(SegQueue::new()),
             wake,
             log_scan_wish: Arc::default(),
+            urgent_log_scan: Arc::default(),
             requests: Arc::default(),
             effects: Vec::new(),
             drain_until: None,
@@ -157,6 +159,7 @@ impl Worker {
             clock: self.clock,
             wake: self.wake.clone(),
             log_scan_wish: self.log_scan_wish.clone(),
+            urgent_log_scan: self.urgent_log_scan.clone(),
             requests: self.requests.clone(),
         }
     }
@@ -202,6 +205,9 @@ impl Worker {
             || self.calls.has_network_calls();
         if self.node.take_log_scan_wish() {
             self.log_scan_wish.notify_one();
+        }
+        if self.door.take_urgent_log_scan() {
+            self.urgent_log_scan.notify_one();
         }
         Some(if is_busy || self.is_done() { Duration::ZERO } else { self.sleep_for() })
     }

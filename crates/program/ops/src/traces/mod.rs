@@ -104,6 +104,7 @@ impl Tracer {
             }
             Event::Merge { request_id, values } => ("aft.put", request_id, None, values.len()),
             Event::Commit { request_id, txn, .. } => ("aft.commit", request_id, Some(txn), 0),
+            Event::Outcome { request_id, .. } => ("aft.commit", request_id, None, 0),
             Event::Abort { request_id, txn } => ("aft.abort", request_id, Some(txn), 0),
             Event::Continue { request_id, txn, .. } => ("aft.continue", request_id, Some(txn), 0),
             _ => return,

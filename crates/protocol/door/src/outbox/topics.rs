@@ -1,10 +1,9 @@
-//! What the tasks of the outbox wait for: new messages, and scans of the store's log.
+//! What the tasks of the outbox wait for: new messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::task::{State, Task, TaskId};
+use crate::task::{State, TaskId};
 use aft_api::reserved::MESSAGES;
 use aft_core::{Commit, Timestamp};
 
@@ -17,9 +16,6 @@ pub(crate) struct Topics {
     /// The messages that may be removable, for each topic that has a task for them or is about to get one.
     untidy: BTreeMap<String, BTreeSet<String>>,
     without_task: Vec<String>,
-    /// The numbers of the last log scan that has started, and of the last one that has finished.
-    scans: (u64, u64),
-    wait_for_scan: BTreeSet<TaskId>,
     /// The time in the last id of a message.
     last_emit_ns: u64,
 }
@@ -33,7 +29,7 @@ struct Watch {
 
 impl Topics {
     pub(crate) fn is_empty(&self) -> bool {
-        self.watched.is_empty() && self.untidy.is_empty() && self.wait_for_scan.is_empty()
+        self.watched.is_empty() && self.untidy.is_empty()
     }
 
     pub(super) fn watch(&mut self, topic: &str, task: TaskId) {
@@ -107,26 +103,5 @@ impl State {
 
     pub(crate) fn wake_consumers(&mut self) {
         self.ready.extend(self.topics.watched.values().flat_map(|watch| &watch.tasks));
-    }
-
-    pub(crate) fn log_scan_started(&mut self) {
-        self.topics.scans.0 += 1;
-    }
-
-    pub(crate) fn log_scan_finished(&mut self) {
-        self.topics.scans.1 = self.topics.scans.0;
-        self.ready.extend(&self.topics.wait_for_scan);
-    }
-}
-
-impl Task {
-    /// Waits for the end of a log scan that has not started yet. Returns whether it came in time.
-    pub(super) async fn read_log(&self, within: Duration) -> bool {
-        let (started, _) = self.state().topics.scans;
-        self.state().topics.wait_for_scan.insert(self.id);
-        let deadline = self.now().elapsed + within;
-        let is_read = self.wait(deadline, |state| state.topics.scans.1 > started).await;
-        self.state().topics.wait_for_scan.remove(&self.id);
-        is_read
     }
 }

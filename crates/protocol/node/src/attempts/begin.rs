@@ -40,6 +40,7 @@ impl Attempts {
             unconfirmed: None,
             as_of,
             isolation: Isolation::default(),
+            reads_fresh: false,
             chained: None,
             required: Default::default(),
         };

@@ -13,7 +13,7 @@ use super::put::TXN_KEYS_MAX;
 use super::required_commits::{REQUIRED_COMMIT_BYTES, REQUIRED_COMMITS_MAX};
 use super::updates::Updates;
 use crate::effect::ClientReply;
-use crate::event::{Isolation, RequestId};
+use crate::event::{Demands, Isolation, RequestId};
 use crate::peer::{Holder, Origin, RequiredCommit};
 use crate::refusal::Refusal;
 use aft_core::timers::TimerId;
@@ -61,8 +61,10 @@ pub(crate) struct Attempt {
     pub(crate) unconfirmed: Option<StorageError>,
     /// A value that expires at this time or earlier reads as missing. The transaction keeps this time on all nodes.
     pub(crate) as_of: Timestamp,
-    /// What the commit must guarantee, as the client's commit request says.
+    /// What the commit must guarantee: the highest level that a request has asked for, on any node.
     pub(crate) isolation: Isolation,
+    /// See [`Demands::reads_fresh`].
+    pub(crate) reads_fresh: bool,
     /// The key whose chain the attempt has joined, and the commit in flight that it follows.
     pub(crate) chained: Option<(Key, Option<Version>)>,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.
@@ -70,6 +72,15 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
+    pub(crate) fn demands(&self) -> Demands {
+        Demands { isolation: self.isolation, reads_fresh: self.reads_fresh }
+    }
+
+    pub(crate) fn demand(&mut self, more: Demands) {
+        self.isolation = self.isolation.max(more.isolation);
+        self.reads_fresh |= more.reads_fresh;
+    }
+
     /// Whether the attempt has written something, on this node or, as far as this node knows, on another one.
     pub(crate) fn has_written(&self) -> bool {
         !self.writes.is_empty() || !self.branch_clock.held.is_empty()

@@ -58,6 +58,7 @@ impl Transactions {
             return self.commit_again(turn, asked, txn);
         };
         let branch_clock = &attempt.branch_clock;
+        let isolation = attempt.isolation;
         match &attempt.phase {
             Phase::Committing { .. } | Phase::Preparing(_) => {}
             Phase::HandedOut { coordinator, .. } => {

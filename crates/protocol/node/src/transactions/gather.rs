@@ -26,14 +26,9 @@ impl Transactions {
     /// Decides that this node commits the attempt. `named`: the nodes whose branches the client wants merged.
     pub(super) fn prepare(&mut self, turn: &mut Turn<'_>, txn: &AttemptId, named: Vec<Address>) {
         let Some(attempt) = self.attempts.get_mut(txn) else { return };
-        let mut named: BTreeSet<_> = named.into_iter().collect();
+        let named: BTreeSet<_> = named.into_iter().collect();
         let visited: BTreeSet<_> =
             attempt.branch_clock.visited.keys().map(|origin| origin.node.clone()).collect();
-        if attempt.isolation > Isolation::ReadAtomic {
-            // A read that this node does not know of would not be checked. So every visited node must confirm that the
-            // attempt has read nothing more there.
-            named.extend(visited.iter().cloned());
-        }
         // Nodes that the attempt has visited are not asked here. The gather request detects whether the attempt did
         // more there.
         let to_merge = named.difference(&visited).cloned().collect();
@@ -66,6 +61,13 @@ impl Transactions {
             return self.send_commit(turn, txn);
         }
         prepare.has_collected = true;
+        // Only now is the level known, because a merged branch may have raised it.
+        if attempt.isolation > Isolation::ReadAtomic {
+            // A read that this node does not know of would not be checked. So every visited node must confirm that the
+            // attempt has read nothing more there.
+            let visited = attempt.branch_clock.visited.keys();
+            prepare.named.extend(visited.map(|origin| origin.node.clone()));
+        }
         let mut held: BTreeMap<&Origin, Vec<Key>> = BTreeMap::new();
         for (key, holder) in &attempt.branch_clock.held {
             held.entry(&holder.origin).or_default().push(key.clone());

@@ -20,12 +20,12 @@ use aft_storage::{CommitBatch, GuardSupport, Guards, StorageError};
 const GUARDS_MAX: usize = 10_000;
 
 impl Attempt {
-    /// Whether the store must check what the attempt has read, even if the attempt has written nothing. One read alone is
-    /// right at the moment when it was made.
+    /// Whether the store must check what the attempt has read, even if the attempt has written nothing. Even a single read
+    /// may be outdated, because this node may not know the latest version.
     pub(super) fn relies_on_reads(&self) -> bool {
         let reads = &self.reads;
         self.isolation == Isolation::Serializable
-            && (reads.key_count() + reads.appeared().count() > 1 || !reads.listed().is_empty())
+            && (reads.key_count() > 0 || !reads.listed().is_empty())
     }
 
     /// The guards for all that the attempt was shown.
@@ -218,15 +218,13 @@ impl Transactions {
     /// One of the keys that the attempt has read and that these commits wrote.
     fn key_in_conflict(&self, txn: &AttemptId, commits: &[Arc<Commit>]) -> Key {
         let reads = self.attempts.get(txn).map(|attempt| &attempt.reads);
-        let was_read = |key: &&Key| {
-            reads.is_some_and(|reads| {
-                reads.pinned(key).is_some() || reads.missing_since(key).is_some()
-            })
-        };
+        let was_read = |key: &&Key| reads.is_some_and(|reads| reads.has_read(key));
         if let Some((key, _)) = self.attempts.get(txn).and_then(|one| one.chained.as_ref()) {
             return key.clone();
         }
-        let written = || commits.iter().flat_map(|commit| &commit.keys).map(|written| &written.key);
-        written().find(was_read).or_else(|| written().next()).cloned().unwrap_or_else(Key::unknown)
+        // The other keys of these commits are no business of this client.
+        let mut written =
+            commits.iter().flat_map(|commit| &commit.keys).map(|written| &written.key);
+        written.find(was_read).cloned().unwrap_or_else(Key::unknown)
     }
 }

@@ -16,7 +16,9 @@ use super::peer_calls::{AfterMigration, PeerContinuation};
 use crate::attempts::{BranchOrder, FastBallotRight, MigratedTo, NODES_MAX, Phase};
 use crate::effect::ClientReply;
 use crate::event::RequestId;
-use crate::peer::{Address, Hop, MigrationReply, MigrationRequest, PeerMessage, TransactionView};
+use crate::peer::{
+    Address, Hop, MigrationRefusal, MigrationReply, MigrationRequest, PeerMessage, TransactionView,
+};
 use crate::replication::{Forgotten, Replication};
 use crate::{Now, Refusal, Turn};
 use aft_core::{AttemptId, Key, ReadSet, Timestamp};
@@ -106,7 +108,10 @@ impl Transactions {
 
     /// Sends this node's view of an attempt to the node where the attempt continues.
     pub(crate) fn on_migration_request(&mut self, turn: &mut Turn<'_>, asked: MigrationRequest) {
-        let view = self.view_for(turn, &asked).map(Box::new);
+        let view = self.view_for(turn, &asked).map(Box::new).map_err(|why| match why {
+            Refusal::AlreadyCommitted => MigrationRefusal::Committed,
+            why => MigrationRefusal::Other(why.to_string()),
+        });
         let MigrationRequest { number, attempt, reply_to, .. } = asked;
         let from = self.config.origin();
         let message = PeerMessage::MigrationReply(MigrationReply { from, number, attempt, view });
@@ -117,16 +122,16 @@ impl Transactions {
         &mut self,
         turn: &mut Turn<'_>,
         asked: &MigrationRequest,
-    ) -> Result<TransactionView, String> {
+    ) -> Result<TransactionView, Refusal> {
         let txn = &asked.attempt;
-        self.attempts.use_attempt(turn, txn).map_err(|why| why.to_string())?;
+        self.attempts.use_attempt(turn, txn)?;
         let me = self.config.origin();
-        let attempt = self.attempts.get_mut(txn).ok_or_else(|| Refusal::Unknown.to_string())?;
+        let attempt = self.attempts.get_mut(txn).ok_or(Refusal::Unknown)?;
         let mut fast_ballot_right = false;
         if let Some(asker) = &asked.asker {
             let branch_clock = &mut attempt.branch_clock;
             if branch_clock.migrated_to.len() >= NODES_MAX {
-                return Err(Refusal::TooManyNodes { max: NODES_MAX }.to_string());
+                return Err(Refusal::TooManyNodes { max: NODES_MAX });
             }
             let handed = branch_clock.migrated_to.entry(asker.node.clone());
             let handed = handed.or_insert_with(|| MigratedTo::new(asker.clone()));
@@ -134,7 +139,7 @@ impl Transactions {
                 // That node has restarted, and has lost what the attempt did there.
                 let why = Refusal::Restarted(asker.node.clone());
                 self.attempts.end_aborted(turn, txn, why.clone());
-                return Err(why.to_string());
+                return Err(why);
             }
             // A repeated request may arrive after the attempt has come back.
             if handed.note(asked.number) {
@@ -176,6 +181,7 @@ impl Transactions {
             age: turn.now.elapsed.saturating_sub(attempt.begun),
             required: required.collect(),
             as_of: attempt.as_of,
+            demands: attempt.demands(),
         };
         if asked.may_abridge {
             view.abridge(self.config.told_keys_max);
@@ -208,7 +214,8 @@ impl Transactions {
                     false => Err(Refusal::NodeUnreachable(from.node)),
                 }
             }
-            Err(why) => Err(Refusal::Elsewhere(from.node, why)),
+            Err(MigrationRefusal::Committed) => Err(Refusal::CommittedElsewhere(from.node)),
+            Err(MigrationRefusal::Other(why)) => Err(Refusal::Elsewhere(from.node, why)),
         };
         self.attempts.running.note_reads(&attempt);
         match taken {
@@ -254,6 +261,7 @@ impl Transactions {
         if let Some(node) = attempt.branch_clock.restarted(&me, &view) {
             return Err(Refusal::Restarted(node));
         }
+        attempt.demand(view.demands);
         if view.fast_ballot_right {
             attempt.fast_ballot_right = FastBallotRight::Here;
         }

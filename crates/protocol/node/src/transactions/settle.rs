@@ -15,7 +15,7 @@ use aft_core::{AttemptId, Outcome, TransactionId, Version};
 
 impl Transactions {
     /// Answers a commit or an abort of an attempt that does not run on this node.
-    pub(super) fn commit_again(
+    pub(crate) fn commit_again(
         &mut self,
         turn: &mut Turn<'_>,
         asked: PendingRequest,

@@ -98,6 +98,11 @@ fn with_common_parameters(path: &str, mut operation: Operation) -> Operation {
             ParameterIn::Header,
             "A random number that tells parallel functions of a transaction apart",
         ),
+        (
+            "Aft-Fresh",
+            ParameterIn::Header,
+            "With true, the request sees each commit that was acknowledged before it, on any node",
+        ),
     ];
     if path.contains("{transaction}") {
         common.push((

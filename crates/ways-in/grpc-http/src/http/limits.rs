@@ -42,6 +42,8 @@ pub(super) struct Limits {
     result_bytes_max: u64,
     /// Whether a repeated read returns the newest value, as with `--consistency lww`.
     reads_newest: bool,
+    /// The members of a request that this sidecar obeys, and that older ones do not know.
+    features: Vec<String>,
 }
 
 impl From<LimitsResponse> for Limits {
@@ -60,6 +62,7 @@ impl From<LimitsResponse> for Limits {
             idle_ms: limits.idle_ms,
             result_bytes_max: limits.result_bytes_max,
             reads_newest: limits.reads_newest,
+            features: limits.features,
         }
     }
 }

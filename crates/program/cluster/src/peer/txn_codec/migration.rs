@@ -8,17 +8,21 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
-    READS_MAX, WRITES_MAX, attempt, invalid, key, read_token, reason, reply_to, visit, wire_visit,
-    write_token,
+    READS_MAX, WRITES_MAX, attempt, invalid, isolation, key, read_token, reason, reply_to, visit,
+    wire_isolation, wire_visit, write_token,
 };
 use crate::peer::codec::{BadMessage, at_most, decode_as, origin, record_limits};
 use aft_core::{Commit, ForeignPin, Key, KeyRange, Pinned, Timestamp, Version, Write, abbreviated};
 use aft_node::{
-    Holder, MigrationReply, MigrationRequest, NODES_MAX, Origin, PeerMessage, REQUIRED_COMMITS_MAX,
-    RequiredCommit, TransactionView,
+    Demands, Holder, MigrationRefusal, MigrationReply, MigrationRequest, NODES_MAX, Origin,
+    PeerMessage, REQUIRED_COMMITS_MAX, Refusal, RequiredCommit, TransactionView,
 };
 use aft_storage::{commit_of, record_of};
 use aft_wire::{HeldWrite, ReadVersion, ScannedRange, TransactionRecord};
+
+/// Releases up to 0.3.0 have no field `has_committed`, and send only this text.
+const COMMITTED_IN_WORDS: &str =
+    "the transaction has committed already; its id has taken effect, so do not run it again";
 
 /// Encodes `<attempt id>~<reply address>`, as the original AFT does, then `~<incarnation>~<node>~<number>` to identify
 /// the sender, and `~a` if the view may be abridged.
@@ -68,7 +72,11 @@ pub(in crate::peer) fn encode_migration_reply(answer: &MigrationReply) -> Vec<u8
     };
     match &answer.view {
         Ok(view) => write_view(view, &mut record),
-        Err(why) => record.error.clone_from(why),
+        Err(MigrationRefusal::Other(why)) => record.error.clone_from(why),
+        Err(MigrationRefusal::Committed) => {
+            record.error = Refusal::AlreadyCommitted.to_string();
+            record.has_committed = true;
+        }
     }
     record.encode_to_vec()
 }
@@ -129,6 +137,8 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
     record.shown = view.required.iter().map(write_shown).collect();
     record.age_us = u64::try_from(view.age.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
     record.as_of_ns = view.as_of.0;
+    record.isolation = wire_isolation(view.demands.isolation).into();
+    record.reads_fresh = view.demands.reads_fresh;
 }
 
 pub(in crate::peer) fn decode_migration_reply(message: Bytes) -> Result<PeerMessage, BadMessage> {
@@ -137,7 +147,13 @@ pub(in crate::peer) fn decode_migration_reply(message: Bytes) -> Result<PeerMess
     let from = origin(&record.replica_id, &record.incarnation)?;
     let (attempt, number) = (attempt(&record.id)?, record.number);
     let why = reason(&record.error);
-    let view = if why.is_empty() { Ok(Box::new(read_view(&record)?)) } else { Err(why) };
+    let view = if why.is_empty() {
+        Ok(Box::new(read_view(&record)?))
+    } else if record.has_committed || why == COMMITTED_IN_WORDS {
+        Err(MigrationRefusal::Committed)
+    } else {
+        Err(MigrationRefusal::Other(why))
+    };
     Ok(PeerMessage::MigrationReply(MigrationReply { from, number, attempt, view }))
 }
 
@@ -201,6 +217,7 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     let age = Duration::from_micros(record.age_us);
     let (depth, fast_ballot_right) = (record.depth, record.first_say);
     let shown = record.shown.iter().map(read_shown).collect::<Result<_, _>>()?;
+    let level = record.isolation.try_into().map_err(|_| invalid("an unknown isolation level"))?;
     Ok(TransactionView {
         reads,
         abridged_reads,
@@ -217,6 +234,7 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
         age,
         required: shown,
         as_of: Timestamp(record.as_of_ns),
+        demands: Demands { isolation: isolation(level), reads_fresh: record.reads_fresh },
     })
 }
 

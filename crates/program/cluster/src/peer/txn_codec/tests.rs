@@ -55,6 +55,7 @@ fn view() -> TransactionView {
         age: Duration::from_micros(77),
         required: [None, Some(commit(3))].map(shown).into(),
         as_of: Timestamp(11),
+        demands: aft_node::Demands { isolation: Isolation::Serializable, reads_fresh: true },
     }
 }
 
@@ -72,6 +73,7 @@ fn shown(commit: Option<Arc<Commit>>) -> RequiredCommit {
 
 #[test]
 fn handovers_come_back() {
+    use aft_node::MigrationRefusal::{Committed, Other};
     let attempt = AttemptId::parse("t.1").unwrap();
     for asker in [None, Some(life_of("10.0.0.7:100"))] {
         let number = if asker.is_some() { 9 } else { 0 };
@@ -81,7 +83,7 @@ fn handovers_come_back() {
         let bytes = encode_migration_request(&asked, &asked.reply_to).into();
         assert_eq!(decode_migration_request(&bytes), Ok(PeerMessage::MigrationRequest(asked)));
     }
-    for view in [Ok(Box::new(view())), Err("no".to_owned())] {
+    for view in [Ok(Box::new(view())), Err(Committed), Err(Other("no".to_owned()))] {
         let (from, attempt) = (life_of("10.0.0.8"), attempt.clone());
         let answer = MigrationReply { from, number: 7, attempt, view };
         let bytes = encode_migration_reply(&answer);

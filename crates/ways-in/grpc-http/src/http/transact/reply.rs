@@ -110,12 +110,8 @@ enum Content<'a> {
 
 impl<'a> Reply<'a> {
     pub(super) fn new(reply: &'a TransactResponse, encoding: Encoding) -> Self {
-        let failure = |v1::Failure { code, reason, detail, key, node }: &'a v1::Failure| Failure {
-            code,
-            reason,
-            detail,
-            key,
-            node,
+        let failure = |v1::Failure { code, reason, detail, key, node, .. }: &'a v1::Failure| {
+            Failure { code, reason, detail, key, node }
         };
         Self {
             error: reply.error.as_ref().map(failure),

@@ -48,6 +48,14 @@ pub(super) struct Transact {
     #[serde(default)]
     reserved: bool,
     #[serde(default)]
+    fresh: bool,
+    #[serde(default)]
+    confirm: bool,
+    #[serde(default)]
+    tries: u32,
+    #[serde(default)]
+    age_ms: u32,
+    #[serde(default)]
     pub(super) encoding: Encoding,
 }
 
@@ -112,6 +120,8 @@ struct Once {
     fingerprint: String,
     #[serde(default)]
     is_generated: bool,
+    #[serde(default)]
+    remember_ms: u64,
 }
 
 /// What a replay answers. It has at most one of `value`, `text` and `json`.
@@ -312,13 +322,15 @@ impl TryFrom<Transact> for TransactRequest {
             asked.outcome.map(|Outcome { keep_open }| End::Outcome(v1::Outcome { keep_open })),
             asked.late_result.map(StoredResult::into_message).transpose()?.map(End::LateResult),
         ];
-        let once = |Once { id, scope, operation, fingerprint, is_generated }| v1::Once {
-            id,
-            scope,
-            operation,
-            fingerprint: String::into(fingerprint),
-            is_generated,
-        };
+        let once =
+            |Once { id, scope, operation, fingerprint, is_generated, remember_ms }| v1::Once {
+                id,
+                scope,
+                operation,
+                fingerprint: String::into(fingerprint),
+                is_generated,
+                remember_ms,
+            };
         Ok(Self {
             attempt: asked.attempt,
             begin: asked.begin.map(|Beginning { wait_ms }| v1::Begin { wait_ms }),
@@ -333,6 +345,10 @@ impl TryFrom<Transact> for TransactRequest {
             wants_limits: asked.wants_limits,
             wants_id: asked.wants_id,
             reserved: asked.reserved,
+            fresh: asked.fresh,
+            confirm: asked.confirm,
+            tries: asked.tries,
+            age_ms: asked.age_ms,
         })
     }
 }

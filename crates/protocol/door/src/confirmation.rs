@@ -1,0 +1,109 @@
+//! Confirms the reasons of a failure, before a client acts on it.
+//!
+//! A commit lets the store judge the reads of its attempt. A function that raises an error commits nothing, and its node may
+//! have shown it old values. So the door brings the node up to date, and reads the same keys again.
+
+use crate::attempt::{Attempt, Found};
+use crate::failure::refused;
+use crate::plan::Once;
+use crate::task::Task;
+use aft_api::reserved;
+use aft_api::v1::Failure;
+use aft_core::{Key, KeyRange};
+use aft_node::{ReadsToCheck, Refusal, SeenValue};
+
+/// The keys of one read. The node answers other requests between two reads.
+const KEYS_AT_ONCE: usize = 1_000;
+
+impl Task {
+    /// Fails with a conflict if a read of the attempt is outdated. With `only`, the other keys do not count.
+    pub(crate) async fn confirm_reads(
+        &self,
+        attempt: &Attempt,
+        only: Option<&Key>,
+    ) -> Result<(), Failure> {
+        let txn = attempt.stored.clone();
+        let Some(mut reads) = self.consult(move |_, node| node.reads_to_check(&txn)).await else {
+            // The refusal of a read tells why the attempt has ended.
+            return self.get(Some(&attempt.stored), Vec::new()).await.map(drop);
+        };
+        if let Some(only) = only {
+            reads.keys.retain(|(key, _)| key == only);
+            reads.ranges.clear();
+        }
+        if reads.keys.is_empty() && reads.ranges.is_empty() {
+            return Ok(());
+        }
+        self.refresh().await?;
+        for part in reads.keys.chunks(KEYS_AT_ONCE) {
+            self.confirm_keys(part, &reads).await?;
+        }
+        for range in &reads.ranges {
+            self.confirm_range(range.clone(), &reads).await?;
+        }
+        Ok(())
+    }
+
+    async fn confirm_keys(
+        &self,
+        seen: &[(Key, SeenValue)],
+        reads: &ReadsToCheck,
+    ) -> Result<(), Failure> {
+        let latest = self.get(None, seen.iter().map(|(key, _)| key.clone()).collect()).await?;
+        let mut outdated =
+            seen.iter().zip(&latest).filter(|((_, seen), now)| !seen.still_holds(now));
+        match outdated.find(|((key, _), _)| !is_hidden(key, &reads.ranges)) {
+            Some(((key, _), _)) => Err(conflict(key)),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the range has a key that the attempt's listing did not show.
+    async fn confirm_range(
+        &self,
+        mut range: KeyRange,
+        reads: &ReadsToCheck,
+    ) -> Result<(), Failure> {
+        let is_known = |key: &Key| {
+            reads.keys.binary_search_by(|(other, _)| other.cmp(key)).is_ok()
+                || reads.written.binary_search(key).is_ok()
+                || is_hidden(key, &reads.ranges)
+        };
+        loop {
+            let (keys, next) = self.scan(None, range.clone(), KEYS_AT_ONCE, false).await?;
+            if let Some((key, _)) = keys.iter().find(|(key, _)| !is_known(key)) {
+                return Err(conflict(key));
+            }
+            // The last page of the attempt may have ended at this very key.
+            if next.is_none() || range.up_to.is_some() && next >= range.up_to {
+                return Ok(());
+            }
+            range.after = next;
+        }
+    }
+
+    /// Looks whether the work of an attempt has taken effect in the meantime. The text is the id in use, if `once` has it.
+    pub(crate) async fn outcome_beside(
+        &self,
+        attempt: &Attempt,
+        once: &Once,
+    ) -> Result<(Option<String>, Found), Failure> {
+        match once.chosen_id() {
+            Some(id) => self.outcome(id, true).await.map(|(id, found)| (Some(id), found)),
+            // No duplicate knows an id that was made for this attempt.
+            None if attempt.stored.is_first() => Ok((None, Found::Open)),
+            None => Ok((None, self.outcome_of(&attempt.name, true).await?)),
+        }
+    }
+}
+
+/// Whether a key is one of the sidecar's own that only a listing of users' keys has passed. The client has not seen it.
+fn is_hidden(key: &Key, listed: &[KeyRange]) -> bool {
+    let is_of_users = |range: &&KeyRange| reserved::prefix_of(&range.prefix).is_none();
+    reserved::prefix_of(key.as_str()).is_some()
+        && listed.iter().filter(is_of_users).any(|range| range.contains(key))
+}
+
+fn conflict(key: &Key) -> Failure {
+    refused(&Refusal::Conflict(key.clone()))
+}

@@ -1,0 +1,45 @@
+//! Ids that protect for longer than the store keeps outcomes.
+//!
+//! Such work writes one more record, under the id that its caller has given. The record holds the id in use. That id may be
+//! a successor, and a late retry could not derive it: the store has forgotten by then that the first id was aborted.
+
+use aft_api::reserved::RESULTS;
+use aft_api::v1::Failure;
+use aft_core::{Key, TransactionId};
+use aft_node::{NewValue, SessionToken, ValueSource};
+
+use crate::attempt::Attempt;
+use crate::once;
+use crate::plan::{Once, name_of};
+use crate::task::Task;
+
+/// `None` if the work does not ask to be remembered. No name of an id has a dot.
+fn key_of(task: &Task, once: &Once) -> Result<Option<Key>, Failure> {
+    let Some(id) = once.chosen_id().filter(|_| !once.remember.is_zero()) else { return Ok(None) };
+    task.caller.stored_key(&format!("{RESULTS}{}.remembered", name_of(id)?)).map(Some)
+}
+
+/// The record that an attempt must write with its result.
+pub(crate) fn record(
+    task: &Task,
+    once: &Once,
+    attempt: &Attempt,
+) -> Result<Option<(Key, NewValue)>, Failure> {
+    let name = attempt.name.as_str();
+    Ok(key_of(task, once)?.map(|key| (key, once::lasting(task, once, name.into()))))
+}
+
+/// The name under which the work has taken effect, and its commit. A node that lacks a young record finds the outcome.
+pub(crate) async fn find(
+    task: &Task,
+    once: &Once,
+) -> Result<Option<(TransactionId, SessionToken)>, Failure> {
+    let Some(key) = key_of(task, once)? else { return Ok(None) };
+    let read = task.get_one(None, key).await?;
+    let (Some(name), ValueSource::Committed(version)) = (read.value, read.source) else {
+        return Ok(None);
+    };
+    let name = std::str::from_utf8(&name).ok().and_then(|name| TransactionId::parse(name).ok());
+    let token = SessionToken { attempt: version.writer, at: version.timestamp, place: None };
+    Ok(name.map(|name| (name, token)))
+}
