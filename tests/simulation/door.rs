@@ -49,6 +49,10 @@ const ANY_NODE: &[(&str, u64)] = &[
     ("door: outbox: is empty in the end", 22),
     ("door: outcome: aborted", 180),
     ("door: outcome: committed", 55),
+    ("door: read: is confirmed", 10),
+    ("door: read: is fresh", 20),
+    ("door: read: is fresh after a hand-over", 15),
+    ("door: read: is serializable", 15),
     ("door: replay: after a lost race", 1),
     ("door: replay: after a lost reply", 120),
     ("door: replay: is pending", 28),
@@ -59,6 +63,7 @@ const ANY_NODE: &[(&str, u64)] = &[
     ("door: reused: other fingerprint", 14),
     ("door: reused: other operation", 20),
     ("door: reused: other steps", 30),
+    ("door: step: beside others of its attempt", 40),
     ("door: store: fails after", 800),
     ("door: store: fails before", 700),
     ("door: store: fails over", 12),
@@ -128,6 +133,13 @@ fn an_increment_that_outlives_its_predecessor_is_caught() {
 fn adds_and_checks_without_guards_are_caught() {
     for promise in ["the sum is right", "a check holds at the commit", "a failed check is true"] {
         assert_flaw_is_caught(Flaw::UnguardedSteps, promise);
+    }
+}
+
+#[test]
+fn an_outdated_read_is_caught_if_it_was_fresh_or_confirmed() {
+    for flaw in [Flaw::IgnoresFresh, Flaw::ConfirmsNothing] {
+        assert_flaw_is_caught(flaw, "the store has the last word");
     }
 }
 

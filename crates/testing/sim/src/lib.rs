@@ -252,6 +252,10 @@ pub enum Flaw {
     KeepsMessages,
     /// The deliveries of a message are not counted.
     LosesDeliveries,
+    /// A request for fresh reads gets what its node knows.
+    IgnoresFresh,
+    /// The reads behind a failure are not confirmed.
+    ConfirmsNothing,
 }
 
 /// The kinds of stores in a simulation.

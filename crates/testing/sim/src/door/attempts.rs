@@ -1,11 +1,14 @@
 //! A try that takes several requests: a beginning, steps, maybe a hand-over to another node, and an end.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use aft_api::ErrorCode;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{Commit, Mark, State, TransactRequest};
 
-use super::record::{COUNTER, Exchange};
-use super::requests::{get, steps_of, with_steps};
+use super::record::{COUNTER, Change, Exchange};
+use super::requests::{add, get, steps_of, with_steps};
 use super::writers::Delivery;
 
 /// Runs one attempt at a work. Returns the last exchange.
@@ -21,7 +24,15 @@ pub(super) async fn attempt(delivery: &mut Delivery) -> Exchange {
         delivery.once.id.clone_from(&running.id);
         line.record(|record| record.works[delivery.work].once.id.clone_from(&running.id));
     }
-    let mut steps = steps_of(number, line.record(|record| record.tries[number].change));
+    let change = line.record(|record| record.tries[number].change);
+    if matches!(change, Change::Add { .. })
+        && line.chance(50)
+        && !add_at_once(delivery, &running.attempt).await
+    {
+        let (attempt, end) = (running.attempt.clone(), Some(End::Abort(Mark {})));
+        return delivery.send(number, TransactRequest { attempt, end, ..with_steps([]) }).await;
+    }
+    let mut steps = steps_of(number, change);
     let later = steps.split_off(line.rng().usize(..=steps.len()));
     let (attempt, hands_on) = (running.attempt.clone(), line.chance(40));
     let mut last = TransactRequest { attempt: attempt.clone(), ..with_steps(later) };
@@ -32,7 +43,9 @@ pub(super) async fn attempt(delivery: &mut Delivery) -> Exchange {
         let stepped = take_steps(delivery, number, request).await;
         let Some(response) = stepped.success() else { return stepped };
         if hands_on {
-            (last.from_node, last.isolation) = (response.node.clone(), response.isolation);
+            last.from_node = response.node.clone();
+            // The level travels with the transaction, so a client need not repeat it.
+            last.isolation = if line.chance(50) { response.isolation } else { 0 };
             delivery.site = line.any_site();
             if line.chance(40) {
                 // The commit goes to the first node, which merges the other one's branch or forwards the commit.
@@ -53,6 +66,28 @@ pub(super) async fn attempt(delivery: &mut Delivery) -> Exchange {
     }
     last.once = line.chance(70).then(|| delivery.once.clone());
     commit(delivery, number, last, &nodes).await
+}
+
+/// Sends several adds of one attempt at the same time. Their sum is 0, so the counter shows it if one of them is lost. Returns
+/// whether all have succeeded.
+async fn add_at_once(delivery: &Delivery, attempt: &str) -> bool {
+    const AMOUNTS: [&str; 3] = ["3", "4", "-7"];
+    let (line, site) = (&delivery.line, delivery.site);
+    let successes = Rc::new(RefCell::new(Vec::new()));
+    for amount in AMOUNTS {
+        let request = TransactRequest { attempt: attempt.to_owned(), ..with_steps([add(amount)]) };
+        let (sender, successes) = (line.clone(), successes.clone());
+        line.spawn(async move {
+            let exchange = sender.ask(site, request).await;
+            successes.borrow_mut().push(exchange.success().is_some());
+        });
+    }
+    while successes.borrow().len() < AMOUNTS.len() {
+        line.pause(1..20).await;
+    }
+    let has_succeeded = !successes.borrow().contains(&false);
+    line.record(|record| record.concurrent_steps += usize::from(has_succeeded));
+    has_succeeded
 }
 
 /// Sends steps, and sends them again if the reply says that none of them was taken.

@@ -24,6 +24,8 @@ impl Flaw {
                 | Self::RemovesWithoutLogScan
                 | Self::KeepsMessages
                 | Self::LosesDeliveries
+                | Self::IgnoresFresh
+                | Self::ConfirmsNothing
         )
     }
 
@@ -42,8 +44,13 @@ impl Flaw {
 
 impl World<'_> {
     pub(super) fn spoil_call(&self, request: &mut TransactRequest) {
-        if self.options.flaw == Some(Flaw::IgnoresScopes) {
-            request.once.iter_mut().for_each(|once| once.scope.clear());
+        match self.options.flaw {
+            Some(Flaw::IgnoresScopes) => {
+                request.once.iter_mut().for_each(|once| once.scope.clear());
+            }
+            Some(Flaw::IgnoresFresh) => request.fresh = false,
+            Some(Flaw::ConfirmsNothing) => request.confirm = false,
+            _ => {}
         }
     }
 

@@ -2,7 +2,7 @@
 //! `aft.v1`. Store, network, clocks and nodes fail as in any other run.
 //!
 //! - `driver` connects door and node, as the daemon's worker does. `flawed` has the canaries.
-//! - `writers`, `attempts` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
+//! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
@@ -11,6 +11,7 @@ mod consumers;
 mod driver;
 mod flawed;
 mod line;
+mod readers;
 pub(crate) mod record;
 mod requests;
 mod writers;

@@ -30,13 +30,26 @@ pub(crate) struct Record {
     pub(crate) tries: Vec<Try>,
     /// The entries in the replies to reads without a transaction.
     pub(crate) reads: Vec<Entry>,
-    /// The same at the end of the run. A key is missing here if it could not be read.
+    /// The reads of the counter that were promised to be up to date.
+    pub(crate) current_reads: Vec<CurrentRead>,
+    /// The entries of the reads at the end of the run. A key is missing here if it could not be read.
     pub(crate) last_reads: Vec<Entry>,
+    /// How often an attempt has taken several steps at the same time.
+    pub(crate) concurrent_steps: usize,
     pub(crate) groups: Vec<Group>,
     /// The messages and acknowledgements that are stored in the end. `None` if they could not be listed.
     pub(crate) outbox_left: Option<Vec<Entry>>,
     /// Whether a group was refused in the end because neither the store nor the node can list keys.
     pub(crate) is_unlisted: bool,
+}
+
+/// A read that must show each commit that was acknowledged before `since`.
+#[derive(Debug)]
+pub(crate) struct CurrentRead {
+    pub(crate) since: Duration,
+    /// Why the read must be up to date. The text also counts such reads.
+    pub(crate) kind: &'static str,
+    pub(crate) entry: Entry,
 }
 
 /// What is to take effect once: one id in one scope.

@@ -15,6 +15,10 @@ pub(super) fn get(keys: impl IntoIterator<Item = String>) -> Kind {
     Kind::Get(v1::Get { keys: keys.into_iter().collect(), ..v1::Get::default() })
 }
 
+pub(super) fn add(amount: &str) -> Kind {
+    Kind::Add(v1::Add { key: COUNTER.to_owned(), amount: amount.to_owned(), ..v1::Add::default() })
+}
+
 /// A request about an id, without an attempt.
 pub(super) fn about(once: Once, end: End) -> TransactRequest {
     TransactRequest { once: Some(once), end: Some(end), ..TransactRequest::default() }
@@ -31,8 +35,7 @@ pub(super) fn steps_of(number: usize, change: Change) -> Vec<Kind> {
     match change {
         Change::Put => vec![own, put(second_key(number), number)],
         Change::Add { place, is_bare } => {
-            let amount = format!("1{}", "0".repeat(place));
-            let add = Kind::Add(v1::Add { key: COUNTER.to_owned(), amount, ..v1::Add::default() });
+            let add = add(&format!("1{}", "0".repeat(place)));
             if is_bare { vec![add] } else { vec![add, own] }
         }
         Change::Swap { expected } => {

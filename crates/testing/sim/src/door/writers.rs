@@ -10,10 +10,10 @@ use aft_api::ids::uuid7;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{Begin, Commit, Once, Outcome, ResultFormat, State, TransactRequest};
 
-use super::attempts;
 use super::line::Line;
 use super::record::{COUNTER, Change, Exchange, REGISTER, Try, Work, own_key, result_of};
 use super::requests::{about, get, steps_of, with_steps};
+use super::{attempts, readers};
 use crate::world::EPOCH_NS;
 
 /// A client gives a work up after this time. The shortest retry window is much longer, also if a node freezes.
@@ -87,6 +87,9 @@ impl Writer {
             line.spawn(delivery.clone().again(first, 0..15));
         }
         self.next_id = delivery.clone().run(first).await;
+        if matches!(change, Change::Add { .. }) {
+            line.spawn(readers::read_current(line.clone()));
+        }
         if has_id && line.chance(50) {
             line.spawn(delivery.clone().again(first, 0..1_500));
         }
@@ -151,7 +154,7 @@ impl Writer {
             true => Default::default(),
             false => ("handle".to_owned(), format!("arguments {number}").into()),
         };
-        Once { id, scope, operation, fingerprint, is_generated: false }
+        Once { id, scope, operation, fingerprint, ..Once::default() }
     }
 }
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aft_api::v1::State;
 
+use super::once::is_first_commit;
 use super::{Effect, Judge, shown};
-use crate::door::record::{COUNTER, Change, Exchange, Try};
+use crate::door::record::{COUNTER, Change, CurrentRead, Exchange, Try};
 
 const SUM: &str = "the sum is right";
 
@@ -57,10 +58,29 @@ impl<'a> Judge<'a> {
             numbers.extend(told);
         }
         numbers.iter().for_each(|number| self.number(number, &adds));
+        self.record.current_reads.iter().for_each(|read| self.current_read(read, &adds));
         let mut history: Vec<Places> = numbers.into_iter().map(places).collect();
         history.sort_by_key(Places::len);
         if let Some([one, other]) = history.windows(2).find(|pair| !pair[0].is_subset(&pair[1])) {
             self.broken(SUM, format!("the counter had the places {one:?}, and also {other:?}"));
+        }
+    }
+
+    /// Checks that a read holds each add that a client had seen commit before.
+    fn current_read(&mut self, read: &CurrentRead, adds: &BTreeMap<usize, usize>) {
+        let shown = places(read.entry.value.as_deref().unwrap_or_default());
+        let is_earlier_commit = |exchange: &Exchange| {
+            is_first_commit(exchange)
+                && exchange.commits()
+                && exchange.reply.as_ref().is_some_and(|reply| reply.at < read.since)
+        };
+        let is_missed = |(place, number): &(&usize, &usize)| {
+            !shown.contains(place)
+                && self.record.tries[**number].exchanges.iter().any(is_earlier_commit)
+        };
+        if let Some((_, number)) = adds.iter().find(is_missed) {
+            let what = format!("{} at {:?}, and lacks try {number}", read.kind, read.since);
+            self.broken("the store has the last word", what);
         }
     }
 

@@ -24,6 +24,8 @@ pub(crate) fn count(record: &Record, counts: &mut Counts) {
         note((asked.settles(), "outcome: aborted"));
         note((asked.state() == State::Committed, "outcome: committed"));
     }
+    record.current_reads.iter().for_each(|read| note((true, read.kind)));
+    (0..record.concurrent_steps).for_each(|_| note((true, "step: beside others of its attempt")));
     for group in &record.groups {
         group.receives.iter().flat_map(|exchange| of_receive(group, exchange)).for_each(&mut note);
         note((group.kind == GroupKind::Leaving && group.is_done, "outbox: a group is removed"));

@@ -75,7 +75,8 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
 /// The entries with a value in all reads of committed data.
 fn shown(record: &Record) -> impl Iterator<Item = &Entry> {
     let in_attempts = record.tries.iter().flat_map(|one| &one.exchanges);
-    let entries = record.reads.iter().chain(&record.last_reads);
+    let current = record.current_reads.iter().map(|read| &read.entry);
+    let entries = record.reads.iter().chain(&record.last_reads).chain(current);
     entries.chain(in_attempts.flat_map(|one| one.entries())).filter(|entry| entry.value.is_some())
 }
 
