@@ -58,7 +58,7 @@ def test_only_a_handed_out_id_skips_the_look_at_the_store_and_only_once(daemon, 
 
     once = {"id": door.do(wants_id=True).next_id}
     attempts = [door.do(begin={}, once=once).attempt for _ in range(2)]
-    assert [attempt.endswith(".0") for attempt in attempts] == [True, False]
+    assert [attempt.endswith(".00000000af7a77e5") for attempt in attempts] == [True, False]
     assert look_ups(daemon) == 1
     assert door.refusal(get("k"), attempt=attempts[0]) == ("ABORTED", "fenced")
 

@@ -23,8 +23,11 @@ pub const ID_BYTES_MAX: usize = 256;
 /// The longest name of a transaction id, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
 const NONCE_BYTES_MAX: usize = 32;
-/// Nonce of the first attempt at an id that a node generated.
-const FIRST: &str = "0";
+/// Nonce of the first attempt at an id that a node generated: the [`checked_nonce`] of 0.
+const FIRST: &str = "00000000af7a77e5";
+/// What releases up to 0.3.0 use in place of [`FIRST`]. Their commits and their running attempts keep this nonce. It has
+/// no check bits, and programs number their own ids in this way. So in a start, `ID.0` is an id of its own.
+const OLDER_FIRST: &str = "0";
 /// Nonce that clients use to settle an id and learn its outcome, without naming an attempt.
 const ASKING: &str = "ask";
 /// Nonce that clients use to look up the outcome of an id. An id without an outcome stays open.
@@ -160,7 +163,9 @@ impl AttemptId {
             nonce.len() == NONCE_DIGITS && nonce.bytes().all(is_digit)
         };
         match attempt.nonce() {
-            Some(nonce) if ![FIRST, ASKING, LOOKING].contains(&nonce) && !is_digits(nonce) => {
+            Some(nonce)
+                if ![OLDER_FIRST, ASKING, LOOKING].contains(&nonce) && !is_digits(nonce) =>
+            {
                 Err(IdError::NoAttempt(abbreviated(text)))
             }
             _ => Ok(attempt),
@@ -185,7 +190,7 @@ impl AttemptId {
     /// Whether this is the first attempt at an id that a node generated. No outcome of the id can be older than this
     /// attempt.
     pub fn is_first(&self) -> bool {
-        self.nonce().is_none_or(|nonce| nonce == FIRST)
+        self.nonce().is_none_or(|nonce| [FIRST, OLDER_FIRST].contains(&nonce))
     }
 
     /// Whether this names no attempt, but asks for the outcome of its transaction id and leaves an id without an
@@ -201,15 +206,9 @@ impl AttemptId {
 
     /// Whether the text shows that a node has created this attempt id.
     fn is_made_by_node(&self) -> bool {
-        match self.nonce() {
-            Some(FIRST) => self.transaction_id().created_ns().is_some(),
-            Some(nonce) => {
-                let random =
-                    nonce.get(..NONCE_DIGITS / 2).map(|half| u32::from_str_radix(half, 16));
-                random.is_some_and(|random| random.is_ok_and(|bits| checked_nonce(bits) == nonce))
-            }
-            None => false,
-        }
+        let Some(nonce) = self.nonce() else { return false };
+        let random = nonce.get(..NONCE_DIGITS / 2).map(|half| u32::from_str_radix(half, 16));
+        random.is_some_and(|random| random.is_ok_and(|bits| checked_nonce(bits) == nonce))
     }
 
     fn nonce(&self) -> Option<&str> {
@@ -297,7 +296,9 @@ impl IdSource {
     /// Creates a new attempt at an id that a client has chosen.
     pub fn attempt(&mut self, base: &TransactionId) -> AttemptId {
         let [a, b, c, d, ..] = self.random.u64(..).to_be_bytes();
-        AttemptId(format!("{base}.{}", checked_nonce(u32::from_be_bytes([a, b, c, d]))).into())
+        // Zero marks a first attempt.
+        let random = u32::from_be_bytes([a, b, c, d]).max(1);
+        AttemptId(format!("{base}.{}", checked_nonce(random)).into())
     }
 }
 
@@ -398,6 +399,17 @@ mod tests {
             assert_eq!(TransactionId::requested(text), TransactionId::of(text));
         }
         assert_eq!(checked_nonce(1), "000000014db1f196", "clients compute the same check bits");
+    }
+
+    #[test]
+    fn a_generated_id_with_a_number_is_an_id_of_its_own() {
+        let first = IdSource::new(1).first_attempt(5);
+        assert!(first.is_first());
+        assert_eq!(first.nonce(), Some(checked_nonce(0).as_str()));
+        let numbered = format!("{}.0", first.transaction_id());
+        assert_eq!(TransactionId::requested(&numbered), TransactionId::of(&numbered));
+        // A node of an older release names its first attempts in this way.
+        assert!(AttemptId::named(&numbered).is_ok_and(|attempt| attempt.is_first()));
     }
 
     /// Any text that may be an id, in particular texts that look like names.
