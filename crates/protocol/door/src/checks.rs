@@ -63,8 +63,8 @@ fn keeps_failure(task: &Task, plan: &Plan) -> bool {
 
 /// The failure that the same request has stored.
 fn failure_before(plan: &Plan, identity: Option<Identity>) -> Option<Failure> {
-    let (digest, _) = plan.once.steps.as_ref()?;
-    identity.filter(|identity| identity.steps == digest)?.failure
+    plan.once.steps.as_ref()?;
+    identity.filter(|identity| identity.has_steps_of(&Identity::new(&plan.once)))?.failure
 }
 
 /// The failure of this request's check, if it has failed before. The attempt reads and writes the record, so it conflicts with

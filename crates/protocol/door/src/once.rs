@@ -50,7 +50,7 @@ pub(crate) struct Identity {
     fingerprint: Bytes,
     /// The digest of the steps, if one request was the whole work.
     #[prost(bytes = "bytes", tag = "3")]
-    pub(crate) steps: Bytes,
+    steps: Bytes,
     #[prost(string, tag = "4")]
     summary: String,
     /// The results of that request's steps. None if they are all empty.
@@ -62,13 +62,32 @@ pub(crate) struct Identity {
     /// The request has failed a check, and the id is open.
     #[prost(message, optional, tag = "7")]
     pub(crate) failure: Option<Failure>,
+    /// The digest of the steps without their lifetimes. Empty if they have none, and in the records of release 0.3.0.
+    #[prost(bytes = "bytes", tag = "8")]
+    steps_without_lifetimes: Bytes,
+}
+
+/// The digests of the steps of a request.
+#[derive(Clone, Default)]
+pub(crate) struct Digests {
+    /// Release 0.3.0 stores and compares only this one.
+    exact: Bytes,
+    /// Empty if the steps name no lifetime.
+    without_lifetimes: Bytes,
 }
 
 impl Identity {
     pub(crate) fn new(once: &Once) -> Self {
-        let (steps, summary) = once.steps.clone().unwrap_or_default();
+        let (digests, summary) = once.steps.clone().unwrap_or_default();
         let (operation, fingerprint) = (once.operation.clone(), once.fingerprint.clone());
-        Self { operation, fingerprint, steps, summary, ..Self::default() }
+        Self {
+            operation,
+            fingerprint,
+            steps: digests.exact,
+            steps_without_lifetimes: digests.without_lifetimes,
+            summary,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn of(read: &ReadValue) -> Option<Self> {
@@ -89,12 +108,24 @@ impl Identity {
         }
     }
 
+    /// Whether both name the same steps. Lifetimes do not count: a retry often asks for the time that is left.
+    pub(crate) fn has_steps_of(&self, other: &Self) -> bool {
+        self.steps == other.steps || self.lasting_digest() == other.lasting_digest()
+    }
+
+    fn lasting_digest(&self) -> &Bytes {
+        match self.steps_without_lifetimes.is_empty() {
+            true => &self.steps,
+            false => &self.steps_without_lifetimes,
+        }
+    }
+
     /// Refuses `asked` if it is known to be other work.
     fn compare(&self, asked: &Self) -> Result<(), Failure> {
         let both =
             |one: &[u8], other: &[u8]| (!one.is_empty() && !other.is_empty()).then(|| one == other);
         let same_operation = both(self.operation.as_bytes(), asked.operation.as_bytes());
-        let same_steps = both(&self.steps, &asked.steps);
+        let same_steps = both(&self.steps, &asked.steps).map(|_| self.has_steps_of(asked));
         if let (Some(before), Some(now)) = (self.name(), asked.name()) {
             if same_operation.or(same_steps) != Some(true) && before != now {
                 return Err(reused("operation", &format!("as {before}, and this is {now}")));
@@ -114,22 +145,43 @@ fn reused(reason: &str, how: &str) -> Failure {
     Failure::new(ErrorCode::IdReused, reason, format!("the id has taken effect {how}"))
 }
 
-/// The digest of the steps of a request.
-pub(crate) fn digest(steps: &[v1::Step]) -> Bytes {
-    let mut hash = Sha256::new();
+/// The digests of the steps of a request.
+pub(crate) fn digest(steps: &[v1::Step]) -> Digests {
+    let mut exact = Sha256::new();
+    let mut without_lifetimes = Sha256::new();
     for step in steps {
-        let Some(v1::step::Step::Put(put)) = &step.step else {
-            hash.update(step.encode_length_delimited_to_vec());
-            continue;
-        };
-        // Values are hashed where they are.
-        for change in &put.changes {
-            let value = Bytes::copy_from_slice(&Sha256::digest(&change.value));
-            hash.update([0]);
-            hash.update(v1::Change { value, ..change.clone() }.encode_length_delimited_to_vec());
+        match &step.step {
+            Some(v1::step::Step::Put(put)) => {
+                for change in &put.changes {
+                    // Values are hashed where they are.
+                    let value = Bytes::copy_from_slice(&Sha256::digest(&change.value));
+                    let change = v1::Change { value, ..change.clone() };
+                    hash_change(&mut exact, &change);
+                    let bare = v1::Change { ttl_ms: 0, expires_ms: 0, keep_ttl: false, ..change };
+                    hash_change(&mut without_lifetimes, &bare);
+                }
+            }
+            Some(v1::step::Step::Add(add)) => {
+                exact.update(step.encode_length_delimited_to_vec());
+                let bare = v1::Add { ttl_ms: 0, expires_ms: 0, keep_ttl: false, ..add.clone() };
+                let bare = v1::Step { step: Some(v1::step::Step::Add(bare)) };
+                without_lifetimes.update(bare.encode_length_delimited_to_vec());
+            }
+            _ => {
+                let encoded = step.encode_length_delimited_to_vec();
+                exact.update(&encoded);
+                without_lifetimes.update(&encoded);
+            }
         }
     }
-    Bytes::copy_from_slice(&hash.finalize())
+    let exact = Bytes::copy_from_slice(&exact.finalize());
+    let bare = Bytes::copy_from_slice(&without_lifetimes.finalize());
+    Digests { without_lifetimes: if bare == exact { Bytes::new() } else { bare }, exact }
+}
+
+fn hash_change(hash: &mut Sha256, change: &v1::Change) {
+    hash.update([0]);
+    hash.update(change.encode_length_delimited_to_vec());
 }
 
 fn lifetime(task: &Task, once: &Once) -> Duration {
@@ -312,7 +364,7 @@ pub(crate) async fn replay(
         return Ok((result, results));
     }
     let has_value = has_value(&result);
-    if identity.results.len() == results.len() && identity.steps == Identity::new(&plan.once).steps
+    if identity.results.len() == results.len() && identity.has_steps_of(&Identity::new(&plan.once))
     {
         results = identity.results;
     }

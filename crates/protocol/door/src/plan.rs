@@ -41,6 +41,8 @@ pub(crate) struct Plan {
     pub(crate) is_fresh: bool,
     /// The request asks whether the reasons of a failure stand.
     pub(crate) confirms: bool,
+    /// For how long the client has held the beginning back.
+    pub(crate) age: Duration,
 }
 
 /// What a request is about.
@@ -82,8 +84,8 @@ pub(crate) struct Once {
     pub(crate) is_generated: bool,
     pub(crate) operation: String,
     pub(crate) fingerprint: Bytes,
-    /// The digest of the steps and a few words about them, if the request is the whole work.
-    pub(crate) steps: Option<(Bytes, String)>,
+    /// The digests of the steps and a few words about them, if the request is the whole work.
+    pub(crate) steps: Option<(once::Digests, String)>,
     /// The least time for which the id protects. Zero for the retry window.
     pub(crate) remember: Duration,
 }
@@ -221,6 +223,7 @@ impl Plan {
             wants_id: request.wants_id,
             is_fresh: request.fresh,
             confirms: request.confirm,
+            age: Duration::from_millis(request.age_ms.into()),
         })
     }
 

@@ -218,6 +218,12 @@ impl Request<'_> {
         };
         self.reply.id = id;
         self.name(&attempt);
+        // A whole request may be tried again here, and then nothing of it began earlier.
+        if !plan.age.is_zero() && !plan.is_whole() {
+            let txn = attempt.stored.clone();
+            let age = plan.age;
+            self.task.consult(move |_, node| node.backdate(&txn, age)).await;
+        }
         self.contest.enter(&self.task, plan, &attempt, true).await;
         let mut work = Work::new(&self.task, Some(&attempt.stored));
         if let Some(key) = plan.chained_key(&self.task) {

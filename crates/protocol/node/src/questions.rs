@@ -1,5 +1,7 @@
 //! What the door asks of the node between two events. The answers hold until the next event.
 
+use std::time::Duration;
+
 use crate::{
     Demands, Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal, Reliance, SessionToken,
 };
@@ -14,6 +16,12 @@ impl Node {
     /// Notes an id that has just been made from random bits. Its first start on this node needs no look at the store.
     pub fn hand_out(&mut self, now: Now, id: TransactionId) {
         self.parts.transactions.hand_out_id(now.elapsed, id);
+    }
+
+    /// Lets an attempt that has just begun judge lifetimes by an earlier time. Its client has held the beginning back for
+    /// `age`, until the first read.
+    pub fn backdate(&mut self, attempt: &AttemptId, age: Duration) {
+        self.parts.transactions.attempts.backdate(attempt, age);
     }
 
     /// Lets an attempt that reads nothing else update a key without waiting for the updates in flight. Returns the value of the

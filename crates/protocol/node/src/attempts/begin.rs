@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Attempt, Attempts, BranchClock, FastBallotRight, Phase, READ_BYTES_MAX, Updates};
 use crate::event::Isolation;
-use crate::peer::RequiredCommit;
+use crate::peer::{RequiredCommit, SessionToken};
 use crate::{Refusal, Timer, Turn};
 use aft_core::{AttemptId, ReadSet, Timestamp, TransactionId, WriteBuffer};
 
@@ -45,6 +45,21 @@ impl Attempts {
             required: Default::default(),
         };
         self.running.insert(id, attempt);
+    }
+
+    /// Moves the time by which a new attempt judges lifetimes back by `age`.
+    pub(crate) fn backdate(&mut self, txn: &AttemptId, age: Duration) {
+        let Some(attempt) = self.running.get_mut(txn) else { return };
+        // An attempt that had begun earlier would have timed out, so the store need not keep expired values for longer.
+        let age_ns = u64::try_from(age.min(self.config.idle_max).as_nanos()).unwrap_or(u64::MAX);
+        // A value that had expired for the client on a node with a later clock must not come back.
+        let is_foreign = |token: &&SessionToken| {
+            token.place.as_ref().is_none_or(|(origin, _)| origin.node != self.config.address)
+        };
+        let tokens = attempt.required.values().map(|required| &required.token);
+        let seen = tokens.filter(is_foreign).map(|token| token.at).max().unwrap_or_default();
+        let earlier = Timestamp(attempt.as_of.0.saturating_sub(age_ns));
+        attempt.as_of = attempt.as_of.min(earlier.max(seen));
     }
 
     pub(crate) fn may_begin(&self) -> Result<(), Refusal> {
