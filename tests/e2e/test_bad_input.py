@@ -17,7 +17,7 @@ import pytest
 import zmq
 from aft._wire import anna_pb2 as anna
 
-from daemon import Daemon, run, until
+from daemon import BINARY, Daemon, run, until
 from wire import ABORTED, COMMITTED, KINDS, RUNNING, NoAnswer, Raw, lww, response, tag
 
 MIB = 1 << 20
@@ -112,6 +112,11 @@ def test_a_message_of_endless_frames_ends_its_connection(
         until(lambda: bad_requests(daemon) == 1)
         with pytest.raises(ConnectionError):
             connection.sendall(frames * (8 * MIB // len(frames)))
+
+
+def test_only_libzmq_has_its_own_accept_and_recv() -> None:
+    listed = subprocess.check_output(["nm", "--dynamic", "--undefined-only", BINARY], text=True)
+    assert "recv" in {line.split()[-1].partition("@")[0] for line in listed.splitlines()}
 
 
 def test_the_bound_on_frames_holds_for_each_message_alone(daemon: Daemon, raw: Raw) -> None:

@@ -1,14 +1,13 @@
 // Bounds the frames of a ZeroMQ message. libzmq bounds the size of a frame, but it keeps all frames of a message until
 // the last one has arrived, and it has no option for their number. So one endless message could fill the memory.
 //
-// libzmq reads its connections with recv(). This recv() follows the heads of the frames on each connection that libzmq
-// has accepted, and reports a broken connection when a message exceeds a bound. libzmq then drops the message and the
-// connection, as it does for a frame that is too large. No byte is copied or changed.
+// libzmq reads its connections with recv(), and build.rs leads these calls to aft_zmq_recv(). That function follows the
+// heads of the frames on each connection that libzmq has accepted, and reports a broken connection when a message
+// exceeds a bound. libzmq then drops the message and the connection, as it does for a frame that is too large. No byte
+// is copied or changed.
 //
-// The state belongs to the thread that has accepted, which is the one thread in which libzmq reads. All other threads
-// get the plain system call.
+// The state belongs to the thread that has accepted, which is the one thread in which libzmq reads.
 
-#undef _FORTIFY_SOURCE
 #include "frames.h"
 
 #include <errno.h>
@@ -120,8 +119,8 @@ static bool follow(struct stream *stream, const uint8_t *bytes, size_t count) {
     return true;
 }
 
-ssize_t recv(int descriptor, void *buffer, size_t size, int flags) {
-    ssize_t count = recvfrom(descriptor, buffer, size, flags, NULL, NULL);
+ssize_t aft_zmq_recv(int descriptor, void *buffer, size_t size, int flags) {
+    ssize_t count = recv(descriptor, buffer, size, flags);
     if (count <= 0 || (size_t)descriptor >= streams_count) {
         return count;
     }
