@@ -19,7 +19,7 @@ fmt:
 
 # Run the simulator over many seeds
 sim seeds="10000":
-    cargo run --release -- sim --seeds {{seeds}}
+    cargo run --profile fast -- sim --seeds {{seeds}}
 
 # The example with killed processes
 quickstart:

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,8 +77,16 @@ impl Connection {
     }
 }
 
+/// A server that runs until the runtime ends. Each crate that awaits an `async fn` compiles its body again, here with all
+/// of hyper's server. A box is compiled once.
+pub type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Accepts and serves connections until the runtime ends. Each request has its sender as `ConnectInfo<SocketAddr>`.
-pub async fn serve(listener: TcpListener, router: Router) {
+pub fn serve(listener: TcpListener, router: Router) -> Serving {
+    Box::pin(accept_all(listener, router))
+}
+
+async fn accept_all(listener: TcpListener, router: Router) {
     let mut connections = VecDeque::new();
     loop {
         let (stream, sender) = match listener.accept().await {

@@ -115,7 +115,16 @@ pub async fn open(
 }
 
 /// Serves the admin endpoint until the runtime ends.
-pub async fn serve(
+pub fn serve(
+    listener: TcpListener,
+    daemon: Arc<dyn HealthSource>,
+    prometheus: PrometheusHandle,
+    access: AdminAccess,
+) -> http::Serving {
+    Box::pin(route_and_serve(listener, daemon, prometheus, access))
+}
+
+async fn route_and_serve(
     listener: TcpListener,
     daemon: Arc<dyn HealthSource>,
     prometheus: PrometheusHandle,
