@@ -162,10 +162,9 @@ def test_a_check_names_each_option_that_cannot_work(place: Path) -> None:
     assert refused.returncode == 64
     for option in wrong:
         assert f"aft: {option}: " in refused.stderr, refused.stderr
+    usable = ("--storage", "memory", "--ipc-dir", str(place / "ipc"))
     tokens = ("--http", "127.0.0.1:0", "--tokens", str(foreign / "thesis.txt"))
-    assert run("sidecar", "--check-config", "--storage", "memory", *tokens).stderr.startswith(
-        "aft: --tokens: /"
-    )
+    assert run("sidecar", "--check-config", *usable, *tokens).stderr.startswith("aft: --tokens: /")
 
 
 def test_a_check_asks_the_store_only_if_told_to(place: Path) -> None:

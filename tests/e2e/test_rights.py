@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import subprocess
+import select
+import socket
+import socketserver
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -18,8 +21,8 @@ from daemon import Daemon, Served, run, until
 from grpc_client import Grpc
 from http_api import Http
 
-#: An address for a network of loopback only, which a daemon takes for that of another machine.
-OWN_ADDRESS = "192.0.2.77"
+#: A service mesh forwards the requests of other machines from this address.
+MESH = "127.0.0.6"
 #: The name and the rights of each token.
 ENTRIES = {
     "shop": ("shop", 'prefixes = ["order/"]'),
@@ -133,10 +136,26 @@ def test_a_nested_call_does_not_borrow_the_rights_of_another_token(
         client_of("reader").run(lambda txn: txn.put("a", b""))
 
 
-def status_of(
-    daemon: Served, path: str, name: str = "", sender: str = "127.0.0.6", **headers: str
-) -> int:
-    """A service mesh forwards the requests of other machines from the default `sender`."""
+@contextlib.contextmanager
+def through_a_mesh(daemon: Served) -> Iterator[str]:
+    """Give an address whose connections reach the admin endpoint as those of another machine."""
+    admin = ("127.0.0.1", int(daemon.admin_address.rpartition(":")[2]))
+
+    def forward(client: socket.socket, *_: object) -> None:
+        with socket.create_connection(admin, source_address=(MESH, 0)) as server:
+            other = {client: server, server: client}
+            while data := (sender := select.select(other, [], [])[0][0]).recv(65_536):
+                other[sender].sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), forward) as mesh:
+        threading.Thread(target=mesh.serve_forever).start()
+        try:
+            yield f"127.0.0.1:{mesh.server_address[1]}"
+        finally:
+            mesh.shutdown()
+
+
+def status_of(daemon: Served, path: str, name: str = "", sender: str = MESH, **headers: str) -> int:
     port = int(daemon.admin_address.rpartition(":")[2])
     connection = http.client.HTTPConnection("127.0.0.1", port, 60, source_address=(sender, 0))
     with contextlib.closing(connection):
@@ -180,10 +199,9 @@ def test_other_machines_see_only_probes_and_metrics_without_a_token(
         if kind == "sidecar":
             inspect = ("inspect", "--node", guarded.admin_address.replace("0.0.0.0", "127.0.0.1"))
             assert run(*inspect).returncode == 0, "this machine needs no token"
-            subprocess.run(["ip", "address", "replace", f"{OWN_ADDRESS}/32", "dev", "lo"], check=True)
-            inspect = ("inspect", "--node", guarded.admin_address.replace("0.0.0.0", OWN_ADDRESS))
-            assert "--token" in run(*inspect).stderr
-            assert run(*inspect, AFT_TOKEN=token("operator")).returncode == 0
+            with through_a_mesh(guarded) as address:
+                assert "--token" in run("inspect", "--node", address).stderr
+                assert run("inspect", "--node", address, AFT_TOKEN=token("operator")).returncode == 0
             (place / "tokens").write_text(f'[[token]]\nname = "new"\ntoken = "{token("new")}"')
             until(lambda: status_of(guarded, "/status", "operator") == 401, 60)
 
