@@ -147,6 +147,13 @@ def test_a_failure_gives_way_to_the_commit_of_a_duplicate(strangers, isolation, 
     assert (reply.replayed, reply.state, reply.result.value) == (True, v1.STATE_COMMITTED, b'"sold"')
 
 
+@pytest.mark.parametrize("repeats_id", [False, True])
+def test_a_failure_under_an_id_stands_without_a_duplicate(door, repeats_id):
+    once = {"id": "event"}
+    attempt = door.do(get("stock"), begin={}, once=once).attempt
+    assert door.do(attempt=attempt, once=once if repeats_id else None, **FAILS).state == v1.STATE_ABORTED
+
+
 def test_confirm_takes_no_step_and_no_commit(door):
     attempt = door.do(begin={}).attempt
     assert door.refusal(put("k"), attempt=attempt, confirm=True) == ("INVALID", "request")

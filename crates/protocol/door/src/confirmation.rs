@@ -88,11 +88,18 @@ impl Task {
         attempt: &Attempt,
         once: &Once,
     ) -> Result<(Option<String>, Found), Failure> {
-        match once.chosen_id() {
+        let found = match once.chosen_id() {
             Some(id) => self.outcome(id, true).await.map(|(id, found)| (Some(id), found)),
             // No duplicate knows an id that was made for this attempt.
             None if attempt.stored.is_first() => Ok((None, Found::Open)),
-            None => Ok((None, self.outcome_of(&attempt.name, true).await?)),
+            None => self.outcome_of(&attempt.name, true).await.map(|found| (None, found)),
+        };
+        match found {
+            // The store has no outcome, and an attempt of the id runs. That is usually the one that asks.
+            Err(failure) if failure.reason == Refusal::Superseded.label() => {
+                Ok((None, Found::Open))
+            }
+            found => found,
         }
     }
 }
