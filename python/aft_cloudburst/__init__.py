@@ -2,7 +2,7 @@
 
     python -m aft_cloudburst executor conf/cloudburst-config.yml
 
-In a client program, the import of this package makes ``put_object`` a commit.
+In a client program, the import of this package makes ``put_object`` a commit, and drops late responses.
 
 Cloudburst's images have Python 3.6 and protobuf 3.6.1. So this package imports nothing from ``aft``, and
 uses no newer syntax. docs/cloudburst.md describes its behaviour.

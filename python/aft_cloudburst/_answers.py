@@ -26,8 +26,7 @@ class Answers:
         """Commit a call together with the value of its future."""
         has_other_writes = transaction.has_written
         transaction.put(key, result)
-        transaction.flush()
-        with self._link.committing() as tokens:
+        with self._link.committing(meanwhile=transaction.prepare) as tokens:
             # Only a caller who repeats the call can ask for the result under another key.
             stored = result if transaction.plan.fingerprint else b""
             tokens.append(transaction.commit(stored, key, has_other_writes))

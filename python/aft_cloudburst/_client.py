@@ -1,4 +1,4 @@
-"""Makes ``put_object`` of a client program a commit.
+"""Makes ``put_object`` of a client program a commit, and gives each call its own direct response.
 
 Cloudburst's client writes to Anna itself, with timestamps that are far smaller than those of commits.
 So its write would be lost after any function has written the key. A client has no sidecar, so the value
@@ -12,6 +12,7 @@ import sys
 from typing import Any
 
 from ._repairs import repair_serializer
+from ._responses import with_own_response
 from ._retries import poll
 
 #: The name of the function whose call is a put. Its arguments are the key and the value.
@@ -58,6 +59,7 @@ def _change(module: Any) -> None:
         return {key: True}
 
     module.CloudburstConnection.put_object = put_object
+    module.CloudburstConnection.call_dag = with_own_response(module)
 
 
 def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:

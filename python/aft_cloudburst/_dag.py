@@ -2,9 +2,9 @@
 
 import logging
 import time
-from typing import Any, Dict, List, Optional, Sequence
+from typing import Any, Dict, List, Optional, Sequence, Tuple
 
-from ._errors import AlreadyCommitted, Refused, TemporaryError
+from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, STATES, Handover, Plan
 from ._repairs import BatchSize
@@ -13,6 +13,7 @@ from ._sidecar import Sidecar
 from ._sink import Sink, Step
 from ._transaction import Transaction
 from ._variants import Cloudburst
+from ._waiting import Wait, Waiting
 from ._watcher import Watcher
 
 #: Each function passes the text of an error on, so the text has a limit.
@@ -36,6 +37,8 @@ class _Part:
         self.transaction = Transaction(sidecar, step.plan, before)
         #: Why the function does not run, or has failed.
         self.failure: Optional[Handover] = None if before.state == RUNNING else before
+        #: The function's last wait for references.
+        self.wait: Optional[Wait] = None
 
     def arguments(self) -> List[Any]:
         """List the caller's arguments for the function, and then the results of its predecessors."""
@@ -67,12 +70,16 @@ class DagCalls:
         functions: Functions,
         sink: Sink,
         watcher: Watcher,
+        waiting: Waiting,
     ) -> None:
         self._cloudburst = cloudburst
         self._sidecar = sidecar
         self._functions = functions
         self._sink = sink
         self._watcher = watcher
+        self._waiting = waiting
+        #: The functions that wait for references. Cloudburst keeps their schedules.
+        self._aside: Dict[Tuple[str, str], _Part] = {}
         self._batches = BatchSize(cloudburst.server)
 
     def execute(
@@ -91,27 +98,51 @@ class DagCalls:
         """Replace Cloudburst's ``exec_dag_function``. ``True`` makes Cloudburst forget a schedule."""
         if batching:
             self._batches.follow(schedules)
-        parts = [
-            self._enter(
-                Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers),
-                triggers,
+        parts = []
+        for schedule, triggers in zip(schedules, trigger_sets):
+            step = Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers)
+            has_waited = _name_of(schedule) in self._aside
+            parts.append(
+                self._aside.pop(_name_of(schedule)) if has_waited else self._enter(step, triggers)
             )
-            for schedule, triggers in zip(schedules, trigger_sets)
-        ]
         results = self._run_batch([part for part in parts if part.failure is None], function, library)
-        run = self._functions.run_in_batch_of_one if batching else self._functions.run
         for part in parts:
             try:
-                if part.failure is None:
-                    if part not in results:
-                        arguments = self._functions.load(part.arguments())
-                        results[part] = run(part.name, function, part.transaction, arguments, library)
+                if part.failure is None and part not in results:
+                    results.update(self._run(part, function, library, batching))
+                if part in results:
                     self._leave(part, results[part], runtimes)
             except FUNCTION_ERRORS as error:
                 part.fail(error)
             if part.failure is not None:
                 self._pass_on(part, part.failure)
-        return [True] * len(schedules)
+        return [_name_of(schedule) not in self._aside for schedule in schedules]
+
+    def _run(self, part: _Part, function: Any, library: Any, batching: bool) -> Dict[_Part, Any]:
+        """Run a function for one call. There is no result if the function has to wait."""
+        run = self._functions.run_in_batch_of_one if batching else self._functions.run
+        arguments = self._functions.load(part.arguments())
+        try:
+            return {part: run(part.name, function, part.transaction, arguments, library)}
+        except MissingReferences as missing:
+            self._put_aside(part, missing.keys)
+            return {}
+
+    def _put_aside(self, part: _Part, missing: List[str]) -> None:
+        """Let a function wait. Its triggers come again when its references have values."""
+        schedule = part.step.schedule
+        # The commit that brings a missing key may also write a key that the attempt has read.
+        keeps_reads = not part.transaction.start_over()
+        if keeps_reads and part.wait is not None and not part.wait.is_expired:
+            raise Hidden(missing[0])
+        endpoint = self._cloudburst.utils.get_dag_trigger_address(schedule.locations[part.name])
+        wait = Wait(missing, endpoint, [trigger.SerializeToString() for trigger in part.triggers])
+        if keeps_reads:
+            part.transaction.open()
+            self._watcher.keep_branch(part.transaction.handover().attempt)
+        self._waiting.add(wait, part.wait)
+        part.wait = wait
+        self._aside[_name_of(schedule)] = part
 
     def _enter(self, step: Step, triggers: List[Any]) -> _Part:
         """Merge the branches before a function. The first source may have to begin the attempt."""
@@ -178,6 +209,10 @@ class DagCalls:
             trigger.target_function = target
             endpoint = self._cloudburst.utils.get_dag_trigger_address(step.schedule.locations[target])
             step.pushers.get(endpoint).send(trigger.SerializeToString())
+
+
+def _name_of(schedule: Any) -> Tuple[str, str]:
+    return schedule.id, schedule.target_function
 
 
 def _followers(part: _Part) -> List[str]:

@@ -14,10 +14,12 @@ import zmq
 from . import _link as link
 from ._presence import Presence
 from ._relay import Relay
-from ._session import Session
+from ._session import UNTOLD, Session
 
-#: How long calls wait for one commit. Its executor may be dead.
-_COMMIT_S = 2.0
+#: How long calls wait for the token of a commit. Then they start, and read the store's log instead.
+_HELD_S = 0.02
+#: The executor of a commit may be dead. After this time, all sidecars know the commit anyway.
+_UNTOLD_S = 25.0
 #: How often the thread looks at the clock while something waits.
 _TICK_MS = 5
 _log = logging.getLogger("aft_cloudburst")
@@ -37,6 +39,8 @@ class Dispatcher:
     def __init__(self, address: str) -> None:
         self._context: Any = zmq.Context.instance()
         self._socket = self._context.socket(zmq.ROUTER)
+        # A message to an executor that has ended must fail.
+        self._socket.router_mandatory = 1
         self._socket.bind(address)
         self._wakes, self._wake = os.pipe()
         os.set_blocking(self._wake, False)
@@ -50,6 +54,8 @@ class Dispatcher:
         self._numbers = itertools.count()
         #: The number and the end of the wait for each commit that is under way, oldest first.
         self._committing: Dict[bytes, Tuple[int, float]] = OrderedDict()
+        #: The commits that no call waits for any more, each with the time when it is forgotten.
+        self._untold: Dict[bytes, float] = OrderedDict()
         #: The calls that wait for the commits with lower numbers.
         self._held: Deque[Tuple[int, Start]] = deque()
         #: A heap of the retries that pause.
@@ -59,8 +65,7 @@ class Dispatcher:
     def start(self, start: Start, pause_s: float) -> None:
         """Start a call that reads the writes of all calls that have answered.
 
-        Calls start in their order, through one socket. A call that overtook the one whose future it
-        needs would block its executor.
+        Calls start in their order, through one socket. So a call seldom has to wait for a future.
         """
         with self._lock:
             if pause_s > 0:
@@ -108,12 +113,15 @@ class Dispatcher:
         with self._lock:
             needs_answer = kind == link.COMMITTING
             if kind == link.COMMITTING:
-                self._committing[name] = next(self._numbers), time.monotonic() + _COMMIT_S
+                self._committing[name] = next(self._numbers), time.monotonic() + _HELD_S
             elif kind == link.COMMITTED:
-                needs_answer = self._committing.pop(name, None) is None
+                was_announced = self._committing.pop(name, None) or self._untold.pop(name, None)
+                needs_answer = not was_announced
                 self._session.add(*more)
             elif kind in (link.PRESENT, link.AWAY):
                 self.presence.note(name.decode(), sender if kind == link.PRESENT else None)
+            elif kind == link.TAKEN:
+                self._relay.taken(name, sender)
             elif kind == link.PUT:
                 self._relay.add(more[0].decode(), more[1], is_awaited=False)
             else:
@@ -131,12 +139,20 @@ class Dispatcher:
                 oldest = number
                 break
             del self._committing[name]
+            self._untold[name] = now + _UNTOLD_S
         while self._held and self._held[0][0] < oldest:
             due.append(self._held.popleft()[1])
         return due
 
+    def _tokens(self) -> List[str]:
+        now = time.monotonic()
+        while self._untold and next(iter(self._untold.values())) <= now:
+            del self._untold[next(iter(self._untold))]
+        return self._session.tokens() + ([UNTOLD] if self._untold else [])
+
     def _push(self, start: Start) -> None:
-        endpoint, message = start.endpoint, start.make(self._session.tokens())
+        endpoint = start.endpoint
+        message = start.make(self._tokens())
         try:
             if endpoint not in self._pushers:
                 pusher = self._context.socket(zmq.PUSH)

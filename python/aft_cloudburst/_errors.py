@@ -1,6 +1,6 @@
 """The errors of this package. Each class stands for one reaction."""
 
-from typing import Optional
+from typing import List, Optional
 
 
 class UnknownCloudburst(Exception):
@@ -21,6 +21,21 @@ class Refused(Exception):
 
 class OtherLattice(Refused):
     """A key has a set, or another value that no transaction can read. The attempt goes on."""
+
+
+class MissingReferences(Exception):
+    """A function has not run, because some of its references have no value yet."""
+
+    def __init__(self, keys: List[str]) -> None:
+        super().__init__(f"the reference {keys[0]!r} has no value")
+        self.keys = keys
+
+
+class Hidden(TemporaryError):
+    """A key that a function waits for has a value, which this attempt can never read."""
+
+    def __init__(self, key: str) -> None:
+        super().__init__(f"the commit that wrote {key!r} has also changed a key that the call had read")
 
 
 class OutcomeUnknown(TemporaryError):

@@ -12,6 +12,7 @@ from ._single import SingleCalls
 from ._sink import Sink
 from ._store import Store
 from ._variants import Cloudburst
+from ._waiting import Waiting
 from ._watcher import Watcher
 
 
@@ -34,10 +35,13 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     store.follow_forks()
     functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
     cloudburst.call._resolve_ref_normal = functions.references.resolve
+    waiting = Waiting(Sidecar(options.ipc_dir), store.deadline_s)
     # The main loop has imported these names, so they are replaced in its module.
-    server.exec_function = SingleCalls(cloudburst, store, functions, answers).execute
+    server.exec_function = SingleCalls(
+        cloudburst, store, functions, answers, waiting, conf["ip"]
+    ).execute
     sink = Sink(cloudburst, store, answers)
-    server.exec_dag_function = DagCalls(cloudburst, sidecar, functions, sink, watcher).execute
+    server.exec_dag_function = DagCalls(cloudburst, sidecar, functions, sink, watcher, waiting).execute
     # In local mode, Cloudburst would bypass the sidecar.
     server.AnnaTcpClient = lambda *_, **__: store
     server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)

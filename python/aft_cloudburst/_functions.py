@@ -3,7 +3,7 @@
 import types
 from typing import Any, Dict, Iterable, List, Optional, Sequence, Set
 
-from ._errors import Refused
+from ._errors import MissingReferences, Refused
 from ._references import References
 from ._retries import poll
 from ._store import NeedsOwnRun, Store, lattice_of
@@ -54,6 +54,8 @@ class Functions:
         try:
             with self._store.inside(name, transaction):
                 return execute(self._store, function, arguments, library, {}, *self._tags)
+        except MissingReferences:
+            raise
         except FUNCTION_ERRORS:
             self.references.forget()
             raise
@@ -90,6 +92,8 @@ class Functions:
                 results = _listed(function(library, *map(list, zip(*rows))))
         except NeedsOwnRun:
             self._unbatched.add(name)
+            return None
+        except MissingReferences:
             return None
         except FUNCTION_ERRORS:
             self.references.forget()

@@ -8,14 +8,14 @@ import logging
 import threading
 import time
 import uuid
-from typing import Any, Dict, Iterator, List, Sequence, Set
+from typing import Any, Callable, Dict, Iterator, List, Sequence, Set
 
 import zmq
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
 
-#: To a scheduler, with a name: a future may resolve any moment, so new calls wait for this commit.
+#: To a scheduler, with a name: a future may resolve any moment, so new calls must read this commit.
 COMMITTING = b"committing"
 #: To a scheduler, with a name and a session token, which is empty after a failure.
 COMMITTED = b"committed"
@@ -23,6 +23,8 @@ COMMITTED = b"committed"
 NOTED = b"noted"
 #: To a scheduler, with ``ip:thread``: the executor has a sidecar, or has none.
 PRESENT, AWAY = b"present", b"away"
+#: To an executor, with the name of a put, and its answer: it lives, and can take the put.
+OFFER, TAKEN = b"offer", b"taken"
 #: To a scheduler or an executor, with a name, a key and a value: commit the value through any sidecar.
 PUT = b"put"
 #: To a scheduler, with the name of a put, and then the timestamp of its commit, or the text of an error.
@@ -42,10 +44,12 @@ def connect(context: Any, ip: str, port: int = PORT) -> Any:
 
 
 def send(socket: Any, *frames: bytes) -> bool:
-    """Send a message, unless too many wait for a dead receiver."""
+    """Send a message, unless the receiver is gone, or too many messages wait for it."""
     try:
         socket.send_multipart(frames, zmq.DONTWAIT)
-    except zmq.Again:
+    except zmq.ZMQError as error:
+        if error.errno not in (zmq.EAGAIN, zmq.EHOSTUNREACH):
+            raise
         return False
     return True
 
@@ -69,25 +73,31 @@ class Link:
         self._callers: Dict[str, Any] = {}
         self._name, self._count = uuid.uuid4().hex, 0
         # A function may start threads that share its library.
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
 
     def tell_commit(self, token: bytes) -> None:
         """Return when all schedulers make new calls read a commit."""
         if token:
             with self._lock:
-                self._ask(COMMITTED, self._next_name(), token)
+                name = self._next_name()
+                self._ask(COMMITTED, name, token)
+                self._wait_until_noted(name)
 
     @contextlib.contextmanager
-    def committing(self) -> Iterator[List[bytes]]:
-        """Hold new calls back during the commit of a future. The block adds its token to the list.
+    def committing(self, meanwhile: Callable[[], None]) -> Iterator[List[bytes]]:
+        """Announce the commit of a future. The block commits, and adds its token to the list.
 
         The caller finds a future in the store, maybe before this executor knows the outcome.
+        ``meanwhile`` runs while the announcement is on its way.
         """
         with self._lock:
             name = self._next_name()
-            self._ask(COMMITTING, name)
         tokens: List[bytes] = []
         try:
+            with self._lock:
+                self._ask(COMMITTING, name)
+                meanwhile()
+                self._wait_until_noted(name)
             yield tokens
         finally:
             self._tell(COMMITTED, name, b"".join(tokens))
@@ -123,8 +133,9 @@ class Link:
 
     def _ask(self, kind: bytes, name: bytes, *more: bytes) -> None:
         self._silent = {ip for ip in self._silent if not list(receive(self._sockets[ip]))}
-        for socket in self._sockets.values():
-            send(socket, kind, name, *more)
+        self._tell(kind, name, *more)
+
+    def _wait_until_noted(self, name: bytes) -> None:
         until = time.monotonic() + _ANSWER_S
         for ip, socket in self._sockets.items():
             if ip not in self._silent and not _answer(socket, name, until, at=1)[0]:

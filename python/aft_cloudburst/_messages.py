@@ -24,6 +24,7 @@ SCHEMA: Schema = {
         ("from_node", 12, "string"),
         ("wants_limits", 15, "bool"),
         ("reserved", 17, "bool"),
+        ("fresh", 18, "bool"),
     ],
     "Begin": [],
     "Mark": [],
@@ -104,5 +105,6 @@ KeyValuePair = _CLASSES["KeyValuePair"]
 TransactionTag = _CLASSES["TransactionTag"]
 TransactRequest = _CLASSES["TransactRequest"]
 TransactResponse = _CLASSES["TransactResponse"]
-#: A field that Cloudburst's ``FunctionCall`` lacks. Appended to that message, it carries the plan.
+#: A field that Cloudburst's messages lack. It carries the plan of a ``FunctionCall``, and names the
+#: call in a direct response.
 Note = _classes("aft_cloudburst_note", {"Note": [("text", 2000, "string")]})["Note"]

@@ -1,4 +1,4 @@
-"""Finds a function that waits for a key in vain.
+"""Finds a function that waits for a key, and ends the wait if it is in vain.
 
 In Cloudburst alone, running functions find each other through puts. In transactions, each would wait
 for the other's commit.
@@ -6,10 +6,14 @@ for the other's commit.
 
 import logging
 import time
-from typing import Dict, Sequence, Tuple
+from typing import Callable, Dict, Optional, Sequence, Tuple
 
-from ._errors import Refused
+from ._errors import Hidden, Refused
 
+#: For this long, a wait for a key reads the store's log. Later, the delay of gossip hardly matters.
+EAGER_S = 1.0
+#: The time between two looks for a polled key outside of the transaction.
+_LOOK_S = 0.05
 #: A function polls if it has missed a key this often.
 _MISSES_MIN = 20
 _LOGGED_AFTER_S = 2.0
@@ -22,27 +26,49 @@ _log = logging.getLogger("aft_cloudburst")
 class Polling:
     """The keys that one run of a function has missed."""
 
-    def __init__(self, function: str, deadline_s: float) -> None:
+    def __init__(self, function: str, deadline_s: float, exists: Callable[[str], bool]) -> None:
         self._function = function
         self._deadline_s = deadline_s
         #: For each key, the number of misses and the time of the first one.
         self._misses: Dict[str, Tuple[int, float]] = {}
         self._is_logged = False
+        #: Whether a key has a value outside of the transaction.
+        self._exists = exists
+        self._looked_at = 0.0
+        #: The polled key that had a value at the last look.
+        self._found_outside: Optional[str] = None
 
-    def note(self, missing: Sequence[str]) -> None:
-        """Take note of the missing keys of a get. Raises ``Refused`` after too long a time."""
-        if not missing:
-            return
+    def is_eager(self, keys: Sequence[str]) -> bool:
+        """Whether the function asks again for a key that it has begun to miss a moment ago."""
+        since = time.monotonic() - EAGER_S
+        return any(key in self._misses and self._misses[key][1] > since for key in keys)
+
+    def note(self, missing: Sequence[str], found: Sequence[str]) -> None:
+        """Take note of the keys of a get."""
         now = time.monotonic()
+        for key in found:
+            self._misses.pop(key, None)
         if len(self._misses) > _KEYS_MAX + len(missing):
             self._misses.clear()
         for key in missing:
             count, since = self._misses.get(key, (0, now))
             self._misses[key] = count + 1, since
+
+    def check(self, missing: Sequence[str]) -> None:
+        """Raise an error if the function waits in vain for a key that it has just missed."""
+        if not missing:
+            return
+        if self._found_outside in missing:
+            raise Hidden(str(self._found_outside))
+        now = time.monotonic()
         key = max(missing, key=lambda key: self._misses.get(key, (0, now))[0])
         count, since = self._misses.get(key, (0, now))
-        if count >= _MISSES_MIN:
-            self._polls(key, now - since)
+        if count < _MISSES_MIN:
+            return
+        if now >= self._looked_at + _LOOK_S:
+            self._looked_at = now
+            self._found_outside = key if self._exists(key) else None
+        self._polls(key, now - since)
 
     def _polls(self, key: str, waited_s: float) -> None:
         advice = (

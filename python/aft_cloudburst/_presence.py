@@ -33,6 +33,11 @@ class Presence:
                 self._away.pop(executor, None)
                 self._present[executor] = now, sender
 
+    def forget(self, executor: Executor) -> None:
+        """Take note that the process of an executor has ended."""
+        with self._lock:
+            self._present.pop(executor, None)
+
     def away(self) -> Dict[Executor, float]:
         """Say for how many seconds each executor without a sidecar has had none."""
         with self._lock:

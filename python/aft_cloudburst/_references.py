@@ -2,10 +2,10 @@
 
 import time
 from collections import OrderedDict
-from typing import Any, Dict, List, NamedTuple, Sequence, Tuple
+from typing import Any, Dict, List, NamedTuple, Tuple
 
-from ._errors import Refused
-from ._retries import poll
+from ._errors import MissingReferences
+from ._sidecar import has_value
 from ._store import Store, lattice_of
 
 #: A smaller value is decoded for each call, so that no call sees what another one has changed in it.
@@ -46,9 +46,12 @@ class References:
         now = time.monotonic()
         kept = {name[0]: self._kept[name] for name in names if name in self._kept}
         kept = {key: one for key, one in kept.items() if now < one.until}
-        entries = self._wait_for(
+        entries = self._store.entries(
             [key for key, _ in names], {key: one.version for key, one in kept.items()}
         )
+        missing = [key for key, _ in names if not has_value(entries[key])]
+        if missing:
+            raise MissingReferences(missing)
         values = {}
         for name in names:
             entry = entries[name[0]]
@@ -61,21 +64,6 @@ class References:
         """Drop all values. A function that has failed may have changed them."""
         self._kept.clear()
         self._bytes = 0
-
-    def _wait_for(self, keys: Sequence[str], known: Dict[str, int]) -> Dict[str, Any]:
-        found: Dict[str, Any] = {}
-
-        def is_complete() -> bool:
-            entries = self._store.entries([key for key in keys if key not in found], known)
-            found.update(
-                (key, one) for key, one in entries.items() if one.timestamp_ns or one.HasField("value")
-            )
-            return len(found) == len(keys)
-
-        if not poll(is_complete, self._store.deadline_s):
-            missing = next(key for key in keys if key not in found)
-            raise Refused(f"the reference {missing!r} has no value after {self._store.deadline_s:g} s")
-        return found
 
     def _decode(self, name: _Name, entry: Any, now: float) -> _Kept:
         lattice, version, before = lattice_of(entry), entry.timestamp_ns, self._kept.get(name)

@@ -1,4 +1,8 @@
-"""Commits single values for a scheduler, which needs no sidecar: an executor does the work."""
+"""Commits single values for a scheduler, which needs no sidecar: an executor does the work.
+
+An executor may have ended or stalled since its last report. So the executors get an offer in turn, and
+only the first one that answers gets the value. A stalled one could write it again much later.
+"""
 
 import logging
 import threading
@@ -23,10 +27,14 @@ class Job:
 
     def __init__(self, key: str, value: bytes, within_s: float) -> None:
         self.key, self.value = key, value
-        #: When the value is sent next, and when it is given up.
+        #: When the value is offered next, and when it is given up.
         self.due, self.until = 0.0, time.monotonic() + within_s
+        self.offers = 0
+        #: The socket of the executor that works on the value, and until when its answer can come.
+        self.taker: Optional[bytes] = None
+        self.taken_until = 0.0
         #: Why the value is not stored so far.
-        self.why = "no executor has a sidecar"
+        self.why = "no executor with a sidecar answers"
         self.timestamp: Optional[int] = None
         self.is_over = threading.Event()
 
@@ -58,21 +66,40 @@ class Relay:
         return job
 
     def send_due(self) -> None:
-        """Send the values that no executor works on."""
+        """Offer the values that no executor works on."""
         now = time.monotonic()
-        due = [(name, job) for name, job in self._jobs.items() if job.due <= now]
-        present = self._presence.present() if due else []
-        for name, job in due:
+        for name, job in [(name, job) for name, job in self._jobs.items() if job.due <= now]:
+            job.due = now + _PAUSE_S
             if now >= job.until:
                 self._end(name)
-            elif present:
-                link.send(self._socket, present[0][1], link.PUT, name, job.key.encode(), job.value)
-                job.due, job.why = (
-                    now + OUTCOME_S,
-                    "the executor has not answered; the value may have been written",
-                )
-            else:
-                job.due = now + _PAUSE_S
+            elif not self._is_at_work(name, job, now):
+                job.taker = None
+                self._offer(name, job)
+
+    def taken(self, name: bytes, sender: bytes) -> None:
+        """Send a value to the first executor that has answered an offer."""
+        job = self._jobs.get(name)
+        if job is None or job.taker is not None:
+            return
+        if link.send(self._socket, sender, link.PUT, name, job.key.encode(), job.value):
+            job.taker = sender
+            job.taken_until = time.monotonic() + OUTCOME_S
+            job.why = "the executor has not answered; the value may have been written"
+
+    def _is_at_work(self, name: bytes, job: Job, now: float) -> bool:
+        if job.taker is None or now >= job.taken_until:
+            return False
+        # Only a message shows whether the connection still exists. The taker ignores this one.
+        return link.send(self._socket, job.taker, link.NOTED, name)
+
+    def _offer(self, name: bytes, job: Job) -> None:
+        present = self._presence.present()
+        turn = job.offers % max(len(present), 1)
+        job.offers += 1
+        for executor, sender in present[turn:] + present[:turn]:
+            if link.send(self._socket, sender, link.OFFER, name):
+                return
+            self._presence.forget(executor)
 
     def answered(self, kind: bytes, name: bytes, text: str) -> None:
         """Handle the answer of an executor."""
@@ -81,6 +108,7 @@ class Relay:
             return
         if kind == link.STORED:
             job.timestamp = int(text)
+        job.taker = None
         job.due, job.why = time.monotonic() + _PAUSE_S, text
         if kind != link.NOT_STORED:
             self._end(name)

@@ -11,7 +11,8 @@ T = TypeVar("T")
 _FIRST_PAUSE_S = 0.02
 _PAUSE_MAX_S = 3.0
 _DOUBLINGS_MAX = 8
-_POLL_S = 0.005
+#: The pause between two looks for something that is missing.
+POLL_S = 0.005
 # Functions may seed the module's generator. All executors would then pause alike.
 _random = random.SystemRandom()
 
@@ -50,4 +51,4 @@ def poll(look: Callable[[], T], within_s: float) -> T:
         found = look()
         if found or time.monotonic() >= until:
             return found
-        time.sleep(_POLL_S)
+        time.sleep(POLL_S)

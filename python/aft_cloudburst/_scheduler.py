@@ -2,6 +2,7 @@
 
 import hashlib
 import types
+import uuid
 from argparse import Namespace
 from typing import Any, Dict, List, NamedTuple, Optional, Tuple
 
@@ -101,6 +102,7 @@ class _Calls:
         plan = Plan.decode(call.client_id)
         if plan is None:
             plan = self._first_plan(call, shape.plan)
+            request_id = request_id or str(uuid.uuid4())
         else:
             # Executors match triggers by the schedule id, so each try needs its own.
             request_id = f"{plan.call_id}#{plan.failures}"
@@ -116,6 +118,9 @@ class _Calls:
             endpoint, trigger = outbox.last
             start = Start(endpoint, lambda after: trigger + self._first_handover(after))
             self._dispatcher.start(start, plan.pause_s)
+        if call.response_address:
+            # A direct response names its call by this id. An output key may serve many calls.
+            response.response_id = request_id
         return response
 
     def _first_handover(self, after: List[str]) -> bytes:

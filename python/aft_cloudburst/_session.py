@@ -12,6 +12,8 @@ _CUMULATIVE = 2
 #: A ready sidecar has found a commit in the store's log after this time.
 _KEPT_S = 10.0
 _TOKENS_MAX = 256
+#: In a list of tokens, this stands for commits that may be visible, and whose tokens are still missing.
+UNTOLD = "untold"
 
 
 def encode(data: bytes) -> str:

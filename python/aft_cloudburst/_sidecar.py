@@ -6,7 +6,7 @@ from typing import Any, Callable, List, Sequence
 from . import _messages as wire
 from ._connection import Connection
 from ._errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
-from ._session import decode
+from ._session import UNTOLD, decode
 
 _PUT, _TRANSACT = 3, 8
 #: The sidecar answers within 4 s, and a commit within 10 s. A replay may take 4 s more.
@@ -47,10 +47,16 @@ class Sidecar:
         return response
 
     def get(
-        self, keys: Sequence[str], after: Sequence[str] = (), known: Sequence[int] = ()
+        self,
+        keys: Sequence[str],
+        after: Sequence[str] = (),
+        known: Sequence[int] = (),
+        is_fresh: bool = False,
     ) -> List[Any]:
-        """Read keys in a transaction of their own, which sees the commits of ``after``."""
-        request = wire.TransactRequest(after=map(decode, after))
+        """Read keys in a transaction that sees the commits of ``after``, or all if ``is_fresh``."""
+        request = request_after(after)
+        if is_fresh:
+            request.fresh = True
         add_get(request, keys, known)
         return list(self.ask(request).results[0].entries)
 
@@ -68,6 +74,19 @@ class Sidecar:
         reply = wire.KeyResponse.FromString(answer)
         for error in filter(None, [reply.error, *(one.error for one in reply.tuples)]):
             raise (Refused if error in _ANNA_REFUSALS else TemporaryError)(reply.detail)
+
+
+def request_after(after: Sequence[str]) -> Any:
+    """Make a request whose reads see the commits of these session tokens."""
+    request = wire.TransactRequest(after=[decode(token) for token in after if token != UNTOLD])
+    if UNTOLD in after:
+        request.fresh = True
+    return request
+
+
+def has_value(entry: Any) -> bool:
+    """Whether a key exists. An ``Entry`` of a known version comes without its value."""
+    return bool(entry.timestamp_ns or entry.HasField("value"))
 
 
 def add_get(request: Any, keys: Sequence[str], known: Sequence[int]) -> None:

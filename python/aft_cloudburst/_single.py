@@ -4,13 +4,16 @@ import logging
 import time
 from typing import Any, Dict, Optional
 
+import zmq
+
 from ._answers import Answers
-from ._errors import AlreadyCommitted, Refused, TemporaryError
+from ._errors import AlreadyCommitted, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
 from ._plan import Handover, Note, Plan
 from ._store import Store
 from ._transaction import Transaction
 from ._variants import Cloudburst
+from ._waiting import Wait, Waiting
 
 _log = logging.getLogger("aft_cloudburst")
 
@@ -19,12 +22,22 @@ class SingleCalls:
     """The calls of single functions on one executor."""
 
     def __init__(
-        self, cloudburst: Cloudburst, store: Store, functions: Functions, answers: Answers
+        self,
+        cloudburst: Cloudburst,
+        store: Store,
+        functions: Functions,
+        answers: Answers,
+        waiting: Waiting,
+        ip: str,
     ) -> None:
         self._cloudburst = cloudburst
         self._store = store
         self._functions = functions
         self._answers = answers
+        self._waiting = waiting
+        self._ip = ip
+        #: The calls that wait for references, by the keys of their futures.
+        self._waits: Dict[str, Wait] = {}
         #: An executor refuses each pin once Cloudburst's own cache has a function, so this one is apart.
         self._loaded: Dict[str, Any] = {}
 
@@ -33,12 +46,17 @@ class SingleCalls:
         message = socket.recv()
         call = self._cloudburst.messages.FunctionCall.FromString(message)
         plan, after = Note.of(message)
+        waited = self._waits.pop(call.response_key, None)
         next_try: Optional[Plan] = plan
         while next_try is not None:
             transaction = Transaction(self._store.sidecar, next_try, Handover(after=after))
             next_try = None
             try:
-                self._try(call, transaction, library, pinned)
+                try:
+                    self._try(call, transaction, library, pinned)
+                except MissingReferences as missing:
+                    transaction.end("abort")
+                    self._wait(socket, call, Note(transaction.plan, after), missing, waited)
             except AlreadyCommitted as replay:
                 self._answers.tell_replay(replay.token)
             except TemporaryError as error:
@@ -67,6 +85,15 @@ class SingleCalls:
         self._answers.commit_future(
             transaction, call.response_key, self._cloudburst.serializer.dump(result)
         )
+
+    def _wait(
+        self, socket: Any, call: Any, note: Note, missing: MissingReferences, waited: Optional[Wait]
+    ) -> None:
+        """Put a call aside. It comes to ``socket`` again when its references have values."""
+        port = socket.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[2]
+        wait = Wait(missing.keys, f"tcp://{self._ip}:{port}", [call.SerializeToString() + note.encode()])
+        self._waiting.add(wait, waited)
+        self._waits[call.response_key] = wait
 
     def _retry(self, call: Any, failed: Plan, why: str) -> Optional[Plan]:
         """Hand the call back to the scheduler. Returns the next try if no other executor is free."""

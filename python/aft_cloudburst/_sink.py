@@ -6,6 +6,7 @@ Each failure travels to the last sink. So one executor decides, after the whole 
 import logging
 from typing import Any, NamedTuple, Sequence
 
+from . import _messages as wire
 from ._answers import Answers
 from ._errors import Refused, TemporaryError
 from ._plan import COMMITTED, RETRY, Handover, Plan
@@ -39,6 +40,11 @@ class Step(NamedTuple):
     def has_future(self) -> bool:
         """Whether the result belongs under the output key, and not into a message."""
         return not (self.schedule.continuation.name or self.schedule.response_address)
+
+    def respond(self, result: bytes) -> None:
+        """Send a direct response. It names the call in a field that Cloudburst's own client skips."""
+        note = wire.Note(text=self.call_id).SerializeToString()
+        self.pushers.get(self.schedule.response_address).send(result + note)
 
 
 class Sink:
@@ -81,7 +87,7 @@ class Sink:
             if step.schedule.continuation.name:
                 self._continue(step, result)
             else:
-                step.pushers.get(step.schedule.response_address).send(result)
+                step.respond(result)
         except Exception:
             # An example is a response address that ZeroMQ refuses.
             _log.exception("the caller of the DAG %s gets no answer", step.schedule.dag.name)
@@ -144,6 +150,6 @@ class Sink:
         _log.error("the DAG %s has failed: %s", step.schedule.dag.name, why)
         result = self._answers.error(step.plan, why)
         if step.schedule.response_address:
-            step.pushers.get(step.schedule.response_address).send(result)
+            step.respond(result)
         else:
             self._answers.put(step.plan, step.output_key, result)

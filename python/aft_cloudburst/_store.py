@@ -13,7 +13,7 @@ from . import _messages as wire
 from ._errors import Refused, TemporaryError
 from ._polling import Polling
 from ._retries import retry
-from ._sidecar import Sidecar
+from ._sidecar import Sidecar, has_value
 from ._transaction import Transaction
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ class Store:
     @contextlib.contextmanager
     def inside(self, name: str, *transactions: Transaction) -> Iterator[None]:
         """Send gets and puts to a transaction. Raises their failure, even if the function caught it."""
-        run = self._run = _Run(name, transactions, Polling(name, self.deadline_s))
+        run = self._run = _Run(name, transactions, Polling(name, self.deadline_s, self._exists))
         try:
             yield
         finally:
@@ -84,9 +84,10 @@ class Store:
         wanted, run = _as_list(keys), self._run
         if run is not None:
             found = {key: lattice_of(entry) for key, entry in self.entries(wanted, {}).items()}
-            run.polling.note(
-                [key for key in wanted if found[key] is None and not self._is_outside(run, key)]
-            )
+            missing = [key for key in wanted if found[key] is None]
+            run.polling.note(missing, [key for key in wanted if found[key] is not None])
+            inside = [key for key in missing if not self._is_outside(run, key)]
+            self._in_run(TemporaryError, lambda run: run.polling.check(inside))
             return {key: found[key] for key in wanted}
         try:
             deadline_s = 0 if all(key.startswith(_ANNAS_OWN) for key in wanted) else self.deadline_s
@@ -158,6 +159,9 @@ class Store:
                 run.failure = error
             raise
 
+    def _exists(self, key: str) -> bool:
+        return has_value(self.sidecar.get([key])[0])
+
     def _is_outside(self, run: _Run, key: str) -> bool:
         return run.name in self._outside.functions or key.startswith(self._outside.prefixes)
 
@@ -167,8 +171,9 @@ class Store:
         found = transaction.get([key for key in keys if not self._is_outside(run, key)], known)
         if outside:
             versions = [known.get(key, 0) for key in outside]
+            is_fresh = run.polling.is_eager(outside)
             entries = retry(
-                lambda: self.sidecar.get(outside, transaction.after, versions), self.deadline_s
+                lambda: self.sidecar.get(outside, transaction.after, versions, is_fresh), self.deadline_s
             )
             found.update(zip(outside, entries))
         return found

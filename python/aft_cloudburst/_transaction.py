@@ -11,12 +11,14 @@ from typing import Any, Dict, List, Optional, Sequence
 from . import _messages as wire
 from ._errors import AlreadyCommitted, OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
 from ._plan import RUNNING, Handover, Plan
-from ._session import Session, decode
-from ._sidecar import OUTCOME_S, Sidecar, add_get
+from ._session import UNTOLD, Session, decode
+from ._sidecar import OUTCOME_S, Sidecar, add_get, request_after
 
 #: The sidecar publishes the key that this one names after the commit's other keys. Without a name, it
 #: publishes all keys before it acknowledges the commit.
 _ANSWER_KEY = "_aft.cloudburst/answer"
+#: The request of a commit may write such keys, and a function may not.
+_RESERVED = "_aft"
 #: The largest result that the sidecar stores with a commit. A larger one gets a key.
 _RESULT_BYTES_MAX = 1 << 20
 #: Twice the sidecar's default retry window.
@@ -37,6 +39,10 @@ class Transaction:
         #: The commits that this function has made outside of the transaction.
         self._outside = Session()
         self._attempt, self._node, self.has_written = before.attempt, before.node, before.has_written
+        #: Whether other functions have a part in the attempt.
+        self._is_shared = bool(before.attempt) or plan.has_branches
+        #: Whether this node may lack commits that the call must read, and that no token names.
+        self._is_behind = UNTOLD in before.after
         #: Whether the attempt runs on this node.
         self.is_here = False
         self._is_over = False
@@ -100,11 +106,26 @@ class Transaction:
         with self._lock:
             if self._waiting:
                 request = self._request()
-                changes = request.steps.add().put.changes
-                for key, value in self._waiting.items():
-                    changes.add(key=key, value=value)
+                self._add_waiting(request)
                 self._ask(request)
                 self._waiting, self._waiting_bytes = {}, 0
+
+    def start_over(self) -> bool:
+        """Before the function has run: drop its reads. ``False`` if other functions rely on them."""
+        with self._lock:
+            if self._is_shared:
+                return False
+            self.end("abort")
+            self._attempt = self._node = ""
+            self.is_here = self._is_over = False
+            return True
+
+    def prepare(self) -> None:
+        """Send all that cannot travel with the commit."""
+        with self._lock:
+            if not self.is_here or any(key.startswith(_RESERVED) for key in self._waiting):
+                self.flush()
+            self.open()
 
     def before_fork(self) -> None:
         """Let a child of the function use the attempt. Neither process sees the other's memory."""
@@ -137,8 +158,7 @@ class Transaction:
     def commit(self, result: bytes, future_key: str, has_other_writes: bool) -> bytes:
         """Commit, and return the session token. Only a call with an id stores ``result``."""
         with self._lock:
-            self.flush()
-            self.open()
+            self.prepare()
             self._is_over = True
             request = self._commit_request(result)
             if has_other_writes:
@@ -168,14 +188,24 @@ class Transaction:
             return {}
         request = self._request()
         add_get(request, keys, [known.get(key, 0) for key in keys] if known else ())
-        return dict(zip(keys, self._ask(request).results[0].entries))
+        if self._is_behind:
+            request.fresh = True
+        entries = self._ask(request).results[0].entries
+        self._is_behind = False
+        return dict(zip(keys, entries))
+
+    def _add_waiting(self, request: Any) -> None:
+        if self._waiting:
+            changes = request.steps.add().put.changes
+            for key, value in self._waiting.items():
+                changes.add(key=key, value=value)
 
     def _request(self) -> Any:
         if self.is_here:
             return wire.TransactRequest(attempt=self._attempt)
         if self._attempt:
             return wire.TransactRequest(attempt=self._attempt, from_node=self._node)
-        request = wire.TransactRequest(after=map(decode, self.after))
+        request = request_after(self.after)
         request.begin.SetInParent()
         self._name(request)
         return request
@@ -192,6 +222,7 @@ class Transaction:
         request.reserved = True
         request.commit.SetInParent()
         self._name(request)
+        self._add_waiting(request)
         stored = request.commit.result
         if self.plan.transaction_id and len(result) <= _RESULT_BYTES_MAX:
             stored.format, stored.value = wire.RESULT_FORMAT_BYTES, result
@@ -223,7 +254,8 @@ class Transaction:
 
 def large_result(sidecar: Sidecar, plan: Plan, after: Sequence[str]) -> Optional[bytes]:
     """Read a result that has a key of its own. Release 0.2.0 has stored all results in that way."""
-    request = wire.TransactRequest(after=map(decode, after), reserved=True)
+    request = request_after(after)
+    request.reserved = True
     add_get(request, [_result_key(plan)], ())
     entry = sidecar.ask(request).results[0].entries[0]
     return entry.value if entry.HasField("value") else None

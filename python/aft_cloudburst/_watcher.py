@@ -37,7 +37,7 @@ class Watcher:
         #: The time between two requests for an attempt.
         self._keep_alive_s = _PRESENT_S
         self._kept_alive_at = 0.0
-        #: Attempts that wait on this node for another branch, each with the time of its last request.
+        #: Attempts that wait here for another branch or for a key, each with its last request's time.
         self._branches: Deque[Tuple[float, str]] = deque(maxlen=_BRANCHES_MAX)
         threading.Thread(target=self._run, name="aft watcher", daemon=True).start()
 
@@ -63,7 +63,9 @@ class Watcher:
                     self._keep_alive()
                 for socket, _ in poller.poll(max(1, round((due - time.monotonic()) * 1000))):
                     kind, *frames = socket.recv_multipart()
-                    if kind == link.PUT:
+                    if kind == link.OFFER:
+                        link.send(socket, link.TAKEN, *frames)
+                    elif kind == link.PUT:
                         self._put(socket, sockets, *frames)
             except Exception:
                 _log.exception("the executor's background work has failed")

@@ -201,6 +201,10 @@ class Cloudburst:
         log = self.place / "scheduler0/log_scheduler.txt"
         return self._checked(set(re.findall(r"executor (\S+)", log.read_text() if log.exists() else "")))
 
+    def executors(self) -> list[subprocess.Popen[bytes]]:
+        """The processes of the executors."""
+        return [one for log, one in self._processes.items() if log.parent.name.startswith("executor")]
+
     def logs(self) -> str:
         """All that the executors have printed or logged."""
         return "".join(log.read_text() for log in self.place.glob("executor*/log*"))

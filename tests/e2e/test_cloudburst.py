@@ -97,8 +97,9 @@ def test_references_are_read_anew_in_each_call(cloudburst: Cloudburst, prefix: s
 
 
 def test_a_reference_waits_for_its_value(cloudburst: Cloudburst, prefix: str) -> None:
+    before = aborts(cloudburst)
     future = cloudburst.single([], Reference(prefix))
-    until(lambda: not cloudburst.nodes.is_idle(), PATIENCE_S)
+    until(lambda: aborts(cloudburst) > before, PATIENCE_S)
     cloudburst.nodes[0].client.put(prefix, dump("late").SerializeToString())
     assert cloudburst.result(future)["inputs"] == ["late"]
 

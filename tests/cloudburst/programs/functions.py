@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import sys
 import time
 
@@ -55,6 +56,8 @@ def _take_step(library, read, verb, words):
         until = time.monotonic() + words[0]
         while time.monotonic() < until:
             time.sleep(0.01)
+    elif verb == "stop":
+        os.kill(words[0], signal.SIGSTOP)
     elif verb == "raise":
         raise ValueError(words[0])
     elif verb == "exit":

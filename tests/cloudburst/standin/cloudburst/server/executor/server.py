@@ -63,6 +63,7 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
     functions, batching, schedules, triggers = {}, set(), {}, collections.defaultdict(list)
 
     def run_complete(keys):
+        """Run and return the calls that have all their triggers."""
         keys = [
             key
             for key in keys
@@ -74,12 +75,16 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
                 work = (
                     [triggers.pop(key) for key in batch],
                     functions[name],
-                    [schedules.pop(key) for key in batch],
+                    [schedules[key] for key in batch],
                 )
                 done = exec_dag_function(
                     sockets, kvs, *work, library, {}, {}, schedulers, name in batching
                 )
-                assert done == [True] * len(batch)
+                assert len(done) == len(batch)
+                # Cloudburst keeps any other schedule, and runs it again when new triggers come.
+                for key in itertools.compress(batch, done):
+                    del schedules[key]
+        return keys
 
     def pin(socket):
         member = Member.FromString(socket.recv())
@@ -106,9 +111,9 @@ def executor(ip, mgmt_ip, schedulers, thread_id):
             triggers[trigger.id, trigger.target_function].append(trigger)
         keys = dict.fromkeys((trigger.id, trigger.target_function) for trigger in arrived)
         known = [key for key in keys if key in schedules]
-        run_complete(keys)
+        ran = run_complete(keys)
         # Cloudburst forgets the triggers of one call of a batch, also if that call has not run.
-        if batching and any(key not in schedules for key in known):
+        if batching and ran:
             triggers.pop(known[-1], None)
 
     for kind, port, handler in [

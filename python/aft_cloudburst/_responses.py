@@ -1,0 +1,67 @@
+"""Keeps a client from taking a late direct response for that of another call.
+
+Cloudburst's client waits one second, and then takes the next message on its port for the next call.
+"""
+
+import functools
+import time
+from typing import Any, Callable
+
+import zmq
+
+from . import _messages as wire
+
+
+def with_own_response(module: Any) -> Callable[..., Any]:
+    """Wrap ``call_dag`` of Cloudburst's client, so that it skips the responses of other calls."""
+    original = module.CloudburstConnection.call_dag
+
+    @functools.wraps(original)
+    def call_dag(connection: Any, *arguments: Any, **named: Any) -> Any:
+        scheduler = _Scheduler(connection.dag_call_sock, module.GenericResponse)
+        responses = _Responses(connection.response_sock, scheduler)
+        connection.dag_call_sock, connection.response_sock = scheduler, responses
+        try:
+            return original(connection, *arguments, **named)
+        finally:
+            connection.dag_call_sock, connection.response_sock = scheduler.socket, responses.socket
+
+    return call_dag
+
+
+class _Scheduler:
+    """Stands in for the socket to the scheduler, and notes the id that the call gets."""
+
+    def __init__(self, socket: Any, response_class: Any) -> None:
+        self.socket = socket
+        self._response_class = response_class
+        self.call_id = ""
+
+    def send(self, call: bytes) -> None:
+        self.socket.send(call)
+
+    def recv(self) -> bytes:
+        response: bytes = self.socket.recv()
+        self.call_id = self._response_class.FromString(response).response_id
+        return response
+
+
+class _Responses:
+    """Stands in for the socket of direct responses."""
+
+    def __init__(self, socket: Any, scheduler: _Scheduler) -> None:
+        self.socket = socket
+        self._scheduler = scheduler
+
+    def recv(self) -> bytes:
+        """Wait for the call's response for as long as the socket would. Raises ``zmq.Again`` then."""
+        timeout_ms = self.socket.getsockopt(zmq.RCVTIMEO)
+        began = time.monotonic()
+        while True:
+            left_ms = max(0, timeout_ms - round((time.monotonic() - began) * 1000))
+            if not self.socket.poll(None if timeout_ms < 0 else left_ms):
+                raise zmq.Again(zmq.EAGAIN)
+            response: bytes = self.socket.recv()
+            # An executor without the adapter names no call.
+            if wire.Note.FromString(response).text in ("", self._scheduler.call_id):
+                return response
