@@ -1,5 +1,6 @@
-# Anna's servers send their replies to two ports that the system chooses. Anna usually runs in the network of its
-# hosts, which no selector matches. If you know the addresses of these hosts, add them as `from` with an ipBlock.
+# Anna's servers send their replies to two high ports, and updates of cached keys to port 7150. Anna usually runs in the
+# network of its hosts, which no selector matches.
+# If you know the addresses of these hosts, add them as `from` with an ipBlock.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -11,4 +12,4 @@ spec:
     matchLabels: {aft/role: sidecar}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 32768, endPort: 60999}]
+    - ports: [{port: 7150}, {port: 32768, endPort: 60999}]

@@ -67,6 +67,10 @@ impl KeyValue for Connection {
         self.client.warm_up(key);
     }
 
+    fn take_updates(&self) {
+        self.client.take_updates();
+    }
+
     fn metrics(&self) -> Vec<StoreMetric> {
         let c = self.client.counters();
         let counters = [

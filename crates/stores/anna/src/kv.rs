@@ -55,6 +55,9 @@ pub trait KeyValue: Send + Sync + 'static {
     /// Announces that a key will be used soon. The implementation may look up in advance what it needs for the key.
     fn warm_up(&self, _key: &str) {}
 
+    /// Takes the updates that Anna sends for the keys that this machine reports as cached.
+    fn take_updates(&self) {}
+
     /// Numbers about the connection, for operators.
     fn metrics(&self) -> Vec<StoreMetric> {
         Vec::new()

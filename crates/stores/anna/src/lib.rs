@@ -179,6 +179,8 @@ pub struct AnnaStore<K> {
     after_crash: bool,
     /// Whether the store's format was checked.
     is_readable: AtomicBool,
+    /// The time of the last report of cached keys. 0 if there was none.
+    reported_ns: AtomicU64,
 }
 
 impl<K: KeyValue> AnnaStore<K> {
@@ -236,6 +238,7 @@ impl<K: KeyValue> AnnaStore<K> {
             dead: Mutex::default(),
             after_crash: false,
             is_readable: AtomicBool::new(false),
+            reported_ns: AtomicU64::new(0),
             kv,
             options,
         }
@@ -376,6 +379,8 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn report_cached_keys(&self, cached: Vec<Key>, wall_ns: u64) -> Result<(), StorageError> {
+        self.kv.take_updates();
+        self.reported_ns.fetch_max(wall_ns, Ordering::Relaxed);
         let object = plain::cached(cached, wall_ns);
         self.kv.put(&plain::cached_name(&self.options.host), object).await
     }
@@ -428,6 +433,11 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
             let own = self.options.incarnation.clone();
             // If this write fails, the next incarnation only waits longer before it takes over the log.
             let _ = self.update_node_logs(|logs| logs.ended.push(own)).await;
+        }
+        let reported_ns = self.reported_ns.load(Ordering::Relaxed);
+        if reported_ns > 0 {
+            // If this write fails, Anna keeps the updates for the next incarnation.
+            let _ = self.report_cached_keys(Vec::new(), reported_ns + 1).await;
         }
     }
 }

@@ -74,10 +74,14 @@ pub(super) fn cached_name(host: &str) -> String {
     format!("{ANNAS_OWN}|cache_ip|{host}")
 }
 
-/// The report of the keys that are cached on a machine.
+/// The report of the keys that are cached on a machine. Anna sends the updates of these keys to the machine.
 pub(super) fn cached(keys: Vec<Key>, timestamp: u64) -> Lattice {
     let names = keys.iter().filter(|key| may_be_written(key)).take(CACHED_KEYS_MAX);
-    let set = StringSet { keys: names.map(|key| key.as_str().to_owned()).collect() };
+    let mut set = StringSet { keys: names.map(|key| key.as_str().to_owned()).collect() };
+    if set.keys.is_empty() {
+        // Anna would take an empty report for none, and keep the last one. Nothing writes this name.
+        set.keys.push(RESERVED.to_owned());
+    }
     Lattice::Lww { timestamp, value: set.encode_to_vec().into() }
 }
 

@@ -126,7 +126,7 @@ pub(super) use with_client::{open, open_to_read, probe};
 
 #[cfg(feature = "anna")]
 mod with_client {
-    use aft_anna::client::{Acks, Client, ClientConfig, parse_routing};
+    use aft_anna::client::{Acks, Client, ClientConfig, OpenError, parse_routing};
     use aft_storage::StorageError;
     use aft_store_anna::{
         AnnaOptions, AnnaStore, Connection, Publication, PublishedForm, check_format,
@@ -146,14 +146,15 @@ mod with_client {
     pub async fn open(config: &StoreConfig<'_>) -> Result<Arc<dyn Storage>, StoreError> {
         let anna = &config.store.anna;
         let defaults = ClientConfig::default();
-        let client = client(ClientConfig {
+        let settings = ClientConfig {
             ip: config.ip,
             routing: routing(anna)?,
             requests_max: REQUESTS_MAX,
             bytes_max: config.buffer_bytes_max.max(defaults.bytes_max),
             message_bytes_max: config.message_bytes_max.max(defaults.message_bytes_max),
             ..defaults
-        })?;
+        };
+        let client = Client::open_as(settings, &config.node).map_err(not_opened)?;
         let acks = match anna.durability {
             AnnaDurability::Any => Acks::Any,
             AnnaDurability::Living => Acks::Living,
@@ -227,8 +228,11 @@ mod with_client {
     }
 
     fn client(config: ClientConfig) -> Result<Client, StoreError> {
-        Client::open(config)
-            .map_err(|why| StoreError::Unusable(format!("cannot talk to Anna: {why} (--ip)")))
+        Client::open(config).map_err(not_opened)
+    }
+
+    fn not_opened(why: OpenError) -> StoreError {
+        StoreError::Unusable(format!("cannot talk to Anna: {why} (--ip)"))
     }
 
     fn routing(anna: &Anna) -> Result<Vec<String>, StoreError> {

@@ -23,6 +23,9 @@ pub trait Driver: Debug + Send + Sync + 'static {
     /// Looks up the key's addresses ahead of their use.
     fn prefetch(&self, key: &str);
 
+    /// Takes the updates that the store sends to this machine from now on.
+    fn take_updates(&self) {}
+
     /// Event counts since the client was opened, and current sizes.
     fn counters(&self) -> Counters;
 }

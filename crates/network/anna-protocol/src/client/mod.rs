@@ -27,6 +27,7 @@
 //!   It looks the addresses up again or asks another replica, and waits longer each time.
 //! - If a storage thread answers that it does not keep the key, the client looks the addresses up again at once.
 //! - Requests to one storage thread that are ready at the same time share one message.
+//! - No thread owes the client so many answers that the client's death could block the thread. Further requests wait.
 //!
 //! The logic is a state machine without I/O ([`core`]). A [`Driver`] runs the state machine: [`Client::open`] uses a thread
 //! with ZeroMQ sockets, and the simulator uses a simulated network ([`Client::with_driver`]).
@@ -54,6 +55,8 @@ pub mod core;
 mod driver;
 mod endpoint;
 mod error;
+#[cfg(feature = "client")]
+mod ports;
 #[cfg(feature = "client")]
 mod resolver;
 #[cfg(feature = "client")]
@@ -100,7 +103,14 @@ impl Client {
     /// Binds the sockets and starts the client's thread. Does not check whether the store can be reached.
     #[cfg(feature = "client")]
     pub fn open(config: ClientConfig) -> Result<Self, OpenError> {
-        Ok(Self(Arc::new(sockets::start(config)?)))
+        Ok(Self(Arc::new(sockets::start(config, None)?)))
+    }
+
+    /// Like [`open`](Self::open), for a program that starts again and again under one name. The client takes the same
+    /// reply ports in each run if they are free. So it gets the answers that the store still owes its last run.
+    #[cfg(feature = "client")]
+    pub fn open_as(config: ClientConfig, name: &str) -> Result<Self, OpenError> {
+        Ok(Self(Arc::new(sockets::start(config, Some(name))?)))
     }
 
     /// Creates a client with another driver than sockets.
@@ -154,6 +164,12 @@ impl Client {
         if check(key).is_ok() {
             self.0.run_detached(key, Operation::Get { policy: ReadPolicy::All });
         }
+    }
+
+    /// Takes and drops the updates that the store sends to port 7150. A program must call this before it reports cached
+    /// keys: the report subscribes to their updates, and the store stands still if nothing takes them.
+    pub fn take_updates(&self) {
+        self.0.take_updates();
     }
 
     /// Event counts since the client was opened, and current sizes.

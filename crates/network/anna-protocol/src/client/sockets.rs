@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::core::{Core, Counters, Effect, Event, OpId, Operation, ReplyTo};
 use super::driver::{Driver, OperationResult};
 use super::endpoint::is_tcp;
+use super::ports::{self, Updates};
 use super::resolver::Resolver;
 use super::{ClientConfig, ClientError};
 use aft_transport::{DeliveryTag, Inbox, OutboxLimits, Sockets, TransportError, Wake};
@@ -28,7 +29,7 @@ const RECONNECT_MAX: Duration = Duration::from_millis(200);
 const FIRST_NAMES_WITHIN: Duration = Duration::from_secs(1);
 /// Largest number of sockets to the store. libzmq allows 1,023 sockets in all, and a closed socket counts for a while.
 const SOCKETS_MAX: usize = 900;
-/// Numbers of the two reply sockets.
+/// Numbers of the two reply sockets. The socket for updates follows them.
 const KEYS: usize = 0;
 const ADDRESSES: usize = 1;
 
@@ -56,6 +57,7 @@ enum Command {
     Start { op: OpId, key: Arc<str>, operation: Operation, waiter: Waiter },
     Cancel(OpId),
     Prefetch(Arc<str>),
+    TakeUpdates,
     Close,
 }
 
@@ -148,6 +150,10 @@ impl Driver for Handle {
         self.shared.send(Command::Start { op, key: key.into(), operation, waiter });
     }
 
+    fn take_updates(&self) {
+        self.shared.send(Command::TakeUpdates);
+    }
+
     fn counters(&self) -> Counters {
         *self.shared.counters.lock()
     }
@@ -197,7 +203,7 @@ impl Drop for CancelOnDrop<'_> {
 }
 
 /// Binds the sockets and starts the thread.
-pub(super) fn start(config: ClientConfig) -> Result<Handle, OpenError> {
+pub(super) fn start(config: ClientConfig, name: Option<&str>) -> Result<Handle, OpenError> {
     if config.routing.is_empty() {
         return Err(OpenError::NoRouting);
     }
@@ -208,10 +214,10 @@ pub(super) fn start(config: ClientConfig) -> Result<Handle, OpenError> {
         return Err(OpenError::Unspecified(config.ip));
     }
     let mut sockets = Sockets::new(outbox_limits(&config))?;
-    let reply_to = ReplyTo {
-        keys: bind(&mut sockets, &config, KEYS)?,
-        addresses: bind(&mut sockets, &config, ADDRESSES)?,
+    let mut bind = |number| {
+        ports::bind_replies(&mut sockets, config.ip, name, number, config.message_bytes_max)
     };
+    let reply_to = ReplyTo { keys: bind(KEYS)?, addresses: bind(ADDRESSES)? };
     let mut seed = [0; 8];
     getrandom(&mut seed, GetRandomFlags::empty()).map_err(std::io::Error::from)?;
     let shared = Arc::new(Shared {
@@ -228,6 +234,7 @@ pub(super) fn start(config: ClientConfig) -> Result<Handle, OpenError> {
         core: Core::new(&config, reply_to, u64::from_le_bytes(seed)),
         resolver: Resolver::follow(&config.routing)?,
         sockets,
+        updates: Updates::new(config.ip, config.message_bytes_max),
         shared: shared.clone(),
         clock: Clock::start(),
         waiters: HashMap::default(),
@@ -256,19 +263,6 @@ fn outbox_limits(config: &ClientConfig) -> OutboxLimits {
     }
 }
 
-fn bind(
-    sockets: &mut Sockets,
-    config: &ClientConfig,
-    number: usize,
-) -> Result<String, TransportError> {
-    let endpoint = match config.ip {
-        std::net::IpAddr::V4(ip) => format!("tcp://{ip}:*"),
-        std::net::IpAddr::V6(ip) => format!("tcp://[{ip}]:*"),
-    };
-    sockets.bind(&endpoint, config.message_bytes_max)?;
-    sockets.inbox(number).map_or(Ok(endpoint), Inbox::endpoint)
-}
-
 /// Measures the time since the client was opened.
 #[derive(Clone, Copy)]
 struct Clock(Instant);
@@ -289,6 +283,7 @@ struct Loop {
     core: Core,
     resolver: Resolver,
     sockets: Sockets,
+    updates: Updates,
     shared: Arc<Shared>,
     clock: Clock,
     waiters: HashMap<OpId, Waiter, FixedState>,
@@ -317,6 +312,7 @@ impl Loop {
             self.sockets.wait(timeout, &mut readable);
             self.shared.wake.is_awake();
             self.sockets.tick(self.clock.now());
+            self.updates.tick(&mut self.sockets, self.clock.now());
             for socket in &readable {
                 self.serve_socket(*socket);
             }
@@ -342,6 +338,10 @@ impl Loop {
                     self.shared.prefetches.fetch_sub(1, Ordering::Relaxed);
                     Event::Prefetch(key)
                 }
+                Command::TakeUpdates => {
+                    self.updates.want();
+                    continue;
+                }
                 Command::Close => return None,
             };
             self.core.handle(self.clock.now(), event, &mut self.effects);
@@ -356,7 +356,9 @@ impl Loop {
             };
             let event = match number {
                 KEYS => Event::KeyAnswer(message),
-                _ => Event::AddressAnswer(message),
+                ADDRESSES => Event::AddressAnswer(message),
+                // An update comes up to ten seconds after its write, so no read can rely on it.
+                _ => continue,
             };
             self.core.handle(self.clock.now(), event, &mut self.effects);
         }
@@ -416,7 +418,7 @@ impl Loop {
     }
 
     fn sleep_for(&mut self) -> Option<Duration> {
-        let next = [self.core.next_deadline(), self.sockets.next_tick()];
+        let next = [self.core.next_deadline(), self.sockets.next_tick(), self.updates.due()];
         Some(next.into_iter().flatten().min()?.saturating_sub(self.clock.now()))
     }
 }

@@ -23,6 +23,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod windows;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use self::op::PendingOperation;
 pub use self::op::{Operation, ReadPolicy};
 use self::peers::Peers;
 use self::timers::Timer;
+use self::windows::Windows;
 use super::{ClientConfig, OperationResult};
 use aft_core::timers::Timers;
 
@@ -147,6 +149,8 @@ struct Request {
     at: Duration,
     /// Whether the request was handed to the network.
     departed: bool,
+    /// Whether the request had to wait because the thread owed too many answers.
+    was_held: bool,
     tuples: SmallVec<[Tuple; 1]>,
 }
 
@@ -177,6 +181,7 @@ pub struct Core {
     routing: Routing,
     cache: AddressCache,
     peers: Peers,
+    windows: Windows,
     timers: Timers<Timer>,
     counters: Counters,
 }
@@ -203,6 +208,7 @@ impl Core {
             routing,
             cache: AddressCache::new(config.addresses_max),
             peers,
+            windows: Windows::new(try_timeout),
             timers: Timers::default(),
             counters: Counters::default(),
         }
@@ -235,11 +241,16 @@ impl Core {
     /// requests share messages.
     pub fn flush(&mut self, now: Duration, effects: &mut Vec<Effect>) {
         for ((to, kind), ready) in std::mem::take(&mut self.ready) {
-            let items = ready.into_iter().filter_map(|(op, round)| self.item(op, round)).collect();
-            for batch in batch::cut(items) {
+            // A served key must not share the wait of a new one.
+            let is_crowded = self.windows.is_crowded(&to, ready.len());
+            let items = ready.into_iter().filter_map(|(op, round)| self.item(op, round));
+            let (apart, rest) =
+                items.partition(|item| is_crowded && self.windows.is_new(&to, &item.key));
+            for batch in [rest, apart].into_iter().flat_map(batch::cut) {
                 self.send(now, &to, kind, &batch, effects);
             }
         }
+        self.windows.release(now, effects);
     }
 
     /// Latest time for the next [`Event::Tick`].

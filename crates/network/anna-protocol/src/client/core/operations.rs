@@ -174,8 +174,9 @@ impl Core {
         let is_current = |tuple: &Tuple| tuple.op == id && tuple.round == op.round;
         let requests = op.requests.iter().filter_map(|number| self.requests.get(number));
         let current = requests.filter(|request| request.tuples.iter().any(is_current));
-        let silent: SmallVec<[_; 2]> =
-            current.map(|Request { to, at, departed, .. }| (to.clone(), *at, *departed)).collect();
+        // A request that has waited in the client does not show that the thread accepts no connection.
+        let unanswered = |one: &Request| (one.to.clone(), one.at, one.departed || one.was_held);
+        let silent: SmallVec<[_; 2]> = current.map(unanswered).collect();
         for (to, since, departed) in silent {
             op.silent.retain(|addr| *addr != to);
             op.silent.push(to.clone());

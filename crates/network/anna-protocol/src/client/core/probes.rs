@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::addresses::Addr;
 use super::batch::{self, Item, Kind};
 use super::peers::{Silence, Unanswered};
+use super::windows::Outgoing;
 use super::{Core, Counters, Effect};
 
 impl Core {
@@ -34,12 +35,10 @@ impl Core {
         let id = format!("{}:{number}", self.prefix);
         let message = batch::encode(Kind::Get, &[item], &self.reply_to.keys, id);
         self.counters.probes += 1;
-        effects.push(Effect::Send {
-            to: to.clone(),
-            message,
-            number,
-            until: now + self.try_timeout,
-        });
+        let until = now + self.try_timeout;
+        let is_new = self.windows.is_new(to, key);
+        let outgoing = Outgoing { to: to.clone(), message, number, until, keys: 1, is_new };
+        self.windows.send(now, outgoing, effects);
     }
 
     /// Replaces a connection that seems to be dead.

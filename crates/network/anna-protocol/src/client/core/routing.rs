@@ -12,6 +12,7 @@ use super::lookups::Lookup;
 use super::op::Stage;
 use super::peers::Silence;
 use super::timers::Timer;
+use super::windows::Outgoing;
 use super::{Core, Effect, OpId, PAUSE_MAX};
 use crate::client::endpoint::is_address;
 use aft_wire::anna::{KeyAddressRequest, KeyAddressResponse};
@@ -24,6 +25,11 @@ const LOOKUP_NUMBERS_MAX: usize = 4;
 const PREFETCH_TRIES: u32 = 2;
 /// Largest number of replicas of one key. The client ignores further addresses.
 const REPLICAS_MAX: usize = 64;
+
+/// The number of the message in which a try of a look-up asks one endpoint.
+fn message_number(of_try: u64, endpoint: usize) -> u64 {
+    of_try.saturating_add(endpoint as u64)
+}
 
 impl Core {
     pub(super) fn prefetch(&mut self, now: Duration, key: Arc<str>, effects: &mut Vec<Effect>) {
@@ -90,7 +96,11 @@ impl Core {
                 request_id: format!("{}:{number}:{endpoint}", self.prefix),
             };
             let message = request.encode_to_vec();
-            effects.push(Effect::Send { to, message, number, until });
+            let number = message_number(number, endpoint);
+            self.numbers = self.numbers.max(number);
+            let is_new = self.windows.is_new(&to, &key);
+            let outgoing = Outgoing { to, message, number, until, keys: 1, is_new };
+            self.windows.send(now, outgoing, effects);
         }
     }
 
@@ -148,6 +158,8 @@ impl Core {
             return;
         };
         if let Ok(endpoint) = endpoint.parse() {
+            let keys = answer.addresses.iter().map(|address| address.key.as_str());
+            self.windows.answered(message_number(number, endpoint), keys);
             self.routing.set_alive(endpoint, true);
             if let Some(addr) = self.routing.addr(endpoint) {
                 self.peers.answered(now, addr);

@@ -9,6 +9,7 @@ use super::addresses::Addr;
 use super::answer::{self, ReplyOutcome};
 use super::batch::{self, Item, Kind};
 use super::op::Operation;
+use super::windows::Outgoing;
 use super::{Core, Effect, OpId, Request, Tuple};
 use aft_wire::anna::{AnnaError, KeyResponse, KeyTuple};
 
@@ -45,13 +46,18 @@ impl Core {
         }
         let tuple = |item: &Item| Tuple { key: item.key.clone(), op: item.op, round: item.round };
         let tuples = batch.iter().map(tuple).collect();
-        self.requests.insert(number, Request { to: to.clone(), at: now, departed: false, tuples });
+        let is_new = batch.iter().any(|item| self.windows.is_new(to, &item.key));
+        let outgoing =
+            Outgoing { to: to.clone(), message, number, until, keys: batch.len(), is_new };
+        let was_held = self.windows.send(now, outgoing, effects);
+        let request = Request { to: to.clone(), at: now, departed: false, was_held, tuples };
+        self.requests.insert(number, request);
         self.counters.requests += 1;
         self.counters.tuples += batch.len() as u64;
-        effects.push(Effect::Send { to: to.clone(), message, number, until });
     }
 
     pub(super) fn departed(&mut self, number: u64) {
+        self.windows.departed(number);
         let Some(request) = self.requests.get_mut(&number) else {
             return;
         };
@@ -70,6 +76,7 @@ impl Core {
             return;
         };
         let number = self.number_in(&answer.response_id).map_or(0, |(number, _)| number);
+        self.windows.answered(number, answer.tuples.iter().map(|tuple| tuple.key.as_str()));
         let Some(request) = self.requests.get(&number) else {
             let is_late = !self.peers.probe_answered(now, number);
             self.counters.late += u64::from(is_late);

@@ -82,10 +82,10 @@ impl Bench {
             Effect::Send { to, message, number, until } => {
                 assert!(until > self.now, "the message expires before it can be sent");
                 let to = to.to_string();
+                if self.connected {
+                    self.core.handle(self.now, Event::Departed(number), &mut Vec::new());
+                }
                 if to.ends_with(":6200") {
-                    if self.connected {
-                        self.core.handle(self.now, Event::Departed(number), &mut Vec::new());
-                    }
                     let message = KeyRequest::decode(&message[..]).unwrap();
                     self.key_requests.push(Sent { to, until, message });
                 } else {

@@ -5,3 +5,4 @@ mod chaos;
 mod replicas;
 mod routing;
 mod storage;
+mod windows;
