@@ -16,6 +16,11 @@ ALLOWED = """
 tests = test_some::test_known store::known
 says = no server
 
+[Only root can]
+tests = tests.test_some::* store::mounts
+says = needs root
+root = yes
+
 [Not installed by default]
 tests = test_some::test_rare
 says = no tool
@@ -93,6 +98,36 @@ def test_skips_of_cargo_need_an_entry_with_their_reason(project):
     for reason, names in (("no server", []), ("too slow", ["store::known"])):
         (project / "log").write_text(f"---- store::known stdout ----\nskipped: {reason}\n")
         assert unlisted(project, "log") == names
+
+
+def test_the_tests_that_need_root_are_listed_for_their_runners(project):
+    (project / "log").write_text(f"{OF_CARGO}---- store::mounts stdout ----\nskipped: needs root\n")
+    of_root = 'def test_mounts(): pytest.skip("needs root")\n'
+    (project / "tests/test_some.py").write_text(SKIPPING + of_root)
+    assert python(project, "-m", "pytest", "--junitxml=report.xml").returncode == 0
+    for runner, test in (("pytest", "tests/test_some.py::test_mounts"), ("cargo", "store::mounts")):
+        listed = python(project, "scripts/check-skips", f"--for-root={runner}", "report.xml", "log")
+        assert listed.stdout.splitlines() == [test]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+@pytest.mark.parametrize("mode", [0o755, 0o700])
+def test_an_ordinary_user_reaches_a_checkout_in_a_closed_folder(place, mode):
+    if subprocess.run(["unshare", "--mount", "true"], check=False).returncode != 0:
+        pytest.skip("even root cannot mount here")
+    checkout = place / "closed/checkout"
+    (checkout / "scripts").mkdir(parents=True)
+    checkout.chmod(mode)
+    shutil.copy(ROOT / "scripts/unprivileged", checkout / "scripts")
+    (checkout / "source").write_text("public\n")
+    (place / "private").write_text("private\n")
+    script = "id -u; cat source ../../private; touch new target/tmp/new ~/new; python3 -c 'print(1)'"
+    command = [checkout / "scripts/unprivileged", "sh", "-c", script]
+    kept = {name: text for name, text in os.environ.items() if name != "CARGO_TARGET_DIR"}
+    ended = subprocess.run(command, cwd=checkout, env=kept, capture_output=True, text=True, check=False)
+    assert ended.stdout.split() == ["65534", "public", "1"], ended.stderr
+    assert list(place.rglob("new")) == [checkout / "target/tmp/new"]
+    assert [path.stat().st_mode & 0o777 for path in (place, checkout)] == [0o700, mode]
 
 
 def test_new_files_are_found_by_extension_and_first_line(project):
