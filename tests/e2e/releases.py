@@ -14,6 +14,12 @@ _TABLE = (ROOT / "tests/releases.txt").read_text().splitlines()
 RELEASES = dict(line.split() for line in _TABLE if not line.startswith("#"))
 
 
+def up_to(version):
+    """The versions from the first release to this one."""
+    versions = list(RELEASES)
+    return versions[: versions.index(version) + 1]
+
+
 def git(*arguments):
     ended = subprocess.run(["git", "-C", ROOT, *arguments], capture_output=True, check=False)
     hint = "This test needs the whole history. In a shallow clone, run git fetch --unshallow."

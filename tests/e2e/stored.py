@@ -12,6 +12,7 @@ import aft
 import pytest
 
 import cloud
+from door import Door, put
 from ministack import Ministack
 from wire import ABORTED, COMMITTED, Raw
 
@@ -27,6 +28,9 @@ OUTCOMES = {"fixture-committed": COMMITTED, "fixture-read-only": COMMITTED, "fix
 KEEP_OUTCOMES = ("--retry-window", "1000000000")
 #: With these options, a sidecar deletes neither the superseded version of `a` nor an outcome.
 KEEP_ALL = ("--collect-garbage", "false", *KEEP_OUTCOMES)
+#: One request that is the whole work of its id. Release 0.3.0 stores a digest of it, lifetime included.
+WHOLE_STEP = put("whole", ttl_ms=3 * 10**12)
+WHOLE_ONCE = {"id": "fixture-whole"}
 
 
 def write(raw: Raw) -> None:
@@ -68,6 +72,17 @@ def check_additions(client: aft.Client) -> None:
         b"first",
         b"second",
     ]
+
+
+def check_identities(client: aft.Client, door: Door) -> None:
+    """Check the contents that `release_programs/fill_0_3_0.py` and `WHOLE_STEP` write."""
+    work = {"id": "fixture-named", "scope": "billing"}
+    assert client.run(lambda _: pytest.fail("ran again"), name="bill", **work).value == (1, b"tagged")
+    with pytest.raises(aft.IdReused):
+        client.run(lambda _: pytest.fail("ran again"), name="refund", **work)
+    assert next(client.consume("letters", "declared")).payload == b"kept"
+    assert door.do(WHOLE_STEP, once=WHOLE_ONCE).replayed
+    assert door.refusal(put("whole", b"other"), once=WHOLE_ONCE) == ("ID_REUSED", "steps")
 
 
 def pack(directory: Path, target: Path) -> None:

@@ -44,7 +44,7 @@ def run(client, launch, place):
 
 
 def test_the_programs_of_a_release_and_of_earlier_ones_work(client, run):
-    for version in VERSIONS[: VERSIONS.index(client[0]) + 1]:
+    for version in releases.up_to(client[0]):
         assert run(f"calls_{version.replace('.', '_')}.py") == []
 
 

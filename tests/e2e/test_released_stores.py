@@ -14,10 +14,11 @@ import cloud
 import stored
 from anna import Server, ours, storage
 from daemon import BINARY
+from door import Door
 from ministack import CREDENTIALS, S3, DynamoDb
 from postgres_server import Postgres
 from redis_server import Redis
-from releases import RELEASES
+from releases import RELEASES, up_to
 from wire import Raw
 
 FILES = sorted(path for version in RELEASES for path in (stored.FIXTURES / version).glob("*"))
@@ -117,6 +118,9 @@ def test_the_store_opens_whole_and_takes_writes(file, stores, launch):
         if file.parent.name != "0.1.0":
             with aft.Client(daemon.ipc) as client:
                 stored.check_additions(client)
+        if "0.3.0" in up_to(file.parent.name):
+            with aft.Client(daemon.ipc) as client, Door(daemon.ipc) as door:
+                stored.check_identities(client, door)
         assert daemon.terminate() == 0
 
 
