@@ -4,4 +4,6 @@
 import runpy
 from pathlib import Path
 
-runpy.run_path(str(Path(__file__).parents[2] / "crates/testing/bench/src/ipc/client.py"), run_name="__main__")
+runpy.run_path(
+    str(Path(__file__).parents[2] / "crates/testing/bench/src/ipc/client.py"), run_name="__main__"
+)

@@ -45,7 +45,8 @@ def test_a_short_run_writes_each_row_between_the_marks(tmp_path: Path) -> None:
     for figure in (figure for row in results["all"].values() for figure in row):
         assert f"| {figure['title']} |" in table
         if figure["unit"] in ("us", "/s"):
-            assert f"| {figure['own'] / figure['peer']:.2f} |" in table
+            ratio = figure["own"] / figure["peer"]
+            assert f"| {1 / ratio if figure['unit'] == '/s' else ratio:.2f} |" in table
             assert figure["title"] in picture
     (on_one,) = results["one"]["paper"]
     assert f"| {on_one['own'] / on_one['peer']:.2f} |\n" in table

@@ -30,6 +30,11 @@ class Figure:
         return self.own / self.peer if self.peer else self.own
 
     @property
+    def cost(self) -> float:
+        """The cost as a multiple of that of the peer. A throughput counts as the time of a call."""
+        return 1 / self.score if self.unit == RATE else self.score
+
+    @property
     def meets_aim(self) -> bool:
         """Whether the score is within its bounds."""
         is_low = self.at_least is not None and self.score < self.at_least

@@ -39,7 +39,7 @@ def _replace(page: Path, text: str) -> None:
 
 
 def _table(results: Results) -> Iterator[str]:
-    yield "| measure | aft | peer | its result | aft ÷ peer | on one core |"
+    yield "| measure | aft | peer | its result | cost of aft ÷ cost of peer | on one core |"
     yield "| --- | ---: | --- | ---: | ---: | ---: |"
     for figure, on_one in lines_of(results):
         ratio = _score(figure) if figure.peer else ""
@@ -49,7 +49,7 @@ def _table(results: Results) -> Iterator[str]:
 
 
 def _score(figure: Figure) -> str:
-    return f"{figure.score:.2f}" if figure.peer else figure.amount(figure.own)
+    return f"{figure.cost:.2f}" if figure.peer else figure.amount(figure.own)
 
 
 def _headlines(results: Results) -> Iterator[str]:

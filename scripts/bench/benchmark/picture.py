@@ -8,15 +8,11 @@ from typing import Any
 import matplotlib as mpl
 from matplotlib.figure import Figure as Canvas
 
-from benchmark.figure import RATE, Figure, Results, lines_of
+from benchmark.figure import RATE, Results, lines_of
 
 BAR = 0.38
 #: Text stays text, and the same results give the same file.
 STYLE: Any = {"svg.fonttype": "none", "svg.hashsalt": "performance", "font.size": 9}
-
-
-def _cost(figure: Figure) -> float:
-    return 1 / figure.score if figure.unit == RATE else figure.score
 
 
 def draw(results: Results, path: Path) -> None:
@@ -27,7 +23,7 @@ def draw(results: Results, path: Path) -> None:
         axes = canvas.subplots()
         for column, (cores, colour) in enumerate((("all cores", "#1f77b4"), ("one core", "#9ecae1"))):
             figures = {at + (column - 0.5) * BAR: line[column] for at, line in enumerate(lines)}
-            costs = {place: _cost(figure) for place, figure in figures.items() if figure is not None}
+            costs = {place: figure.cost for place, figure in figures.items() if figure is not None}
             bars = axes.barh(list(costs), list(costs.values()), BAR, color=colour, label=cores)
             axes.bar_label(bars, fmt="%.2f", padding=2, fontsize=7)
         axes.axvline(1, color="#555555", linewidth=0.8)

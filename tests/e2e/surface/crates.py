@@ -45,7 +45,9 @@ def _of_crate(source):
     for code in files.values():
         for item in ITEM.finditer(code):
             yield from _of_item(item, exported)
-    yield from _of_shared_types(source.parents[1] / "messages/client-api/src", [files[path] for path in public])
+    yield from _of_shared_types(
+        source.parents[1] / "messages/client-api/src", [files[path] for path in public]
+    )
 
 
 def _of_shared_types(source, modules):
