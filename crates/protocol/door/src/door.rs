@@ -10,6 +10,7 @@ use fastrand::Rng;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
+use crate::advice::Try;
 use crate::config::WAITING_BYTES_MAX;
 use crate::contest::Contest;
 use crate::failure::refused;
@@ -63,6 +64,7 @@ struct Call {
     id: CallId,
     connection: u64,
     wants_limits: bool,
+    tried: Try,
     /// The memory of the steps.
     bytes: usize,
 }
@@ -151,7 +153,7 @@ impl Door {
         request: TransactRequest,
     ) {
         let (connection, wants_limits) = (caller.connection, request.wants_limits);
-        let mut call = Call { id, connection, wants_limits, bytes: 0 };
+        let mut call = Call { id, connection, wants_limits, tried: Try::of(&request), bytes: 0 };
         let branch = (request.branch != 0).then_some(Branch(request.branch));
         let planned = Plan::of(request, &caller, &self.shared);
         let admitted = planned.and_then(|plan| self.admit(now, node, asked_at, call, plan));
@@ -382,6 +384,9 @@ impl Door {
             }
         }
         next_id.into_iter().for_each(|id: TransactionId| node.hand_out(now, id));
+        if let Some(failure) = &mut response.error {
+            call.tried.advise(failure, now.wall_ns ^ call.id.0);
+        }
         if call.wants_limits {
             response.limits = Some(self.shared.config.limits(&self.shared.node));
         }

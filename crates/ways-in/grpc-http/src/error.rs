@@ -72,6 +72,7 @@ impl Error {
     /// The same error with another code.
     pub(crate) fn with_code(mut self, code: ErrorCode) -> Self {
         code.name().clone_into(&mut self.0.0.code);
+        self.0.0.retry.take_if(|_| !code.is_retryable());
         self
     }
 }

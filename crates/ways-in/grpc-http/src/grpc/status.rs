@@ -1,6 +1,7 @@
 //! Errors as the status of a call.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use aft_api::v1::Failure;
 use prost::Message;
@@ -18,28 +19,35 @@ const RESPONSE: &str = "aft-response-bin";
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        let (code, Failure { reason, detail, node, .. }) = (error.code(), error.failure());
-        let metadata = [
-            ("advice", code.advice().to_owned()),
-            ("reason", reason.clone()),
-            ("node", node.clone()),
-            ("id", error.reply().id.clone()),
-            ("session_token", token::text(&error.reply().token).unwrap_or_default()),
-        ];
-        let metadata = metadata.into_iter().filter(|(_, text)| !text.is_empty());
-        let metadata: HashMap<_, _> = metadata.map(|(name, text)| (name.into(), text)).collect();
-        let mut details = ErrorDetails::with_error_info(code.name(), DOMAIN, metadata);
-        if let Some(delay) = code.retry_delay() {
-            details.set_retry_info(Some(delay));
-        }
-        Self::with_error_details(Code::from_i32(code.grpc_status()), detail, details)
+        // These methods do not count tries, so their pause cannot grow from a short one.
+        status(&error, error.code().retry_delay())
     }
 }
 
 /// The status of a failed `Transact`.
 pub(super) fn with_reply(error: Error) -> Status {
+    let advised = error.failure().retry.map(|retry| Duration::from_millis(retry.pause_ms.into()));
+    let mut status = status(&error, advised.or(error.code().retry_delay()));
     let reply = MetadataValue::from_bytes(&error.to_reply().encode_to_vec());
-    let mut status = Status::from(error);
     status.metadata_mut().insert_bin(RESPONSE, reply);
     status
+}
+
+/// `pause` is the time before the next try, if that may succeed.
+fn status(error: &Error, pause: Option<Duration>) -> Status {
+    let (code, Failure { reason, detail, node, .. }) = (error.code(), error.failure());
+    let metadata = [
+        ("advice", code.advice().to_owned()),
+        ("reason", reason.clone()),
+        ("node", node.clone()),
+        ("id", error.reply().id.clone()),
+        ("session_token", token::text(&error.reply().token).unwrap_or_default()),
+    ];
+    let metadata = metadata.into_iter().filter(|(_, text)| !text.is_empty());
+    let metadata: HashMap<_, _> = metadata.map(|(name, text)| (name.into(), text)).collect();
+    let mut details = ErrorDetails::with_error_info(code.name(), DOMAIN, metadata);
+    if pause.is_some() {
+        details.set_retry_info(pause);
+    }
+    Status::with_error_details(Code::from_i32(code.grpc_status()), detail, details)
 }

@@ -1,6 +1,6 @@
 //! Errors as problem details (RFC 9457).
 
-use aft_api::ErrorCode;
+use aft_api::{ErrorCode, v1};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use http::header::{CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -61,6 +61,25 @@ pub(super) struct Details {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     id: Option<String>,
+    /// Only if the work may succeed when it runs again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    retry: Option<Retry>,
+}
+
+/// How to try the work again.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Retry {
+    /// The pause before the next try, in milliseconds. It grows with the `tries` of a request to `/v1/transact`.
+    pause_ms: u32,
+    /// How long the next beginning should wait for a running attempt of the id, in milliseconds.
+    wait_ms: u32,
+}
+
+impl From<v1::Retry> for Retry {
+    fn from(v1::Retry { pause_ms, wait_ms }: v1::Retry) -> Self {
+        Self { pause_ms, wait_ms }
+    }
 }
 
 /// A problem with what else its route tells.
@@ -120,6 +139,7 @@ impl IntoResponse for Problem {
             url,
             session_token: token::text(&reply.token),
             id: Some(reply.id.clone()).filter(|id| !id.is_empty()),
+            retry: failure.retry.map(Retry::from),
         };
         let mut response = (status, Json(Extended { details, members })).into_response();
         mark_replay(&mut response, reply.replayed && code != ErrorCode::IdReused);
@@ -131,7 +151,8 @@ impl IntoResponse for Problem {
                 headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
             }
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
-                headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+                let pause_ms = failure.retry.map_or(0, |retry| retry.pause_ms);
+                headers.insert(RETRY_AFTER, pause_ms.div_ceil(1_000).max(1).into());
             }
             _ => {}
         }

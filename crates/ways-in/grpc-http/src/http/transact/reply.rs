@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 use super::request::{Encoding, Format};
 use crate::http::json::{Base64, is_default};
 use crate::http::limits::Limits;
+use crate::http::problem::Retry;
 use crate::http::transactions::Level;
 use crate::token;
 
@@ -62,6 +63,8 @@ struct Failure<'a> {
     key: &'a str,
     #[serde(skip_serializing_if = "is_default")]
     node: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retry: Option<Retry>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -110,8 +113,8 @@ enum Content<'a> {
 
 impl<'a> Reply<'a> {
     pub(super) fn new(reply: &'a TransactResponse, encoding: Encoding) -> Self {
-        let failure = |v1::Failure { code, reason, detail, key, node, .. }: &'a v1::Failure| {
-            Failure { code, reason, detail, key, node }
+        let failure = |v1::Failure { code, reason, detail, key, node, retry }: &'a v1::Failure| {
+            Failure { code, reason, detail, key, node, retry: retry.map(Retry::from) }
         };
         Self {
             error: reply.error.as_ref().map(failure),
