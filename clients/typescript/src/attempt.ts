@@ -1,9 +1,10 @@
 /** One attempt at a transaction: the beginning and the writes wait for its next request. */
 
 import { randomBytes } from "node:crypto";
-import { ConflictError, OutcomeUnknownError, invalid } from "./errors.js";
+import * as timers from "node:timers";
+import { AftError, ConflictError, OutcomeUnknownError, invalid } from "./errors.js";
 import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
-import { isolationOf, whole } from "./options.js";
+import { isolationOf } from "./options.js";
 import type { Call, Sidecar } from "./sidecar.js";
 import { type Token, writeToken } from "./tokens.js";
 
@@ -11,17 +12,29 @@ import { type Token, writeToken } from "./tokens.js";
 const [BUFFER_KEYS_MAX, BUFFER_BYTES_MAX] = [256, 256 << 10];
 /** A write is sent at once if the last request is older than this. So writes keep a long transaction alive. */
 const BUFFER_FOR_MS = 250;
+/** Taken now, because the fake timers of a test would stop each commit. */
+const { setImmediate } = timers;
+
+const returnedEarly = () =>
+  invalid("ended", "the function has returned before its calls: await each call inside of it");
 
 export class Attempt {
   /** Why the attempt cannot commit: the error of its first failed request. */
   failure?: { error: unknown };
+  /** What the function wants to be called after the commit. */
+  readonly callbacks: (() => unknown)[] = [];
+  /** The function leaves the commit to a later one. */
+  handsOn = false;
   /** The attempt id, once the sidecar has begun the attempt. */
   #attempt?: string;
   #isolation: number;
   #branch?: Buffer;
+  #hasAdded = false;
+  #hasReturned = false;
   #isOver = false;
+  #stop?: AbortController;
   #buffer = { steps: [] as { step: Step; at: number }[], keys: 0, bytes: 0 };
-  /** The reads that have not ended. A write may depend on each of them. */
+  /** The reads and increments that have not ended. A write may depend on each of them. */
   #reads = 0;
   #lastRequestAt = 0;
   /** What the beginning has read, without the keys that were written since. */
@@ -36,6 +49,35 @@ export class Attempt {
     public once: Once,
   ) {
     this.#isolation = isolationOf(call.options.isolation);
+  }
+
+  /** Comes with the first reason why the attempt cannot commit. */
+  get signal(): AbortSignal {
+    this.#stop ??= new AbortController();
+    if (this.failure) this.#stop.abort(this.failure.error);
+    return this.#stop.signal;
+  }
+
+  /** Runs the function. The signal of the call does not wait for its end. */
+  async perform<T>(work: () => T | Promise<T>): Promise<T> {
+    const { signal } = this.call.options;
+    signal?.throwIfAborted();
+    let onSignal = (): void => {};
+    const stopped = signal && new Promise<never>((_, reject) => (onSignal = () => reject(this.#fail(signal.reason))));
+    signal?.addEventListener("abort", onSignal);
+    try {
+      return await (stopped ? Promise.race([stopped, (async () => work())()]) : work());
+    } finally {
+      this.#hasReturned = true;
+      signal?.removeEventListener("abort", onSignal);
+    }
+  }
+
+  onCommit(callback: () => unknown): void {
+    if (typeof callback !== "function") throw new TypeError("onCommit takes a function");
+    if (this.handsOn) throw invalid("on_commit", "a callback cannot travel with a token: use it in join, or use emit");
+    if (this.#hasReturned) throw returnedEarly();
+    this.callbacks.push(callback);
   }
 
   /** Begins, unless that can wait. Under an id, the work must not run before it is known to be no replay. */
@@ -60,7 +102,8 @@ export class Attempt {
     this.once.id = id || decodeURIComponent(attempt.split(".")[0]!.replace(/=(?=[\dA-F]{2})/g, "%"));
     this.call.commits.push(...tokens.flatMap((token) => token.commits));
     this.#attempt = attempt;
-    for (const fromNode of new Set(tokens.map((token) => token.node))) await this.#send(undefined, { fromNode });
+    const fresh = this.sidecar.freshIn(this.call);
+    for (const fromNode of new Set(tokens.map(({ node }) => node))) await this.#send(undefined, { fromNode, fresh });
   }
 
   read(keys: readonly string[]): Promise<Entry[]> {
@@ -78,18 +121,18 @@ export class Attempt {
     try {
       return part();
     } catch (error) {
-      this.failure ??= { error };
+      this.#fail(error);
       throw error;
     }
   }
 
   /** Takes a step whose result the caller needs. */
   step(step: Step): Promise<StepResult> {
-    return step.scan ? this.#reading(() => this.#take(step)) : this.#inTurn(() => this.#take(step));
+    return this.#reading(() => this.#take(step));
   }
 
   write(step: Step): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#ofFunction(async () => {
       for (const { key } of step.put?.changes ?? []) this.#readAhead.delete(key!);
       const isDue = this.#attempt && performance.now() - this.#lastRequestAt > BUFFER_FOR_MS;
       const grown = this.#bufferWith(step);
@@ -119,6 +162,25 @@ export class Attempt {
     });
   }
 
+  /**
+   * Ends the attempt of a function that has failed, and asks whether the reasons of the failure stand. Without a reply,
+   * the function has relied on nothing that the sidecar guards.
+   */
+  async confirm(hasId: boolean): Promise<Reply | undefined> {
+    const wasOver = this.#isOver;
+    this.#isOver = true;
+    await this.#turn;
+    // The answer about an attempt that a refusal has ended would be "run again", and each run would meet the same refusal.
+    const isRunning =
+      this.#attempt && !wasOver && !(this.failure?.error instanceof AftError && this.failure.error.endsAttempt);
+    const needsAnswer = isRunning && (hasId || this.#isolation > 0 || this.#hasAdded);
+    if (!needsAnswer || this.call.options.signal?.aborted) return void (await this.abort());
+    const request = { attempt: this.#attempt, abort: {}, confirm: true, branch: this.#branch };
+    // A refused increment has read a value, too.
+    const isolation = Math.max(this.#isolation, this.#hasAdded ? isolationOf("update-atomic") : 0);
+    return this.sidecar.tryAsking({ ...request, isolation, once: hasId ? this.once : undefined }, this.call);
+  }
+
   /** Ends the attempt without effect, unless its commit is under way or over. */
   async abort(): Promise<void> {
     this.#isOver = true;
@@ -129,16 +191,31 @@ export class Attempt {
     await this.sidecar.transport.exchange({ attempt: this.#attempt, abort: {} }, 1000).catch(() => undefined);
   }
 
-  #reading<T>(read: () => Promise<T>): Promise<T> {
-    this.#reads += 1;
-    return this.#inTurn(() => read().finally(() => (this.#reads -= 1)));
+  /** Keeps the attempt from committing. Returns the error. */
+  #fail(error: unknown): unknown {
+    this.failure ??= { error };
+    this.#stop?.abort(error);
+    return error;
   }
 
-  #last<T>(end: () => Promise<T>): Promise<T> {
-    const isEarly = this.#reads > 0;
-    return this.#inTurn(async () => {
+  #reading<T>(read: () => Promise<T>): Promise<T> {
+    this.#reads += 1;
+    return this.#ofFunction(() => read().finally(() => (this.#reads -= 1)));
+  }
+
+  /** Takes a call of the function. A call after its return is the rest of work whose first part must not commit alone. */
+  #ofFunction<T>(action: () => Promise<T>): Promise<T> {
+    if (this.#hasReturned && !this.#isOver) this.#fail(returnedEarly());
+    return this.#inTurn(action);
+  }
+
+  async #last<T>(end: () => Promise<T>): Promise<T> {
+    if (this.#reads > 0) this.#fail(returnedEarly());
+    await this.#turn;
+    // Code that the function has not awaited goes on now, and shows whether it has further calls.
+    await new Promise((resolve) => setImmediate(resolve));
+    return this.#inTurn(() => {
       this.#isOver = true;
-      if (isEarly) throw invalid("ended", "the function has returned before a read: await each read inside of it");
       return end();
     });
   }
@@ -148,7 +225,7 @@ export class Attempt {
       if (this.failure) throw this.failure.error;
       if (this.#isOver) throw invalid("ended", "the transaction has ended: await each call inside of its function");
       this.call.options.signal?.throwIfAborted();
-      return action().catch((error: unknown) => Promise.reject((this.failure = { error }).error));
+      return action().catch((error: unknown) => Promise.reject(this.#fail(error)));
     });
     this.#turn = done.catch(() => undefined);
     return done;
@@ -156,6 +233,7 @@ export class Attempt {
 
   async #take(step: Step): Promise<StepResult> {
     if (step.add) this.#readAhead.delete(step.add.key!);
+    this.#hasAdded ||= !!step.add;
     // The reply may show a key that was missing.
     for (const [key, { value }] of this.#readAhead) if (value === undefined) this.#readAhead.delete(key);
     if (this.#buffer.steps.length > 0 && !this.#bufferWith(step)) await this.#send();
@@ -189,8 +267,8 @@ export class Attempt {
     this.#buffer = { steps: [], keys: 0, bytes: 0 };
     if (step) steps.push(step);
     if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation, branch: this.#branch };
-    const begin = { waitMs: whole("waitMs", this.call.options.waitMs) };
-    return { begin, steps, once: this.once, isolation: this.#isolation };
+    const begin = { waitMs: this.call.waitMs };
+    return { begin, steps, once: this.once, isolation: this.#isolation, fresh: this.sidecar.freshIn(this.call) };
   }
 }
 

@@ -1,6 +1,7 @@
 /** The errors of this client. `docs/errors.md` says what to do after each code. */
 
-import type { Reply } from "./messages.js";
+import { type Advice, type Reply, STATES } from "./messages.js";
+import type { Result } from "./results.js";
 
 /** An error of the sidecar, or of the way to it. */
 export class AftError extends Error {
@@ -14,6 +15,10 @@ export class AftError extends Error {
   readonly code: ErrorCode;
   /** Tells the causes of one code apart, such as `draining`. */
   readonly reason: string;
+  /** @internal How the sidecar wants the work to run again. */
+  declare advice?: Advice;
+  /** @internal The sidecar has aborted the attempt. */
+  declare endsAttempt?: boolean;
 
   constructor(code: ErrorCode, reason: string, message: string, options?: { cause?: unknown }) {
     super(message, options);
@@ -30,13 +35,21 @@ export class UnavailableError extends AftError {}
 /** The commit was sent, and may have taken effect. Run the work again under the same id. */
 export class OutcomeUnknownError extends AftError {}
 /** The id has taken effect. */
-export class AlreadyCommittedError extends AftError {}
+export class AlreadyCommittedError extends AftError {
+  /** What the work that took effect has returned, if `step` or `join` has learned it. */
+  declare result?: Result<unknown>;
+}
 /** The id has taken effect for other work. */
 export class IdReusedError extends AftError {}
 /** Repeating the request cannot help. */
 export class InvalidRequestError extends AftError {}
 /** The token is missing, or lacks a right. */
 export class AccessError extends AftError {}
+
+// A minifier renames classes, and leaves the names of properties alone.
+// prettier-ignore
+for (const [value, kind] of Object.entries({ AftError, AbortedError, ConflictError, UnavailableError, OutcomeUnknownError,
+  AlreadyCommittedError, IdReusedError, InvalidRequestError, AccessError })) Object.defineProperty(kind, "name", { value });
 
 // prettier-ignore
 const CLASSES = {
@@ -51,10 +64,26 @@ const CLASSES = {
 export type ErrorCode = keyof typeof CLASSES;
 
 /** @internal The error in a reply. A code that only a newer sidecar knows counts as `INTERNAL`. */
-export function errorIn({ error }: Reply, id?: string): AftError | undefined {
+export function errorIn({ error, state = 0 }: Reply, id?: string, options?: { cause: unknown }): AftError | undefined {
   if (!error) return undefined;
   const code = Object.hasOwn(CLASSES, error.code ?? "") ? (error.code as ErrorCode) : "INTERNAL";
-  return Object.assign(new CLASSES[code](code, error.reason ?? "", error.detail ?? code), { id, key: error.key });
+  const made = new CLASSES[code](code, error.reason ?? "", error.detail ?? code, options);
+  Object.defineProperties(made, {
+    advice: { value: error.retry },
+    endsAttempt: { value: STATES[state] === "aborted" },
+  });
+  return Object.assign(made, { id, key: error.key });
+}
+
+/** @internal The error of a function cannot stand, because its reasons are outdated or the sidecar cannot tell. */
+export function unconfirmed(reply: Reply, id: string | undefined, cause: unknown): AftError {
+  const error = {
+    ...reply.error,
+    detail: `the function has failed, and its reads are not confirmed: ${reply.error?.detail}`,
+  };
+  // The function has sent no commit, so nothing took effect.
+  if (CLASSES[error.code as ErrorCode] === OutcomeUnknownError) error.code = "STORE_TIMEOUT";
+  return errorIn({ error }, id, { cause })!;
 }
 
 /** @internal Whether nothing took effect, and a new attempt may succeed. */
@@ -74,6 +103,12 @@ export function lost(reason: "no_reply" | "not_sent", message: string, cause?: u
 export function tooOld(address: string): AftError {
   const why = `the sidecar at ${address} is older than 0.3.0, which this client needs: upgrade the sidecar first`;
   return new InvalidRequestError("UNSUPPORTED", "old_sidecar", why);
+}
+
+/** @internal The reply that stands for a request which an older sidecar would misread. */
+export function unsupported(feature: string): Reply {
+  const detail = `the sidecar is older than 0.4.0, and lacks the feature "${feature}": upgrade the sidecar first`;
+  return { error: { code: "UNSUPPORTED", reason: "old_sidecar", detail } };
 }
 
 /** @internal */

@@ -18,6 +18,7 @@ const Step = {
     removes: [5, "bool"] }],
 } as const;
 const StoredResult = { format: [1, "uint"], value: [2, "bytes"], isOptional: [3, "bool"] } as const;
+const Retry = { pauseMs: [1, "uint"], waitMs: [2, "uint"] } as const;
 const Entry = { key: [1, "string"], value: [2, "bytes"], expiresMs: [4, "uint"] } as const;
 
 // prettier-ignore
@@ -25,18 +26,22 @@ export const TransactRequest = {
   attempt: [1, "string"], begin: [2, { waitMs: [1, "uint"] }], steps: [3, Step, "repeated"],
   commit: [4, { result: [1, StoredResult], isRepeated: [3, "bool"] }], abort: [5, {}], handOn: [6, {}],
   once: [9, { id: [1, "string"], scope: [2, "string"], operation: [3, "string"], fingerprint: [4, "bytes"],
-    isGenerated: [5, "bool"] }],
+    isGenerated: [5, "bool"], rememberMs: [6, "uint"] }],
   isolation: [10, "uint"], after: [11, "bytes", "repeated"], fromNode: [12, "string"], branch: [13, "fixed64"],
-  traceparent: [14, "string"], wantsLimits: [15, "bool"], wantsId: [16, "bool"],
+  traceparent: [14, "string"], wantsLimits: [15, "bool"], wantsId: [16, "bool"], fresh: [18, "bool"], confirm: [19, "bool"],
+  tries: [20, "uint"],
 } as const;
 
 // prettier-ignore
 export const TransactResponse = {
-  error: [1, { code: [1, "string"], reason: [2, "string"], detail: [3, "string"], key: [4, "string"] }], state: [2, "uint"],
+  error: [1, { code: [1, "string"], reason: [2, "string"], detail: [3, "string"], key: [4, "string"], retry: [6, Retry] }],
+  state: [2, "uint"],
   results: [3, { entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"] }, "repeated"],
   attempt: [4, "string"], id: [5, "string"], node: [6, "string"], token: [7, "bytes"], replayed: [9, "bool"],
   result: [10, StoredResult], isolation: [11, "uint"],
-  limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"] }], nextId: [13, "string"],
+  limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"],
+    features: [14, "string", "repeated"] }],
+  nextId: [13, "string"],
 } as const;
 
 /** The place of a commit in a session token. */
@@ -45,6 +50,7 @@ export const CommitToken = { incarnation: [3, "string"], number: [4, "uint"] } a
 export type Request = Message<typeof TransactRequest>;
 export type Once = NonNullable<Request["once"]>;
 export type Reply = Message<typeof TransactResponse>;
+export type Advice = Message<typeof Retry>;
 export type Step = Message<typeof Step>;
 export type StepResult = NonNullable<Reply["results"]>[number];
 export type Entry = Message<typeof Entry>;

@@ -11,11 +11,13 @@ export type Isolation = "read-atomic" | "update-atomic" | "serializable";
 
 export interface ClientOptions {
   /** A directory, a URL, or `HOST:PORT` of the HTTP port. The default is `AFT_IPC_DIR`, or the sidecar of this machine. */
-  address?: string;
+  address?: string | URL;
   /** A token of the sidecar's `--tokens`, for a URL. The default is `AFT_TOKEN`. */
   token?: string;
   /** Replaces the global `fetch`, for example to show a client certificate. */
   fetch?: typeof fetch;
+  /** The default of `fresh` for the reads and transactions of this client. */
+  fresh?: boolean;
 }
 
 export interface CallOptions {
@@ -29,6 +31,11 @@ export interface CallOptions {
   traceparent?: string;
 }
 
+export interface ReadOptions extends CallOptions {
+  /** The call sees each commit that was acknowledged before it, on any node. This costs a question to the store. */
+  fresh?: boolean;
+}
+
 export interface OnceOptions extends CallOptions {
   /** Work under one id takes effect at most once, however often and wherever it runs. */
   id?: string;
@@ -38,11 +45,16 @@ export interface OnceOptions extends CallOptions {
   operation?: string;
   /** The arguments of the work. If the id has taken effect with other arguments, the error is an `IdReusedError`. */
   fingerprint?: Value;
-  /** How long a duplicate waits for the attempt that runs on the same node, in milliseconds, before it replaces that one. */
+  /**
+   * How long a duplicate waits for the attempt that runs on the same node, in milliseconds, before it replaces that one.
+   * The default is 1,000 in `run`, and otherwise 0.
+   */
   waitMs?: number;
+  /** The id protects, and its result stays, for at least this number of milliseconds, up to 366 days. */
+  rememberMs?: number;
 }
 
-export interface RunOptions extends OnceOptions {
+export interface RunOptions extends OnceOptions, ReadOptions {
   /** What the commit guarantees. The default is `read-atomic`. */
   isolation?: Isolation;
   /** Keys that the beginning reads. A get of these keys then needs no round trip. */
@@ -108,9 +120,11 @@ export function isolationOf(isolation: Isolation = "read-atomic"): number {
 }
 
 /** @internal */
-export function onceOf({ id, scope, operation, fingerprint }: OnceOptions): Once {
+export function onceOf({ id, scope, operation, fingerprint, rememberMs }: OnceOptions): Once {
   // An id that is missing by mistake would let each retry take effect.
-  if (id === undefined ? scope || fingerprint !== undefined : !id) throw invalid("id", "the id is empty or missing");
+  const needsId = scope || fingerprint !== undefined || rememberMs !== undefined;
+  if (id === undefined ? needsId : !id) throw invalid("id", "the id is empty or missing");
+  rememberMs = whole("rememberMs", rememberMs, 1, Number.MAX_SAFE_INTEGER);
   const digest = fingerprint === undefined ? undefined : createHash("sha256").update(bytesOf(fingerprint)).digest();
-  return { id, scope, operation, fingerprint: digest };
+  return { id, scope, operation, fingerprint: digest, rememberMs };
 }

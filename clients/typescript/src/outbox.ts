@@ -1,5 +1,6 @@
 /** Receives the messages that transactions have emitted. */
 
+import { OPTIONS, checkOptions } from "./arguments.js";
 import { type CallOptions, whole } from "./options.js";
 import type { Sidecar } from "./sidecar.js";
 
@@ -36,16 +37,18 @@ export class Consumer {
 
   /** Creates or changes the group. It gets each message that commits until the group is removed. */
   async declare(options: GroupOptions = {}): Promise<void> {
-    const { deliveriesMax, deadLetterTopic } = options;
+    const { deliveriesMax, deadLetterTopic } = checkOptions("declare", options, OPTIONS.declare);
     const declare = { ...this.#name, deliveriesMax: whole("deliveriesMax", deliveriesMax), deadLetterTopic };
     await this.#sidecar.take({ declare }, options);
   }
 
   async remove(options: CallOptions = {}): Promise<void> {
+    checkOptions("remove", options, OPTIONS.call);
     await this.#sidecar.take({ declare: { ...this.#name, removes: true } }, options);
   }
 
   async receive(options: ReceiveOptions = {}): Promise<Message[]> {
+    checkOptions("receive", options, OPTIONS.receive);
     const [limit, waitMs] = [whole("limit", options.limit ?? 100, 1), whole("waitMs", options.waitMs)];
     for (;;) {
       const receive = { ...this.#name, limit, waitMs, startAfter: this.#next };
@@ -58,11 +61,13 @@ export class Consumer {
   }
 
   async acknowledge(messages: readonly Message[], options: CallOptions = {}): Promise<void> {
+    checkOptions("acknowledge", options, OPTIONS.call);
     await this.#sidecar.take({ receive: { ...this.#name, acknowledge: messages.map(({ id }) => id) } }, options);
   }
 
   /** Waits for messages until the signal comes. A message is acknowledged when the loop asks for the next one. */
   async *messages(options: CallOptions = {}): AsyncGenerator<Message, void> {
+    checkOptions("messages", options, OPTIONS.messages);
     for (;;) {
       for (const message of await this.receive({ deadlineMs: Infinity, ...options, waitMs: 30_000 })) {
         yield message;

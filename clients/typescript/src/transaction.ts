@@ -1,5 +1,6 @@
 /** A transaction, as its function sees it. */
 
+import { OPTIONS, checkNoMore, checkOptions, listOfKeys } from "./arguments.js";
 import type { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
 import type { Step } from "./messages.js";
@@ -30,32 +31,42 @@ export class Transaction {
     this.#attempt = attempt;
   }
 
+  /** Tells the function to stop: the signal of the call has come, or the transaction can no longer commit. */
+  get signal(): AbortSignal {
+    return this.#attempt.signal;
+  }
+
   /** Reads a key. `undefined` if the key has no value. */
   async get(key: string): Promise<Buffer | undefined> {
+    checkNoMore("get of a transaction", arguments, 1);
     return (await this.#attempt.read([key]))[0]?.value;
   }
 
   /** Reads keys in one round trip, and returns their values in the same order. */
   async getMany(keys: readonly string[]): Promise<(Buffer | undefined)[]> {
-    return (await this.#attempt.read(keys)).map((entry) => entry.value);
+    checkNoMore("getMany of a transaction", arguments, 1);
+    return (await this.#attempt.read(listOfKeys(keys))).map((entry) => entry.value);
   }
 
   /** Reads when a key loses its value. `undefined` if the key keeps its value or has none. */
   async expiresAt(key: string): Promise<Date | undefined> {
+    checkNoMore("expiresAt", arguments, 1);
     const expiresMs = (await this.#attempt.read([key]))[0]?.expiresMs;
     return expiresMs ? new Date(expiresMs) : undefined;
   }
 
   async put(key: string, value: Value, lifetime: Lifetime = {}): Promise<void> {
-    await this.#write(() => putStep(key, value, lifetime));
+    await this.#write(() => putStep(key, value, checkOptions("put of a transaction", lifetime, OPTIONS.lifetime)));
   }
 
   async delete(keys: string | readonly string[]): Promise<void> {
+    this.#attempt.checked(() => checkNoMore("delete of a transaction", arguments, 1));
     await this.#write(() => deleteStep(keys));
   }
 
   /** Adds to the number that a key holds as decimal text, and returns the sum. The transaction becomes update-atomic. */
   async increment<N extends Amount = number>(key: string, amount = 1 as N, lifetime: Lifetime = {}): Promise<Sum<N>> {
+    this.#attempt.checked(() => checkOptions("increment of a transaction", lifetime, OPTIONS.lifetime));
     const { total } = await this.#attempt.step(this.#attempt.checked(() => addStep(key, amount, lifetime)));
     return this.#attempt.checked(() => {
       const sum = sumOf(amount, total!);
@@ -66,11 +77,21 @@ export class Transaction {
 
   /** Adds a message to a topic of the outbox. The message exists if and only if the transaction commits. */
   async emit(topic: string, payload: Value): Promise<void> {
+    this.#attempt.checked(() => checkNoMore("emit", arguments, 2));
     await this.#write(() => ({ emit: { topic, payload: bytesOf(payload) } }));
+  }
+
+  /**
+   * Calls `callback` once, after the commit and before the call returns. An abort, an earlier try and a replay call nothing.
+   * An error of the callback is only a warning. A crash loses the callback, so use `emit` for what must happen.
+   */
+  onCommit(callback: () => unknown): void {
+    this.#attempt.checked(() => this.#attempt.onCommit(callback));
   }
 
   /** Lists the keys that begin with a prefix, with their values, in the order of their bytes. */
   async *scan(prefix = "", options: ScanOptions = {}): AsyncGenerator<[key: string, value: Buffer], void> {
+    checkOptions("scan of a transaction", options, OPTIONS.range);
     let [startAfter, left] = [options.startAfter, whole("limit", options.limit, 0, Infinity) ?? Infinity];
     while (left > 0) {
       const scan = { prefix, startAfter, limit: left < 1000 ? left : undefined, values: true };

@@ -22,7 +22,7 @@ const NOT_CONNECTED =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|bad port)$|CERT|UNABLE_TO_|^ERR_SSL_WRONG/;
 
 export function transportFor(options: ClientOptions): Transport {
-  const address = options.address || process.env.AFT_IPC_DIR;
+  const address = options.address?.toString() || process.env.AFT_IPC_DIR;
   if (!address) return new SocketTransport();
   const text = address.trim();
   if (/^unix:\/\/\//i.test(text)) return new SocketTransport(decodeURIComponent(text.slice("unix://".length)));

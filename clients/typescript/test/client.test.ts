@@ -34,7 +34,7 @@ onBoth("of two duplicates, one takes effect and the other gets its result", asyn
     const id = `twice ${readsAgain}`;
     const slow = await client.run(
       async (transaction) => {
-        await client.run(async (fast) => (await fast.put("by", "fast"), "fast"), { id });
+        await client.run(async (fast) => (await fast.put("by", "fast"), "fast"), { id, waitMs: 0 });
         if (readsAgain) await transaction.get("by");
         await transaction.put("by", "slow");
         return "slow";

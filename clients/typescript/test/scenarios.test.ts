@@ -36,7 +36,9 @@ async function take(transaction: Transaction, steps: Step[]): Promise<unknown[]>
 }
 
 async function perform(client: Client, call: Call): Promise<{ value: unknown; replayed?: boolean }> {
-  if (call.increment) return client.increment(...call.increment, call);
+  const { id, scope, fingerprint, isolation, keys } = call;
+  const options = { id, scope, fingerprint, isolation, keys };
+  if (call.increment) return client.increment(...call.increment, options);
   if (call.declare) return { value: (await client.consumer(...call.declare).declare()) ?? null };
   if (call.receive) {
     const consumer = client.consumer(...call.receive);
@@ -46,7 +48,7 @@ async function perform(client: Client, call: Call): Promise<{ value: unknown; re
   }
   return client.run(
     (transaction) => (call.replayed ? assert.fail("the function ran") : take(transaction, call.run!)),
-    call,
+    options,
   );
 }
 
