@@ -66,7 +66,7 @@ impl Connection {
             state: Mutex::default(),
             has_unsent: Notify::new(),
         });
-        let background = tokio::spawn(serve(shared.clone())).abort_handle();
+        let background = tokio::spawn(serve(CloseOnDrop(shared.clone()))).abort_handle();
         Ok(Self { shared, background })
     }
 
@@ -194,9 +194,8 @@ fn head(buffer: &BytesMut) -> Option<(usize, u32)> {
 }
 
 /// Reads replies and sends waiting requests until the connection ends.
-async fn serve(shared: Arc<Shared>) {
-    // Also runs if the task is aborted. Callers without a reply then see that the connection has ended.
-    let _closed = CloseOnDrop(&shared);
+async fn serve(closing: CloseOnDrop) {
+    let shared = &closing.0;
     let mut buffer = BytesMut::new();
     loop {
         let has_unsent = !shared.state.lock().unsent.is_empty();
@@ -225,9 +224,10 @@ async fn serve(shared: Arc<Shared>) {
     }
 }
 
-struct CloseOnDrop<'a>(&'a Shared);
+/// Tells callers that the connection has ended, also if its task is aborted or its runtime ends.
+struct CloseOnDrop(Arc<Shared>);
 
-impl Drop for CloseOnDrop<'_> {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;

@@ -17,6 +17,37 @@ pub struct Error {
     pub session_token: Option<SessionToken>,
 }
 
+/// Why [`Client::try_run_once`](crate::Client::try_run_once) has failed. `E` is the error of the work.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError<E> {
+    /// The work has returned this error.
+    #[error(transparent)]
+    Work(E),
+    /// The beginning or the commit has failed.
+    #[error(transparent)]
+    Sidecar(#[from] Error),
+    /// The work has failed, maybe because of outdated values. The time for further tries is over.
+    #[error("{error}")]
+    Unconfirmed {
+        /// Why the sidecar has not confirmed the reads of the work.
+        error: Error,
+        /// The error of the work.
+        #[source]
+        cause: E,
+    },
+}
+
+impl<E: From<Error>> RunError<E> {
+    /// The error as the type of the work, which has no room for a cause.
+    pub(crate) fn flattened(self) -> E {
+        match self {
+            Self::Work(error) => error,
+            Self::Sidecar(error) | Self::Unconfirmed { error, .. } => error.into(),
+        }
+    }
+}
+
 impl Error {
     /// Creates an error. An empty text stands for the general meaning of the code.
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Self {

@@ -10,7 +10,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::trace::traceparent;
-use crate::transport::Lost;
+use crate::transport::{Lost, lacks};
 use crate::{Client, Error, ErrorCode, SessionToken};
 
 /// The most session tokens that a sidecar takes in a request.
@@ -35,8 +35,42 @@ impl Client {
     /// Sends a request once. A refusal is a reply.
     pub(crate) async fn exchange(
         &self,
-        mut request: TransactRequest,
+        request: TransactRequest,
     ) -> Result<TransactResponse, Lost> {
+        let remembers = request.once.as_ref().is_some_and(|once| once.remember_ms != 0);
+        let features = [request.fresh.then_some("fresh"), remembers.then_some("remember")];
+        match features {
+            [None, None] => self.send(request).await,
+            _ => Box::pin(self.send_if_obeyed(request, features)).await,
+        }
+    }
+
+    /// Whether the sidecar of the last reply with limits obeys a field that older ones ignore.
+    pub(crate) fn has_feature(&self, name: &str) -> bool {
+        let learned = self.learned.lock();
+        learned.limits.as_ref().is_some_and(|limits| limits.features.iter().any(|one| one == name))
+    }
+
+    async fn send_if_obeyed(
+        &self,
+        request: TransactRequest,
+        features: [Option<&'static str>; 2],
+    ) -> Result<TransactResponse, Lost> {
+        let lacking = || features.into_iter().flatten().find(|name| !self.has_feature(name));
+        if lacking().is_some() {
+            let probe = TransactRequest { wants_limits: true, ..TransactRequest::default() };
+            let reply = self.send(probe).await.map_err(Lost::before_sending)?;
+            if let Some(feature) = lacking() {
+                return Ok(if reply.error.is_some() { reply } else { lacks(feature) });
+            }
+        }
+        // An older sidecar may have taken the place of the known one.
+        let commits = matches!(request.end, Some(End::Commit(_)));
+        let reply = self.send(TransactRequest { wants_limits: true, ..request }).await?;
+        Ok(lacking().filter(|_| !commits).map_or(reply, lacks))
+    }
+
+    async fn send(&self, mut request: TransactRequest) -> Result<TransactResponse, Lost> {
         request.branch = self.branch;
         request.traceparent = traceparent();
         request.wants_limits |= self.learned.lock().limits.is_none();
@@ -56,10 +90,10 @@ impl Client {
     }
 
     /// Sends a request that commits, and repeats it until a reply has the outcome. `is_sent` says whether an earlier copy
-    /// may have arrived.
+    /// may have arrived. A generated id in the request may change.
     pub(crate) async fn decide(
         &self,
-        mut request: TransactRequest,
+        request: &mut TransactRequest,
         mut is_sent: bool,
     ) -> Result<TransactResponse, Error> {
         let until = Instant::now() + COMMIT_WITHIN;
@@ -71,6 +105,10 @@ impl Client {
             let why = match timeout_at(until, self.exchange(request.clone())).await {
                 Ok(Ok(reply)) if is_unknown(&reply) || (is_sent && has_no_outcome(&reply)) => {
                     Error::new(ErrorCode::OutcomeUnknown, reply.error.unwrap_or_default().detail)
+                }
+                Ok(Ok(reply)) if !is_sent && has_misdated_id(request, &reply) => {
+                    request.once.get_or_insert_default().id = id_without_age()?;
+                    continue;
                 }
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(lost)) if is_sent || lost.is_sent => lost.unknown(),
@@ -128,6 +166,15 @@ impl Client {
     }
 }
 
+/// Whether the sidecar has refused the date in an id that this client has made. The clocks of the two then differ.
+fn has_misdated_id(request: &TransactRequest, reply: &TransactResponse) -> bool {
+    // Only a UUID has hyphens.
+    let is_dated = |once: &v1::Once| once.is_generated && once.id.contains('-');
+    request.begin.is_some()
+        && request.once.as_ref().is_some_and(is_dated)
+        && reply.error.as_ref().is_some_and(|failure| failure.reason == "too_old")
+}
+
 fn is_unknown(reply: &TransactResponse) -> bool {
     let code = reply.error.as_ref().map(v1::Failure::error_code);
     reply.state() == State::Unknown
@@ -165,10 +212,18 @@ pub(crate) fn checked_id(id: Option<&str>) -> Result<String, Error> {
 /// Makes an id that tells its age.
 #[allow(clippy::disallowed_methods)] // A client is no part of the simulated protocol.
 pub(crate) fn new_id() -> Result<String, Error> {
-    let mut random = [0_u8; 10];
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Ok(uuid7(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), random()?))
+}
+
+fn id_without_age() -> Result<String, Error> {
+    Ok(format!("r{:032x}", u128::from_be_bytes(random()?)))
+}
+
+fn random<const BYTES: usize>() -> Result<[u8; BYTES], Error> {
+    let mut random = [0_u8; BYTES];
     getrandom(&mut random[..], GetRandomFlags::empty()).map_err(|why| {
         Error::new(ErrorCode::Internal, format!("the system gives no random bytes: {why}"))
     })?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(uuid7(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), random))
+    Ok(random)
 }

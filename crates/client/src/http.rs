@@ -11,11 +11,11 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::timeout;
 
 use crate::port::{Credentials, NETWORK_DELAY, Port, Stream};
+use crate::runtimes::{Closing, PerRuntime};
 use crate::transport::{Lost, Transport, reply_within, too_old};
 use crate::{Error, ErrorCode};
 
@@ -29,7 +29,13 @@ type Connection = SendRequest<Full<Bytes>>;
 #[derive(Clone)]
 pub(crate) struct Http {
     port: Arc<Port>,
-    idle: Arc<Mutex<Vec<Connection>>>,
+    idle: Arc<PerRuntime<Connection>>,
+}
+
+impl Closing for Connection {
+    fn is_closed(&self) -> bool {
+        SendRequest::is_closed(self)
+    }
 }
 
 #[async_trait]
@@ -45,11 +51,7 @@ impl Transport for Http {
         let response = timeout(within, self.post(&mut connection, request)).await;
         let response = response.map_err(|_| lost("no reply in time"))?;
         let response = response.map_err(|why| lost(&why.to_string()))?;
-        let mut idle = self.idle.lock();
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
-        drop(idle);
+        self.idle.keep(connection, IDLE_MAX);
         let status = response.status();
         self.reply_in(response).ok_or_else(|| lost(&format!("the response {status} is no reply")))
     }
@@ -69,8 +71,7 @@ impl Http {
     }
 
     async fn connection(&self) -> Result<Connection, Lost> {
-        loop {
-            let Some(mut idle) = self.idle.lock().pop() else { break };
+        while let Some(mut idle) = self.idle.take() {
             if idle.ready().await.is_ok() {
                 return Ok(idle);
             }

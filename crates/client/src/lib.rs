@@ -26,18 +26,23 @@
 //!
 //! # Layout
 //!
-//! - `once`: what names work, and what work returns. `run` retries work until it has taken effect.
-//! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request.
+//! - `once`: what names work, and what work returns. `exact` finds results that JSON would change.
+//! - `run` tries work until it has taken effect, and `retries` says when. `confirmation` judges an error of the work.
+//! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request, and `callbacks` what follows its commit.
 //! - `requests`: single requests. `outbox` receives messages. `values` has the types of keys and values.
 //! - `exchange`: what all requests share. `session` has the commits that later transactions must see, and `owned` keeps
 //!   the transaction ids of different owners apart.
 //! - `transport`: what carries a request. The transports are `socket` with `connection`, and [`grpc`] and `http` with `port`.
+//!   `runtimes` keeps their connections.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;
 mod buffer;
+mod callbacks;
+mod confirmation;
 mod connection;
 mod errors;
+mod exact;
 mod exchange;
 pub mod grpc;
 mod http;
@@ -46,7 +51,9 @@ mod outbox;
 mod owned;
 mod port;
 mod requests;
+mod retries;
 mod run;
+mod runtimes;
 mod session;
 mod socket;
 mod token;
@@ -65,7 +72,7 @@ pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
 pub use address::{Address, BadAddress};
-pub use errors::Error;
+pub use errors::{Error, RunError};
 use exchange::Learned;
 pub use once::{Done, NoValue, Once, Options};
 pub use outbox::{Consumer, DeadLetters, Message};
@@ -77,11 +84,11 @@ pub use transaction::{Begun, Transaction};
 use transport::Transport;
 pub use values::{Change, Lifetime, Page, Scan, Value};
 
-/// A client of one sidecar. All clones share one connection, which any number of tasks can use at the same time.
+/// A client of one sidecar. All clones share one connection in each Tokio runtime, which any number of tasks can use at the same time.
 ///
 /// The client connects with its first request, and again after the connection has ended.
 ///
-/// Each transaction that a client begins sees the earlier commits of the client and its clones, on every node.
+/// Each read and each transaction of a client sees the earlier commits of the client and its clones, on every node.
 #[derive(Clone)]
 pub struct Client {
     transport: Arc<dyn Transport>,
@@ -90,6 +97,7 @@ pub struct Client {
     branch: u64,
     owner: Option<Owner>,
     session: Option<Arc<Mutex<Session>>>,
+    is_fresh: bool,
 }
 
 impl Client {
@@ -127,7 +135,20 @@ impl Client {
 
     fn over(transport: Arc<dyn Transport>) -> Self {
         let session = Some(Arc::default());
-        Self { transport, learned: Arc::default(), branch: 0, owner: None, session }
+        Self {
+            transport,
+            learned: Arc::default(),
+            branch: 0,
+            owner: None,
+            session,
+            is_fresh: false,
+        }
+    }
+
+    /// Creates a client on the same connection whose reads and transactions see each commit that was acknowledged before
+    /// the call, on any node. This costs a question to the store. A sidecar before 0.4.0 gives [`ErrorCode::Unsupported`].
+    pub fn fresh(&self) -> Self {
+        Self { is_fresh: true, ..self.clone() }
     }
 
     /// Creates a client on the same connection that does not remember its commits. This is for a program that passes on

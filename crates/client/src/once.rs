@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
+use crate::exact::survives_json;
 use crate::exchange::checked_id;
 use crate::{Client, Error, ErrorCode, Isolation, SessionToken};
 
@@ -37,7 +38,10 @@ pub struct Once {
     pub(crate) options: Options,
     pub(crate) keys: Vec<String>,
     name: v1::Once,
-    wait_ms: u32,
+    pub(crate) wait_ms: Option<u32>,
+    pub(crate) is_fresh: bool,
+    /// The number of failed tries. The sidecar's advice depends on it.
+    pub(crate) tries: u32,
 }
 
 impl From<Options> for Once {
@@ -91,12 +95,26 @@ impl Once {
     }
 
     /// How long a duplicate waits for the attempt that runs on the same node, at most 60 s. It then replaces that attempt.
+    /// The default is 1 s in [`Client::run_once`] and [`Client::run`].
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        self.wait_ms = Some(u32::try_from(wait.as_millis()).unwrap_or(u32::MAX));
         self
     }
 
-    /// How long new attempts begin. The default is 30 s.
+    /// The transaction sees each commit that was acknowledged before the call, as those of [`Client::fresh`] do.
+    pub fn fresh(mut self) -> Self {
+        self.is_fresh = true;
+        self
+    }
+
+    /// The id protects, and its result stays, for at least this time, up to 366 days. A sidecar before 0.4.0 gives
+    /// [`ErrorCode::Unsupported`].
+    pub fn remember(mut self, time: Duration) -> Self {
+        self.name.remember_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
+        self
+    }
+
+    /// How long new attempts begin. The default is 30 s, and [`Duration::MAX`] is for ever.
     pub fn within(mut self, within: Duration) -> Self {
         self.options.within = within;
         self
@@ -107,17 +125,22 @@ impl Once {
         if self.options.id.is_none() && !self.name.scope.is_empty() {
             return Err(Error::new(ErrorCode::Invalid, "a scope needs an id"));
         }
+        if self.options.id.is_none() && self.name.remember_ms != 0 {
+            return Err(Error::new(ErrorCode::Invalid, "remember needs an id"));
+        }
         Ok(v1::Once { id: checked_id(self.options.id.as_deref())?, ..self.name.clone() })
     }
 
     /// The request that begins an attempt, without steps.
     pub(crate) fn beginning(&self, client: &Client, name: v1::Once) -> TransactRequest {
         TransactRequest {
-            begin: Some(v1::Begin { wait_ms: self.wait_ms }),
+            begin: Some(v1::Begin { wait_ms: self.wait_ms.unwrap_or(0) }),
             once: Some(name),
             // The levels have the same numbers in both protocols.
             isolation: self.options.isolation.into(),
             after: client.session_with(&self.options.after),
+            fresh: self.is_fresh || client.is_fresh,
+            tries: self.tries,
             ..TransactRequest::default()
         }
     }
@@ -169,6 +192,7 @@ pub(crate) fn result_without_value(format: ResultFormat) -> StoredResult {
 /// A value as a result. A value that cannot be stored does not keep the work from taking effect.
 pub(crate) fn stored<T: Serialize>(value: &T) -> StoredResult {
     match serde_json::to_vec(value) {
+        Ok(_) if !survives_json(value) => result_without_value(ResultFormat::NotStored),
         Ok(json) if json == b"null" => result_without_value(ResultFormat::None),
         Ok(json) => StoredResult {
             format: ResultFormat::Json.into(),

@@ -4,7 +4,7 @@ use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, State, TransactRequest, TransactResponse, step::Step};
 
 use crate::exchange::{checked_id, has_no_outcome, last_result, steps};
-use crate::values::{get_step, put_step};
+use crate::values::{get_step, may_reach_reserved, put_step};
 use crate::{Change, Client, Error, ErrorCode, Isolation, Limits, Page, Scan, SessionToken, Value};
 
 /// The reply to a start.
@@ -75,6 +75,7 @@ impl Client {
             begin: Some(v1::Begin::default()),
             once: Some(v1::Once { id: checked_id(id)?, ..v1::Once::default() }),
             after: self.session_with(after),
+            fresh: self.is_fresh,
             ..TransactRequest::default()
         };
         let TransactResponse { replayed, id, attempt, node, token, .. } = self.ask(request).await?;
@@ -99,7 +100,7 @@ impl Client {
         attempt: Option<&str>,
         keys: &[&str],
     ) -> Result<Vec<Option<Value>>, Error> {
-        let found = last_result(self.ask(single(attempt, get_step(keys))?).await?)?;
+        let found = last_result(self.ask(self.single(attempt, get_step(keys))?).await?)?;
         Ok(found.entries.into_iter().map(Value::of).collect())
     }
 
@@ -119,7 +120,7 @@ impl Client {
         attempt: Option<&str>,
         changes: Vec<(String, Change)>,
     ) -> Result<Option<SessionToken>, Error> {
-        let reply = match self.exchange(single(attempt, put_step(changes))?).await {
+        let reply = match self.exchange(self.single(attempt, put_step(changes))?).await {
             Ok(reply) => reply,
             // A put without a transaction commits, so it may have taken effect.
             Err(lost) if lost.is_sent && attempt.is_none() => return Err(lost.unknown()),
@@ -130,12 +131,17 @@ impl Client {
 
     /// Lists keys, in a transaction or as a transaction of its own.
     pub async fn scan(&self, attempt: Option<&str>, scan: &Scan) -> Result<Page, Error> {
-        Ok(Page::of(last_result(self.ask(single(attempt, scan.step())?).await?)?))
+        Ok(Page::of(last_result(self.ask(self.single(attempt, scan.step())?).await?)?))
     }
 
     /// Continues a transaction that ran on the node `upstream`. Returns the address of this node.
     pub async fn continue_from(&self, attempt: &str, upstream: &str) -> Result<String, Error> {
-        let request = TransactRequest { from_node: upstream.to_owned(), ..of(attempt, None)? };
+        let request = TransactRequest {
+            from_node: upstream.to_owned(),
+            after: self.session_with(&[]),
+            fresh: self.is_fresh,
+            ..of(attempt, None)?
+        };
         Ok(self.ask(request).await?.node)
     }
 
@@ -212,12 +218,20 @@ impl Client {
         };
         Verdict::of(&self.exchange(request).await.map_err(|lost| lost.unknown())?)
     }
-}
 
-/// A request with one step, which may name reserved keys.
-fn single(attempt: Option<&str>, step: Step) -> Result<TransactRequest, Error> {
-    let request = attempt.map(|attempt| of(attempt, None)).transpose()?.unwrap_or_default();
-    Ok(TransactRequest { steps: steps([step]), reserved: true, ..request })
+    /// A request with one step. An attempt has got the session with its beginning.
+    fn single(&self, attempt: Option<&str>, step: Step) -> Result<TransactRequest, Error> {
+        let request = match attempt {
+            Some(attempt) => of(attempt, None)?,
+            None => TransactRequest { after: self.session_with(&[]), ..TransactRequest::default() },
+        };
+        Ok(TransactRequest {
+            fresh: self.is_fresh && !matches!(step, Step::Put(_)),
+            reserved: may_reach_reserved(&step),
+            steps: steps([step]),
+            ..request
+        })
+    }
 }
 
 /// A request of an attempt, without steps. With an empty attempt id, the request would be a transaction of its own.

@@ -1,57 +1,38 @@
 //! Runs work until it has taken effect.
 
-use std::time::Duration;
-
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, StoredResult, TransactRequest, TransactResponse, step::Step};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
 
-use crate::exchange::{FIRST_PAUSE, PAUSE_MAX, steps};
+use crate::callbacks::Callbacks;
+use crate::confirmation::Confirmation;
+use crate::exchange::steps;
 use crate::once::{loaded, stored};
+use crate::retries::{Refusal, Retries};
 use crate::transaction::{Beginning, Mode};
 use crate::values::put_step;
 use crate::{
-    Change, Client, Done, Error, ErrorCode, Lifetime, NoValue, Once, Options, SessionToken,
-    Transaction,
+    Change, Client, Done, Error, ErrorCode, Lifetime, NoValue, Once, Options, RunError,
+    SessionToken, Transaction,
 };
 
-/// The longest pause after a conflict. The rival has committed, so the pause only spreads the next tries.
-const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How long work waits by default for a running attempt of its id, in milliseconds.
+const DUPLICATE_WAIT_MS: u32 = 1_000;
 
-/// The pauses between attempts.
-struct Retries {
-    until: Instant,
-    backoff: Duration,
-}
-
-impl Retries {
-    fn within(within: Duration) -> Self {
-        Self { until: Instant::now() + within, backoff: FIRST_PAUSE }
-    }
-
-    /// Waits until the next attempt may begin. Returns `false` if the time is over.
-    async fn pause(&mut self, code: ErrorCode) -> bool {
-        // A random pause keeps transactions apart that failed together.
-        let pause = longest_pause(code, self.backoff).mul_f64(fastrand::f64());
-        if Instant::now() + pause >= self.until {
-            return false;
-        }
-        sleep(pause).await;
-        self.backoff = (self.backoff * 2).min(PAUSE_MAX);
-        true
-    }
-}
-
-/// The longest pause after an error. `backoff` grows with the number of failures.
-fn longest_pause(code: ErrorCode, backoff: Duration) -> Duration {
-    if code == ErrorCode::Conflict { backoff.min(CONFLICT_PAUSE_MAX) } else { backoff }
+/// A try that has not taken effect.
+struct Failed<E> {
+    error: RunError<E>,
+    /// Why a further try may succeed.
+    retry: Option<Refusal>,
 }
 
 impl Client {
     /// Runs `work` in a transaction and commits it. If nothing took effect and a retry may help, runs `work` again. Errors
     /// of `work` itself abort the transaction and are returned.
+    ///
+    /// Above read-atomic, an error of `work` is returned only after the sidecar has confirmed the reads. Otherwise `work` runs
+    /// again. If the time is over before a confirmation, the error is a retryable one.
     ///
     /// Under an id, the commit stores the value of `work` as JSON. If the id has taken effect, `work` does not run, and the
     /// result has the stored value.
@@ -67,11 +48,22 @@ impl Client {
         E: From<Error>,
         W: Future<Output = Result<T, E>>,
     {
+        self.try_run_once(once, work).await.map_err(RunError::flattened)
+    }
+
+    /// Like [`run_once`](Self::run_once), but an error of `work` that the sidecar has not confirmed stays the cause.
+    pub async fn try_run_once<T, E, W>(
+        &self,
+        once: &Once,
+        work: impl Fn(Transaction) -> W,
+    ) -> Result<Done<T>, RunError<E>>
+    where
+        T: Serialize + DeserializeOwned,
+        W: Future<Output = Result<T, E>>,
+    {
         let has_id = once.options.id.is_some();
         let result = |value: &T| has_id.then(|| stored(value));
-        let (mut reply, value) = self.attempts(once, Mode::Batched, work, result).await?;
-        // Without a caller's id, only this call can have committed.
-        reply.replayed &= has_id;
+        let (reply, value) = self.attempts(once, Mode::Batched, work, result).await?;
         let value = match value {
             Some(value) if !reply.replayed => Ok(value),
             _ => loaded(reply.result.as_ref()),
@@ -91,7 +83,8 @@ impl Client {
         E: From<Error>,
         W: Future<Output = Result<T, E>>,
     {
-        match self.attempts(&options.clone().into(), Mode::Stepwise, work, |_| None).await? {
+        let done = self.attempts(&options.clone().into(), Mode::Stepwise, work, |_| None).await;
+        match done.map_err(RunError::flattened)? {
             (reply, Some(value)) if !reply.replayed => Ok(value),
             (reply, _) => Err(Error::already_committed(SessionToken::of(&reply.token)).into()),
         }
@@ -130,30 +123,33 @@ impl Client {
         let mut name = once.name()?;
         self.name(&mut name)?;
         let is_generated = name.is_generated;
-        let mut request = TransactRequest {
-            steps: steps([step]),
-            end: Some(End::Commit(v1::Commit::default())),
-            wants_id: is_generated,
-            ..once.beginning(self, name)
-        };
-        let mut retries = Retries::within(once.options.within);
+        let steps = steps([step]);
+        let mut retries = Retries::of(once, 0);
         loop {
-            match self.decide(request.clone(), false).await.and_then(Error::check) {
+            let mut request = TransactRequest {
+                steps: steps.clone(),
+                end: Some(End::Commit(v1::Commit::default())),
+                wants_id: is_generated,
+                // The step returns nothing that the commit does not guard.
+                fresh: once.is_fresh,
+                ..retries.once.beginning(self, name)
+            };
+            let reply = self.decide(&mut request, false).await;
+            let refusal = match reply.map_err(Refusal::from).and_then(Refusal::check) {
                 Ok(reply) => {
-                    return Ok(TransactResponse {
-                        replayed: reply.replayed && !is_generated,
-                        ..reply
-                    });
+                    let replayed = reply.replayed && !is_generated;
+                    return Ok(TransactResponse { replayed, ..reply });
                 }
-                Err(error) if error.code.is_retryable() && retries.pause(error.code).await => {
-                    // No copy of the request can take effect under an aborted id.
-                    if is_generated && error.reason() == "settled_aborted" {
-                        let mut name = once.name()?;
-                        self.name(&mut name)?;
-                        request.once = Some(name);
-                    }
-                }
-                Err(error) => return Err(error),
+                Err(refusal) => refusal,
+            };
+            if !refusal.error.code.is_retryable() || !retries.pause(&refusal).await {
+                return Err(refusal.error);
+            }
+            name = request.once.unwrap_or_default();
+            // No copy of the request can take effect under an aborted id.
+            if is_generated && refusal.error.reason() == "settled_aborted" {
+                name = once.name()?;
+                self.name(&mut name)?;
             }
         }
     }
@@ -165,54 +161,87 @@ impl Client {
         mode: Mode,
         work: impl Fn(Transaction) -> W,
         result: impl Fn(&T) -> Option<StoredResult>,
-    ) -> Result<(TransactResponse, Option<T>), E>
+    ) -> Result<(TransactResponse, Option<T>), RunError<E>>
     where
-        E: From<Error>,
         W: Future<Output = Result<T, E>>,
     {
-        let mut retries = Retries::within(once.options.within);
-        let (mut name, mut last_value) = (once.name()?, None);
+        let has_id = once.options.id.is_some();
+        let mut retries = Retries::of(once, if has_id { DUPLICATE_WAIT_MS } else { 0 });
+        let mut name = once.name()?;
+        let mut last_value = None;
+        let mut last_callbacks = Callbacks::default();
+        let mut last_error = None;
         loop {
-            let (retry, error) = match self.begin_in(mode, once, name.clone()).await {
-                Ok(Beginning::Replay(reply)) => return Ok((*reply, last_value)),
+            let failed = match self.begin_in(mode, &retries.once, name.clone()).await {
+                Ok(Beginning::Replay(reply)) if has_id => return Ok((*reply, last_value)),
+                // Without a caller's id, only this call can have committed.
+                Ok(Beginning::Replay(reply)) => {
+                    last_callbacks.call();
+                    return Ok((TransactResponse { replayed: false, ..*reply }, last_value));
+                }
                 Ok(Beginning::Running(transaction)) => {
-                    let error = match work(transaction.clone()).await {
+                    let ended = match work(transaction.clone()).await {
                         Ok(value) => {
                             let result = result(&value);
                             last_value = Some(value);
-                            match transaction.finish(result).await {
-                                Ok(reply) => return Ok((reply, last_value)),
-                                Err(error) => error.into(),
-                            }
+                            commit(&transaction, result).await
                         }
-                        Err(error) => error,
+                        Err(cause) => judge(&transaction, cause).await,
                     };
+                    last_callbacks = transaction.take_callbacks();
                     // A delayed copy of a commit must find its id used.
                     name = transaction.generated_name().await.unwrap_or(name);
-                    (transaction.retry().await, error)
+                    match ended {
+                        Ok(reply) => return Ok((reply, last_value)),
+                        Err(failed) => failed,
+                    }
                 }
-                Err(error) => {
-                    // The sidecar begins no attempt before it knows the outcome of the earlier ones.
-                    let may_pass =
-                        error.code.is_retryable() || error.code == ErrorCode::OutcomeUnknown;
-                    (may_pass.then_some(error.code), error.into())
-                }
+                Err(refusal) => failed_beginning(refusal, last_error),
             };
-            match retry {
-                Some(code) if retries.pause(code).await => {}
-                _ => return Err(error),
+            match failed.retry {
+                Some(refusal) if retries.pause(&refusal).await => last_error = Some(failed.error),
+                _ => return Err(failed.error),
             }
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_pause_after_a_conflict_stays_short() {
-        assert!(longest_pause(ErrorCode::Conflict, PAUSE_MAX) < Duration::from_millis(250));
-        assert_eq!(longest_pause(ErrorCode::StoreUnavailable, PAUSE_MAX), PAUSE_MAX);
+async fn commit<E>(
+    transaction: &Transaction,
+    result: Option<StoredResult>,
+) -> Result<TransactResponse, Failed<E>> {
+    match transaction.finish(result).await {
+        Ok(reply) => Ok(reply),
+        Err(error) => Err(Failed { error: error.into(), retry: transaction.retry().await }),
     }
+}
+
+/// Decides what follows an error of the work. The reply is a replay.
+async fn judge<E>(transaction: &Transaction, cause: E) -> Result<TransactResponse, Failed<E>> {
+    if let Some(refusal) = transaction.retry().await {
+        return Err(Failed { error: RunError::Work(cause), retry: Some(refusal) });
+    }
+    match transaction.confirm().await {
+        Confirmation::Stands => Err(Failed { error: RunError::Work(cause), retry: None }),
+        Confirmation::Replay(reply) => Ok(*reply),
+        Confirmation::Refused(refusal) => {
+            let error = refusal.error.clone();
+            // The next beginning finds the replay.
+            let may_pass = error.code.is_retryable() || error.code == ErrorCode::AlreadyCommitted;
+            let retry = may_pass.then_some(refusal);
+            Err(Failed { error: RunError::Unconfirmed { error, cause }, retry })
+        }
+    }
+}
+
+/// `before` is the error of the try before. An unconfirmed error of the work stays the cause while no attempt begins.
+fn failed_beginning<E>(refusal: Refusal, before: Option<RunError<E>>) -> Failed<E> {
+    // The sidecar begins no attempt before it knows the outcome of the earlier ones.
+    let code = refusal.error.code;
+    let may_pass = code.is_retryable() || code == ErrorCode::OutcomeUnknown;
+    let error = match before {
+        Some(unconfirmed @ RunError::Unconfirmed { .. }) if may_pass => unconfirmed,
+        _ => refusal.error.clone().into(),
+    };
+    Failed { error, retry: may_pass.then_some(refusal) }
 }

@@ -8,10 +8,10 @@ use aft_api::TRANSACT_KIND;
 use aft_api::v1::{TransactRequest, TransactResponse};
 use aft_wire::anna::KeyResponse;
 use async_trait::async_trait;
-use parking_lot::Mutex;
 use prost::Message;
 
 use crate::connection::{Connection, NoReply};
+use crate::runtimes::{Closing, PerRuntime};
 use crate::transport::{Lost, Transport, reply_within, too_old};
 
 /// The name of the socket in the sidecar's directory.
@@ -23,13 +23,19 @@ const LIMITS_WITHIN: Duration = Duration::from_secs(1);
 /// The socket `call` of one sidecar. The first request connects, and so does the first one after a connection has ended.
 pub(crate) struct Socket {
     path: PathBuf,
-    connection: Mutex<Option<Arc<Connection>>>,
+    connections: PerRuntime<Arc<Connection>>,
+}
+
+impl Closing for Arc<Connection> {
+    fn is_closed(&self) -> bool {
+        Connection::is_closed(self)
+    }
 }
 
 #[async_trait]
 impl Transport for Socket {
     fn separate(&self) -> Arc<dyn Transport> {
-        Arc::new(Self { path: self.path.clone(), connection: Mutex::default() })
+        Arc::new(Self { path: self.path.clone(), connections: PerRuntime::default() })
     }
 
     async fn exchange(&self, request: TransactRequest) -> Result<TransactResponse, Lost> {
@@ -47,7 +53,7 @@ impl Transport for Socket {
     }
 
     fn tell(&self, request: TransactRequest) {
-        if let Some(connection) = &*self.connection.lock() {
+        if let Some(connection) = self.connections.share() {
             connection.tell(TRANSACT_KIND, &request.encode_to_vec());
         }
     }
@@ -56,17 +62,16 @@ impl Transport for Socket {
 impl Socket {
     /// The socket of the sidecar that serves in this directory.
     pub(crate) fn new(directory: &Path) -> Self {
-        Self { path: directory.join(SOCKET_NAME), connection: Mutex::default() }
+        Self { path: directory.join(SOCKET_NAME), connections: PerRuntime::default() }
     }
 
     async fn connection(&self) -> Result<Arc<Connection>, String> {
-        let open = self.connection.lock().clone();
-        if let Some(open) = open.filter(|open| !open.is_closed()) {
+        if let Some(open) = self.connections.share() {
             return Ok(open);
         }
         let opened = Connection::open(&self.path).await;
         let opened = Arc::new(opened.map_err(|why| format!("cannot be reached: {why}"))?);
-        *self.connection.lock() = Some(opened.clone());
+        self.connections.keep(opened.clone(), 1);
         Ok(opened)
     }
 

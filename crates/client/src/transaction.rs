@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -14,12 +15,16 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::buffer::Buffer;
+use crate::callbacks::Callbacks;
+use crate::confirmation::Confirmation;
 use crate::exchange::{last_result, steps};
 use crate::once::result_without_value;
-use crate::values::{get_step, put_step};
+use crate::retries::Refusal;
+use crate::transport::Lost;
+use crate::values::{get_step, may_reach_reserved, put_step};
 use crate::{
-    Change, Client, Error, ErrorCode, Lifetime, Once, Options, Outcome, Page, Scan, SessionToken,
-    Value,
+    Change, Client, Error, ErrorCode, Isolation, Lifetime, Once, Options, Outcome, Page, Scan,
+    SessionToken, Value,
 };
 
 /// A write is sent at once if the last request is older than this. So writes keep a long transaction alive.
@@ -29,6 +34,9 @@ const BUFFER_FOR: Duration = Duration::from_millis(250);
 ///
 /// Other transactions do not see its writes before [`commit`](Self::commit). The transaction is aborted when the last
 /// clone is dropped without a commit.
+///
+/// Concurrent calls act as if one came after the other. After a write that was cancelled or got no reply, the transaction
+/// cannot commit.
 #[derive(Clone)]
 pub struct Transaction(Arc<Running>);
 
@@ -64,8 +72,24 @@ struct Running {
     place: OnceLock<(String, String)>,
     /// Locked during each request that carries the beginning, the buffer or the commit.
     progress: Mutex<Progress>,
-    /// The code of the last request that failed in a way that a new attempt may avoid.
-    retry: parking_lot::Mutex<Option<ErrorCode>>,
+    /// The last failure that a new attempt may avoid.
+    retry: parking_lot::Mutex<Option<Refusal>>,
+    callbacks: Callbacks,
+    /// The calls that have begun and not ended.
+    calls: AtomicUsize,
+    /// The writes that were sent, and have no reply.
+    doubtful_writes: AtomicUsize,
+    /// The sidecar has said that the attempt is aborted.
+    is_aborted: AtomicBool,
+}
+
+/// Counts a call for as long as it lasts.
+struct Call<'a>(&'a AtomicUsize);
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, SeqCst);
+    }
 }
 
 struct Progress {
@@ -75,6 +99,8 @@ struct Progress {
     /// What the beginning has read, without the keys that were written since.
     read_ahead: HashMap<String, v1::Entry>,
     last_request: Instant,
+    /// The level that the caller and the steps have asked for.
+    isolation: Isolation,
     phase: Phase,
 }
 
@@ -110,12 +136,13 @@ impl Client {
         mode: Mode,
         once: &Once,
         name: v1::Once,
-    ) -> Result<Beginning, Error> {
+    ) -> Result<Beginning, Refusal> {
         let mut progress = Progress {
             name,
             buffer: Buffer::default(),
             read_ahead: HashMap::new(),
             last_request: Instant::now(),
+            isolation: once.options.isolation,
             phase: Phase::Open,
         };
         let place = OnceLock::new();
@@ -123,7 +150,8 @@ impl Client {
         if mode == Mode::Stepwise || !progress.name.id.is_empty() || !once.keys.is_empty() {
             let steps = steps((!once.keys.is_empty()).then(|| get_step(&once.keys)));
             let request = TransactRequest { steps, ..once.beginning(self, progress.name.clone()) };
-            let mut reply = self.ask(request).await?;
+            let mut reply =
+                Refusal::check(self.exchange(request).await.map_err(Lost::unavailable)?)?;
             if reply.replayed {
                 return Ok(Beginning::Replay(Box::new(reply)));
             }
@@ -131,8 +159,18 @@ impl Client {
             let entries = reply.results.pop().unwrap_or_default().entries;
             progress.read_ahead = once.keys.iter().cloned().zip(entries).collect();
         }
-        let (client, once, progress) = (self.clone(), once.clone(), Mutex::new(progress));
-        let running = Running { client, once, mode, place, progress, retry: None.into() };
+        let running = Running {
+            client: self.clone(),
+            once: once.clone(),
+            mode,
+            place,
+            progress: Mutex::new(progress),
+            retry: None.into(),
+            callbacks: Callbacks::default(),
+            calls: AtomicUsize::new(0),
+            doubtful_writes: AtomicUsize::new(0),
+            is_aborted: AtomicBool::new(false),
+        };
         Ok(Beginning::Running(Transaction(Arc::new(running))))
     }
 }
@@ -200,10 +238,14 @@ impl Transaction {
         amount: i128,
         lifetime: Lifetime,
     ) -> Result<i128, Error> {
-        self.0.progress.lock().await.read_ahead.remove(key);
-        let total = self.step(lifetime.add(key, amount)).await?.total;
-        let too_large = |_| Error::new(ErrorCode::Invalid, format!("{key:?} does not fit an i128"));
-        total.parse().map_err(too_large)
+        let _call = self.call();
+        if let Ok(total) = self.step(lifetime.add(key, amount)).await?.total.parse() {
+            return Ok(total);
+        }
+        let error = Error::new(ErrorCode::Invalid, format!("{key:?} does not fit an i128"));
+        // The attempt holds the sum, and the caller takes the call for a failed one.
+        self.0.progress.lock().await.fail(error.clone());
+        Err(error)
     }
 
     /// Adds a message to a topic of the outbox. The message exists if and only if the transaction commits.
@@ -213,15 +255,26 @@ impl Transaction {
 
     /// Lists keys in order, one page at a time.
     pub async fn scan(&self, scan: &Scan) -> Result<Page, Error> {
+        let _call = self.call();
         Ok(Page::of(self.step(scan.step()).await?))
     }
 
-    /// Sends the beginning and the writes that still wait. Another program can then continue the attempt.
+    /// Calls `callback` once, after the commit. An abort, an earlier try and a replay call nothing. A panic of the callback
+    /// does not reach the caller of the commit. A crash loses the callback, so use [`emit`](Self::emit) for what must happen.
+    pub async fn on_commit(&self, callback: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+        let progress = self.0.progress.lock().await;
+        self.check_open(&progress)?;
+        self.0.callbacks.add(callback);
+        Ok(())
+    }
+
+    /// Sends the beginning and the writes that still wait. Another program can then continue the attempt, with all that its
+    /// [`Once`] says.
     pub async fn flush(&self) -> Result<(), Error> {
         let mut progress = self.0.progress.lock().await;
         self.check_open(&progress)?;
         progress.read_ahead.clear();
-        self.send(&mut progress, None).await.map(drop)
+        self.send(&mut progress, None, Some(End::HandOn(v1::Mark {}))).await.map(drop)
     }
 
     /// Commits the transaction. Returns the session token of the commit, or `None` if the transaction wrote nothing.
@@ -232,7 +285,11 @@ impl Transaction {
         let result = stores_result.then(|| result_without_value(ResultFormat::Pending));
         let reply = self.end(&mut *self.0.progress.lock().await, result).await?;
         let token = SessionToken::of(&reply.token);
-        if reply.replayed { Err(Error::already_committed(token)) } else { Ok(token) }
+        if reply.replayed {
+            return Err(Error::already_committed(token));
+        }
+        self.take_callbacks().call();
+        Ok(token)
     }
 
     /// Commits when the work has returned. If the work has committed early, stores the result afterwards.
@@ -241,7 +298,14 @@ impl Transaction {
         result: Option<StoredResult>,
     ) -> Result<TransactResponse, Error> {
         *self.0.retry.lock() = None;
+        let has_calls = self.0.calls.load(SeqCst) > 0;
         let mut progress = self.0.progress.lock().await;
+        // Further writes may depend on these calls.
+        if has_calls {
+            let why =
+                "the work has returned before its calls: await each task that uses the transaction";
+            progress.fail(Error::new(ErrorCode::Invalid, why));
+        }
         let is_early = matches!(progress.phase, Phase::Committing(_) | Phase::Committed(_));
         let reply = self.end(&mut progress, result.clone()).await?;
         if let Some(result) = result.filter(|_| is_early && !reply.replayed) {
@@ -250,15 +314,47 @@ impl Transaction {
             let request = TransactRequest { once, end, ..TransactRequest::default() };
             drop(self.0.client.exchange(request).await);
         }
+        drop(progress);
+        if !reply.replayed {
+            self.take_callbacks().call();
+        }
         Ok(reply)
     }
 
+    /// Ends the attempt of work that has failed, and asks whether the reasons of the failure stand.
+    pub(crate) async fn confirm(&self) -> Confirmation {
+        let mut progress = self.0.progress.lock().await;
+        let has_id = self.0.once.options.id.is_some();
+        // The answer about an attempt that a refusal has ended would be "run again", and each run would meet that refusal.
+        let is_running = self.0.may_run(&progress.phase);
+        if !is_running || !has_id && progress.isolation == Isolation::ReadAtomic {
+            return Confirmation::Stands;
+        }
+        progress.fail(Error::new(ErrorCode::Aborted, "the work has failed"));
+        let request = TransactRequest {
+            attempt: self.attempt().to_owned(),
+            end: Some(End::Abort(v1::Mark {})),
+            confirm: true,
+            once: has_id.then(|| progress.name.clone()),
+            isolation: progress.isolation.into(),
+            tries: self.0.once.tries,
+            ..TransactRequest::default()
+        };
+        Confirmation::of(self.exchange(request).await, has_id)
+    }
+
+    pub(crate) fn take_callbacks(&self) -> Callbacks {
+        self.0.callbacks.take()
+    }
+
     /// Why a new attempt should follow this one. An attempt at an id that has taken effect finds the replay.
-    pub(crate) async fn retry(&self) -> Option<ErrorCode> {
+    pub(crate) async fn retry(&self) -> Option<Refusal> {
         match &self.0.progress.lock().await.phase {
-            Phase::Committed(reply) => reply.replayed.then_some(ErrorCode::AlreadyCommitted),
+            Phase::Committed(reply) => {
+                reply.replayed.then(|| Error::already_committed(None).into())
+            }
             Phase::Committing(_) => None,
-            Phase::Open | Phase::Failed(_) => *self.0.retry.lock(),
+            Phase::Open | Phase::Failed(_) => self.0.retry.lock().clone(),
         }
     }
 
@@ -267,7 +363,13 @@ impl Transaction {
         Some(self.0.progress.lock().await.name.clone()).filter(|name| name.is_generated)
     }
 
+    fn call(&self) -> Call<'_> {
+        self.0.calls.fetch_add(1, SeqCst);
+        Call(&self.0.calls)
+    }
+
     async fn entries(&self, keys: &[&str]) -> Result<Vec<v1::Entry>, Error> {
+        let _call = self.call();
         let progress = self.0.progress.lock().await;
         self.check_open(&progress)?;
         let known = keys.iter().map(|key| progress.read_ahead.get(*key).cloned());
@@ -279,6 +381,7 @@ impl Transaction {
     }
 
     async fn write(&self, step: Step) -> Result<(), Error> {
+        let _call = self.call();
         let mut progress = self.0.progress.lock().await;
         self.check_open(&progress)?;
         if let Step::Put(put) = &step {
@@ -299,16 +402,31 @@ impl Transaction {
     async fn step(&self, step: Step) -> Result<v1::StepResult, Error> {
         let mut progress = self.0.progress.lock().await;
         self.check_open(&progress)?;
-        if !progress.buffer.steps.is_empty() && !self.fits(&progress, &step) {
-            self.send(&mut progress, None).await?;
+        // The reply may show a key that was missing.
+        progress.read_ahead.retain(|_, entry| entry.value.is_some());
+        let mut needs_turn = false;
+        if let Step::Add(add) = &step {
+            progress.read_ahead.remove(&add.key);
+            progress.isolation = progress.isolation.max(Isolation::UpdateAtomic);
+            // In an older sidecar, concurrent increments read the same number.
+            needs_turn = !self.0.client.has_feature("confirm");
         }
-        if !progress.buffer.steps.is_empty() || self.0.place.get().is_none() {
-            return last_result(self.send(&mut progress, Some(step)).await?);
+        if !progress.buffer.is_empty() && !self.fits(&progress, &step) {
+            self.send(&mut progress, None, None).await?;
         }
+        if needs_turn || !progress.buffer.is_empty() || self.0.place.get().is_none() {
+            return last_result(self.send(&mut progress, Some(step), None).await?);
+        }
+        let writes = usize::from(!matches!(step, Step::Get(_) | Step::Scan(_)));
         let request = self.request(&mut progress, Some(step));
-        // Nothing waits, so the steps of several tasks can be under way together.
+        self.0.doubtful_writes.fetch_add(writes, SeqCst);
+        // Nothing waits, so the steps of several tasks can be under way together. The sidecar lets them take turns.
         drop(progress);
-        last_result(self.noted(self.0.client.ask(request).await).await?)
+        let reply = self.exchange(request).await;
+        if reply.is_ok() {
+            self.0.doubtful_writes.fetch_sub(writes, SeqCst);
+        }
+        last_result(self.noted(reply).await?)
     }
 
     /// Sends the beginning and the buffer. After a refusal, both still wait.
@@ -316,22 +434,24 @@ impl Transaction {
         &self,
         progress: &mut Progress,
         step: Option<Step>,
+        end: Option<End>,
     ) -> Result<TransactResponse, Error> {
-        let request = self.request(progress, step);
+        let request = TransactRequest { end, ..self.request(progress, step) };
         // This holds if the caller drops the future.
-        progress.phase = Phase::Failed(Error::new(ErrorCode::Aborted, "a request was cancelled"));
-        let reply = match self.0.client.exchange(request).await {
-            Ok(reply) => reply,
-            Err(lost) => {
-                let error = lost.unavailable();
-                progress.phase = Phase::Failed(error.clone());
-                return self.noted(Err(error)).await;
-            }
-        };
-        progress.phase = Phase::Open;
-        let reply = self.noted(Error::check(reply)).await?;
+        progress.phase = Phase::Failed(cancelled());
+        let reply = self.exchange(request).await;
+        progress.phase = reply.as_ref().err().cloned().map_or(Phase::Open, Phase::Failed);
+        let reply = self.noted(reply).await?;
         progress.begun(&self.0.place, &reply);
         progress.buffer = Buffer::default();
+        Ok(reply)
+    }
+
+    /// Sends a request that commits nothing. A refusal is a reply.
+    async fn exchange(&self, request: TransactRequest) -> Result<TransactResponse, Error> {
+        let is_of_attempt = !request.attempt.is_empty();
+        let reply = self.0.client.exchange(request).await.map_err(Lost::unavailable)?;
+        self.0.is_aborted.fetch_or(is_of_attempt && reply.state() == State::Aborted, SeqCst);
         Ok(reply)
     }
 
@@ -340,6 +460,9 @@ impl Transaction {
         progress: &mut Progress,
         result: Option<StoredResult>,
     ) -> Result<TransactResponse, Error> {
+        if self.0.doubtful_writes.load(SeqCst) > 0 {
+            progress.fail(cancelled());
+        }
         let (result, is_sent) = match &progress.phase {
             Phase::Open => (result, false),
             Phase::Committing(result) => (result.clone(), true),
@@ -347,21 +470,23 @@ impl Transaction {
             Phase::Failed(error) => return self.noted(Err(error.clone())).await,
         };
         let is_whole = self.0.place.get().is_none();
-        if is_whole && progress.buffer.steps.is_empty() {
+        if is_whole && progress.buffer.is_empty() {
             progress.phase = Phase::Committed(Box::default());
             return Ok(TransactResponse::default());
         }
         self.0.client.name(&mut progress.name)?;
-        let request = TransactRequest {
+        let mut request = TransactRequest {
             end: Some(End::Commit(v1::Commit { result: result.clone(), ..v1::Commit::default() })),
             once: Some(progress.name.clone()),
             wants_id: is_whole,
             ..self.request(progress, None)
         };
         progress.phase = Phase::Committing(result);
-        let reply = self.0.client.decide(request, is_sent).await;
-        let still_runs = reply.as_ref().is_ok_and(|reply| reply.state() == State::Running);
-        let mut reply = self.noted(reply.and_then(Error::check)).await;
+        let reply = self.0.client.decide(&mut request, is_sent).await;
+        progress.name = request.once.unwrap_or_default();
+        let state = reply.as_ref().map_or(State::None, TransactResponse::state);
+        self.0.is_aborted.fetch_or(state == State::Aborted, SeqCst);
+        let mut reply = self.noted(reply).await;
         match &mut reply {
             Ok(reply) => {
                 reply.replayed &= !progress.name.is_generated;
@@ -371,7 +496,7 @@ impl Transaction {
                 progress.phase = Phase::Committed(Box::new(reply.clone()));
             }
             Err(error) if error.code == ErrorCode::OutcomeUnknown => {}
-            Err(_) if still_runs => progress.phase = Phase::Open,
+            Err(_) if state == State::Running => progress.phase = Phase::Open,
             Err(error) => progress.phase = Phase::Failed(error.clone()),
         }
         reply
@@ -385,12 +510,13 @@ impl Transaction {
             Some((attempt, _)) => TransactRequest {
                 attempt: attempt.clone(),
                 isolation: once.options.isolation.into(),
+                tries: once.tries,
                 ..TransactRequest::default()
             },
         };
         progress.last_request = Instant::now();
-        let steps = steps(progress.buffer.steps.iter().cloned().chain(step));
-        TransactRequest { steps, reserved: *mode == Mode::Stepwise, ..request }
+        let reserved = *mode == Mode::Stepwise && step.as_ref().is_some_and(may_reach_reserved);
+        TransactRequest { steps: steps(progress.buffer.steps().chain(step)), reserved, ..request }
     }
 
     fn fits(&self, progress: &Progress, step: &Step) -> bool {
@@ -404,16 +530,20 @@ impl Transaction {
             Phase::Committing(_) => Error::new(ErrorCode::OutcomeUnknown, ""),
             Phase::Committed(reply) => Error::already_committed(SessionToken::of(&reply.token)),
         };
-        self.note(&error);
+        self.note(&error, None);
         Err(error)
     }
 
-    /// Notes an error, and completes the error which says that the id has taken effect.
-    async fn noted<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
-        let mut error = match result {
-            Ok(value) => return Ok(value),
-            Err(error) => error,
-        };
+    /// Notes the error in a reply, and completes the error which says that the id has taken effect.
+    async fn noted(
+        &self,
+        reply: Result<TransactResponse, Error>,
+    ) -> Result<TransactResponse, Error> {
+        let Refusal { mut error, advice } =
+            match reply.map_err(Refusal::from).and_then(Refusal::check) {
+                Ok(reply) => return Ok(reply),
+                Err(refusal) => refusal,
+            };
         if error.code == ErrorCode::AlreadyCommitted && error.session_token.is_none() {
             // Only the reply to an abort or a commit has the session token, and the store's confirmation.
             error = match self.0.client.abort(self.attempt()).await {
@@ -422,20 +552,42 @@ impl Transaction {
                 Err(unconfirmed) => Error::new(ErrorCode::OutcomeUnknown, unconfirmed.detail),
             };
         }
-        self.note(&error);
+        self.note(&error, advice);
         Err(error)
     }
 
-    fn note(&self, error: &Error) {
+    fn note(&self, error: &Error, advice: Option<v1::Retry>) {
         let finds_replay =
             error.code == ErrorCode::AlreadyCommitted && self.0.once.options.id.is_some();
         if error.code.is_retryable() || finds_replay {
-            *self.0.retry.lock() = Some(error.code);
+            let mut retry = self.0.retry.lock();
+            // Later calls repeat the error of a failed attempt.
+            let advice = advice.or_else(|| retry.as_ref()?.advice);
+            *retry = Some(Refusal { error: error.clone(), advice });
         }
     }
 }
 
+fn cancelled() -> Error {
+    Error::new(ErrorCode::Aborted, "a request was cancelled, or has no reply")
+}
+
+impl Running {
+    /// Whether the sidecar may still hold the attempt.
+    fn may_run(&self, phase: &Phase) -> bool {
+        let is_uncommitted = matches!(phase, Phase::Open | Phase::Failed(_));
+        is_uncommitted && self.place.get().is_some() && !self.is_aborted.load(SeqCst)
+    }
+}
+
 impl Progress {
+    /// Keeps the attempt from committing, unless that is too late.
+    fn fail(&mut self, error: Error) {
+        if matches!(self.phase, Phase::Open) {
+            self.phase = Phase::Failed(error);
+        }
+    }
+
     /// Notes the attempt in the first reply.
     fn begun(&mut self, place: &OnceLock<(String, String)>, reply: &TransactResponse) {
         if place.set((reply.attempt.clone(), reply.node.clone())).is_ok() {
@@ -448,7 +600,8 @@ impl Progress {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let may_run = matches!(self.progress.get_mut().phase, Phase::Open | Phase::Failed(_));
+        let phase = std::mem::replace(&mut self.progress.get_mut().phase, Phase::Open);
+        let may_run = self.may_run(&phase);
         if let Some((attempt, _)) = self.place.get().filter(|_| may_run) {
             self.client.abandon(attempt);
         }

@@ -42,6 +42,11 @@ impl Lost {
         Self { is_sent: false, why }
     }
 
+    /// The loss of a request that had to come before the one of the caller.
+    pub(crate) fn before_sending(self) -> Self {
+        Self::unsent(self.why)
+    }
+
     /// The error of a request that has committed nothing.
     pub(crate) fn unavailable(self) -> Error {
         Error::new(ErrorCode::SidecarUnavailable, self.why)
@@ -64,6 +69,14 @@ pub(crate) fn reply_within(request: &TransactRequest) -> Duration {
     let commits = is_alone && !matches!(first, None | Some(Step::Get(_) | Step::Scan(_)));
     let end = if request.end.is_some() || commits { END_WITHIN } else { Duration::ZERO };
     STEPS_WITHIN + end + Duration::from_millis(wait_ms.into())
+}
+
+/// Stands for the reply of a sidecar that would ignore a field.
+pub(crate) fn lacks(feature: &str) -> TransactResponse {
+    let why = format!(
+        "the sidecar is older than 0.4.0, and lacks the feature {feature:?}: upgrade the sidecar first"
+    );
+    Failure::new(ErrorCode::Unsupported, "old_sidecar", why).into()
 }
 
 /// Stands for the reply of a sidecar that does not know the request `Transact`.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aft_api::reserved::STEM;
 use aft_api::v1::{self, step::Step};
 use bytes::Bytes;
 
@@ -40,7 +41,7 @@ pub struct Page {
 /// The keys that a scan lists.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Scan {
-    /// The keys begin with this text.
+    /// The keys begin with this text. Only a prefix that begins with `_aft.` can list the sidecar's own keys.
     pub prefix: String,
     /// The keys come after this one. `None` if the scan begins with the first key.
     pub start_after: Option<String>,
@@ -86,6 +87,12 @@ impl Lifetime {
         let (key, amount) = (key.to_owned(), amount.to_string());
         Step::Add(v1::Add { key, amount, ttl_ms, expires_ms, keep_ttl })
     }
+}
+
+/// The field `reserved` of a request whose caller may name the sidecar's own keys. A scan must ask for them by its prefix:
+/// otherwise a program that deletes all its keys would delete waiting messages, too.
+pub(crate) fn may_reach_reserved(step: &Step) -> bool {
+    !matches!(step, Step::Scan(scan) if !scan.prefix.starts_with(STEM))
 }
 
 pub(crate) fn get_step(keys: &[impl AsRef<str>]) -> Step {

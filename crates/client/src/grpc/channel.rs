@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hyper::client::conn::http2::SendRequest;
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -17,6 +16,7 @@ use super::connect::{Connection, handshake, origin, service};
 use super::v1::aft_client::AftClient;
 use super::v1::{Failure, TransactRequest, TransactResponse};
 use crate::port::{Credentials, NETWORK_DELAY, Port};
+use crate::runtimes::{Closing, PerRuntime};
 use crate::transport::{Lost, Transport, reply_within, too_old};
 use crate::{Error, ErrorCode};
 
@@ -27,13 +27,19 @@ const REPLY_TRAILER: &str = "aft-response-bin";
 #[derive(Clone)]
 pub(crate) struct Channel {
     port: Arc<Port>,
-    sender: Arc<Mutex<Option<SendRequest<Body>>>>,
+    senders: Arc<PerRuntime<SendRequest<Body>>>,
+}
+
+impl Closing for SendRequest<Body> {
+    fn is_closed(&self) -> bool {
+        SendRequest::is_closed(self)
+    }
 }
 
 #[async_trait]
 impl Transport for Channel {
     fn separate(&self) -> Arc<dyn Transport> {
-        Arc::new(Self { sender: Arc::default(), ..self.clone() })
+        Arc::new(Self { senders: Arc::default(), ..self.clone() })
     }
 
     async fn exchange(&self, request: TransactRequest) -> Result<TransactResponse, Lost> {
@@ -43,7 +49,7 @@ impl Transport for Channel {
             Ok(Err(status)) => self.reply_in(&status),
             Err(_) => {
                 // A machine that is gone does not close its connections.
-                *self.sender.lock() = None;
+                self.senders.take();
                 Err(Lost::sent(format!("the sidecar at {} did not reply in time", self.port)))
             }
         }
@@ -60,12 +66,11 @@ impl Transport for Channel {
 impl Channel {
     pub(crate) fn new(address: &str, credentials: Credentials) -> Result<Self, Error> {
         let port = Arc::new(Port::new(address, "h2", credentials)?);
-        Ok(Self { port, sender: Arc::default() })
+        Ok(Self { port, senders: Arc::default() })
     }
 
     async fn stub(&self) -> Result<AftClient<Connection>, Lost> {
-        let known = self.sender.lock().clone().filter(|sender| !sender.is_closed());
-        let sender = match known {
+        let sender = match self.senders.share() {
             Some(sender) => sender,
             None => self.connect().await?,
         };
@@ -76,7 +81,7 @@ impl Channel {
 
     async fn connect(&self) -> Result<SendRequest<Body>, Lost> {
         let sender = self.port.connect(handshake).await?;
-        *self.sender.lock() = Some(sender.clone());
+        self.senders.keep(sender.clone(), 1);
         Ok(sender)
     }
 
