@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_api::reserved;
 use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan, SessionToken};
 use aft_options::units::seconds;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -34,6 +33,9 @@ pub struct GetArgs {
     /// Print only the bytes of the values, without line feeds
     #[arg(long, conflicts_with = "json")]
     raw: bool,
+    /// See each commit that any node has acknowledged so far. This costs a question to the store
+    #[arg(long)]
+    fresh: bool,
     #[command(flatten)]
     common: Common,
 }
@@ -96,12 +98,16 @@ pub struct ScanArgs {
     /// Largest number of keys to list [default: no limit]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
+    /// See each commit that any node has acknowledged so far. This costs a question to the store
+    #[arg(long)]
+    fresh: bool,
     #[command(flatten)]
     common: Common,
 }
 
 pub fn get(args: &GetArgs) -> ExitCode {
     args.common.run(async |client| {
+        let client = if args.fresh { client.fresh() } else { client.clone() };
         let keys: Vec<&str> = args.keys.iter().map(String::as_str).collect();
         let values = args.common.outlasting(|| client.get(None, &keys)).await?;
         for (key, value) in keys.iter().zip(&values) {
@@ -164,6 +170,7 @@ pub fn delete(args: &DeleteArgs) -> ExitCode {
 
 pub fn scan(args: &ScanArgs) -> ExitCode {
     args.common.run(async |client| {
+        let client = if args.fresh { client.fresh() } else { client.clone() };
         let options = Options::default();
         let transaction = args.common.outlasting(|| client.begin(&options)).await?;
         let mut scan = Scan {
@@ -172,16 +179,13 @@ pub fn scan(args: &ScanArgs) -> ExitCode {
             keys_max: PAGE_KEYS,
             with_values: args.values,
         };
-        let shows_reserved = scan.prefix.starts_with(reserved::STEM);
         let mut left = args.limit.unwrap_or(u64::MAX);
         while left > 0 {
             scan.keys_max = u32::try_from(left).map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS));
             let page = transaction.scan(&scan).await?;
             for (key, value) in &page.keys {
-                if shows_reserved || reserved::prefix_of(key).is_none() {
-                    output::print_line(scanned(key, value, args));
-                    left = left.saturating_sub(1);
-                }
+                output::print_line(scanned(key, value, args));
+                left = left.saturating_sub(1);
             }
             let Some(next) = page.next else { break };
             scan.start_after = Some(next);
