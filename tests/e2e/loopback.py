@@ -2,7 +2,8 @@
 
 A test that listens on all addresses, or whose programs call other machines by themselves, has the mark
 `own_network`. It runs in a network namespace that has only loopback. `scripts/test` runs all tests in
-such a namespace; elsewhere the marked test gets its own.
+such a namespace; elsewhere the marked test gets its own. A test that changes the network has the mark
+`own_network(alone=True)`, and always gets its own.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ import pytest
 UNRESOLVABLE = "x" * 64
 SCRIPT = Path(__file__).parents[2] / "scripts/loopback"
 NO_NAMESPACE = 77
+#: Set in the process that runs one test in a new namespace.
+ALONE = "AFT_TEST_ALONE"
 
 
 def has_only_loopback() -> bool:
@@ -35,6 +38,7 @@ class InOwnNetwork(pytest.Item):
     def runtest(self) -> None:
         test = [sys.executable, "-m", "pytest", "-q", "-rs", f"{self.path}::{self.name}"]
         kept = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
+        kept[ALONE] = "1"
         done = subprocess.run([SCRIPT, *test], env=kept, capture_output=True, text=True, check=False)
         if done.returncode == NO_NAMESPACE:
             pytest.skip(done.stderr.strip())
@@ -49,8 +53,8 @@ class InOwnNetwork(pytest.Item):
 
 def confine(items: list[pytest.Item]) -> None:
     """Replace each marked test with one that has its own network."""
-    if has_only_loopback():
-        return
+    is_confined = has_only_loopback()
     for place, item in enumerate(items):
-        if item.get_closest_marker("own_network"):
+        mark = item.get_closest_marker("own_network")
+        if mark and (not is_confined or (mark.kwargs.get("alone") and ALONE not in os.environ)):
             items[place] = InOwnNetwork.from_parent(item.parent, name=item.name)

@@ -96,6 +96,7 @@ impl Parts {
                 garbage.grace_periods.log_scan_finished(&mut transactions.attempts.running.epochs);
             }
             Event::Peer(message) => self.on_peer_message(turn, message),
+            Event::ReplyArriving(holder) => transactions.peer_calls.wait_on(turn, &holder),
             Event::Stored { op, result } => self.on_stored(turn, op, result),
             Event::Tick => {}
             Event::Drain => {

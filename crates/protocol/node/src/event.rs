@@ -214,6 +214,8 @@ pub enum Event {
     Listeners(Vec<Address>),
     /// A message from another node or from a manager.
     Peer(PeerMessage),
+    /// A further part of a large reply has arrived from this node. So the node lives, although requests have no reply yet.
+    ReplyArriving(Address),
     /// The result of a request to the store, which was ordered by [`Effect::Store`](super::Effect::Store).
     Stored {
         /// Id of the request to the store.

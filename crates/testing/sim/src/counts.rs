@@ -78,6 +78,7 @@ pub(super) fn of_event(event: &Event) -> &'static str {
         Event::Members(_) => "event: members",
         Event::Listeners(_) => "event: listeners",
         Event::Peer(message) => of_message(message),
+        Event::ReplyArriving(_) => "event: a reply is arriving",
         Event::Stored { result, .. } => of_result(result),
         Event::Tick => "event: tick",
         Event::Drain => "event: drain",

@@ -651,6 +651,7 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::Members(_)
         | Event::Listeners(_)
         | Event::Peer(_)
+        | Event::ReplyArriving(_)
         | Event::Stored { .. }
         | Event::Tick
         | Event::Drain => None,

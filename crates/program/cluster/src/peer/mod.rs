@@ -4,17 +4,22 @@
 //! request names the endpoint for its reply. Replies arrive on sockets of their own.
 //!
 //! On the link, a frame names the kind of its message, and a reply takes the connection of its request.
+//!
+//! On both channels, a large reply goes in `parts`.
 
 mod bad_message_log;
 mod codec;
 mod known;
 mod load_codec;
+mod parts;
 mod reply_route;
 mod txn_codec;
 
 use aft_node::{Address, PeerMessage};
+use aft_ops::clock::Clock;
 use aft_transport::{LINK_INDEX, Sockets, TransportError};
 use known::KnownNodes;
+use parts::{Batch, Part, PartReceiver, PartSender};
 use tokio::sync::watch;
 
 use crate::channels::{Channels, LINK_PORT, LinkError, kind};
@@ -65,6 +70,16 @@ impl Socket {
     /// The kind of this socket's messages on the link: the socket's place in [`Self::ALL`].
     fn kind(self) -> u8 {
         Self::ALL.iter().take_while(|socket| **socket != self).count() as u8
+    }
+
+    /// The socket for the requests whose replies arrive on this socket.
+    fn of_requests(self) -> Option<Self> {
+        match self {
+            Self::MigrationReplies => Some(Self::MigrationRequests),
+            Self::BufferedReadReplies => Some(Self::BufferedReadRequests),
+            Self::CommitReplies => Some(Self::Commits),
+            _ => None,
+        }
     }
 
     fn decode(self, message: bytes::Bytes) -> Result<PeerMessage, BadMessage> {
@@ -126,6 +141,13 @@ pub struct PeerSockets {
     client_ports: ClientPorts,
     ready: watch::Sender<bool>,
     known: KnownNodes,
+    clock: Clock,
+    sending: PartSender,
+    receiving: PartReceiver,
+    /// The number of the last request, if its sender takes parts. The node replies to such a request at once.
+    takes_parts: Option<u64>,
+    /// The node whose part of a reply was the last message.
+    progress: Option<Address>,
 }
 
 /// Messages and bytes between this node and others since the start, without the overhead of the transport.
@@ -167,6 +189,11 @@ impl PeerSockets {
             client_ports: ClientPorts::default(),
             ready: watch::Sender::new(true),
             known: KnownNodes::default(),
+            clock: Clock::start(),
+            sending: PartSender::new(own.to_string()),
+            receiving: PartReceiver::default(),
+            takes_parts: None,
+            progress: None,
         })
     }
 
@@ -185,30 +212,91 @@ impl PeerSockets {
         self.known.set_members(self.channels.own(), members);
     }
 
-    /// Takes one message from the socket with this index, if there is one.
+    /// Takes one message from the socket with this index, if there is one. The result is `Ok(None)` for a message that holds
+    /// nothing for the node, such as one part of a reply.
     pub fn receive(
         &mut self,
         sockets: &mut Sockets,
         number: usize,
-    ) -> Option<Result<PeerMessage, BadMessage>> {
+    ) -> Option<Result<Option<PeerMessage>, BadMessage>> {
         if number == LINK_INDEX {
             let aft_link::Message { connection, kind, body } = sockets.link()?.receive()?;
-            return Some(reply_route::redirect(self.decode(kind.into(), body, false), connection));
+            return Some(self.take(sockets, kind.into(), body, Some(connection)));
         }
         let body = sockets.inbox(number)?.receive()?;
-        Some(self.decode(number.checked_sub(self.first)?, body, true))
+        Some(self.take(sockets, number.checked_sub(self.first)?, body, None))
     }
 
-    /// Decodes a message of the socket with this place in [`Socket::ALL`], and takes note of its sender.
+    /// The node that is sending a large reply, if the last message has brought a part of it.
+    pub fn take_progress(&mut self) -> Option<Address> {
+        self.progress.take()
+    }
+
+    /// Handles a message of the socket with this place in [`Socket::ALL`]. `connection` is `None` for the plain ports.
+    fn take(
+        &mut self,
+        sockets: &mut Sockets,
+        place: usize,
+        body: bytes::Bytes,
+        connection: Option<aft_link::ConnectionId>,
+    ) -> Result<Option<PeerMessage>, BadMessage> {
+        self.traffic.messages_received += 1;
+        self.traffic.bytes_received += body.len() as u64;
+        let socket = *Socket::ALL.get(place).ok_or_else(|| unknown_kind(place))?;
+        let whole = match Part::parse(&body) {
+            Some(part) => self.take_part(sockets, socket, &part?),
+            None => Some(body),
+        };
+        let Some(body) = whole else { return Ok(None) };
+        let decoded = self.decode(socket, body.clone(), connection.is_none());
+        let message = match connection {
+            Some(connection) => reply_route::redirect(decoded, connection)?,
+            None => decoded?,
+        };
+        if let Some((number, reply_to)) = asks_for_much(&message) {
+            if let Some(again) = self.sending.repeated(self.clock.elapsed(), number, reply_to) {
+                self.send_batch(sockets, Some(again));
+                return Ok(None);
+            }
+            self.takes_parts = parts::is_offered(socket, &body).then_some(number);
+        }
+        Ok(Some(message))
+    }
+
+    /// Handles a part or an acknowledgement. Returns the reply that the part has completed.
+    fn take_part(
+        &mut self,
+        sockets: &mut Sockets,
+        socket: Socket,
+        part: &Part,
+    ) -> Option<bytes::Bytes> {
+        let now = self.clock.elapsed();
+        if part.is_acknowledgement() {
+            let next = self.sending.acknowledged(now, part);
+            self.send_batch(sockets, next);
+            return None;
+        }
+        // A request goes only to a known node, and so does an acknowledgement.
+        let requests = socket.of_requests().filter(|_| self.known.has(&part.holder))?;
+        let arrival = self.receiving.add(now, part)?;
+        self.send_body(
+            sockets,
+            &part.holder,
+            (requests.kind(), requests.port()),
+            arrival.acknowledgement,
+        );
+        self.progress = arrival.is_progress.then(|| part.holder.as_str().into());
+        arrival.reply
+    }
+
+    /// Decodes a message, and takes note of its sender.
     fn decode(
         &mut self,
-        place: usize,
+        socket: Socket,
         body: bytes::Bytes,
         is_plain: bool,
     ) -> Result<PeerMessage, BadMessage> {
-        self.traffic.messages_received += 1;
-        self.traffic.bytes_received += body.len() as u64;
-        let message = Socket::ALL.get(place).ok_or_else(|| unknown_kind(place))?.decode(body)?;
+        let message = socket.decode(body)?;
         self.known.receive(&message);
         match &message {
             PeerMessage::Commits(batch) => self.channels.heard(&batch.origin.node, is_plain),
@@ -230,14 +318,43 @@ impl PeerSockets {
             return 0;
         }
         let (socket, bytes) = self.encode(message);
-        let length = bytes.len();
-        let is_load = matches!(message, PeerMessage::LoadReply(_));
-        let kind = if is_load { kind::LOAD_REPLY } else { socket.kind() };
-        if self.dispatch(sockets, to, (kind, socket.port()), bytes).is_some() {
+        let bytes =
+            if asks_for_much(message).is_some() { parts::offer(socket, bytes) } else { bytes };
+        let (length, now) = (bytes.len(), self.clock.elapsed());
+        match message {
+            PeerMessage::LoadReply(_) => {
+                self.send_body(sockets, to, (kind::LOAD_REPLY, socket.port()), bytes)
+            }
+            _ => match large_reply(message).filter(|number| self.takes_parts == Some(*number)) {
+                Some(number) => {
+                    let first = self.sending.begin(now, number, (to.into(), socket), bytes);
+                    self.send_batch(sockets, first);
+                }
+                None => self.send_body(sockets, to, (socket.kind(), socket.port()), bytes),
+            },
+        }
+        if matches!(message, PeerMessage::Commits(_)) {
+            // Gossip is regular, also when all other nodes have died.
+            self.sending.forget_idle(now);
+            self.receiving.forget_idle(now);
+        }
+        length
+    }
+
+    fn send_batch(&mut self, sockets: &mut Sockets, batch: Option<Batch>) {
+        let Some(Batch { to, socket, messages }) = batch else { return };
+        for body in messages {
+            self.send_body(sockets, &to, (socket.kind(), socket.port()), body);
+        }
+    }
+
+    /// Dispatches a message, and counts it.
+    fn send_body(&mut self, sockets: &mut Sockets, to: &str, place: (u8, u16), body: Vec<u8>) {
+        let length = body.len();
+        if self.dispatch(sockets, to, place, body).is_some() {
             self.traffic.messages_sent += 1;
             self.traffic.bytes_sent += length as u64;
         }
-        length
     }
 
     /// Hands a message to the channel that leads to `to`. `None` if no channel does.
@@ -332,6 +449,26 @@ impl PeerSockets {
     }
 }
 
+/// The number and the reply address of a request whose reply may be large.
+fn asks_for_much(message: &PeerMessage) -> Option<(u64, &Address)> {
+    match message {
+        PeerMessage::MigrationRequest(asked) => Some((asked.number, &asked.reply_to)),
+        PeerMessage::BufferedReadRequest(asked) => Some((asked.number, &asked.reply_to)),
+        PeerMessage::GatherRequest(asked) => Some((asked.number, &asked.reply_to)),
+        _ => None,
+    }
+}
+
+/// The number of the request, for a reply that may be large.
+fn large_reply(message: &PeerMessage) -> Option<u64> {
+    match message {
+        PeerMessage::MigrationReply(answer) => Some(answer.number),
+        PeerMessage::BufferedReadReply(answer) => Some(answer.number),
+        PeerMessage::GatherReply(answer) => Some(answer.number),
+        _ => None,
+    }
+}
+
 /// The error for a message on the link that this daemon does not expect.
 pub(crate) fn unknown_kind(kind: impl std::fmt::Display) -> BadMessage {
     BadMessage::Invalid(format!("the kind {kind}, which this daemon does not know"))
@@ -344,6 +481,10 @@ pub fn parse(bytes: &[u8]) {
     if let Some(socket) = Socket::ALL.get(usize::from(*socket) % Socket::ALL.len()) {
         drop(socket.decode(message.clone()));
     }
+    if let Some(Ok(part)) = Part::parse(&message) {
+        PartReceiver::default().add(std::time::Duration::ZERO, &part);
+    }
+    parts::is_offered(Socket::Commits, &message);
     drop(load_codec::decode_load_reply(message.clone()));
     drop(codec::decode_anonymous(message));
 }

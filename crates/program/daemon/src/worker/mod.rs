@@ -329,8 +329,15 @@ impl Worker {
             self.work.add(work::MESSAGE);
             let Some(peers) = &mut self.peers else { return };
             let sockets = &mut self.sockets;
-            match panics::catch("peer", || peers.receive(sockets, socket)).flatten() {
-                Some(Ok(message)) => self.handle_event(self.clock.now(), Event::Peer(message)),
+            let received = panics::catch("peer", || peers.receive(sockets, socket)).flatten();
+            if let Some(holder) = peers.take_progress() {
+                self.handle_event(self.clock.now(), Event::ReplyArriving(holder));
+            }
+            match received {
+                Some(Ok(Some(message))) => {
+                    self.handle_event(self.clock.now(), Event::Peer(message))
+                }
+                Some(Ok(None)) => {}
                 // A message of the original AFT. This node finds the commits in the store when it reads their keys.
                 Some(Err(BadMessage::Anonymous)) => {}
                 Some(Err(why)) => {

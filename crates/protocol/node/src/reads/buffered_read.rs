@@ -74,6 +74,7 @@ impl Reads {
         let continuation = PeerContinuation::BufferedRead { get: id, key };
         let within = self.config.peer_timeout.min(self.config.time_left(turn.now, asked_at));
         txns.peer_calls.send_within(turn, number, holder.node, message, continuation, within);
+        txns.peer_calls.may_last(number, asked_at + self.config.request_timeout);
     }
 
     /// Answers a node that reads a value which the attempt wrote on this node.

@@ -12,6 +12,7 @@
 //! - a node may die after it has handed out its values.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use super::Transactions;
 use super::attempt_probe::SettleReason;
@@ -159,6 +160,8 @@ impl Transactions {
         let continuation =
             PeerContinuation::Gather { attempt: txn.clone(), from: from.clone(), keys };
         self.peer_calls.send(turn, number, from.node, message, continuation);
+        // The commit goes on after the deadline of its client, who then asks for the outcome.
+        self.peer_calls.may_last(number, Duration::MAX);
         number
     }
 

@@ -96,14 +96,14 @@ impl Transactions {
             attempt: txn.clone(),
             may_abridge: tries == 0,
         });
-        let within = match &then {
-            AfterMigration::Reply(asked) => {
-                self.config.time_left(turn.now, asked.at).min(self.config.peer_timeout)
-            }
-            AfterMigration::Merged(_) => self.config.peer_timeout,
+        let latest = match &then {
+            AfterMigration::Reply(asked) => asked.at + self.config.request_timeout,
+            AfterMigration::Merged(_) => Duration::MAX,
         };
+        let within = latest.saturating_sub(turn.now.elapsed).min(self.config.peer_timeout);
         let continuation = PeerContinuation::Migration { attempt: txn.clone(), then, tries };
         self.peer_calls.send_within(turn, number, upstream, message, continuation, within);
+        self.peer_calls.may_last(number, latest);
     }
 
     /// Sends this node's view of an attempt to the node where the attempt continues.

@@ -1,7 +1,8 @@
 //! Requests to other nodes that have no reply yet.
 //!
 //! Messages get lost, so the node repeats a request until the reply arrives. Nodes die, so the node gives a request up
-//! after a time limit. Therefore every request may arrive more than once.
+//! after a time limit. Therefore every request may arrive more than once. While a large reply is arriving, the time limit
+//! counts from its latest part.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
@@ -31,6 +32,10 @@ pub(crate) struct PeerCall {
     pub(crate) since: Duration,
     /// Whether the request was never sent, because too many requests were open.
     is_refused: bool,
+    /// The latest time to which a large reply can move the deadline.
+    latest: Duration,
+    /// When the request was first sent, or when the last part of a large reply came from its receiver.
+    heard_at: Duration,
     again: TimerId,
     deadline: TimerId,
 }
@@ -151,9 +156,42 @@ impl PeerCalls {
         if !is_refused {
             turn.send(to.clone(), message.clone());
         }
-        let call = PeerCall { to, message, continuation, since, is_refused, again, deadline };
+        let latest = since + within;
+        let call = PeerCall {
+            to,
+            message,
+            continuation,
+            since,
+            is_refused,
+            latest,
+            heard_at: since,
+            again,
+            deadline,
+        };
         self.hand_overs += usize::from(call.is_hand_over());
         self.open.insert(number, call);
+    }
+
+    /// Lets a large reply to this request take until `latest`.
+    pub(crate) fn may_last(&mut self, number: u64, latest: Duration) {
+        if let Some(call) = self.open.get_mut(&number) {
+            call.latest = latest;
+        }
+    }
+
+    /// Gives a node that is sending a large reply the whole time limit again. Its other replies may wait behind that one.
+    pub(crate) fn wait_on(&mut self, turn: &mut Turn<'_>, holder: &Address) {
+        let now = turn.now.elapsed;
+        // Most parts follow each other closely, and need not move a timer.
+        let is_due = |call: &PeerCall| {
+            call.to == *holder && !call.is_refused && now >= call.heard_at + AGAIN
+        };
+        for (number, call) in self.open.iter_mut().filter(|(_, call)| is_due(call)) {
+            call.heard_at = now;
+            turn.timers.cancel(call.deadline);
+            let deadline = call.latest.min(now + self.timeout);
+            call.deadline = turn.timers.set(deadline, Timer::CallDeadline(*number));
+        }
     }
 
     /// Repeats a request that has no reply yet.
@@ -200,7 +238,8 @@ impl Transactions {
             // Only the deadline of the client's request has passed. The other node still had time to reply, so the
             // attempt goes on.
             PeerContinuation::Migration { then: AfterMigration::Reply(asked), .. }
-                if !call.is_refused && turn.now.elapsed < call.since + self.config.peer_timeout =>
+                if !call.is_refused
+                    && turn.now.elapsed < call.heard_at + self.config.peer_timeout =>
             {
                 let why = Refusal::Deadline(self.config.request_timeout);
                 turn.reply(asked.request_id, ClientReply::Refused(why));
