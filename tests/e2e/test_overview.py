@@ -117,6 +117,21 @@ def test_hot_keys_and_errors_with_their_advice(daemon: Daemon, client: aft.Clien
     assert errors["INVALID"]["name"] == "request.invalid"
 
 
+def test_the_overview_has_the_users_keys_replays_and_memory(daemon: Daemon, client: aft.Client) -> None:
+    def replayed() -> Any:
+        name = aft.new_id()
+        for _ in range(2):
+            client.run(lambda txn: txn.put("mine", b"v") or "result", id=name)
+        found = overview(daemon)
+        return found["sample"]["replays"] and found
+
+    found = until(replayed, 60)
+    assert [hot["key"] for hot in found["hot_keys"]] == ["mine"]
+    assert found["sample"]["memory_bytes"] > found["sample"]["cached_bytes"] > 0
+    screen = run("top", "--admin", daemon.admin_address).stdout
+    assert all(text in screen for text in ("replays/s", "memory", "cache"))
+
+
 def test_metrics_say_where_reads_come_from_and_where_commits_wait(start: Callable[..., Daemon]) -> None:
     first = start()
     with Raw(first.ipc) as raw:

@@ -49,7 +49,7 @@ impl View {
         let recent = self.recent(RECENT);
         // A small terminal leaves out the charts.
         let chart_rows = if area.height >= 30 { 8 } else { 0 };
-        let rows = [Length(chart_rows), Length(8), Fill(2), Fill(2), Fill(2)];
+        let rows = [Length(chart_rows), Length(9), Fill(2), Fill(2), Fill(2)];
         let [charts, facts, running, keys, errors] = Layout::vertical(rows).areas(area);
         let [left, right] = halves(charts);
         self.chart("Transactions per second", ended, left, screen);
@@ -169,7 +169,7 @@ fn shade(sample: &Sample, start: f64, end: f64) -> &'static str {
     }
 }
 
-fn summary(recent: &Sample) -> [[String; 2]; 6] {
+fn summary(recent: &Sample) -> [[String; 2]; 7] {
     let per_s = |count: u64| number(rate(count, recent));
     let conflicts = recent.aborts.get("conflict").copied().unwrap_or(0);
     let (commits, read_only, aborts) =
@@ -180,7 +180,13 @@ fn summary(recent: &Sample) -> [[String; 2]; 6] {
         .map_or("no reads".into(), |hits| format!("{hits} % hits"));
     let call = text::duration(recent.store_us as f64 / recent.store_calls.max(1) as f64 / 1e6);
     [
-        ("transactions", format!("{commits} commits/s, {read_only} read-only/s")),
+        (
+            "transactions",
+            format!(
+                "{commits} commits/s, {read_only} read-only/s, {} replays/s",
+                per_s(recent.replays)
+            ),
+        ),
         ("aborts", format!("{aborts}/s, {} conflicts/s", per_s(conflicts))),
         (
             "requests",
@@ -191,7 +197,8 @@ fn summary(recent: &Sample) -> [[String; 2]; 6] {
                 quantile(recent, 0.99)
             ),
         ),
-        ("cache", hits),
+        ("cache", format!("{hits}, {} of values", text::bytes(recent.cached_bytes))),
+        ("memory", text::bytes(recent.memory_bytes)),
         (
             "store",
             format!(

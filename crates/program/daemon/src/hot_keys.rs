@@ -9,6 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
+use aft_api::reserved;
 use aft_core::Key;
 use aft_ops::admin::overview::HotKey;
 
@@ -36,7 +37,11 @@ pub(super) struct Reservoir {
 }
 
 impl Reservoir {
+    /// Leaves out the keys that the sidecar keeps for itself, such as stored results.
     pub(super) fn add(&mut self, random: &mut Rng, key: &Key, how: KeyUse) {
+        if reserved::prefix_of(key.as_str()).is_some() {
+            return;
+        }
         self.seen += 1;
         if self.kept.len() < SAMPLE_MAX {
             self.kept.push((key.clone(), how));

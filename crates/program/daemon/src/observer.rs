@@ -122,6 +122,11 @@ impl Observer {
         requests[bucket] += 1;
     }
 
+    /// A request got the stored outcome of its transaction id.
+    pub(super) fn replayed(&mut self) {
+        self.activity.sample.replays += 1;
+    }
+
     /// Forgets commit requests that have reached neither the store nor the end of an attempt, such as repeated ones.
     pub(super) fn tidy(&mut self, now: Duration) {
         self.preparing.retain(|_, since| now < *since + COMMIT_WITHIN);

@@ -63,6 +63,7 @@ impl Sampler {
             superseded: node.versions.saturating_sub(node.keys) as u64,
             running: node.transactions as u64,
             lag_ms: live.filter_map(|row| row.lag_ms).max().unwrap_or(0),
+            cached_bytes: node.cached_bytes,
             nodes_live: node.members_live as u64,
             ..activity.sample
         };

@@ -157,6 +157,9 @@ impl Worker {
     fn respond(&mut self, call: CallId, response: TransactResponse) {
         let Some(Open { route, .. }) = self.calls.open.remove(&call) else { return };
         self.observer.counters.responded(response.error.as_ref());
+        if response.replayed {
+            self.observer.replayed();
+        }
         if let Some(failure) =
             response.error.as_ref().filter(|one| one.error_code() != ErrorCode::Conflict)
         {

@@ -20,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::history::History;
-use super::{Admin, HealthSource, SECONDS};
+use super::{Admin, HealthSource, SECONDS, process_metrics};
 use crate::clock::Clock;
 use crate::logging::recent_errors;
 
@@ -64,6 +64,7 @@ impl Live {
             let period = now.elapsed.saturating_sub(std::mem::replace(&mut before, now.elapsed));
             overview.sample.at_ms = now.wall_ns / 1_000_000;
             overview.sample.ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX).max(1);
+            overview.sample.memory_bytes = process_metrics::resident_bytes().unwrap_or(0);
             overview.errors = recent_errors::all();
             let json = serde_json::to_vec(&overview).unwrap_or_default();
             self.history.lock().push(overview.sample);

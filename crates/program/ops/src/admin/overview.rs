@@ -28,7 +28,7 @@ pub struct Overview {
     pub nodes: Vec<NodeRow>,
     /// The oldest running transactions.
     pub transactions: Vec<RunningTransaction>,
-    /// The keys that were used most in the last ten seconds.
+    /// The users' keys that were used most in the last ten seconds.
     pub hot_keys: Vec<HotKey>,
     /// The latest error of each kind in the last hour, newest first.
     pub errors: Vec<RecentError>,
@@ -62,6 +62,8 @@ pub struct Sample {
     pub commits: u64,
     /// Number of transactions that committed without writes.
     pub read_only: u64,
+    /// Number of requests whose work did not run again, because its transaction id had taken effect.
+    pub replays: u64,
     /// Number of aborted transactions, by reason.
     pub aborts: BTreeMap<String, u64>,
     /// Number of answered requests, by duration. The upper ends of the buckets are [`SECONDS`](super::SECONDS). Empty buckets at
@@ -87,6 +89,10 @@ pub struct Sample {
     pub lag_ms: u64,
     /// Largest number of other nodes that were live.
     pub nodes_live: u64,
+    /// Largest size of the daemon's physical memory, in bytes. 0 if the system does not tell it.
+    pub memory_bytes: u64,
+    /// Largest size of the value cache, in bytes.
+    pub cached_bytes: u64,
 }
 
 impl Sample {
@@ -96,6 +102,7 @@ impl Sample {
         self.ms += next.ms;
         self.commits += next.commits;
         self.read_only += next.read_only;
+        self.replays += next.replays;
         for (reason, count) in &next.aborts {
             *self.aborts.entry(reason.clone()).or_default() += count;
         }
@@ -114,6 +121,8 @@ impl Sample {
         self.running = self.running.max(next.running);
         self.lag_ms = self.lag_ms.max(next.lag_ms);
         self.nodes_live = self.nodes_live.max(next.nodes_live);
+        self.memory_bytes = self.memory_bytes.max(next.memory_bytes);
+        self.cached_bytes = self.cached_bytes.max(next.cached_bytes);
     }
 }
 

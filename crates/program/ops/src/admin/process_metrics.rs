@@ -28,7 +28,7 @@ pub(super) fn start() {
 /// Brings the gauges up to date. Leaves out what the system does not tell.
 pub(super) fn publish() {
     if let Some(bytes) = resident_bytes() {
-        gauge!("process_resident_memory_bytes").set(bytes);
+        gauge!("process_resident_memory_bytes").set(bytes as f64);
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         // The directory itself is open while it is read.
@@ -46,9 +46,9 @@ pub(super) fn render_cpu() -> String {
     format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {seconds}\n\n")
 }
 
-fn resident_bytes() -> Option<f64> {
+pub(super) fn resident_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: f64 = line.trim().strip_suffix(" kB")?.trim().parse().ok()?;
-    Some(kib * 1024.0)
+    let kib: u64 = line.trim().strip_suffix(" kB")?.trim().parse().ok()?;
+    Some(kib * 1024)
 }

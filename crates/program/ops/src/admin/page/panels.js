@@ -41,8 +41,10 @@ const SIDECAR = {
     ["Transactions/s", ({ now }) => number(now.rate((sample) => sample.commits + sample.read_only))],
     ["99 % of requests", ({ now, ends }) => now.quantile(ends, 0.99)],
     ["Conflicts/s", ({ now }) => number(now.rate(conflicts))],
+    ["Replays/s", ({ now }) => number(now.rate(field("replays")))],
     ["Cache hits", ({ now }) => percent(now.total(readsFrom("cache")), now.total(({ reads }) => reads.cache + reads.store))],
     ["Running", ({ overview }) => number(overview.sample.running)],
+    ["Memory", ({ overview }) => bytes(overview.sample.memory_bytes)],
     [
       "Store call",
       ({ now, overview }) => {
@@ -61,6 +63,7 @@ const SIDECAR = {
         bars(view, [
           ["committed", "blue", perSecond(field("commits"))],
           ["read-only", "teal", perSecond(field("read_only"))],
+          ["replayed", "grey", perSecond(field("replays"))],
           ["aborted", "orange", perSecond(aborts)],
         ]),
     },
