@@ -60,7 +60,6 @@ def test_a_sidecar_listens_on_a_name_and_on_a_bare_port(start):
         ("--storage redis --peer localhost:7777", {}, "write --peer localhost"),
         ("--storage redis --redis-prefix shop:\r", {}, "carriage return"),
         ("--storage redis", {"AFT_REDIS_PREFIX": '"shop:"'}, "quotes"),
-        ("--data-dir ~/data", {}, "no shell has replaced"),
         ("--http :8080 --insecure-listen", {}, "0.0.0.0:8080"),
         ("--storage dynamodb --create", {}, "--dynamodb-isolation"),
     ],

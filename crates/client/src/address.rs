@@ -92,7 +92,7 @@ impl FromStr for Address {
             None if !is_directory && text.ends_with(['\r', '\n']) => Err(BadAddress(format!(
                 "{text:?} ends with a carriage return or a line feed: save the file that sets it with Unix line ends"
             ))),
-            None => Ok(Self::Directory(text.into())),
+            None => Ok(Self::Directory(with_home(Path::new(text)))),
         }
     }
 }
@@ -106,6 +106,14 @@ impl fmt::Display for Address {
                 write!(f, "{scheme}{}://{host}:{port}", if *has_tls { "s" } else { "" })
             }
         }
+    }
+}
+
+/// Puts the home directory in the place of a leading `~`, as a sidecar does. A path that exists as it is written stays.
+fn with_home(path: &Path) -> PathBuf {
+    match (path.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) if !path.exists() => home.iter().chain(rest).collect(),
+        _ => path.into(),
     }
 }
 

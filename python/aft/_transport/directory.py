@@ -88,6 +88,9 @@ class IpcDir:
         #: The program names no directory, and no sidecar was found yet.
         self._is_open_choice = path is None and not given
         chosen = _default_dir() if self._is_open_choice else given or ""
+        # No shell has replaced the ~ of an env file. The sidecar reads the path in the same way.
+        if chosen.partition("/")[0] == "~" and not os.path.exists(chosen):
+            chosen = os.path.expanduser(chosen)
         if chosen.endswith(("\r", "\n")) and not os.path.exists(chosen):
             what = "a carriage return" if chosen.endswith(("\r", "\r\n")) else "a line feed"
             raise InvalidRequest(f"the directory {quoted(chosen)} ends with {what}, and does not exist")

@@ -1,6 +1,7 @@
-//! What the options of all commands share: [`units`], and the errors of a configuration.
+//! What the options of all commands share: [`units`], [`paths`], and the errors of a configuration.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod paths;
 pub mod units;
 
 use clap::ValueEnum;

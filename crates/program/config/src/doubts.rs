@@ -1,6 +1,7 @@
 //! Options that are valid, and that probably do not do what their user means.
 
 use std::net::Ipv6Addr;
+use std::path::Path;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
@@ -97,8 +98,8 @@ fn stray_characters(value: &Value) -> Option<String> {
         }
         _ if text.trim() != text => "white space at one end",
         _ if is_quoted('"') || is_quoted('\'') => "quotes",
-        _ if value.name.ends_with("-dir") && text.starts_with("~/") => {
-            "a ~ that no shell has replaced"
+        _ if value.name.ends_with("-dir") && text.starts_with("~/") && Path::new(text).exists() => {
+            "a ~ that is the name of a directory here"
         }
         _ => return None,
     };

@@ -1,9 +1,13 @@
-//! Values as people type them: `localhost:8080`, `True`, `Memory`, or with the line end of an env file.
+//! Values as people type them: `localhost:8080`, `True`, `Memory`, `~/data`, or with the line end of an env file.
 
 use std::any::TypeId;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
 
-use clap::builder::BoolishValueParser;
+use aft_options::paths;
+use clap::builder::{
+    BoolishValueParser, OsStringValueParser, PathBufValueParser, TypedValueParser,
+};
 use clap::{Arg, Command};
 
 /// Options that say where data is. Each character counts, so the program never trims their values.
@@ -41,9 +45,13 @@ pub(super) fn is_place(name: &str) -> bool {
     PLACES.contains(&name)
 }
 
-/// Lets all options of a command and of its subcommands take any letter case for a choice, and `1` or `yes` for `true`.
+/// Lets all options of a command and of its subcommands take any letter case for a choice, `1` or `yes` for `true`, and `~` in a
+/// path.
 pub(super) fn with_ordinary_forms(command: Command) -> Command {
     let lenient = |arg: Arg| {
+        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+            return with_home(arg);
+        }
         if !arg.get_action().takes_values() || arg.get_possible_values().is_empty() {
             return arg;
         }
@@ -52,6 +60,15 @@ pub(super) fn with_ordinary_forms(command: Command) -> Command {
         if is_boolean { arg.value_parser(BoolishValueParser::new()) } else { arg }
     };
     command.mut_args(lenient).mut_subcommands(with_ordinary_forms)
+}
+
+fn with_home(arg: Arg) -> Arg {
+    // An empty text switches the history off.
+    if arg.get_long() == Some("history") {
+        return arg
+            .value_parser(OsStringValueParser::new().map(PathBuf::from).try_map(paths::expanded));
+    }
+    arg.value_parser(PathBufValueParser::new().try_map(paths::expanded))
 }
 
 /// The name of the choice that a text stands for. Any other text stays as it is.

@@ -20,6 +20,7 @@ and `aft sidecar --check-config` checks the configuration on this machine.
 - Sizes have a unit: `64MiB`, `1GiB`. A bare number counts bytes.
 - Lists take commas, and the option can be repeated. In the file a list may also be a TOML array.
 - An address is `IP:PORT` or `HOST:PORT`. `:8080` is `127.0.0.1:8080`; write `0.0.0.0:8080` to serve other machines.
+- A path may begin with `~/` for the home directory, unless it exists as it is written. `~NAME` and `$VARIABLE` are refused.
 - Choices and units take any letter case. `1`, `yes` and `on` are `true`.
 - An empty environment variable counts as not set. White space around a variable's value is removed, except from a directory,
   a prefix or a schema. There, a line end is refused, and other stray characters cause a warning.

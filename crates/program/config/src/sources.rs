@@ -119,6 +119,8 @@ impl CommandLine {
             return self.parse_with(&self.command, &BTreeMap::new(), &[]);
         };
         let file = given.get_raw("config").and_then(|mut paths| paths.next()).map(PathBuf::from);
+        let file = file.map(aft_options::paths::expanded).transpose();
+        let file = file.map_err(|why| refused("config", why))?;
         let mut in_file = file
             .as_deref()
             .map(|path| read_file(path, subcommand))

@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aft_options::paths;
 use percent_encoding::percent_decode_str;
 use ureq::http::{HeaderName, HeaderValue, Uri};
 
@@ -65,8 +66,11 @@ impl Settings {
         let timeout = timeout
             .transpose()
             .map_err(|_| "OTEL_EXPORTER_OTLP_TIMEOUT is not a number of milliseconds")?;
-        let file = |name| of_exporter(get, name).map(PathBuf::from);
-        let identity = match (file("CLIENT_CERTIFICATE"), file("CLIENT_KEY")) {
+        let file = |name| {
+            let path = of_exporter(get, name).map(|path| paths::expanded(path.into()));
+            path.transpose().map_err(|why| format!("OTEL_EXPORTER_OTLP_{name}: {why}"))
+        };
+        let identity = match (file("CLIENT_CERTIFICATE")?, file("CLIENT_KEY")?) {
             (Some(certificate), Some(key)) => Some((certificate, key)),
             (None, None) => None,
             _ => return Err("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY need each other".into()),
@@ -78,7 +82,7 @@ impl Settings {
             url,
             headers: headers(get).ok_or("OTEL_EXPORTER_OTLP_HEADERS is not NAME=VALUE,...")?,
             request_within: timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(REQUEST_WITHIN),
-            authorities: file("CERTIFICATE"),
+            authorities: file("CERTIFICATE")?,
             identity,
             resource,
             sampler: if share < 1.0 {
