@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import aft
 import pytest
 
-from daemon import run, until
+from daemon import Daemon, run, until
 from postgres_server import Postgres
 from tls import authority, certify, certify_in_the_past, openssl
 
@@ -161,3 +162,42 @@ def test_the_certificates_of_the_manual(hosted: Hosted) -> None:
     assert not hosted.refusal(hosted.url("sslmode=require"))
     assert not hosted.refusal(hosted.checked("verify-full", "own"))
     assert "certificate" in hosted.refusal(hosted.checked("verify-full", "root"))
+
+
+def test_an_authority_signs_only_the_names_that_it_may(hosted: Hosted) -> None:
+    names = "permitted;DNS:team.example,excluded;DNS:secret.team.example"
+    constraints = f"basicConstraints=critical,CA:TRUE\nnameConstraints=critical,{names}"
+    certify_plainly(hosted.place, "team", "team", "root", constraints)
+    for host in ("db.team.example", "db.otherteam.example", "db.secret.team.example"):
+        for extension in ("", "basicConstraints=CA:FALSE", f"subjectAltName=DNS:{host}"):
+            certify_plainly(hosted.place, "server", host, "team", extension)
+            hosted.show("server", "team")
+            for mode in ("verify-ca", "verify-full"):
+                refusal = hosted.refusal(hosted.checked(mode, "root", host) + "&hostaddr=127.0.0.1")
+                assert (refusal == "") == (host == "db.team.example"), refusal
+
+
+def test_new_connections_use_renewed_files(hosted: Hosted, launch: Callable[..., Daemon]) -> None:
+    def issue(signer: str) -> None:
+        certify(hosted.place, f"of-{signer}", signer)
+        certify_plainly(hosted.place, "client", "by_certificate", signer)
+        (hosted.place / "trusted.pem").write_bytes((hosted.place / f"{signer}.pem").read_bytes())
+        hosted.set(ssl_ca_file=hosted.place / f"{signer}.pem")
+        hosted.show(f"of-{signer}")
+
+    def commit_anew(key: str) -> None:
+        ours = "FROM pg_stat_activity WHERE application_name = 'aft'"
+        hosted.server.sql(f"SELECT pg_terminate_backend(pid) {ours}")
+        with aft.Client(daemon.ipc, deadline=60) as client:
+            client.put(key, b"v")
+            assert client.get(key) == b"v"
+
+    issue("root")
+    query = "sslmode=require&sslrootcert=~/trusted.pem&sslcert=~/client.pem&sslkey=~/client.key"
+    store = ("--storage=postgres", "--create", f"--postgres-url={hosted.url(query, 'by_certificate')}")
+    daemon = launch(*store, environment={"HOME": str(hosted.place)}).wait_until_ready()
+    issue("stranger")
+    commit_anew("renewed")
+    (hosted.place / "trusted.pem").unlink()
+    commit_anew("missing")
+    daemon.wait_for_log("tls.files_invalid")

@@ -72,8 +72,17 @@ class TlsFront:
         self.url = ""
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self._context.load_cert_chain(certificate, key)
+        # A resumed session would skip the check of the certificate.
+        self._context.num_tickets = 0
+        self._writers: list[asyncio.StreamWriter] = []
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
+
+    def show(self, certificate: Path, key: Path) -> None:
+        """Use another certificate, and end the open connections."""
+        self._context.load_cert_chain(certificate, key)
+        for writer in list(self._writers):
+            self._loop.call_soon_threadsafe(writer.transport.abort)
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -92,6 +101,7 @@ class TlsFront:
         self._loop.close()
 
     async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._writers.append(writer)
         to_reader, to_writer = await asyncio.open_connection("127.0.0.1", self._server_port)
         ways = (_copy(reader, to_writer), _copy(to_reader, writer))
         await asyncio.gather(*ways, return_exceptions=True)

@@ -37,6 +37,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod address;
+mod authorities;
 mod buffer;
 mod callbacks;
 mod confirmation;

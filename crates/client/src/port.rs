@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use crate::authorities::system_tls;
 use crate::transport::Lost;
 use crate::{Error, ErrorCode};
 
@@ -37,15 +38,6 @@ impl Credentials {
         let tls = has_tls.then(system_tls).transpose().map_err(|why| invalid(why.to_string()))?;
         Ok(Self { tls, token: token.filter(|token| !token.is_empty()) })
     }
-}
-
-fn system_tls() -> Result<ClientConfig, rustls::Error> {
-    let mut trusted = RootCertStore::empty();
-    trusted.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok(tls.with_root_certificates(trusted).with_no_client_auth())
 }
 
 /// A connection with or without TLS.

@@ -46,6 +46,7 @@ class GrpcService:
         # A signal handler may use the client while the interrupted thread holds the lock.
         self._lock = threading.RLock()
         self._channel: Any = None
+        self._stamp = remote.files_stamp()
         self._calls: dict[str, Any] = {}
         self._grpc = _grpc(remote)
 
@@ -149,8 +150,12 @@ class GrpcService:
 
     def _method(self, name: str) -> Any:
         with self._lock:
-            if self._channel is None:
+            stamp = self._remote.files_stamp()
+            # A channel keeps its certificates. While a file is missing, the old channel stays in use.
+            is_renewed = stamp != self._stamp and len(stamp) >= len(self._stamp)
+            if self._channel is None or is_renewed:
                 self._channel, self._calls = _channel_to(self._grpc, self._remote), {}
+                self._stamp = stamp
             if name not in self._calls:
                 self._calls[name] = self._channel.unary_unary(f"/aft.v1.Aft/{name}")
             return self._calls[name]

@@ -30,6 +30,7 @@ class Connections:
 
     def __init__(self, remote: Remote) -> None:
         self._remote = remote
+        self._stamp = remote.files_stamp()
         self._tls = _tls_context(remote) if remote.has_tls else None
         self._headers = remote.authorization
         #: Each with the time of its last use. `append` and `pop` need no lock.
@@ -94,6 +95,10 @@ class Connections:
     def _new(self) -> HTTPConnection:
         if self._tls is None:
             return HTTPConnection(self._remote.host, self._remote.port)
+        if (stamp := self._remote.files_stamp()) != self._stamp:
+            # In the middle of a renewal, the files may not fit together. The old ones then stay in use.
+            with contextlib.suppress(InvalidRequest):
+                self._tls, self._stamp = _tls_context(self._remote), stamp
         return HTTPSConnection(self._remote.host, self._remote.port, context=self._tls)
 
 

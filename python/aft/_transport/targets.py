@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 from dataclasses import dataclass, field, replace
@@ -79,6 +80,18 @@ class Remote:
         """The header with the token, if there is a token."""
         token = self.credentials.token
         return {} if token is None else {"authorization": f"Bearer {token}"}
+
+    def files_stamp(self) -> list[tuple[int, int, int]]:
+        """Give a value that changes when a file of the certificates is renewed."""
+        if not self.has_tls:
+            return []
+        given = self.credentials
+        stamp = []
+        for path in (given.ca or os.environ.get("SSL_CERT_FILE"), given.cert, given.key):
+            with contextlib.suppress(OSError):
+                found = os.stat(path or "")
+                stamp.append((found.st_ino, found.st_ctime_ns, found.st_size))
+        return stamp
 
     def __str__(self) -> str:
         return f"{self.scheme}://{self.address}"

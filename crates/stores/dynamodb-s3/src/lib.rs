@@ -8,6 +8,8 @@
 pub mod dynamo;
 #[cfg(any(feature = "dynamodb", feature = "s3"))]
 mod errors;
+#[cfg(any(feature = "dynamodb", feature = "s3"))]
+mod renewed;
 #[cfg(feature = "s3")]
 pub mod s3;
 #[cfg(any(feature = "dynamodb", feature = "s3"))]

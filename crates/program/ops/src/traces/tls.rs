@@ -1,9 +1,11 @@
 //! TLS to the collector, with the same rustls and the same authorities as all other connections of the program.
 
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use aft_grpc_http::text_file;
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -13,15 +15,46 @@ use ureq::unversioned::transport::{
 
 use super::settings::Settings;
 
-/// Puts TLS on the connections of an agent.
+/// Puts TLS on the connections of an agent. Each connection reads the files again, because certificates get renewed.
 #[derive(Debug)]
-pub(super) struct Tls(Arc<ClientConfig>);
+pub(super) struct Tls {
+    files: TlsFiles,
+    /// The configuration from the newest valid files.
+    config: Mutex<Arc<ClientConfig>>,
+}
+
+#[derive(Debug)]
+struct TlsFiles {
+    authorities: Option<PathBuf>,
+    identity: Option<(PathBuf, PathBuf)>,
+}
 
 impl Tls {
     /// Reads the certificates.
     pub(super) fn new(settings: &Settings) -> Result<Self, String> {
+        let files = TlsFiles {
+            authorities: settings.authorities.clone(),
+            identity: settings.identity.clone(),
+        };
+        Ok(Self { config: Mutex::new(files.read()?), files })
+    }
+
+    fn current(&self) -> Arc<ClientConfig> {
+        match self.files.read() {
+            Ok(config) => *self.config.lock() = config,
+            Err(why) => tracing::warn!(
+                event = "tls.files_invalid",
+                "the old certificates for the collector stay in use: {why}"
+            ),
+        }
+        self.config.lock().clone()
+    }
+}
+
+impl TlsFiles {
+    fn read(&self) -> Result<Arc<ClientConfig>, String> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &settings.authorities {
+        roots.add_parsable_certificates(match &self.authorities {
             Some(path) => certificates(path)?,
             None => rustls_native_certs::load_native_certs().certs,
         });
@@ -34,17 +67,21 @@ impl Tls {
         let builder =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|why| why.to_string())?.with_root_certificates(roots);
-        let Some((certificate, path)) = &settings.identity else {
-            return Ok(Self(Arc::new(builder.with_no_client_auth())));
+        let Some((certificate, path)) = &self.identity else {
+            return Ok(Arc::new(builder.with_no_client_auth()));
         };
-        let key = PrivateKeyDer::from_pem_file(path).map_err(about(path))?;
+        let key = PrivateKeyDer::from_pem_slice(&read_text(path)?).map_err(about(path))?;
         let config = builder.with_client_auth_cert(certificates(certificate)?, key);
-        Ok(Self(Arc::new(config.map_err(about(path))?)))
+        Ok(Arc::new(config.map_err(about(path))?))
     }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(about(path))
+    CertificateDer::pem_slice_iter(&read_text(path)?).collect::<Result<_, _>>().map_err(about(path))
+}
+
+fn read_text(path: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(path).map(|content| text_file::normalized(&content)).map_err(about(path))
 }
 
 fn about<E: std::fmt::Display>(path: &Path) -> impl FnOnce(E) -> String {
@@ -62,7 +99,7 @@ impl<Plain: Transport> Connector<Plain> for Tls {
         let Some(plain) = plain else { return Ok(None) };
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let tls = ClientConnection::new(self.0.clone(), name).map_err(io::Error::other)?;
+        let tls = ClientConnection::new(self.current(), name).map_err(io::Error::other)?;
         let socket = TransportAdapter::new(plain.boxed(), details.current_time.clone());
         let config = details.config;
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());

@@ -16,6 +16,7 @@ use object_store::{ClientConfigKey, ClientOptions, Error};
 
 use super::response::{self, AttemptError, ErrorClass, RawResponse, RequestKind};
 use crate::errors::error_chain;
+use crate::renewed::Renewed;
 use aft_storage::server_clock::ServerClock;
 
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -83,8 +84,11 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client = Self::plain(options)
             .map_err(|error| Error::Generic { store: "S3", source: Box::new(error) })?;
+        let options = options.clone();
+        let renew =
+            move || Self::plain(&options).map(HttpClient::new).map_err(|why| error_chain(&why));
         Ok(HttpClient::new(ResponseInterceptor {
-            client: HttpClient::new(client),
+            client: Renewed::new(HttpClient::new(client), renew),
             clock: self.clock.clone(),
         }))
     }
@@ -94,8 +98,15 @@ impl HttpConnector for Connector {
 /// [`AttemptError`].
 #[derive(Debug)]
 struct ResponseInterceptor {
-    client: HttpClient,
+    client: Arc<Renewed<HttpClient>>,
     clock: Arc<ServerClock>,
+}
+
+impl ResponseInterceptor {
+    async fn execute(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let response = self.client.get().execute(request).await;
+        response.inspect_err(|error| self.client.note_failure(error))
+    }
 }
 
 #[async_trait]
@@ -105,12 +116,12 @@ impl HttpService for ResponseInterceptor {
         let marked = request.extensions().get::<RequestKind>().cloned();
         let is_delete = request.method().as_str() == "DELETE";
         let Some(asked) = marked.or(is_delete.then_some(RequestKind::Delete)) else {
-            return self.client.execute(request).await;
+            return self.execute(request).await;
         };
         if let Some(sending) = request.extensions().get::<Sending>() {
             sending.0.store(true, Ordering::Relaxed);
         }
-        let response = self.client.execute(request).await.map_err(|error| lost(&error))?;
+        let response = self.execute(request).await.map_err(|error| lost(&error))?;
         let response = look(&asked, response).await;
         let response = response.map_err(|said| HttpError::new(HttpErrorKind::Unknown, said))?;
         if let Some(date) = response.headers().get("date").and_then(|date| date.to_str().ok()) {

@@ -113,7 +113,7 @@ impl Address {
         given.choice("target_session_attrs", &primary)?;
         given.choice("gssencmode", &[("disable", ()), ("prefer", ())])?;
         let home = variable("HOME").map(PathBuf::from);
-        let password_file = given.text("passfile").map(|path| PathBuf::from(&*path));
+        let password_file = given.path("passfile", home.as_deref());
         let tls = TlsOptions::of(&given, home.as_deref())?;
         Ok(Self {
             hosts: hosts(&given)?,

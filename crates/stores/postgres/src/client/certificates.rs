@@ -24,6 +24,8 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, NameConstraints, SubjectAltName};
 use x509_cert::{Certificate, TbsCertificate, Version};
 
+use super::name_constraints;
+
 /// Largest number of authorities between a server's certificate of version 1 and a trusted one.
 const INTERMEDIATES_MAX: u8 = 4;
 
@@ -82,7 +84,12 @@ impl ServerCertVerifier for Verifier {
                     self.check_origin(&parse(certificate)?, intermediates, roots, now, error)?;
                 }
                 if *checks_name && web_name().is_err() {
-                    check_common_name(&parse(certificate)?.tbs_certificate, host)?;
+                    let parsed = parse(certificate)?;
+                    check_common_name(&parsed.tbs_certificate, host)?;
+                    check_readable(intermediates, store, roots)?;
+                    check_names(&parsed, intermediates, roots, Some(host))?;
+                } else if let Ok(parsed) = parse(certificate) {
+                    check_names(&parsed, intermediates, roots, checks_name.then_some(host))?;
                 }
             }
         }
@@ -191,14 +198,64 @@ fn may_issue(issuer: &TbsCertificate, below: u8, is_root: bool) -> bool {
     else {
         return false;
     };
-    let is_understood = issuer.extensions.iter().flatten().all(|extension| {
-        [BasicConstraints::OID, KeyUsage::OID].contains(&extension.extn_id)
-            || !(extension.critical || extension.extn_id == NameConstraints::OID)
-    });
-    is_understood
+    let known = [BasicConstraints::OID, KeyUsage::OID, NameConstraints::OID];
+    let mut critical = issuer.extensions.iter().flatten().filter(|extension| extension.critical);
+    let are_names_understood = issuer
+        .get::<NameConstraints>()
+        .is_ok_and(|found| found.is_none_or(|(_, names)| name_constraints::are_understood(&names)));
+    critical.all(|extension| known.contains(&extension.extn_id))
+        && are_names_understood
         && basic.ca
         && basic.path_len_constraint.is_none_or(|most| below <= most)
         && usage.is_none_or(|(_, usage)| usage.key_cert_sign())
+}
+
+/// Refuses authorities that may have name constraints which only rustls can read.
+fn check_readable(
+    intermediates: &[CertificateDer<'_>],
+    store: &RootCertStore,
+    roots: &[Certificate],
+) -> Result<(), Error> {
+    intermediates.iter().try_for_each(|other| parse(other).map(drop))?;
+    let is_constrained =
+        |root: &&Certificate| !matches!(root.tbs_certificate.get::<NameConstraints>(), Ok(None));
+    let constrained = store.roots.iter().filter(|root| root.name_constraints.is_some()).count();
+    match constrained <= roots.iter().filter(is_constrained).count() {
+        true => Ok(()),
+        false => Err(CertificateError::BadEncoding.into()),
+    }
+}
+
+/// Checks that the authorities may sign the certificate's host names, and the host for which the certificate is accepted.
+fn check_names(
+    certificate: &Certificate,
+    intermediates: &[CertificateDer<'_>],
+    roots: &[Certificate],
+    host: Option<&ServerName<'_>>,
+) -> Result<(), Error> {
+    let alternatives = certificate.tbs_certificate.get::<SubjectAltName>().ok().flatten();
+    let of_dns = |name: &GeneralName| match name {
+        GeneralName::DnsName(name) => Some(name.to_string()),
+        _ => None,
+    };
+    let mut names: Vec<_> =
+        alternatives.iter().flat_map(|(_, all)| &all.0).filter_map(of_dns).collect();
+    if names.is_empty() {
+        // As in OpenSSL, a common name counts if it looks like the name of a host.
+        let common =
+            common_name(&certificate.tbs_certificate).and_then(|name| str::from_utf8(name).ok());
+        names.extend(
+            common.filter(|name| name.contains('.') && !name.contains(' ')).map(str::to_owned),
+        );
+    }
+    names.extend(host.map(|host| host.to_str().into_owned()));
+    let others: Vec<_> = intermediates.iter().filter_map(|other| parse(other).ok()).collect();
+    name_constraints::check(certificate, others.iter().chain(roots), &names)
+}
+
+fn common_name(certificate: &TbsCertificate) -> Option<&[u8]> {
+    let mut parts = certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    parts.find(|part| part.oid == rfc4519::CN).map(|part| part.value.value())
 }
 
 /// Accepts a host in the common name, unless the certificate has alternative names of the host's kind.
@@ -211,13 +268,11 @@ fn check_common_name(certificate: &TbsCertificate, host: &ServerName<'_>) -> Res
         GeneralName::IpAddress(_) => is_ip,
         _ => false,
     });
-    let mut parts = certificate.subject.0.iter().flat_map(|part| part.0.iter());
-    let common = parts.find(|part| part.oid == rfc4519::CN).map(|part| part.value.value());
     let fits = |name: &[u8]| match (name.strip_prefix(b"*."), host.split_once('.')) {
         (Some(domain), Some((_, rest))) if !is_ip => domain.eq_ignore_ascii_case(rest.as_bytes()),
         _ => name.eq_ignore_ascii_case(host.as_bytes()),
     };
-    match !has_others && common.is_some_and(fits) {
+    match !has_others && common_name(certificate).is_some_and(fits) {
         true => Ok(()),
         false => Err(CertificateError::NotValidForName.into()),
     }

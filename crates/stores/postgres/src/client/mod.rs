@@ -16,6 +16,7 @@ mod address;
 mod certificates;
 mod decisions;
 mod fault;
+mod name_constraints;
 mod open;
 mod parameters;
 mod password_file;
@@ -27,7 +28,7 @@ mod statements;
 mod tls;
 
 pub use address::{Address, UrlError};
-pub use open::{ConnectOptions, OpenError, open, probe};
+pub use open::{ConnectOptions, OpenError, open, open_to_read, probe};
 
 use fault::{Fault, Remedy};
 use session::Session;

@@ -161,8 +161,21 @@ pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError>
         .await
         .map_err(|error| failed(options, error))?;
     sessions.give_back(session);
-    let (statements, schema) = (Statements::new(schema), schema.clone());
-    Ok(PostgresServer(Arc::new(Connected { sessions, statements, schema })))
+    Ok(server(sessions, schema))
+}
+
+/// Connects to the primary and checks the tables, for a command that only reads. Creates, upgrades and amends nothing.
+pub async fn open_to_read(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
+    let sessions = sessions(options)?;
+    let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
+    check(options, &session.client, &look(options, &session.client).await?).await?;
+    sessions.give_back(session);
+    Ok(server(sessions, &options.schema))
+}
+
+fn server(sessions: Sessions, schema: &str) -> PostgresServer {
+    let statements = Statements::new(schema);
+    PostgresServer(Arc::new(Connected { sessions, statements, schema: schema.to_owned() }))
 }
 
 /// Amends the tables of an older version, if this user may. The store also works without the amendment.

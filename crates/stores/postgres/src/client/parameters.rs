@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use percent_encoding::percent_decode_str;
 
@@ -128,6 +129,13 @@ impl Parameters {
         let Some(value) = self.text(name) else { return Ok(None) };
         let number: i32 = value.trim().parse().map_err(|_| invalid(name, "a whole number"))?;
         Ok(u32::try_from(number).ok().filter(|number| *number > 0))
+    }
+
+    /// A parameter that names a file. The home directory takes the place of a leading `~`, unless the path exists as written.
+    pub fn path(&self, name: &'static str, home: Option<&Path>) -> Option<PathBuf> {
+        let path = PathBuf::from(&*self.text(name)?);
+        let at_home = home.zip(path.strip_prefix("~").ok()).map(|(home, rest)| home.join(rest));
+        Some(at_home.filter(|_| !path.exists()).unwrap_or(path))
     }
 
     fn set(&mut self, name: &str, value: Vec<u8>) -> Result<(), UrlError> {

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tokio_postgres::config::SslMode;
@@ -32,7 +33,8 @@ pub(super) enum First {
 /// Connects to the primary.
 pub(super) struct Search {
     pub address: Address,
-    tls: MakeTls,
+    /// From the newest valid files.
+    tls: Mutex<MakeTls>,
     /// Time limit for a new connection to one server.
     connect_within: Duration,
 }
@@ -40,7 +42,7 @@ pub(super) struct Search {
 impl Search {
     pub fn new(address: Address, tls: MakeTls, time_limit: Duration) -> Self {
         let connect_within = address.connect_within.map_or(time_limit, |own| own.min(time_limit));
-        Self { address, tls, connect_within }
+        Self { address, tls: Mutex::new(tls), connect_within }
     }
 
     /// A session with the primary. The failure says what each host has answered.
@@ -110,6 +112,21 @@ impl Search {
         Ok(session)
     }
 
+    /// Reads the certificates for a new connection, as PostgreSQL's programs do. So renewed files need no restart.
+    async fn present_tls(&self) -> MakeTls {
+        let (old, options) = (self.tls.lock().clone(), self.address.tls.clone());
+        match tokio::task::spawn_blocking(move || old.renewed(&options)).await {
+            Ok(Ok(new)) => *self.tls.lock() = new,
+            Ok(Err(why)) => tracing::warn!(
+                event = "tls.files_invalid",
+                "the old certificates for PostgreSQL stay in use: {why}"
+            ),
+            // The runtime ends.
+            Err(_) => {}
+        }
+        self.tls.lock().clone()
+    }
+
     async fn log_in(&self, host: &Host, route: Route) -> Result<Session, Failure> {
         let mut config = self.address.config(host, route.ip);
         let password = self.address.password_from_file(host);
@@ -118,12 +135,13 @@ impl Search {
         }
         let (mode, other_mode) =
             if host.is_socket() { (SslMode::Disable, None) } else { self.address.tls.attempts() };
-        let error = match Session::open(config.ssl_mode(mode), self.tls.clone(), route).await {
+        let tls = self.present_tls().await;
+        let error = match Session::open(config.ssl_mode(mode), tls.clone(), route).await {
             Ok(session) => return Ok(session),
             Err(error) => error,
         };
         if let Some(mode) = other_mode.filter(|_| fault::may_depend_on_tls(&error))
-            && let Ok(session) = Session::open(config.ssl_mode(mode), self.tls.clone(), route).await
+            && let Ok(session) = Session::open(config.ssl_mode(mode), tls, route).await
         {
             return Ok(session);
         }

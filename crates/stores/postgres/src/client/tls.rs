@@ -74,7 +74,7 @@ pub(super) struct TlsOptions {
 impl TlsOptions {
     pub fn of(given: &Parameters, home: Option<&Path>) -> Result<Self, UrlError> {
         let at_home = |name: &str| home.map(|home| home.join(".postgresql").join(name));
-        let named = |name| given.text(name).map(|path| PathBuf::from(&*path));
+        let named = |name| given.path(name, home);
         let is_on = |name| given.choice(name, &[("0", false), ("1", true)]);
         let (roots, default) = match named("sslrootcert") {
             Some(path) if path == Path::new("system") => (Roots::System, Mode::VerifyFull),
@@ -191,7 +191,11 @@ fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
 
 /// Makes encrypted connections.
 #[derive(Clone)]
-pub(super) struct MakeTls(Arc<ClientConfig>);
+pub(super) struct MakeTls {
+    config: Arc<ClientConfig>,
+    checks_server: bool,
+    has_identity: bool,
+}
 
 impl MakeTls {
     /// Loads the certificates and the key.
@@ -201,6 +205,7 @@ impl MakeTls {
             Mode::Disable => (Trust::Any, None),
             _ => (options.trust()?, options.identity(&provider)?),
         };
+        let (checks_server, has_identity) = (!matches!(trust, Trust::Any), identity.is_some());
         let verifier = Verifier { trust, algorithms: provider.signature_verification_algorithms };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&options.versions)
@@ -214,7 +219,19 @@ impl MakeTls {
         config.enable_sni = options.sends_name;
         // A server needs this name for `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(Self(Arc::new(config)))
+        Ok(Self { config: Arc::new(config), checks_server, has_identity })
+    }
+
+    /// Loads the files again. A file that is missing for a moment does not switch a check or the login off.
+    pub fn renewed(&self, options: &TlsOptions) -> Result<Self, UrlError> {
+        let new = Self::new(options)?;
+        if self.checks_server && !new.checks_server {
+            return Err(invalid("sslrootcert", "a file that exists"));
+        }
+        if self.has_identity && !new.has_identity {
+            return Err(invalid("sslcert", "a file that exists"));
+        }
+        Ok(new)
     }
 }
 
@@ -224,7 +241,7 @@ impl MakeTlsConnect<Socket> for MakeTls {
     type Error = io::Error;
 
     fn make_tls_connect(&mut self, host: &str) -> io::Result<Connect> {
-        Ok(Connect { config: self.0.clone(), host: host.to_owned() })
+        Ok(Connect { config: self.config.clone(), host: host.to_owned() })
     }
 }
 
