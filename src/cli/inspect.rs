@@ -16,8 +16,8 @@ use super::{finding, output};
 /// only while no sidecar uses it.
 ///
 /// Counting reads the names of all entries once, and changes no data. On S3, counting also reads each outcome and each
-/// log segment, and S3 charges for these requests. Without --node, the command needs the access rights of a sidecar,
-/// because opening a store tests these rights.
+/// log segment, and S3 charges for these requests. On Redis and PostgreSQL, the command needs the access rights of
+/// a sidecar, unless it has --node.
 #[derive(Args)]
 #[command(after_long_help = MANUAL, mut_args(store::hide_unrelated))]
 pub struct InspectArgs {

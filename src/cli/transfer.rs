@@ -50,7 +50,7 @@ const BACKUP_EXAMPLES: &str = "Examples:
 
 /// Read a whole store, and say what is damaged.
 ///
-/// The command reads the commit log and the current value of each key, and changes no data. Sidecars may run meanwhile. The
+/// The command reads the commit log and the current value of each key, and changes nothing. Sidecars may run meanwhile. The
 /// exit status is 0 for a sound store, 3 if the command has found damage, and 1 if it cannot open or read the store.
 #[derive(Args)]
 #[command(mut_args(store::hide_unrelated))]

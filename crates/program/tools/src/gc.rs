@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::offline::{self, OfflineError};
+use crate::offline::{OfflineError, OpenStore};
 use aft_config::{Config, node_config};
 use aft_node::NodeConfig;
 use aft_ops::clock::Clock;
@@ -78,7 +78,7 @@ pub fn run(
     options: &GcOptions,
     progress: impl FnMut(&GcSummary),
 ) -> Result<GcSummary, GcError> {
-    offline::with_store(config, async |store| {
+    OpenStore::to_sweep(config)?.run(async |store| {
         if !store.profile().collects_garbage {
             return Err(GcError::SidecarsOnly);
         }
@@ -92,7 +92,7 @@ pub fn run(
             name = signals.termination() => tracing::info!(event = "daemon.ending", "{name}: ending"),
         }
         Ok(sweeper.done)
-    })?
+    })
 }
 
 struct Sweeper<'a, P> {

@@ -57,13 +57,21 @@ pub(crate) struct OpenStore {
 }
 
 impl OpenStore {
-    /// Opens an existing store.
+    /// Opens an existing store for a command that only reads.
     pub(crate) fn to_read(config: &Config) -> Result<Self, OfflineError> {
-        let is_anna = config.store.kind == StorageKind::Anna;
-        Self::open(!is_anna, async {
-            if is_anna {
-                return Ok(stores::open_anna_to_read(config.serving.ip, NAME, &config.store.anna)?);
-            }
+        Self::open(config.store.kind != StorageKind::Anna, async {
+            check(config)?;
+            stores::open_to_read(&config.store_config(), NAME).await.map_err(in_use)
+        })
+    }
+
+    /// Opens an existing store to delete its garbage.
+    pub(crate) fn to_sweep(config: &Config) -> Result<Self, OfflineError> {
+        if config.store.kind == StorageKind::Anna {
+            // Only sidecars sweep Anna, which the store's profile says.
+            return Self::to_read(config);
+        }
+        Self::open(true, async {
             check(config)?;
             stores::open(&config.store_config(), &Handle::current()).await.map_err(in_use)
         })
@@ -104,6 +112,11 @@ impl OpenStore {
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.handle.block_on(work)
     }
+
+    /// Runs `work` with the store on this thread, and closes the store.
+    pub(crate) fn run<T>(self, work: impl AsyncFnOnce(&dyn Storage) -> T) -> T {
+        self.block_on(work(&*self.storage))
+    }
 }
 
 impl Drop for OpenStore {
@@ -114,15 +127,6 @@ impl Drop for OpenStore {
         // Requests to a store that does not answer must not delay the end of the process.
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
     }
-}
-
-/// Opens the store, runs `work` with it, and closes the store.
-pub(super) fn with_store<T>(
-    config: &Config,
-    work: impl AsyncFnOnce(&dyn Storage) -> T,
-) -> Result<T, OfflineError> {
-    let store = OpenStore::to_read(config)?;
-    Ok(store.block_on(work(&*store.storage)))
 }
 
 /// Repeats a call while the store is busy or does not confirm it, for [`PATIENCE`] at most.
@@ -151,7 +155,8 @@ fn check(config: &Config) -> Result<(), OfflineError> {
     let data_dir = &config.store.data_dir;
     match config.store.kind {
         StorageKind::Memory => Err(OfflineError::Memory),
-        StorageKind::Embedded if !data_dir.join("format").exists() => {
+        // After an error, such as a lack of permission, the store itself names the cause.
+        StorageKind::Embedded if matches!(data_dir.join("format").try_exists(), Ok(false)) => {
             Err(OfflineError::Missing(data_dir.clone()))
         }
         _ => Ok(()),

@@ -92,19 +92,23 @@ impl AckWatermark {
     }
 
     fn read(&self) -> Result<u64, OpenError> {
-        let slots = [0, SLOT_BYTES].map(|offset| {
-            let mut entry = [0; ENTRY_BYTES];
-            let count = self.file.read_at(&mut entry, offset).ok()?;
-            let (batch, check) = entry.split_at(8);
-            let batch = u64::from_be_bytes(batch.try_into().ok()?);
-            (count == ENTRY_BYTES && check == self.check(batch).to_be_bytes()).then_some(batch)
-        });
-        slots.into_iter().flatten().max().ok_or_else(|| OpenError::Damaged {
+        let even = self.read_slot(0).map_err(at(&self.path))?;
+        let odd = self.read_slot(SLOT_BYTES).map_err(at(&self.path))?;
+        even.max(odd).ok_or_else(|| OpenError::Damaged {
             path: self.path.clone(),
             what: "it does not name the last acknowledged batch (remove it to open the store \
                        without the check that this batch exists)"
                 .into(),
         })
+    }
+
+    /// The number in a slot. `None` if the slot is not intact.
+    fn read_slot(&self, offset: u64) -> io::Result<Option<u64>> {
+        let mut entry = [0; ENTRY_BYTES];
+        let count = self.file.read_at(&mut entry, offset)?;
+        let (batch, check) = entry.split_at(8);
+        let batch = batch.try_into().ok().map(u64::from_be_bytes);
+        Ok(batch.filter(|batch| count == ENTRY_BYTES && check == self.check(*batch).to_be_bytes()))
     }
 
     fn check(&self, batch: u64) -> u64 {

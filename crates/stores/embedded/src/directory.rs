@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::OpenError;
+use super::owner::{Owner, OwnerKeeper};
 use aft_core::refuse_newer;
 
 const TITLE: &str = "aft embedded store";
@@ -49,6 +50,14 @@ pub(super) struct Directory {
     lock: Lock,
 }
 
+/// The directory of a store that this process only reads. Other readers may have it at the same time, but no writer.
+#[derive(Debug)]
+pub(super) struct ReadLock {
+    root: PathBuf,
+    id: Uuid,
+    _locked: Vec<File>,
+}
+
 /// The identity of a file or directory: its device and its inode.
 type Identity = (u64, u64);
 
@@ -62,20 +71,49 @@ struct Lock {
     file: File,
     /// The directory, which is locked as well, because somebody may delete the lock file.
     root: File,
+    /// `None` unless root uses the store of another user.
+    keeper: Option<OwnerKeeper>,
 }
 
 /// Checks that a directory holds a store that this version reads, or that the directory could hold a new store. Changes
 /// and locks nothing. The directory need not exist.
 pub fn check(root: &Path) -> Result<(), OpenError> {
-    if !root.exists() {
+    if !root.try_exists().map_err(at(root))? {
         return Ok(());
     }
     refuse_foreign(root)?;
-    let format = root.join("format");
-    match fs::read_to_string(&format) {
-        Ok(text) => parse_format(&format, &text).map(drop),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(at(&format)(error)),
+    read_format(root).map(drop)
+}
+
+impl ReadLock {
+    /// Locks an existing store, and changes nothing.
+    pub fn take(root: &Path) -> Result<Self, OpenError> {
+        let root = root.canonicalize().map_err(at(root))?;
+        let mut locked = Vec::new();
+        for path in [root.join("lock"), root.clone()] {
+            let file = match File::open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                opened => opened.map_err(at(&path))?,
+            };
+            // No writer can use a file system that has no locks.
+            if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+                return Err(OpenError::InUse(root));
+            }
+            locked.push(file);
+        }
+        let missing = || at(&root.join("format"))(io::ErrorKind::NotFound.into());
+        let (_, id) = read_format(&root)?.ok_or_else(missing)?;
+        Ok(Self { root, id, _locked: locked })
+    }
+
+    /// The absolute path of the directory.
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// The random id of the store.
+    pub fn id(&self) -> Uuid {
+        self.id
     }
 }
 
@@ -89,28 +127,21 @@ impl Directory {
         DirBuilder::new().recursive(true).mode(MODE).create(root).map_err(at(root))?;
         let root = &root.canonicalize().map_err(at(root))?;
         refuse_foreign(root)?;
-        let lock = lock(root)?;
+        // Before the file `lock` is made, which says who the owner is.
+        let owner = Owner::other_than_root(root);
+        let mut lock = lock(root)?;
+        let keeper = owner.map(|owner| OwnerKeeper::start(owner, root));
+        lock.keeper = keeper.transpose().map_err(at(root))?;
         keep_private(root);
-        let format = root.join("format");
-        match fs::read_to_string(&format) {
-            Ok(text) => {
-                let (found, id) = parse_format(&format, &text)?;
-                if found != FORMAT {
-                    // From now on, an older version would take a deleted key for an empty value. It must not open the store.
-                    write_format(root, id)?;
-                    sync(root)?;
-                }
-                let root = root.to_owned();
-                let identity = lock.identity().map_err(at(&root))?;
-                created(&root)?;
-                Ok(Self { root, identity, id, lock })
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => create(root, lock, make),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(OpenError::Format { path: format, found: "bytes that are not text".into() })
-            }
-            Err(error) => Err(at(&format)(error)),
+        let Some((found, id)) = read_format(root)? else { return create(root, lock, make) };
+        if found != FORMAT {
+            // From now on, an older version would take a deleted key for an empty value. It must not open the store.
+            write_format(root, id)?;
+            sync(root)?;
         }
+        let identity = lock.identity().map_err(at(root))?;
+        created(root)?;
+        Ok(Self { root: root.to_owned(), identity, id, lock })
     }
 
     /// The path of this directory.
@@ -156,6 +187,8 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
+        // The owner's sidecar may start as soon as the lock ends.
+        self.keeper.take();
         // Closing is not enough: a child process that another thread starts at this moment has the files open, too.
         // The directory is first, so that who gets the file also gets the directory.
         let _ = self.root.unlock();
@@ -198,8 +231,8 @@ fn take_rights_away(path: &Path) -> bool {
 }
 
 fn refuse_foreign(root: &Path) -> Result<(), OpenError> {
-    let is_ours = |name: &str| root.join(name).exists();
-    if is_ours("format") || is_ours("creating") {
+    let has = |name: &str| root.join(name).try_exists().map_err(at(root));
+    if has("format")? || has("creating")? {
         return Ok(());
     }
     for entry in fs::read_dir(root).map_err(at(root))? {
@@ -223,7 +256,7 @@ fn lock(root: &Path) -> Result<Lock, OpenError> {
         Ok(()) => {}
     }
     // If two processes start at once, only the one that has locked the file gets here.
-    let lock = Lock { file, root: directory };
+    let lock = Lock { file, root: directory, keeper: None };
     match lock.root.try_lock() {
         Err(TryLockError::WouldBlock) => Err(OpenError::InUse(root.to_owned())),
         // Some file systems cannot lock directories.
@@ -294,6 +327,19 @@ fn sync(directory: &Path) -> Result<(), OpenError> {
 /// Syncs a directory, so that all created, renamed and deleted entries are durable.
 pub(super) fn sync_folder(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
+}
+
+/// Reads the file `format`. `None` if the directory has no such file.
+fn read_format(root: &Path) -> Result<Option<(u64, Uuid)>, OpenError> {
+    let path = root.join("format");
+    match fs::read_to_string(&path) {
+        Ok(text) => parse_format(&path, &text).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(OpenError::Format { path, found: "bytes that are not text".into() })
+        }
+        Err(error) => Err(at(&path)(error)),
+    }
 }
 
 /// The number of the format and the id of the store.

@@ -75,25 +75,26 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Opens the tables of an existing store. Returns the engine and the header of its last batch.
-    pub fn open(machine: &dyn Machine) -> Result<(Self, BatchHeader), OpenError> {
+    /// Opens the tables of an existing store. Returns the engine and the header of its last batch. `acknowledged` is the
+    /// number of a batch that the tables must have.
+    pub fn open(
+        machine: &dyn Machine,
+        acknowledged: u64,
+    ) -> Result<(Self, BatchHeader), OpenError> {
         let header_key = BatchHeader::key(machine.store_id());
         let engine = Self { tables: machine.open_tables()?, header_key };
         let header = catch_unwind(AssertUnwindSafe(|| engine.header()))
             .unwrap_or_else(|panic| Err(StorageError::Damaged(panic_text(&*panic))));
         let error = match header {
-            Ok(header) => return Ok((engine, header)),
+            Ok(last) if last.batch < acknowledged => StorageError::Damaged(format!(
+                "it ends with batch {}, but batch {acknowledged} was acknowledged",
+                last.batch
+            )),
+            Ok(last) => return Ok((engine, last)),
             Err(error) => error,
         };
         engine.close();
-        let path = machine.root().join("db");
-        Err(match error {
-            StorageError::Unconfirmed(what) => {
-                OpenError::Io { path, source: std::io::Error::other(what) }
-            }
-            StorageError::Damaged(what) => OpenError::Damaged { path, what },
-            error => OpenError::Damaged { path, what: error.to_string() },
-        })
+        Err(OpenError::of_read(machine.root().join("db"), error))
     }
 
     /// An engine that only reads, beside the one that writes.

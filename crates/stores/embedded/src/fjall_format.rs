@@ -15,7 +15,8 @@
 //! ```
 //!
 //! Each keyspace has a folder with a file `current`. This file holds the number of the valid manifest (u64), its checksum
-//! (u128, XXH3) and the kind of the checksum (u8). The manifest `v<number>` lists the data files of the keyspace.
+//! (u128, XXH3) and the kind of the checksum (u8). The manifest `v<number>` lists the data files of the keyspace. These
+//! lie in the folders `tables` and `blobs`.
 
 /// The version of fjall whose formats these are.
 #[cfg(test)]
@@ -37,6 +38,8 @@ pub const DATABASE_VERSION: &str = "version";
 pub const KEYSPACES: &str = "keyspaces";
 /// File of a keyspace that names the valid manifest.
 pub const CURRENT: &str = "current";
+/// Folders of a keyspace with its data files. fjall only reads such a file after it has written the file once.
+pub const DATA_FOLDERS: [&str; 2] = ["tables", "blobs"];
 
 /// The name of a journal.
 pub fn journal_name(number: u64) -> String {

@@ -63,8 +63,8 @@ pub(super) struct FjallTables {
 impl FjallTables {
     /// Creates the files of a new store.
     pub fn create(directory: &Directory) -> Result<(), OpenError> {
-        guarded(directory, || {
-            let db = database(&directory.held_db(), &EmbeddedOptions::default())?;
+        guarded(directory.db(), || {
+            let db = database(&directory.held_db(), &EmbeddedOptions::default(), WORKER_THREADS)?;
             for table in Table::ALL {
                 db.keyspace(table.name(), || keyspace_options(table))?;
             }
@@ -77,8 +77,23 @@ impl FjallTables {
 
     /// Opens the files of an existing store.
     pub fn open(directory: &Directory, options: &EmbeddedOptions) -> Result<Self, OpenError> {
-        let tables = guarded(directory, || {
-            let db = database(&directory.held_db(), options)?;
+        Self::open_at(&directory.held_db(), directory.db(), options, WORKER_THREADS)
+    }
+
+    /// Opens the files without the threads that flush and merge. So no data file is written, and no batch may be written.
+    pub fn open_to_read(db: &Path, options: &EmbeddedOptions) -> Result<Self, OpenError> {
+        Self::open_at(db, db.to_owned(), options, 0)
+    }
+
+    /// `shown` is the path for errors.
+    fn open_at(
+        path: &Path,
+        shown: PathBuf,
+        options: &EmbeddedOptions,
+        threads: usize,
+    ) -> Result<Self, OpenError> {
+        let tables = guarded(shown.clone(), || {
+            let db = database(path, options, threads)?;
             // A missing keyspace means that its data is lost, so the engine must not create an empty one.
             if let Some(missing) = Table::ALL.iter().find(|table| !db.keyspace_exists(table.name()))
             {
@@ -87,9 +102,9 @@ impl FjallTables {
             let keyspace = |table: Table| db.keyspace(table.name(), || keyspace_options(table));
             let [versions, outcomes, log, state] = Table::ALL.map(keyspace);
             let keyspaces = [versions?, outcomes?, log?, state?];
-            Ok(Ok(Self { path: directory.held_db(), keyspaces, db, writing: Mutex::default() }))
+            Ok(Ok(Self { path: path.to_owned(), keyspaces, db, writing: Mutex::default() }))
         })?;
-        tables.map_err(|what| OpenError::Damaged { path: directory.db(), what })
+        tables.map_err(|what| OpenError::Damaged { path: shown, what })
     }
 
     fn keyspace(&self, table: Table) -> &Keyspace {
@@ -268,22 +283,30 @@ fn write_error(error: fjall::Error) -> WriteError {
 }
 
 fn read_error(error: fjall::Error) -> StorageError {
-    if is_environment(&error) {
-        StorageError::Unconfirmed(error.to_string())
-    } else {
-        StorageError::Damaged(error.to_string())
+    match error {
+        fjall::Error::Io(io) | fjall::Error::Storage(fjall::LsmError::Io(io))
+            if is_environment(&io) =>
+        {
+            StorageError::Unconfirmed(format!("a file of the store cannot be read: {io}"))
+        }
+        error => StorageError::Damaged(error.to_string()),
     }
 }
 
 /// Whether the error comes from the machine, for example from a full disk. Damaged files can cause failing
 /// system calls as well, because a damaged file may contain a wrong offset or name. So only certain errors
 /// count.
-fn is_environment(error: &fjall::Error) -> bool {
-    let (fjall::Error::Io(io) | fjall::Error::Storage(fjall::LsmError::Io(io))) = error else {
-        return false;
-    };
+pub(super) fn is_environment(io: &std::io::Error) -> bool {
     // EAGAIN: the system cannot start another thread.
-    let by_number = [Errno::IO, Errno::MFILE, Errno::NFILE, Errno::NOLCK, Errno::AGAIN];
+    let by_number = [
+        Errno::IO,
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOLCK,
+        Errno::AGAIN,
+        Errno::NXIO,
+        Errno::NODEV,
+    ];
     let by_number = by_number.map(Errno::raw_os_error);
     let by_kind = [
         ErrorKind::StorageFull,
@@ -291,16 +314,21 @@ fn is_environment(error: &fjall::Error) -> bool {
         ErrorKind::PermissionDenied,
         ErrorKind::ReadOnlyFilesystem,
         ErrorKind::OutOfMemory,
+        ErrorKind::FileTooLarge,
+        // A file system on the network has these errors while its server is away.
+        ErrorKind::StaleNetworkFileHandle,
+        ErrorKind::NotConnected,
+        ErrorKind::TimedOut,
     ];
     by_kind.contains(&io.kind()) || io.raw_os_error().is_some_and(|n| by_number.contains(&n))
 }
 
-fn database(path: &Path, options: &EmbeddedOptions) -> fjall::Result<Database> {
+fn database(path: &Path, options: &EmbeddedOptions, threads: usize) -> fjall::Result<Database> {
     Database::builder(path)
         .cache_size(options.block_cache_bytes)
         .journal_compression(CompressionType::None)
         .max_journaling_size(JOURNALS_BYTES_MAX)
-        .worker_threads(WORKER_THREADS)
+        .worker_threads_unchecked(threads)
         .max_cached_files(Some(files_max()))
         .manual_journal_persist(true)
         .open()
@@ -335,17 +363,15 @@ fn files_max() -> usize {
 
 /// Runs a call of fjall that reads files which may be damaged. Errors and panics become errors that name the
 /// directory.
-fn guarded<T>(
-    directory: &Directory,
-    open: impl FnOnce() -> fjall::Result<T>,
-) -> Result<T, OpenError> {
-    let path = directory.db();
+fn guarded<T>(path: PathBuf, open: impl FnOnce() -> fjall::Result<T>) -> Result<T, OpenError> {
     let open = std::panic::AssertUnwindSafe(open);
     match catch_unwind(open) {
         Ok(Ok(opened)) => Ok(opened),
         Ok(Err(fjall::Error::Locked)) => Err(OpenError::InUse(path)),
-        Ok(Err(error)) if is_environment(&error) => {
-            Err(OpenError::Io { path, source: std::io::Error::other(error) })
+        Ok(Err(fjall::Error::Io(source) | fjall::Error::Storage(fjall::LsmError::Io(source))))
+            if is_environment(&source) =>
+        {
+            Err(OpenError::Io { path, source })
         }
         Ok(Err(error)) => Err(OpenError::Damaged { path, what: error.to_string() }),
         Err(panic) => Err(OpenError::Damaged { path, what: panic_text(&*panic) }),

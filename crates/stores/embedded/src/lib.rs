@@ -11,7 +11,8 @@
 //! - `sweep`: finds garbage that was not collected.
 //! - `snapshot`: reads the whole store as of one moment, for backups.
 //! - `directory`: makes sure that the directory belongs to one process, and that it holds a store of aft or
-//!   nothing.
+//!   nothing. `owner` keeps the files with their user while root writes.
+//! - `scratch`: opens a store for a command that only reads.
 //! - `journal`, `manifest`, `ack_watermark`: checks before fjall opens the files. fjall treats unreadable
 //!   data as an incomplete last write and removes it, so it would "repair" damage by deleting commits.
 //! - `resync`: writes data again that the disk may lack, before the store returns that data.
@@ -63,7 +64,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -77,6 +78,7 @@ use self::engine::{Deletions, Engine, EngineSlot};
 use self::fjall_tables::panic_text;
 use self::local::LocalMachine;
 use self::machine::{Machine, Workers};
+use self::scratch::ScratchMachine;
 use self::snapshot::EmbeddedSnapshot;
 use self::space::DiskSpace;
 use self::threads::Threads;
@@ -105,7 +107,9 @@ mod manifest;
 mod memtables;
 mod names;
 mod outcome_record;
+mod owner;
 mod resync;
+mod scratch;
 mod snapshot;
 mod space;
 mod sweep;
@@ -124,6 +128,7 @@ mod usage;
 mod writer;
 
 pub use directory::{UNFINISHED, check};
+pub use owner::Owner;
 pub use writer::Writer;
 
 /// Options of an embedded store.
@@ -187,13 +192,46 @@ pub enum OpenError {
         what: String,
     },
     /// The operating system reported an error.
-    #[error("{path}: {source}", path = .path.display())]
+    #[error("{path}: {source}{}", remedy(.source), path = .path.display())]
     Io {
         /// The path of the file or directory.
         path: PathBuf,
         /// The error of the operating system.
         source: std::io::Error,
     },
+    /// A command that only reads cannot write its temporary files.
+    #[error(
+        "cannot write the temporary file {path}: {source}; set TMPDIR to a directory with room for the store's journals",
+        path = .path.display()
+    )]
+    Scratch {
+        /// The path of the file or directory.
+        path: PathBuf,
+        /// The error of the operating system.
+        source: std::io::Error,
+    },
+}
+
+impl OpenError {
+    /// The error for a read that has failed while the store was opened.
+    fn of_read(path: PathBuf, error: StorageError) -> Self {
+        match error {
+            StorageError::Unconfirmed(what) => {
+                Self::Io { path, source: std::io::Error::other(what) }
+            }
+            StorageError::Damaged(what) => Self::Damaged { path, what },
+            error => Self::Damaged { path, what: error.to_string() },
+        }
+    }
+}
+
+fn remedy(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => {
+            "; all files of a store must belong to the user who opens it: act as that user, or use chown -R"
+        }
+        _ => "",
+    }
 }
 
 /// A [`Storage`] in a local directory.
@@ -218,6 +256,8 @@ pub struct EmbeddedStore {
     /// The writer owns the machine, so the directory is free as soon as the writer has ended.
     machine: Weak<dyn Machine>,
     disk_reserve_bytes: u64,
+    /// Owns the machine of a store without a writer. The last field, so that the engine is closed first.
+    _scratch: Option<Arc<dyn Machine>>,
 }
 
 impl EmbeddedStore {
@@ -233,6 +273,37 @@ impl EmbeddedStore {
         let threads = Threads::start().map_err(directory::at(&path))?;
         // The store uses nothing but the clocks of this runtime.
         Self::open_on(machine, Arc::new(TokioRuntime), Arc::new(threads), &options)
+    }
+
+    /// Opens an existing store, and changes nothing in its directory. The store refuses all writes. No other process can
+    /// write to the directory meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// As for [`open`](Self::open).
+    pub fn open_to_read(path: &Path, options: EmbeddedOptions) -> Result<Self, OpenError> {
+        let scratch = ScratchMachine::open(path, options)?;
+        let engine = scratch.open_engine()?;
+        let forgotten_before =
+            engine.forgotten_before().map_err(|error| OpenError::of_read(path.into(), error))?;
+        let workers = Threads::start().map_err(directory::at(path))?;
+        let machine: Arc<dyn Machine> = Arc::new(scratch);
+        let slot = EngineSlot::default();
+        slot.fill(engine);
+        Ok(Self {
+            writer: RwLock::default(),
+            workers: RwLock::new(Some(Arc::new(workers))),
+            ended: Mutex::default(),
+            sweep: Mutex::default(),
+            late: LateCommitFence::default(),
+            forgotten_before,
+            forgets_before: AtomicU64::new(forgotten_before.0),
+            engine: slot,
+            runtime: Arc::new(TokioRuntime),
+            machine: Arc::downgrade(&machine),
+            disk_reserve_bytes: 0,
+            _scratch: Some(machine),
+        })
     }
 
     /// Creates the store's own files beside the empty tables of a machine.
@@ -262,8 +333,7 @@ impl EmbeddedStore {
         let (writer, submit, ended) =
             Writer::open(machine, runtime.clone(), disk_reserve_bytes, engine.clone())?;
         let forgotten = engine.get().map(|engine| engine.forgotten_before()).transpose();
-        let forgotten = forgotten
-            .map_err(|what| OpenError::Damaged { path: path.clone(), what: what.to_string() })?;
+        let forgotten = forgotten.map_err(|error| OpenError::of_read(path.clone(), error))?;
         workers.start(writer).map_err(directory::at(&path))?;
         Ok(Self {
             writer: RwLock::new(Some(submit)),
@@ -277,6 +347,7 @@ impl EmbeddedStore {
             runtime,
             machine: weak,
             disk_reserve_bytes,
+            _scratch: None,
         })
     }
 

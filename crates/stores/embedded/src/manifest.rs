@@ -2,6 +2,7 @@
 //!
 //! fjall would delete a keyspace without a file `current`. `fjall_format.rs` describes the files.
 
+use std::io;
 use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_128;
@@ -9,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::OpenError;
 use super::directory::at;
 use super::fjall_format::{self, CURRENT, DATABASE_VERSION, KEYSPACES};
+use super::fjall_tables::is_environment;
 use super::machine::Files;
 
 /// Refuses a store with a changed or missing manifest.
@@ -27,7 +29,7 @@ fn check_keyspace(files: &dyn Files, folder: &Path) -> Result<(), OpenError> {
     let path = folder.join(CURRENT);
     let current = match files.read(&path) {
         Ok(current) => current,
-        Err(error) => return damaged(&path, error.to_string()),
+        Err(error) => return unreadable(&path, error),
     };
     let Some((name, checksum)) = fjall_format::manifest(&current) else {
         return damaged(&path, "it does not name a manifest".into());
@@ -36,8 +38,12 @@ fn check_keyspace(files: &dyn Files, folder: &Path) -> Result<(), OpenError> {
     match files.read(&path) {
         Ok(manifest) if xxh3_128(&manifest) == checksum => Ok(()),
         Ok(_) => damaged(&path, "its checksum is wrong".into()),
-        Err(error) => damaged(&path, error.to_string()),
+        Err(error) => unreadable(&path, error),
     }
+}
+
+fn unreadable(path: &Path, error: io::Error) -> Result<(), OpenError> {
+    if is_environment(&error) { Err(at(path)(error)) } else { damaged(path, error.to_string()) }
 }
 
 fn damaged<T>(path: &Path, what: String) -> Result<T, OpenError> {

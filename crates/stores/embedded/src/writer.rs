@@ -242,22 +242,12 @@ impl Writer {
         journal::check(files, &db, machine.store_id(), acknowledged)?;
         // Must run before the engine changes any file.
         self.synced = resync::synced(files, &db)?;
-        let opened = Engine::open(&*machine);
+        let opened = Engine::open(&*machine, acknowledged);
         if matches!(opened, Err(OpenError::Io { .. })) {
             // The engine writes files while it opens. One of its syncs may have failed.
             self.suspect();
         }
         let (engine, last) = opened?;
-        if last.batch < acknowledged {
-            engine.close();
-            return Err(OpenError::Damaged {
-                path: db,
-                what: format!(
-                    "it ends with batch {}, but batch {acknowledged} was acknowledged",
-                    last.batch
-                ),
-            });
-        }
         if last.batch > acknowledged {
             // `journal::check` has written the journal again, so the batch is on the disk now.
             self.ack_watermark.advance(last.batch);
@@ -271,9 +261,9 @@ impl Writer {
         }
         let guarded_up_to = match engine.guarded_up_to() {
             Ok(newest) => newest,
-            Err(what) => {
+            Err(error) => {
                 engine.close();
-                return Err(OpenError::Damaged { path: db, what: what.to_string() });
+                return Err(OpenError::of_read(db, error));
             }
         };
         if guarded_up_to > self.guarded_up_to {

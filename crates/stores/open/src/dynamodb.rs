@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aft_storage::Storage;
 use clap::{ArgAction, Args};
 
-use super::{Store, StoreError, check_endpoint};
+use super::{Purpose, Store, StoreError, check_endpoint};
 use aft_options::{ConfigError, refused};
 
 /// Options of the store in DynamoDB.
@@ -62,7 +62,7 @@ fn check_table_name(option: &str, name: &str) -> Result<(), ConfigError> {
 }
 
 #[cfg(not(feature = "dynamodb"))]
-pub(super) async fn open(_: &Store, _: String) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(_: &Store, _: String, _: Purpose) -> Result<Arc<dyn Storage>, StoreError> {
     Err(StoreError::NotBuilt("dynamodb"))
 }
 
@@ -73,9 +73,13 @@ pub(super) async fn probe(_: &Store) -> Result<String, StoreError> {
 
 /// Opens the store. `node` is the name of this node.
 #[cfg(feature = "dynamodb")]
-pub(super) async fn open(store: &Store, node: String) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(
+    store: &Store,
+    node: String,
+    purpose: Purpose,
+) -> Result<Arc<dyn Storage>, StoreError> {
     use aft_store_dynamodb_s3::OpenError;
-    use aft_store_dynamodb_s3::dynamo::{DynamoOptions, open};
+    use aft_store_dynamodb_s3::dynamo::{DynamoOptions, open, open_to_read};
 
     let options = DynamoOptions {
         connection: connection(store),
@@ -84,7 +88,10 @@ pub(super) async fn open(store: &Store, node: String) -> Result<Arc<dyn Storage>
         original: store.dynamodb.original.clone(),
         isolation: store.dynamodb.isolation,
     };
-    let open = async || open(options.clone()).await;
+    let open = async || match purpose {
+        Purpose::Write => open(options.clone()).await,
+        Purpose::Read => open_to_read(options.clone()).await,
+    };
     Ok(Arc::new(super::wait::until_available("DynamoDB", OpenError::is_away, open).await?))
 }
 

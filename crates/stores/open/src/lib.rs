@@ -232,7 +232,7 @@ impl Store {
             |url: &Option<String>| url.as_ref().is_some_and(|url| url.starts_with("http://"));
         match self.kind {
             StorageKind::Embedded | StorageKind::Memory | StorageKind::Anna => false,
-            StorageKind::Redis => self.redis.urls.iter().any(|url| url.0.starts_with("rediss://")),
+            StorageKind::Redis => self.redis.uses_tls(),
             StorageKind::Postgres => self.postgres.checks_certificates(),
             StorageKind::DynamoDb => !is_plain(&self.dynamodb.endpoint),
             StorageKind::S3 => !is_plain(&self.s3.endpoint),
@@ -258,10 +258,36 @@ pub async fn open(
     config: &StoreConfig<'_>,
     background: &Handle,
 ) -> Result<Arc<dyn Storage>, StoreError> {
-    let is_embedded = config.store.kind == StorageKind::Embedded;
-    match is_embedded.then(|| unfinished(&config.store.data_dir)).flatten() {
-        Some(why) => Err(StoreError::Unusable(why)),
-        None => open_to_fill(config, background).await,
+    refuse_unfinished(config.store)?;
+    open_to_fill(config, background).await
+}
+
+fn refuse_unfinished(store: &Store) -> Result<(), StoreError> {
+    let why = (store.kind == StorageKind::Embedded).then(|| unfinished(&store.data_dir)).flatten();
+    why.map_or(Ok(()), |why| Err(StoreError::Unusable(why)))
+}
+
+/// What a process does with the store that it opens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Read,
+    Write,
+}
+
+/// Opens an existing store for a command that only reads. Creates nothing, also with `--create`. `name` stands for this process
+/// in Anna.
+pub async fn open_to_read(
+    config: &StoreConfig<'_>,
+    name: &str,
+) -> Result<Arc<dyn Storage>, StoreError> {
+    let store = &Store { create: false, ..config.store.clone() };
+    refuse_unfinished(store)?;
+    match store.kind {
+        StorageKind::Anna => anna::open_to_read(config.ip, name, &store.anna),
+        _ => {
+            open_for(&StoreConfig { store, ..config.clone() }, &Handle::current(), Purpose::Read)
+                .await
+        }
     }
 }
 
@@ -274,20 +300,31 @@ pub fn open_to_fill<'a>(
     config: &'a StoreConfig<'a>,
     background: &'a Handle,
 ) -> Boxed<'a, Arc<dyn Storage>> {
-    Box::pin(open_by_kind(config, background))
+    open_for(config, background, Purpose::Write)
+}
+
+fn open_for<'a>(
+    config: &'a StoreConfig<'a>,
+    background: &'a Handle,
+    purpose: Purpose,
+) -> Boxed<'a, Arc<dyn Storage>> {
+    Box::pin(open_by_kind(config, background, purpose))
 }
 
 async fn open_by_kind(
     config: &StoreConfig<'_>,
     background: &Handle,
+    purpose: Purpose,
 ) -> Result<Arc<dyn Storage>, StoreError> {
     let store = config.store;
     match store.kind {
         StorageKind::Embedded => {
             let path = store.data_dir.clone();
-            let opened = background
-                .spawn_blocking(|| EmbeddedStore::open(path, EmbeddedOptions::default()))
-                .await;
+            let open = move || match purpose {
+                Purpose::Write => EmbeddedStore::open(path, EmbeddedOptions::default()),
+                Purpose::Read => EmbeddedStore::open_to_read(&path, EmbeddedOptions::default()),
+            };
+            let opened = background.spawn_blocking(open).await;
             let what = "the thread that opens the store";
             let opened =
                 opened.map_err(|error| StoreError::System { what, source: error.into() })?;
@@ -296,10 +333,12 @@ async fn open_by_kind(
         StorageKind::Memory => Ok(Arc::new(MemoryStore::default())),
         // One future with the clients of all stores is too deep for the compiler.
         StorageKind::Anna => Box::pin(anna::open(config)).await,
-        StorageKind::Redis => Box::pin(redis::open(store, background)).await,
-        StorageKind::Postgres => Box::pin(postgres::open(store)).await,
-        StorageKind::DynamoDb => Box::pin(dynamodb::open(store, config.node.clone())).await,
-        StorageKind::S3 => Box::pin(s3::open(store, config.node.clone())).await,
+        StorageKind::Redis => Box::pin(redis::open(store, background, purpose)).await,
+        StorageKind::Postgres => Box::pin(postgres::open(store, purpose)).await,
+        StorageKind::DynamoDb => {
+            Box::pin(dynamodb::open(store, config.node.clone(), purpose)).await
+        }
+        StorageKind::S3 => Box::pin(s3::open(store, config.node.clone(), purpose)).await,
     }
 }
 
@@ -319,19 +358,10 @@ pub async fn open_shared(
     name: &str,
 ) -> Result<Arc<dyn Storage>, StoreError> {
     match config.store.kind {
-        StorageKind::Anna => open_anna_to_read(config.ip, name, &config.store.anna),
+        StorageKind::Anna => anna::open_to_read(config.ip, name, &config.store.anna),
         kind if !kind.is_shared() => Err(StoreError::NotShared),
         _ => open(config, &Handle::current()).await,
     }
-}
-
-/// Opens a store in Anna that writes nothing, beside the sidecars that use the store. Does not wait for Anna.
-pub fn open_anna_to_read(
-    ip: IpAddr,
-    name: &str,
-    anna: &Anna,
-) -> Result<Arc<dyn Storage>, StoreError> {
-    anna::open_to_read(ip, name, anna)
 }
 
 /// Asks the servers of the configured store whether the store can be used, and changes nothing. Returns what was found.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aft_storage::Storage;
 use clap::Args;
 
-use super::{Secret, Store, StoreError};
+use super::{Purpose, Secret, Store, StoreError};
 use aft_options::units::seconds;
 use aft_options::{ConfigError, refused};
 
@@ -109,7 +109,7 @@ impl Postgres {
 }
 
 #[cfg(not(feature = "postgres"))]
-pub(super) async fn open(_: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(_: &Store, _: Purpose) -> Result<Arc<dyn Storage>, StoreError> {
     Err(StoreError::NotBuilt("postgres"))
 }
 
@@ -119,15 +119,17 @@ pub(super) async fn probe(_: &Store) -> Result<String, StoreError> {
 }
 
 #[cfg(feature = "postgres")]
-pub(super) async fn open(store: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(store: &Store, purpose: Purpose) -> Result<Arc<dyn Storage>, StoreError> {
     use aft_storage::runtime::TokioRuntime;
-    use aft_store_postgres::client::{OpenError, open};
+    use aft_store_postgres::client::{OpenError, open, open_to_read};
     use aft_store_postgres::{PostgresOptions, PostgresStore};
 
     let connect = connect_options(store)?;
-    let opened = super::wait::until_available("PostgreSQL", OpenError::may_pass, async || {
-        open(&connect).await
-    });
+    let opened =
+        super::wait::until_available("PostgreSQL", OpenError::may_pass, async || match purpose {
+            Purpose::Write => open(&connect).await,
+            Purpose::Read => open_to_read(&connect).await,
+        });
     let server = opened.await.map_err(with_option)?;
     let options =
         PostgresOptions { timeout: store.postgres.timeout, instance: super::incarnation()? };

@@ -10,7 +10,7 @@ use aft_storage::runtime::TokioRuntime;
 use clap::{ArgAction, Args};
 use tokio::runtime::Handle;
 
-use super::{Store, StoreError};
+use super::{Purpose, Store, StoreError};
 use aft_options::units::seconds;
 use aft_options::{ConfigError, refused};
 
@@ -18,7 +18,7 @@ use aft_options::{ConfigError, refused};
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Redis")]
 pub struct Redis {
-    /// Address of Redis or Valkey: redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB; rediss:// for TLS
+    /// Address of Redis or Valkey: redis://HOST or redis://USER:PASSWORD@HOST:PORT/DB; rediss:// for TLS; unix:///PATH for a socket
     ///
     /// Several addresses, with commas or by repeating the option, are nodes of one cluster, or sentinels.
     #[arg(id = "redis-url", long = "redis-url", value_name = "URL,...", default_value = "redis://127.0.0.1",
@@ -132,6 +132,14 @@ impl Redis {
         )
     }
 
+    /// Whether the connections use TLS.
+    pub(super) fn uses_tls(&self) -> bool {
+        let schemes = self.urls.iter().filter_map(|url| url.0.trim().split_once("://"));
+        schemes
+            .map(|(scheme, _)| scheme.to_ascii_lowercase())
+            .any(|it| it == "rediss" || it == "valkeys")
+    }
+
     /// The addresses without users and passwords.
     pub(super) fn description(&self) -> String {
         #[cfg(feature = "redis")]
@@ -140,17 +148,22 @@ impl Redis {
         String::new()
     }
 
-    /// The servers as `HOST:PORT`, without users and passwords.
+    /// The servers as `HOST:PORT`, without users and passwords. Leaves out Unix sockets.
     pub(super) fn hosts(&self) -> Vec<(&'static str, String)> {
         let description = self.description();
         // The name of a sentinels' master follows in brackets.
         let servers = description.split(" (").next().unwrap_or_default();
-        servers.split(',').map(|host| ("redis-url", host.trim().to_owned())).collect()
+        let hosts = servers.split(',').map(str::trim).filter(|host| !host.starts_with('/'));
+        hosts.map(|host| ("redis-url", host.to_owned())).collect()
     }
 }
 
 #[cfg(not(feature = "redis"))]
-pub(super) async fn open(_: &Store, _: &Handle) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(
+    _: &Store,
+    _: &Handle,
+    _: Purpose,
+) -> Result<Arc<dyn Storage>, StoreError> {
     Err(StoreError::NotBuilt("redis"))
 }
 
@@ -164,9 +177,13 @@ pub(super) async fn probe(_: &Store) -> Result<String, StoreError> {
 pub(super) async fn open(
     store: &Store,
     background: &Handle,
+    purpose: Purpose,
 ) -> Result<Arc<dyn Storage>, StoreError> {
     let options = options(&store.redis, Some(background.clone()))?;
-    let open = async || aft_store_redis::RedisStore::open(options.clone()).await;
+    let open = async || match purpose {
+        Purpose::Write => aft_store_redis::RedisStore::open(options.clone()).await,
+        Purpose::Read => aft_store_redis::RedisStore::open_to_read(options.clone()).await,
+    };
     let opened =
         super::wait::until_available("Redis", aft_store_redis::OpenError::may_pass, open).await;
     Ok(Arc::new(opened.map_err(with_option)?))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aft_storage::Storage;
 use clap::{ArgAction, Args};
 
-use super::{Store, StoreError, check_endpoint};
+use super::{Purpose, Store, StoreError, check_endpoint};
 use aft_options::{ConfigError, refused};
 
 /// Options of the store in S3.
@@ -65,7 +65,7 @@ fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
 }
 
 #[cfg(not(feature = "s3"))]
-pub(super) async fn open(_: &Store, _: String) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(_: &Store, _: String, _: Purpose) -> Result<Arc<dyn Storage>, StoreError> {
     Err(StoreError::NotBuilt("s3"))
 }
 
@@ -76,9 +76,13 @@ pub(super) async fn probe(_: &Store) -> Result<String, StoreError> {
 
 /// Opens the store. `node` is the name of this node.
 #[cfg(feature = "s3")]
-pub(super) async fn open(store: &Store, node: String) -> Result<Arc<dyn Storage>, StoreError> {
+pub(super) async fn open(
+    store: &Store,
+    node: String,
+    purpose: Purpose,
+) -> Result<Arc<dyn Storage>, StoreError> {
     use aft_store_dynamodb_s3::OpenError;
-    use aft_store_dynamodb_s3::s3::{LISTING_MAX, S3Options, open};
+    use aft_store_dynamodb_s3::s3::{LISTING_MAX, S3Options, open, open_to_read};
 
     let options = S3Options {
         connection: connection(store),
@@ -87,7 +91,10 @@ pub(super) async fn open(store: &Store, node: String) -> Result<Arc<dyn Storage>
         listing_max: LISTING_MAX,
         original: store.s3.original,
     };
-    let open = async || open(options.clone()).await;
+    let open = async || match purpose {
+        Purpose::Write => open(options.clone()).await,
+        Purpose::Read => open_to_read(options.clone()).await,
+    };
     Ok(Arc::new(super::wait::until_available("S3", OpenError::is_away, open).await?))
 }
 

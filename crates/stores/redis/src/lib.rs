@@ -159,6 +159,15 @@ pub struct RedisStore {
 impl RedisStore {
     /// Connects, checks whether the servers can be trusted with data, and claims the prefix.
     pub async fn open(options: RedisOptions) -> Result<Self, OpenError> {
+        Self::connect(options, true).await
+    }
+
+    /// Opens the store for a command that only reads. Claims no prefix, and leaves an older format as it is.
+    pub async fn open_to_read(options: RedisOptions) -> Result<Self, OpenError> {
+        Self::connect(options, false).await
+    }
+
+    async fn connect(options: RedisOptions, may_write: bool) -> Result<Self, OpenError> {
         let failed = |fault| OpenError::of(&*options.servers, fault);
         let (_, topology) = permissions::look(&options).await?;
         let changed = Arc::new(Notify::new());
@@ -167,7 +176,7 @@ impl RedisStore {
         if let Some(why) = server.refusal() {
             return Err(OpenError::Unsafe { why });
         }
-        let (names, has_claims) = open::claim(&server, &options).await?;
+        let (names, has_claims) = open::claim(&server, &options, may_write).await?;
         let watch = guard::watch(server.clone(), changed);
         Ok(Self {
             _watch: TaskGuard::spawn(&*options.runtime, watch),

@@ -111,16 +111,20 @@ pub(super) fn check_format(found: Option<u64>, servers: &dyn Servers) -> Result<
 }
 
 /// Claims the prefix, unless it is claimed already. Returns the names of this store's data, and whether commits claim
-/// their keys. Refuses a prefix under which other programs store data.
+/// their keys. Refuses a prefix under which other programs store data. Without `may_write`, only reads the claim.
 pub(super) async fn claim(
     server: &Server,
     options: &RedisOptions,
+    may_write: bool,
 ) -> Result<(Names, bool), OpenError> {
     let failed = |fault| OpenError::of(&*options.servers, fault);
     let mut claim = read_claim(server, options).await?;
+    let count = if server.topology == Topology::One { 1 } else { CLUSTER_PARTITIONS as u64 };
+    if claim.is_none() && !may_write {
+        return Ok((Names::new(&options.prefix, count as usize), false));
+    }
     // A server with full memory rejects the claim. That is no problem for a prefix that is claimed already.
     if claim.is_none() {
-        let count = if server.topology == Topology::One { 1 } else { CLUSTER_PARTITIONS as u64 };
         let has_claims = options.isolation && server.topology == Topology::Cluster;
         // The claims come first: another process uses the store as soon as it finds the other two fields.
         for (field, value) in
@@ -139,7 +143,7 @@ pub(super) async fn claim(
         )
     };
     let (format, partitions) = claim.ok_or_else(none)?;
-    if format < FORMAT {
+    if format < FORMAT && may_write {
         // Sidecars of the old format must not start any more.
         let call = server.call(Script::Replace, &[&Names::format(&options.prefix)]);
         let call = call.arg("format").number(format).number(FORMAT);

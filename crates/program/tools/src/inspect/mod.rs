@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::offline::{self, OfflineError};
+use crate::offline::{OfflineError, OpenStore};
 use aft_config::Config;
 use aft_core::Key;
 use aft_node::Status;
@@ -121,13 +121,13 @@ pub fn inspect_node(admin: SocketAddr, token: Option<&str>) -> Result<Inspection
 
 /// Opens a store and counts its contents.
 pub fn inspect_store(config: &Config) -> Result<Inspection, InspectError> {
-    offline::with_store(config, async |store| {
+    OpenStore::to_read(config)?.run(async |store| {
         let mut found = Inspection::of_store(store, config.store.kind).await;
         if !store.profile().collects_garbage {
             found.log = Some(LogCounts::read(store).await?);
         }
         Ok(found)
-    })?
+    })
 }
 
 impl LogCounts {

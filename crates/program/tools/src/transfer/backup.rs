@@ -17,6 +17,7 @@ use aft_config::Config;
 use aft_core::{Commit, Key};
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{Garbage, LogPosition, LogScope, Storage, StorageError, Superseded, codec};
+use aft_store_embedded::Owner;
 use aft_store_open::StorageKind;
 
 /// Copies the configured store into `directory`, which is new, empty, or holds an unfinished backup.
@@ -55,8 +56,21 @@ pub fn backup(
     if let Some(current) = current {
         store.block_on(prune(&*store.storage, &current)).map_err(TransferError::Destination)?;
     }
+    drop(store);
+    keep_owner(config, directory)?;
     mark.remove()?;
     Ok(totals)
+}
+
+/// Gives root's copy to the owner of the store, so that the owner's sidecar can start on the copy. If the directory of the copy
+/// belongs to another user than root, the copy belongs to that user already.
+fn keep_owner(config: &Config, copy: &Path) -> Result<(), TransferError> {
+    let has_owner = Owner::other_than_root(copy).is_some();
+    if has_owner || config.store.kind != StorageKind::Embedded {
+        return Ok(());
+    }
+    let given = Owner::other_than_root(&config.store.data_dir).map(|owner| owner.give(copy));
+    given.unwrap_or(Ok(())).map_err(|source| TransferError::File { path: copy.into(), source })
 }
 
 fn has_files(directory: &Path) -> bool {

@@ -145,7 +145,10 @@ impl<R: BufRead> Reader<R> {
             DAMAGED => return Err(TransferError::Damaged(text())),
             FAILED => return Err(TransferError::Source(text())),
             END if self.input.fill_buf().map_err(unreadable)?.is_empty() => return Ok(None),
-            END => return Err(self.damaged("more bytes follow the end")),
+            END => {
+                let why = "more bytes follow the end of the export; a store takes one export, so do not join exports";
+                return Err(TransferError::Stream(why.into()));
+            }
             _ => return Err(self.damaged("its kind is unknown")),
         }))
     }

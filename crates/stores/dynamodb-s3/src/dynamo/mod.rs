@@ -64,6 +64,18 @@ pub struct DynamoOptions {
 /// # Errors
 /// Returns an [`OpenError`]. Only [`OpenError::Away`] may disappear without a change by the operator.
 pub async fn open(options: DynamoOptions) -> Result<ObjectStore, OpenError> {
+    open_table(options, true).await
+}
+
+/// Opens the table for a command that only reads. Stores no format and no fence, and converts nothing.
+///
+/// # Errors
+/// As for [`open`]. A table of the format 1 is refused.
+pub async fn open_to_read(options: DynamoOptions) -> Result<ObjectStore, OpenError> {
+    open_table(options, false).await
+}
+
+async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectStore, OpenError> {
     let DynamoOptions { connection, node, incarnation, original, isolation } = options;
     let clock = Arc::default();
     let client = connection.connect(&clock).await?;
@@ -77,6 +89,16 @@ pub async fn open(options: DynamoOptions) -> Result<ObjectStore, OpenError> {
     let table = Arc::new(Table::new(client.clone(), connection.table.clone(), clock));
     let store = ObjectStore::new(table, Arc::new(TokioRuntime), incarnation, &node);
     let mut format = connection.check_format(&client).await?;
+    if !may_write {
+        return match format.is_current() || format == Format::New {
+            true => Ok(store.with_guards(guards_of(format)).with_plain_values(plain)),
+            false => Err(OpenError::Unusable(format!(
+                "the DynamoDB table {:?} has the format of release 0.1.0, and this command changes nothing. Start a sidecar \
+                 first, which converts the table",
+                connection.table
+            ))),
+        };
+    }
     if format == Format::New {
         let first = if isolation { Format::WithClaims } else { Format::Current };
         connection.move_format(&client, Format::New, first).await?;
@@ -94,9 +116,12 @@ pub async fn open(options: DynamoOptions) -> Result<ObjectStore, OpenError> {
         Conversion::new(&connection, &client, &store).run().boxed().await?;
     }
     connection.ensure_fence(&client).await?;
-    let guards = match format {
+    Ok(store.with_guards(guards_of(format)).with_plain_values(plain))
+}
+
+fn guards_of(format: Format) -> GuardSupport {
+    match format {
         Format::WithClaims => GuardSupport::Keys,
         _ => GuardSupport::Nothing("its DynamoDB table was not created with --dynamodb-isolation"),
-    };
-    Ok(store.with_guards(guards).with_plain_values(plain))
+    }
 }

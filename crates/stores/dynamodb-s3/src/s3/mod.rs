@@ -68,13 +68,29 @@ pub struct S3Options {
 /// # Errors
 /// Returns an [`OpenError`]. Only [`OpenError::Away`] may disappear without a change by the operator.
 pub async fn open(options: S3Options) -> Result<ObjectStore, OpenError> {
+    open_bucket(options, true).await
+}
+
+/// Opens the bucket for a command that only reads. Does not try conditional writes out, and stores no format.
+///
+/// # Errors
+/// As for [`open`].
+pub async fn open_to_read(options: S3Options) -> Result<ObjectStore, OpenError> {
+    open_bucket(options, false).await
+}
+
+async fn open_bucket(options: S3Options, may_write: bool) -> Result<ObjectStore, OpenError> {
     let S3Options { connection, node, incarnation, listing_max, original } = options;
     let (client, clock) = connection.connect().await?;
     let bucket = Arc::new(connection.bucket(client.clone(), clock.clone(), listing_max));
     let store = ObjectStore::new(bucket, Arc::new(TokioRuntime), incarnation, &node);
-    store.probe(incarnation).await.map_err(|error| connection.not_tried(error))?;
-    let claimed = store.claim_format(FORMAT, &connection.place()).await;
-    claimed.map_err(|error| connection.not_read(error))?;
+    let checked = if may_write {
+        store.probe(incarnation).await.map_err(|error| connection.not_tried(error))?;
+        store.claim_format(FORMAT, &connection.place()).await
+    } else {
+        store.check_format(FORMAT, &connection.place()).await
+    };
+    checked.map_err(|error| connection.not_read(error))?;
     let plain = original.then(|| {
         let whole = service::Bucket::new(client, String::new(), clock, listing_max);
         Arc::new(Original::new(Arc::new(whole))) as Arc<dyn PlainSource>
