@@ -16,6 +16,9 @@ import redis
 from daemon import BINARY, run, until
 from redis_server import Redis
 
+#: A table without quoting. A cell begins with a quote, and a later one ends with an inch mark.
+INCHES = b'key\tvalue\na\t"Big lamp\nb\tScreen 55"\n'
+
 
 def command(daemon, *arguments, given=b""):
     environment = {**os.environ, "AFT_IPC_DIR": str(daemon.ipc)}
@@ -67,6 +70,15 @@ def test_files_are_read_as_programs_save_them(daemon):
         (b"key,value\na, 1\nb,2\n", (), " 1"),
         (b"id|name|city\na|Ann|Rome\nb||\n", ("--key-column=ID",), '{"city":"Rome","name":"Ann"}'),
         (b"id,name,city\na,Ann,Rome\nb,,\n", ("--key-column=id", "--value-column=city"), "Rome"),
+        (b",key,value\n0,a,pandas\n1,b,2\n", (), "pandas"),
+        (b'"","id","n"\n"1","a","R"\n"2","b","2"\n', ("--key-column=id",), '{"n":"R"}'),
+        (b",n\na,label\nb,2\n", ("--key-column=",), '{"n":"label"}'),
+        (b'{"key": "a", "value": null}\n\xef\xbb\xbf{"key": "b", "value": 1}', (), "null"),
+        (b'\xef\xbb\xbf"key","value"\na,joined\n\xef\xbb\xbf"key","value"\nb,2\n', (), "joined"),
+        (b"Prices;\nkey;value\na;titled\nPrices;\nKey;Value\nb;2\n", (), "titled"),
+        (INCHES, ("--format=unquoted",), '"Big lamp'),
+        (INCHES + b"b\t2\n", ("--format=csv",), "Big lamp\nb\tScreen 55"),
+        (b'key\tvalue\na\t"two\nlines"\nb\t2\n', (), "two\nlines"),
     ]
     for number, (content, options, _) in enumerate(files):
         assert load(daemon, content, f"--add-prefix={number}/", *options)[0] == 0, content
@@ -92,7 +104,9 @@ def test_a_file_with_an_error_is_refused_with_line_and_cause(start):
         (table + b'b,"1\nc,2\n', "line 3: a quote is never closed"),
         (table + b'b,"1"5\n', "line 3: text follows a closing quote"),
         (table + b"b,M\xfcller\n", "line 3: the row is not UTF-8"),
-        (table + table, "line 3: the row repeats the header"),
+        (table + b"value,key\n2,b\n", "line 3: another header"),
+        (table + b"\xef\xbb\xbfkey,price\nb,2\n", "line 3: another header"),
+        (INCHES, "line 2: a cell in quotes seems to hold further rows"),
         (b"key,n,n\na,1,2\n", "line 1: the header names"),
         (b"a,1\nb,2\n", "--key-column"),
         (table.decode().encode("utf-16"), "UTF-16"),
@@ -140,10 +154,67 @@ def test_a_load_goes_on_after_its_last_batch(start, place):
     assert report["earlier"] >= 2
     assert report["written"] == 2000 - report["earlier"] > 0
     assert stored(daemon) == {**dict.fromkeys(keys, b"loaded"), keys[0]: b"changed"}
-    assert "--again" in command(daemon, "load", file)[2]
-    assert stored(daemon)[keys[0]] == b"changed"
-    assert json.loads(command(daemon, "load", file, "--json", "--again")[1])["written"] == 2000
+    assert json.loads(command(daemon, "load", file, "--json")[1])["written"] == 2000
     assert stored(daemon)[keys[0]] == b"loaded"
+
+
+def interrupt(daemon, source, second_key):
+    """Kill a load after its first rows."""
+    arguments = [BINARY, "load", source, "--ipc-dir", daemon.ipc, "--batch=1"]
+    with aft.Client(daemon.ipc, deadline=60) as client, subprocess.Popen(arguments) as loading:
+        until(lambda: client.get(second_key), 60)
+        loading.kill()
+
+
+def test_a_source_that_comes_again_is_loaded_again(daemon):
+    for price in (b"10", b"8", b"10"):
+        assert load(daemon, b"key,value\nprice," + price)[0] == 0
+        assert stored(daemon) == {"price": price}
+
+
+@pytest.mark.parametrize("between", ["another load", "--again"])
+def test_an_interrupted_load_begins_anew(daemon, place, between):
+    file = place / "rows.csv"
+    file.write_text("key,value\n" + "".join(f"k{number},loaded\n" for number in range(5000)))
+    interrupt(daemon, file, "k1")
+    if between == "another load":
+        assert load(daemon, b"key,value\nk0,other")[0] == 0
+    options = ["--again"] * (between == "--again")
+    assert json.loads(command(daemon, "load", file, "--json", *options)[1])["earlier"] == 0
+    assert set(stored(daemon).values()) == {b"loaded"}
+
+
+@pytest.mark.parametrize("changed", ["a", "z"])
+def test_an_interrupted_load_of_redis_goes_on_only_after_unchanged_rows(daemon, place, changed):
+    server = Redis(place).start()
+    try:
+        source = redis.Redis.from_url(server.url)
+        values = dict.fromkeys(["a", "z", *(f"k{number}" for number in range(5000))], b"old")
+        source.mset(values)
+        interrupt(daemon, server.url, "k0")
+        source.set(changed, b"new")
+        report = json.loads(command(daemon, "load", server.url, "--json")[1])
+        assert (report["earlier"] > 0) == (changed == "z")
+        assert stored(daemon) == {**values, changed: b"new"}
+    finally:
+        server.kill()
+
+
+def test_a_key_outside_of_the_tokens_rights_is_named_before_the_first_write(start, place):
+    token = "t" * 40
+    (place / "tokens").write_text(f'[[token]]\nname = "shop"\ntoken = "{token}"\nprefixes = ["shop/"]')
+    daemon = start("--storage=memory", "--http=127.0.0.1:0", f"--tokens={place / 'tokens'}")
+    file = place / "rows.csv"
+    arguments = ("load", str(file), "--batch=1", "--ipc-dir", daemon.url("http"))
+    file.write_text("key,value\nshop/a,1\nbank/b,2\n")
+    refused = run(*arguments, AFT_TOKEN=token)
+    assert (refused.returncode, "bank/b" in refused.stderr, stored(daemon)) == (1, True, {})
+    file.write_text("key,value\nshop/a,1\n")
+    assert (run(*arguments, AFT_TOKEN=token).returncode, stored(daemon)) == (0, {"shop/a": b"1"})
+
+
+def test_an_empty_file_has_no_rows(daemon):
+    assert load(daemon, b"\n", "--key-column=id")[:2] == (0, {"written": 0, "earlier": 0, "skipped": 0})
 
 
 def test_the_memory_does_not_grow_with_the_file(daemon, place):
@@ -167,14 +238,16 @@ def test_the_strings_of_redis_load_with_their_lifetimes(daemon, place):
         values = {f"s[1]:{number:04}": b"\xff%d" % number for number in range(2500)}
         source.mset({**values, "s1:other": b"outside"})
         source.hset("s[1]:hash", "field", "value")
+        source.set("s[1]:lasting", "value", ex=9_999_999_999)
         arguments = ("load", server.url, "--prefix=s[1]:", "--json")
         status, _, complaints = command(daemon, *arguments)
         assert (status, stored(daemon)) == (1, {})
         assert "key s[1]:hash: the value is a hash" in complaints
+        assert "key s[1]:lasting: its lifetime" in complaints
         assert json.loads(command(daemon, *arguments, "--skip-invalid")[1])["written"] == 2500
         source.set("s[1]:later", "value")
-        assert json.loads(command(daemon, *arguments, "--skip-invalid")[1])["written"] == 0
-        assert stored(daemon) == values
+        assert json.loads(command(daemon, *arguments, "--skip-invalid")[1])["written"] == 2501
+        assert stored(daemon) == {**values, "s[1]:later": b"value"}
         source.psetex("short", 2000, "lived")
         assert command(daemon, *arguments[:2], "--prefix=short")[0] == 0
         until(lambda: command(daemon, "get", "short")[0] == 3)

@@ -1,8 +1,11 @@
 //! Writes rows in batches, each batch once.
 //!
-//! The transaction of a batch also writes a bookmark: the position of its last row. So a load can go on at any later time,
-//! also when the sidecar has forgotten the ids. The id of a batch follows from the bookmark before it. So two commands that
-//! load one source at the same time write each batch once, on every store.
+//! The transaction of a batch also writes a bookmark: the number of rows so far, and their digest. So an interrupted load can go
+//! on at any later time, also when the sidecar has forgotten the ids. It goes on only if the source still begins with the same
+//! rows, and if no other load has written since. Every other load begins with the first row.
+//!
+//! The id of a batch follows from the bookmark before it. So two commands that load one source at the same time write each
+//! batch once, on every store.
 
 use std::iter::Peekable;
 
@@ -11,9 +14,10 @@ use aft_client::{Change, Client, Error, ErrorCode, Options, Transaction};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128};
 
-use super::{Checker, Row, Source};
+use super::{Checker, Row, Source, check_lifetime};
+use crate::cli::connect::invalid;
 use crate::cli::output;
 
 /// The most bytes of keys and values in a batch of several rows.
@@ -23,20 +27,37 @@ const ROW_HEAD_BYTES: u64 = 32;
 
 /// How far a source is loaded.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 struct Bookmark {
-    /// How often `--again` has begun anew.
+    /// How often the load has begun anew.
     round: u64,
-    /// The position of the last row that is written.
-    after: String,
     rows: u64,
-    /// Whether no row follows. A source that has grown since is not loaded in part.
+    /// Stands for all rows that are written.
+    digest: u64,
+    /// Whether no row follows.
     is_last: bool,
 }
+
+impl Bookmark {
+    fn advance(&mut self, row: &Row) {
+        let key = xxh3_64_with_seed(row.key.as_bytes(), self.digest ^ row.expiry);
+        self.digest = xxh3_64_with_seed(value_of(&row.change), key);
+        self.rows += 1;
+    }
+
+    fn anew(&self) -> Self {
+        Self { round: self.round + 1, ..Self::default() }
+    }
+}
+
+type Rows<'a> = Peekable<Box<dyn Iterator<Item = Result<Row, Error>> + 'a>>;
 
 pub(super) struct Loader<'a> {
     client: &'a Client,
     checker: &'a Checker,
     bookmark_key: String,
+    /// The key whose value is the `bookmark_key` of the load that wrote last.
+    latest_key: String,
     keys_max: u64,
     bytes_max: u64,
 }
@@ -54,70 +75,111 @@ impl<'a> Loader<'a> {
             checker,
             // Each token may write its own results. No id has a dot in its name.
             bookmark_key: format!("{RESULTS}load.{name:032x}"),
+            latest_key: format!("{RESULTS}load.latest"),
             keys_max: keys_max.min(checker.limits.keys),
             bytes_max: BATCH_BYTES_MAX.min(checker.limits.message_bytes / 2),
         }
     }
 
-    /// Returns the number of rows that this call has written, and the number that other runs have written.
+    /// Offers all keys to the sidecar, and commits nothing. Only the sidecar knows which keys a token may write.
+    pub(super) async fn rehearse(&self, source: &mut dyn Source) -> Result<(), Error> {
+        let mut rows = self.rows(source)?;
+        while rows.peek().is_some() {
+            let keys = self.batch(&mut rows)?.into_iter().map(|row| (row.key, Change::Delete));
+            let changes: Vec<_> = keys.collect();
+            // An error of the work aborts its transaction. `None` is the error of a rehearsal that has succeeded.
+            let work = async |transaction: Transaction| {
+                transaction.change(changes.clone()).await?;
+                Err::<(), Option<Error>>(None)
+            };
+            if let Err(Some(error)) = self.client.run(&Options::default(), work).await {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of rows that this call has written, and the number that an interrupted run has written.
     pub(super) async fn load(
         &self,
         source: &mut dyn Source,
         again: bool,
     ) -> Result<(u64, u64), Error> {
-        let mut bookmark = self.bookmark().await?;
-        if again {
-            bookmark = Bookmark { round: bookmark.round + 1, ..Bookmark::default() };
-        }
-        if bookmark.is_last {
-            return Ok((0, bookmark.rows));
-        }
-        let (bar, mut written) = (progress_bar(self.checker.valid), 0);
-        let mut rows =
-            source.rows(&bookmark.after)?.filter_map(|row| self.stored(row).transpose()).peekable();
-        loop {
-            bar.set_position(bookmark.rows);
-            let batch = self.batch(&mut rows)?;
-            if batch.is_empty() {
-                bar.finish_and_clear();
-                return Ok((written, bookmark.rows - written));
+        let (bookmark, is_latest) = self.bookmark().await?;
+        if is_latest && !bookmark.is_last && !again {
+            let mut rows = self.rows(source)?;
+            if skip_written(&mut rows, &bookmark)? {
+                return self.write_all(rows, bookmark).await;
             }
-            let count = batch.len() as u64;
-            bookmark = match self.write(&bookmark, batch, rows.peek().is_none()).await {
-                Ok(next) => next,
-                Err(error) => {
-                    bar.finish_and_clear();
-                    return Err(interrupted(error, &bookmark));
-                }
-            };
-            written += count;
+            output::print_error(
+                "the source has changed since the interruption, so the load begins anew",
+            );
         }
+        self.write_all(self.rows(source)?, bookmark.anew()).await
     }
 
-    async fn bookmark(&self) -> Result<Bookmark, Error> {
-        let read = async |transaction: Transaction| transaction.get(&self.bookmark_key).await;
-        let Some(json) = self.client.run(&Options::default(), read).await? else {
-            return Ok(Bookmark::default());
+    async fn write_all(
+        &self,
+        mut rows: Rows<'_>,
+        mut bookmark: Bookmark,
+    ) -> Result<(u64, u64), Error> {
+        let (bar, earlier) = (progress_bar(self.checker.valid), bookmark.rows);
+        while rows.peek().is_some() {
+            bar.set_position(bookmark.rows);
+            let written = match self.batch(&mut rows) {
+                Ok(batch) => self.write(&bookmark, batch, rows.peek().is_none()).await,
+                Err(error) => Err(error),
+            };
+            bookmark = written.map_err(|error| {
+                bar.finish_and_clear();
+                interrupted(error, &bookmark)
+            })?;
+        }
+        bar.finish_and_clear();
+        Ok((bookmark.rows - earlier, earlier))
+    }
+
+    /// The bookmark of this source, and whether no other load has written after this one.
+    async fn bookmark(&self) -> Result<(Bookmark, bool), Error> {
+        let read = async |transaction: Transaction| {
+            let latest = transaction.get(&self.latest_key).await?;
+            Ok::<_, Error>((transaction.get(&self.bookmark_key).await?, latest))
         };
-        serde_json::from_slice(&json).map_err(|why| {
+        let (Some(json), latest) = self.client.run(&Options::default(), read).await? else {
+            return Ok((Bookmark::default(), false));
+        };
+        let bookmark = serde_json::from_slice(&json).map_err(|why| {
             Error::new(
                 ErrorCode::Internal,
                 format!("the bookmark of this source is damaged: {why}"),
             )
-        })
+        })?;
+        Ok((bookmark, latest.is_some_and(|latest| latest == self.bookmark_key)))
     }
 
-    /// The row with its key in the sidecar. `None` if the row is invalid.
+    /// The valid rows of a source, with their keys in the sidecar.
+    fn rows<'s>(&'s self, source: &'s mut dyn Source) -> Result<Rows<'s>, Error> {
+        let stored = source.rows()?.filter_map(|row| self.stored(row).transpose());
+        Ok((Box::new(stored) as Box<dyn Iterator<Item = _>>).peekable())
+    }
+
+    /// The row with its key in the sidecar. `None` if the row is invalid, and the user does without such rows.
     fn stored(&self, row: Result<Row, Error>) -> Result<Option<Row>, Error> {
         let row = row?;
-        let key = self.checker.stored_key(&row.key, value_bytes(&row.change));
-        Ok(key.ok().map(|key| Row { key, ..row }))
+        let checked = match row.change {
+            Change::ValueFor(_, lifetime) => check_lifetime(lifetime),
+            _ => Ok(()),
+        };
+        match checked.and_then(|()| self.checker.stored_key(&row.key, value_bytes(&row.change))) {
+            Ok(key) => Ok(Some(Row { key, ..row })),
+            Err(_) if self.checker.invalid > 0 => Ok(None),
+            Err(why) => {
+                Err(invalid(format!("the key {:?} has changed since the check: {why}", row.key)))
+            }
+        }
     }
 
-    fn batch(
-        &self,
-        rows: &mut Peekable<impl Iterator<Item = Result<Row, Error>>>,
-    ) -> Result<Vec<Row>, Error> {
+    fn batch(&self, rows: &mut Rows<'_>) -> Result<Vec<Row>, Error> {
         let size = |row: &Row| ROW_HEAD_BYTES + row.key.len() as u64 + value_bytes(&row.change);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while (batch.len() as u64) < self.keys_max {
@@ -138,21 +200,26 @@ impl<'a> Loader<'a> {
         batch: Vec<Row>,
         is_last: bool,
     ) -> Result<Bookmark, Error> {
-        let after = batch.last().map(|row| row.position.clone()).unwrap_or_default();
-        let next =
-            Bookmark { after, rows: bookmark.rows + batch.len() as u64, is_last, ..*bookmark };
+        let mut next = Bookmark { is_last, ..*bookmark };
+        batch.iter().for_each(|row| next.advance(row));
         let changes: Vec<_> = batch.into_iter().map(|row| (row.key, row.change)).collect();
         let name = xxh3_128(json!([self.bookmark_key, bookmark]).to_string().as_bytes());
         let options = Options { id: Some(format!("load-{name:032x}")), ..Options::default() };
         let work = async |transaction: Transaction| {
             transaction.change(changes.clone()).await?;
-            transaction.put(self.bookmark_key.clone(), json!(next).to_string()).await
+            let notes = [
+                (&self.bookmark_key, json!(next).to_string()),
+                (&self.latest_key, self.bookmark_key.clone()),
+            ];
+            transaction
+                .change(notes.map(|(key, text)| (key.clone(), Change::Value(text.into()))).into())
+                .await
         };
         match self.client.run(&options, work).await {
             // The reply to this command's own commit was lost, or another command has written the same batch.
             Err(error) if error.code == ErrorCode::AlreadyCommitted => {
                 let why = "another command loads this source at the same time";
-                let is_same = self.bookmark().await? == next;
+                let is_same = self.bookmark().await?.0 == next;
                 is_same.then_some(next.clone()).ok_or_else(|| Error::new(ErrorCode::Conflict, why))
             }
             done => done.map(|()| next.clone()),
@@ -160,13 +227,26 @@ impl<'a> Loader<'a> {
     }
 }
 
-fn value_bytes(change: &Change) -> u64 {
-    match change {
-        Change::Value(value) | Change::ValueFor(value, _) | Change::ValueUntil(value, _) => {
-            value.len() as u64
-        }
-        Change::Delete => 0,
+/// Takes as many rows as are written. Returns whether they are the rows that were written.
+fn skip_written(rows: &mut Rows<'_>, bookmark: &Bookmark) -> Result<bool, Error> {
+    let mut found = Bookmark { round: bookmark.round, ..Bookmark::default() };
+    while found.rows < bookmark.rows {
+        let Some(row) = rows.next().transpose()? else { break };
+        found.advance(&row);
     }
+    // Without a further row, no batch would mark the load as finished.
+    Ok(found == *bookmark && rows.peek().is_some())
+}
+
+fn value_of(change: &Change) -> &[u8] {
+    match change {
+        Change::Value(value) | Change::ValueFor(value, _) | Change::ValueUntil(value, _) => value,
+        Change::Delete => &[],
+    }
+}
+
+fn value_bytes(change: &Change) -> u64 {
+    value_of(change).len() as u64
 }
 
 fn interrupted(error: Error, bookmark: &Bookmark) -> Error {

@@ -9,11 +9,12 @@ use aft_client::{Change, Error, Limits};
 use serde_json::json;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::records::Quotes;
 use super::{Checker, Format, LoadArgs, Row, Source, csv, json_lines};
 use crate::cli::connect::invalid;
 use crate::cli::output;
 
-const BOM: &[u8] = b"\xEF\xBB\xBF";
+pub(super) const BOM: &[u8] = b"\xEF\xBB\xBF";
 /// JSON writes one byte as up to 6 characters.
 const ESCAPE_BYTES: u64 = 6;
 /// Room in a row for its key and its other columns, in bytes.
@@ -26,8 +27,10 @@ const TOTALS: [&str; 4] = ["total", "totals", "grand total", "sum"];
 pub(super) struct Line {
     /// The number of the row's first line.
     pub(super) number: u64,
-    /// The key and the value, or the fault of this row alone.
-    pub(super) pair: Result<(String, Vec<u8>), String>,
+    /// The key and the value, or the fault of this row alone. `None` for a row that is no data.
+    pub(super) pair: Option<Result<(String, Vec<u8>), String>>,
+    /// What the user should know about the way in which the row was read.
+    pub(super) remark: Option<&'static str>,
 }
 
 /// The rows of a file. After an error, no row can be read.
@@ -59,12 +62,22 @@ impl FileSource {
         let (key_column, value_column) = (args.key_column.as_deref(), args.value_column.as_deref());
         let has_columns = key_column.or(value_column).is_some();
         let found = format_of(text_of(&file)?.fill_buf()?)?;
+        let is_empty =
+            text_of(&file)?.bytes().all(|byte| byte.is_ok_and(|it| it.is_ascii_whitespace()));
         let is_named_jsonl = args.source.extension().is_some_and(|ending| {
             ending.eq_ignore_ascii_case("jsonl") || ending.eq_ignore_ascii_case("ndjson")
         });
         let table = match args.format.unwrap_or(if is_named_jsonl { Format::Jsonl } else { found })
         {
-            Format::Csv => Some(csv::Table::find(|| text_of(&file), key_column, value_column)?),
+            _ if is_empty => None,
+            Format::Csv | Format::Unquoted => {
+                let quotes = match args.format {
+                    Some(Format::Unquoted) => Quotes::Text,
+                    Some(_) => Quotes::Stated,
+                    None => Quotes::Assumed,
+                };
+                Some(csv::Table::find(|| text_of(&file), quotes, key_column, value_column)?)
+            }
             Format::Jsonl if has_columns => {
                 return Err(io::Error::other("JSON lines have no columns, but key and value"));
             }
@@ -100,9 +113,14 @@ impl FileSource {
 
 impl Source for FileSource {
     fn check(&mut self, checker: &mut Checker) -> Result<(), Error> {
-        let mut last = None;
+        let (mut last, mut remarks) = (None, Vec::new());
         for line in self.lines().map_err(|why| self.unreadable(&why))? {
-            let Line { number, pair } = line.map_err(|why| self.unreadable(&why))?;
+            let Line { number, pair, remark } = line.map_err(|why| self.unreadable(&why))?;
+            if let Some(remark) = remark.filter(|remark| !remarks.contains(remark)) {
+                output::print_error(format_args!("{}: line {number} {remark}", self.name));
+                remarks.push(remark);
+            }
+            let Some(pair) = pair else { continue };
             let row = pair.as_ref().map(|(key, value)| (key.as_str(), value.len() as u64));
             checker.note(|| format!("{}: line {number}", self.name), row.map_err(String::as_str));
             last = pair.ok().map(|(key, _)| (number, key));
@@ -122,16 +140,12 @@ impl Source for FileSource {
         self.identity.clone()
     }
 
-    fn rows(
-        &mut self,
-        after: &str,
-    ) -> Result<Box<dyn Iterator<Item = Result<Row, Error>> + '_>, Error> {
-        let (source, after) = (&*self, after.parse().unwrap_or(0));
+    fn rows(&mut self) -> Result<Box<dyn Iterator<Item = Result<Row, Error>> + '_>, Error> {
+        let source = &*self;
         let row = move |line: io::Result<Line>| -> io::Result<Option<Row>> {
-            let Line { number, pair } = line?;
-            let Some((key, value)) = pair.ok().filter(|_| number > after) else { return Ok(None) };
+            let Some(Ok((key, value))) = line?.pair else { return Ok(None) };
             source.check_unchanged()?;
-            Ok(Some(Row { position: number.to_string(), key, change: Change::Value(value.into()) }))
+            Ok(Some(Row { key, change: Change::Value(value.into()), expiry: 0 }))
         };
         let lines = source.lines().map_err(|why| source.unreadable(&why))?;
         let read = move |line| row(line).map_err(|why| source.unreadable(&why)).transpose();

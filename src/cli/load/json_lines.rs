@@ -3,19 +3,24 @@
 use std::io::{self, BufRead, Read};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::file::{Line, Lines};
+use super::file::{BOM, Line, Lines};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the members key and value")]
 struct Entry<'a> {
     key: String,
     /// As text, so that no number loses digits.
-    #[serde(borrow)]
+    #[serde(borrow, default, deserialize_with = "present")]
     value: Option<&'a RawValue>,
     value_base64: Option<String>,
+}
+
+/// Tells the value `null` from a missing member.
+fn present<'a, D: Deserializer<'a>>(value: D) -> Result<Option<&'a RawValue>, D::Error> {
+    Deserialize::deserialize(value).map(Some)
 }
 
 pub(super) fn lines<'a>(mut text: impl BufRead + 'a, bytes_max: u64) -> Lines<'a> {
@@ -29,11 +34,13 @@ pub(super) fn lines<'a>(mut text: impl BufRead + 'a, bytes_max: u64) -> Lines<'a
         }
         if bytes == bytes_max && !line.ends_with(b"\n") {
             text.skip_until(b'\n')?;
-            let pair = Err(format!("the line has more than {bytes_max} bytes"));
-            return Ok(Some(Line { number, pair }));
+            let pair = Some(Err(format!("the line has more than {bytes_max} bytes")));
+            return Ok(Some(Line { number, pair, remark: None }));
         }
-        if !line.trim_ascii().is_empty() {
-            return io::Result::Ok(Some(Line { number, pair: pair_of(line.trim_ascii_end()) }));
+        // Each of several joined files may begin with a byte order mark.
+        let line = line.strip_prefix(BOM).unwrap_or(&line).trim_ascii_end();
+        if !line.is_empty() {
+            return io::Result::Ok(Some(Line { number, pair: Some(pair_of(line)), remark: None }));
         }
     };
     Box::new(std::iter::from_fn(move || next().transpose()))
@@ -52,7 +59,7 @@ fn pair_of(line: &[u8]) -> Result<(String, Vec<u8>), String> {
             serde_json::from_str::<String>(text).map_err(unreadable)?.into_bytes()
         }
         (Some(json), None) => json.into(),
-        (None, Some(text)) => BASE64_STANDARD
+        (None | Some("null"), Some(text)) => BASE64_STANDARD
             .decode(text)
             .map_err(|why| format!("value_base64 is no base64: {why}"))?,
         (Some(_), Some(_)) => return Err("the line has both value and value_base64".into()),

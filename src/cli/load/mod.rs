@@ -1,12 +1,13 @@
 //! `aft load`: writes the keys of a file, or of a Redis server, into a running sidecar.
 //!
 //! The command reads its source twice: first to check all rows, then to write them. `batches` writes the rows and keeps
-//! the progress. `json_lines`, `csv` and `redis` read the sources.
+//! the progress. `json_lines`, `csv` with `records`, and `redis` read the sources.
 
 mod batches;
 mod csv;
 mod file;
 mod json_lines;
+mod records;
 #[cfg(feature = "redis")]
 mod redis;
 #[cfg(feature = "redis")]
@@ -14,6 +15,7 @@ mod sorted;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use aft_api::reserved;
 use aft_client::{Change, Error, Limits};
@@ -29,11 +31,14 @@ use batches::Loader;
 const NAMED_MAX: u64 = 20;
 /// Room in a request for all that is no key and no value, in bytes.
 const REQUEST_HEAD_BYTES: u64 = 1024;
+/// The longest lifetime that a sidecar accepts.
+const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Write the keys of a file, or of a Redis server, into a running sidecar.
 ///
 /// The command checks the whole source before it writes anything. It then writes in batches, each one a transaction. After
-/// an interruption, run the same command again: it goes on after the last batch.
+/// an interruption, run the same command again: it goes on after the last batch. A finished load that runs again writes all
+/// rows again.
 #[derive(Args)]
 #[command(after_long_help = EXAMPLES)]
 pub struct LoadArgs {
@@ -42,7 +47,7 @@ pub struct LoadArgs {
     /// Format of the file [default: jsonl if the file begins with { or its name ends with .jsonl or .ndjson, else csv]
     #[arg(long, ignore_case = true)]
     format: Option<Format>,
-    /// CSV: name of the column with the keys [default: key]
+    /// CSV: name of the column with the keys; an empty name stands for a first column without a name [default: key]
     #[arg(long, value_name = "NAME")]
     key_column: Option<String>,
     /// CSV: name of the column with the values [default: the column value if there is no further one, else all other columns as a JSON object]
@@ -57,7 +62,7 @@ pub struct LoadArgs {
     /// Leave invalid rows out, instead of refusing the source
     #[arg(long)]
     skip_invalid: bool,
-    /// Begin with the first row, although this source was loaded before
+    /// Begin with the first row, although a load of this source was interrupted
     #[arg(long)]
     again: bool,
     /// Largest number of keys in one transaction
@@ -78,14 +83,16 @@ enum Format {
     Jsonl,
     /// A table with a header
     Csv,
+    /// A table with a header, in which quotes are ordinary text
+    Unquoted,
 }
 
 /// A key of a source with its value.
 struct Row {
-    /// Where the row is in its source. The text is the same each time.
-    position: String,
     key: String,
     change: Change,
+    /// A number that changes when the source changes the end of the key's lifetime. 0 for a key without a lifetime.
+    expiry: u64,
 }
 
 /// Keys with values, in a fixed order.
@@ -96,11 +103,8 @@ trait Source {
     /// Tells this source from all others. Valid after [`check`](Self::check).
     fn identity(&self) -> String;
 
-    /// The rows after a position, without those that have no key or no value.
-    fn rows(
-        &mut self,
-        after: &str,
-    ) -> Result<Box<dyn Iterator<Item = Result<Row, Error>> + '_>, Error>;
+    /// All rows from the first one on, without those that have no key or no value.
+    fn rows(&mut self) -> Result<Box<dyn Iterator<Item = Result<Row, Error>> + '_>, Error>;
 }
 
 /// Finds the rows that the sidecar would refuse, and counts all rows.
@@ -148,6 +152,17 @@ impl Checker {
     }
 }
 
+/// Refuses a lifetime that the sidecar would refuse.
+fn check_lifetime(lifetime: Duration) -> Result<(), String> {
+    match lifetime <= LIFETIME_MAX {
+        true => Ok(()),
+        false => {
+            Err("its lifetime is longer than 100 years; shorten it, or remove it with PERSIST"
+                .to_owned())
+        }
+    }
+}
+
 pub fn run(args: &LoadArgs) -> ExitCode {
     args.common.run(async |client| {
         let limits = args.common.outlasting(|| client.limits()).await?;
@@ -160,7 +175,13 @@ pub fn run(args: &LoadArgs) -> ExitCode {
             let why = format!("{skipped} of {all} rows are invalid, so nothing was written");
             return Err(invalid(format!("{why}; --skip-invalid leaves these rows out")));
         }
+        if valid + skipped == 0 {
+            output::print_error("the source has no rows");
+        }
         let loader = Loader::new(client, &source.identity(), &checker, args.batch);
+        if std::env::var_os("AFT_TOKEN").is_some_and(|token| !token.is_empty()) {
+            loader.rehearse(&mut *source).await?;
+        }
         let (written, earlier) = loader.load(&mut *source, args.again).await?;
         if args.common.json {
             output::print_line(
@@ -171,9 +192,6 @@ pub fn run(args: &LoadArgs) -> ExitCode {
         output::print_line(format_args!(
             "{written} rows written, {earlier} written by an earlier run, {skipped} skipped"
         ));
-        if written == 0 && earlier > 0 {
-            output::print_error("this source was loaded before; --again loads it once more");
-        }
         Ok(ExitCode::SUCCESS)
     })
 }

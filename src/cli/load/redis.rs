@@ -1,7 +1,7 @@
 //! The strings of a Redis server as a source.
 //!
 //! A cursor of `SCAN` means nothing after a restart of the server, and a scan may list a key twice. So the check collects
-//! the keys, and the load takes them in sorted order: the position of a row is its key.
+//! the keys, and the load takes them in sorted order, which is the same each time.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use redis::{Connection, RedisResult};
 use serde_json::json;
 
 use super::sorted::{SizedKey, SortedKeys};
-use super::{Checker, Row, Source};
+use super::{Checker, Row, Source, check_lifetime};
 use crate::cli::connect::invalid;
 use crate::cli::text::escaped;
 
@@ -72,8 +72,11 @@ impl RedisSource {
             checker.note(|| place(&key), Err(&why));
         }
         let lengths: Vec<u64> = self.each("STRLEN", &strings)?;
-        for (key, bytes) in strings.into_iter().zip(lengths) {
-            if checker.note(|| place(key.as_bytes()), Ok((&key, bytes))) {
+        let lifetimes: Vec<i64> = self.each("PTTL", &strings)?;
+        for ((key, bytes), ttl_ms) in strings.into_iter().zip(lengths).zip(lifetimes) {
+            let lifetime = check_lifetime(Duration::from_millis(ttl_ms.try_into().unwrap_or(0)));
+            let row = lifetime.as_ref().map(|()| (key.as_str(), bytes)).map_err(String::as_str);
+            if checker.note(|| place(key.as_bytes()), row) {
                 self.keys.push((key, bytes))?;
             }
         }
@@ -96,17 +99,30 @@ impl RedisSource {
         }
         let values: Vec<Option<Vec<u8>>> = self.each("GET", &keys)?;
         let lifetimes: Vec<i64> = self.each("PTTL", &keys)?;
-        let row = |((key, value), ttl_ms): ((String, Option<Vec<u8>>), i64)| {
-            let change = match ttl_ms {
-                -1 => Change::Value(value?.into()),
-                // A key that has expired meanwhile has -2.
-                _ => {
-                    Change::ValueFor(value?.into(), Duration::from_millis(ttl_ms.try_into().ok()?))
+        let expiries = self.expiries(&keys, &lifetimes);
+        let mut rows = Vec::new();
+        for (((key, value), ttl_ms), expiry) in
+            keys.into_iter().zip(values).zip(lifetimes).zip(expiries)
+        {
+            let change = match (value, ttl_ms) {
+                (Some(value), -1) => Change::Value(value.into()),
+                (Some(value), 1..) => {
+                    Change::ValueFor(value.into(), Duration::from_millis(ttl_ms.unsigned_abs()))
                 }
+                // The key has expired meanwhile.
+                _ => continue,
             };
-            Some(Row { position: key.clone(), key, change })
-        };
-        Ok(Some(keys.into_iter().zip(values).zip(lifetimes).filter_map(row).collect()))
+            rows.push(Row { key, change, expiry: expiry.try_into().unwrap_or(0) });
+        }
+        Ok(Some(rows))
+    }
+
+    /// When each key expires, or a negative number.
+    fn expiries(&mut self, keys: &[String], lifetimes: &[i64]) -> Vec<i64> {
+        let has_lifetimes = lifetimes.iter().any(|ttl_ms| *ttl_ms > 0);
+        let expiries = has_lifetimes.then(|| self.each("PEXPIRETIME", keys).ok()).flatten();
+        // Redis before version 7 lacks the command. A remaining lifetime always differs, so an interrupted load begins anew.
+        expiries.unwrap_or_else(|| lifetimes.to_vec())
     }
 
     /// Runs a command for each key, in one round trip.
@@ -138,12 +154,8 @@ impl Source for RedisSource {
         json!([self.name, self.prefix]).to_string()
     }
 
-    fn rows(
-        &mut self,
-        after: &str,
-    ) -> Result<Box<dyn Iterator<Item = Result<Row, Error>> + '_>, Error> {
-        let sorted = std::mem::take(&mut self.keys).after(after);
-        let mut sorted = sorted.map_err(|why| failed("a temporary file", why))?;
+    fn rows(&mut self) -> Result<Box<dyn Iterator<Item = Result<Row, Error>> + '_>, Error> {
+        let mut sorted = self.keys.sorted().map_err(|why| failed("a temporary file", why))?;
         let pages = std::iter::from_fn(move || match self.read_page(&mut sorted) {
             Ok(rows) => Some(rows?.into_iter().map(Ok).collect()),
             Err(why) => Some(vec![Err(failed(&self.name, why))]),

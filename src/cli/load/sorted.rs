@@ -36,20 +36,20 @@ impl SortedKeys {
         Ok(())
     }
 
-    /// The keys that come after a key, in order and each one once.
-    pub(super) fn after(
-        mut self,
-        after: &str,
+    /// All keys in order, each one once. The next call ends the use of this iterator, because both share their files.
+    pub(super) fn sorted(
+        &mut self,
     ) -> io::Result<impl Iterator<Item = io::Result<SizedKey>> + use<>> {
         self.end_run()?;
         let (mut runs, mut heads) = (Vec::new(), BinaryHeap::new());
-        for (at, mut file) in self.runs.into_iter().enumerate() {
+        for (at, file) in self.runs.iter().enumerate() {
+            let mut file = file.try_clone()?;
             file.rewind()?;
             let mut run = Deserializer::from_reader(BufReader::new(file)).into_iter::<SizedKey>();
             heads.extend(run.next().transpose()?.map(|key| Reverse((key, at))));
             runs.push(run);
         }
-        let mut last = after.to_owned();
+        let mut last = String::new();
         let mut next = move || {
             while let Some(Reverse((key, at))) = heads.pop() {
                 heads.extend(runs[at].next().transpose()?.map(|key| Reverse((key, at))));
@@ -75,7 +75,9 @@ mod tests {
             run.iter().for_each(|key| keys.push(((*key).to_owned(), 1)).unwrap());
             keys.end_run().unwrap();
         }
-        let after_a: Vec<_> = keys.after("a").unwrap().map(|key| key.unwrap().0).collect();
-        assert_eq!(after_a, ["b", "c\n", "d", "e"]);
+        for _ in 0..2 {
+            let sorted: Vec<_> = keys.sorted().unwrap().map(|key| key.unwrap().0).collect();
+            assert_eq!(sorted, ["a", "b", "c\n", "d", "e"]);
+        }
     }
 }
