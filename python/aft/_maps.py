@@ -92,7 +92,7 @@ class Map(MutableMapping[str, V]):
 
     def popitem(self) -> tuple[str, V]:
         def take_first(txn: Transaction) -> tuple[str, V] | None:
-            for key, data in txn.scan(self._prefix, limit=1, values=True):
+            for key, data in txn.scan(self._prefix, limit=1, values=True, fresh=self._can_be_fresh):
                 value = decoded(self._codec, key, data)
                 txn.delete(key)
                 return key.removeprefix(self._prefix), value
@@ -107,7 +107,7 @@ class Map(MutableMapping[str, V]):
         whole = self._key(key)
 
         def write_if_missing(txn: Transaction) -> Any:
-            data = txn.get(whole)
+            data = txn.get(whole, fresh=self._can_be_fresh)
             if data is not None:
                 return decoded(self._codec, whole, data)
             txn.put(whole, encoded(self._codec, whole, default))
@@ -116,7 +116,10 @@ class Map(MutableMapping[str, V]):
         return self._guarded(write_if_missing)
 
     def clear(self) -> None:
-        self._client.run(lambda txn: txn.delete_many(list(txn.scan(self._prefix))), nested="join")
+        def delete_all(txn: Transaction) -> None:
+            txn.delete_many(list(txn.scan(self._prefix, fresh=self._can_be_fresh)))
+
+        self._client.run(delete_all, nested="join")
 
     def _pairs(self) -> Iterator[tuple[str, V]]:
         for key, data in self._client._enclosing_or_self().items(self._prefix):
@@ -127,7 +130,7 @@ class Map(MutableMapping[str, V]):
         key = self._key(name)
 
         def take(txn: Transaction) -> Any:
-            data = txn.get(key)
+            data = txn.get(key, fresh=self._can_be_fresh)
             if data is None:
                 return _MISSING
             value = decode(data)
@@ -135,6 +138,11 @@ class Map(MutableMapping[str, V]):
             return value
 
         return self._guarded(take)
+
+    @property
+    def _can_be_fresh(self) -> bool:
+        """A call that may write nothing has no guard, so it must read the store's version."""
+        return "fresh" in self._client._driver.transport.features
 
     def _guarded(self, function: Callable[[Transaction], T]) -> T:
         isolation = self._client._guarded_isolation()

@@ -5,13 +5,11 @@ Users have stored such pickles, so a line of these tables is never removed.
 
 from __future__ import annotations
 
-import functools
 import importlib
 import os
 import sys
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Any
 
 _MOVED = {
     # Until 0.2.0.
@@ -38,9 +36,6 @@ _MOVED = {
     "dag._events": "dag._platforms",
     "dag._functions": "dag._tasks",
     "dag._run": "dag._plans",
-    "testing._fake": "testing",
-    "testing._faults": "testing",
-    "testing._sidecar": "testing",
     # Until 0.3.0.
     "_adapter": "_older.adapter _older.keys _older.groups",
     "_attempt": "_flows.attempt _flows.sender",
@@ -56,7 +51,7 @@ _MOVED = {
     "_protocol": "_protocol.sidecar _protocol.flow _protocol.arguments _protocol.replies",
     "_sender": "_flows.sender",
     "_session": "_flows.session",
-    "_steps": "_older.steps",
+    "_steps": "_older.steps _older.kinds",
     "_transports": "_transport.targets _transport.driver _transport.local",
 }
 """For each earlier module of this package, the modules that have its names now."""
@@ -69,7 +64,7 @@ _RENAMED = {
 }
 
 
-def find(module: str, name: str) -> Any:
+def find(module: str, name: str) -> object:
     """Give what an earlier release had under a name in a module."""
     # The import system asks a package for special names and for its submodules, before it loads them.
     is_submodule = os.path.exists(f"{os.path.dirname(__file__)}/{module.removeprefix('aft.')}/{name}.py")
@@ -87,14 +82,13 @@ class _Finder:
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         if not name.startswith("aft.") or name.removeprefix("aft.") not in _MOVED:
             return None
-        loader: Any = self
-        return ModuleSpec(name, loader, is_package=True)
+        return ModuleSpec(name, self, is_package=True)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        vars(module)["__getattr__"] = functools.partial(find, module.__name__)
+        vars(module)["__getattr__"] = lambda name: find(module.__name__, name)
 
 
 sys.meta_path.append(_Finder())

@@ -109,6 +109,11 @@ def report_retry(retry: Retry, hook: Callable[[Retry], object] | None) -> None:
             logger().exception("on_retry has raised")
 
 
+def report_failed_callback(callback: object) -> None:
+    """Log the present exception of a callback of ``on_commit``."""
+    logger().exception("the transaction has committed, and its callback %s failed", quoted(callback))
+
+
 def report_wait(error: AftError, within_s: float) -> None:
     """Report that a call begins to wait for the next sidecar."""
     if "logging" in sys.modules:

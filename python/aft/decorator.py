@@ -6,10 +6,12 @@ from __future__ import annotations
 import functools
 import types
 from collections.abc import Callable, Iterable
+from datetime import timedelta
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from aft._functions import calls, defaults
+from aft._functions import calls, defaults, typed
 from aft._functions.decorated import Decorated, Options, is_class_method_call
+from aft._functions.streams import renewing
 from aft.client import Client
 from aft.errors import AlreadyCommitted, WrongType
 from aft.ids import checked_id
@@ -114,7 +116,11 @@ class Transactional(Decorated, Generic[P, T]):
             return self._call(txn, args, kwargs)
 
         setattr(call, calls.OPERATION, options.name)
-        return self._chosen_client().run(call, id=id, **options.of_run(id is not None, args, kwargs))
+        if id is not None:
+            setattr(call, calls.RETURNS, functools.partial(typed.annotation_of, self._function))
+        return self._chosen_client().run(
+            renewing(call, args, kwargs), id=id, **options.of_run(id is not None, args, kwargs)
+        )
 
     def _call(self, txn: Transaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
         has_receiver = is_class_method_call(self, args) and self._is_method is not False
@@ -197,6 +203,8 @@ def transactional(
     scope: str | None = None,
     keys: Callable[..., Iterable[str]] | None = None,
     wait: float = DUPLICATE_WAIT_S,
+    fresh: bool | None = None,
+    remember: float | timedelta | None = None,
 ) -> Decorator: ...
 
 
@@ -215,6 +223,8 @@ def transactional(
     scope: str | None = None,
     keys: Callable[..., Iterable[str]] | None = None,
     wait: float = DUPLICATE_WAIT_S,
+    fresh: bool | None = None,
+    remember: float | timedelta | None = None,
 ) -> Any:
     """Make a function run in a transaction at each call, as `Client.run` does.
 
@@ -224,7 +234,19 @@ def transactional(
     The other options are those of `aft.transactional`.
     """
     options = Options(
-        client, retries, deadline, isolation, serializer, fingerprint, nested, name, scope, keys, wait
+        client,
+        retries,
+        deadline,
+        isolation,
+        serializer,
+        fingerprint,
+        nested,
+        name,
+        scope,
+        keys,
+        wait,
+        fresh,
+        remember,
     )
     if function is not None:
         return Transactional(function, options)

@@ -81,6 +81,9 @@ class AftError(RuntimeError):
     is_restart: bool = False
     """Whether the sidecar is shutting down, or has ended and is expected back."""
 
+    _advice: tuple[float, float] | None = None
+    """The sidecar's pause before the next try, and that try's wait for a duplicate, in seconds."""
+
     def __init__(self, message: str, id: str | None = None) -> None:  # noqa: A002
         super().__init__(message, id)
         self.message = message

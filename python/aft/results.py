@@ -9,6 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Generic, Literal, NamedTuple, TypeAlias, TypeVar
 
+from aft import _telemetry
+from aft._functions import typed
 from aft._wire import v1_pb2 as v1
 from aft.codecs import PICKLE
 from aft.errors import AlreadyCommitted, InvalidRequest, quoted, shortened
@@ -25,6 +27,12 @@ Serializer: TypeAlias = Literal["auto", "json", "pickle", "bytes"]
 RESULT_BYTES_MAX = 1 << 20
 """The largest serialized value."""
 
+
+OTHER_TYPE = "other_type"
+"""The reason of a refusal whose value could be stored, but would come back with another type."""
+
+_TYPED = b'["typed",'
+"""A value of the user's own types is tagged JSON that begins so."""
 
 _SCALARS = (type(None), bool, int, float, str)
 
@@ -107,25 +115,32 @@ def checked_serializer(serializer: Serializer | None) -> Serializer | None:
     return serializer
 
 
-def stored(value: Any, serializer: Serializer) -> v1.StoredResult:
-    """Serialize a value so that a replay gets an equal one, or raise ``InvalidRequest``."""
+def stored(value: Any, serializer: Serializer, returns: typed.Returns | None = None) -> v1.StoredResult:
+    """Serialize a value so that a replay gets an equal one of its type, or raise ``InvalidRequest``."""
     if serializer != "auto":
         return _serialized(value, serializer)
     try:
         # All clients read these two formats.
         result = _serialized(value, "bytes" if type(value) is bytes else "json")
     except InvalidRequest:
-        result = _serialized(value, "auto")
+        result = _serialized(value, "auto", returns)
     result.is_optional = True
     return result
 
 
-def loaded(result: v1.StoredResult, serializer: Serializer | None, id: str) -> tuple[bool, Any]:  # noqa: A002
+def loaded(
+    result: v1.StoredResult,
+    serializer: Serializer | None,
+    id: str,  # noqa: A002
+    returns: typed.Returns | None = None,
+) -> tuple[bool, Any]:
     """Give whether a replay has the value of the first run, and that value."""
     if serializer is None or result.format in _WITHOUT_VALUE:
         return False, None
     if result.format == v1.RESULT_FORMAT_NONE:
         return True, None
+    if result.format == v1.RESULT_FORMAT_TAGGED_JSON and result.value.startswith(_TYPED):
+        return _typed_value(result.value[len(_TYPED) : -1], returns)
     name = next((name for name, one in _FORMATS.items() if one.number == result.format), "unknown")
     # Loading a pickle runs code, so the caller has to ask for that.
     if name != serializer and not (serializer == "auto" and name in ("json", "bytes")):
@@ -138,10 +153,33 @@ def loaded(result: v1.StoredResult, serializer: Serializer | None, id: str) -> t
         raise AlreadyCommitted(why, id) from error
 
 
-def _serialized(value: Any, serializer: str) -> v1.StoredResult:
+def _typed_value(text: bytes, returns: typed.Returns | None) -> tuple[bool, Any]:
+    if returns is None:
+        return False, None
+    try:
+        return True, typed.load(text, returns)
+    except Exception as error:
+        # The class may have changed since the first run.
+        _telemetry.logger().warning("a replay has no value: %s", quoted(error))
+        return False, None
+
+
+def _body_of(value: Any, chosen: _Format, returns: typed.Returns | None) -> bytes:
+    try:
+        return chosen.dump(value)
+    except TypeError as not_built_in:
+        if returns is None:
+            raise
+        try:
+            return _TYPED + typed.dump(value, returns) + b"]"
+        except Exception as error:
+            raise TypeError(f"{not_built_in}, and {error}") from error
+
+
+def _serialized(value: Any, serializer: str, returns: typed.Returns | None = None) -> v1.StoredResult:
     chosen = _FORMATS[serializer]
     try:
-        body = chosen.dump(value)
+        body = _body_of(value, chosen, returns)
     except Exception as error:
         raise InvalidRequest(
             f"the function returned {type(value).__name__!r}, which serializer={serializer!r} "
@@ -153,7 +191,25 @@ def _serialized(value: Any, serializer: str) -> v1.StoredResult:
             f"the function returned a value of {len(body)} bytes, and at most {RESULT_BYTES_MAX} "
             "can be stored for replays: write it to a key, or choose serializer=None"
         )
+    if serializer == "json" and not _has_types_of_json(value):
+        changed = InvalidRequest(f"JSON would change a type in the function's {type(value).__name__!r}")
+        changed.reason = OTHER_TYPE
+        raise changed
     return v1.StoredResult(format=chosen.number, value=body)
+
+
+def _has_types_of_json(value: Any) -> bool:
+    """Whether no part is of a subclass. A member of an enum, or a ``Counter``, equals its JSON."""
+    parts = [value]
+    while parts:
+        kind = type(part := parts.pop())
+        if kind is dict:
+            parts += (*part, *part.values())
+        elif kind is list:
+            parts += part
+        elif kind not in _SCALARS:
+            return False
+    return True
 
 
 def _json_of(value: Any) -> bytes:

@@ -17,20 +17,22 @@ from aft._flows.attempt import Attempt
 from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
 from aft._flows.scans import Scanner
-from aft._flows.settings import Settings
+from aft._flows.settings import Settings, checked_fresh
+from aft._functions import calls
 from aft._protocol.arguments import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
 from aft._protocol.encoding import Sendable, value_or_reply
-from aft._protocol.flow import Answer
+from aft._protocol.flow import Answer, Flow
 from aft._protocol.replies import decoded_values
 from aft._transport.driver import Driver
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
 from aft.errors import InvalidRequest, UnexpectedValue, about_key, quoted
-from aft.ids import AttemptId
+from aft.ids import AttemptId, checked_nonce
 from aft.policy import Isolation
 from aft.tokens import Token, Tokens
 
 __all__ = ["ANY_VALUE", "AnyValue", "Transaction", "TransactionScope"]
 
+T = TypeVar("T")
 W = TypeVar("W")
 
 
@@ -50,6 +52,8 @@ class Transaction(Generic[V]):
     Reads are read-atomic: they show all writes of another transaction or none. This transaction sees its
     own writes at once; others see them after the commit. Transactions hold no locks while they run. What
     happens if two transactions read a key and then write it depends on their ``isolation``.
+
+    Tasks and threads may share a transaction. Their calls act as if one came after the other.
 
     Values are those of the client's codec, by default ``bytes``.
     """
@@ -76,7 +80,7 @@ class Transaction(Generic[V]):
     def attempt(self) -> str:
         """The attempt id."""
         attempt = self._begun()
-        return AttemptId(attempt.name or f"{attempt.tell_id()}.0", attempt.id)
+        return AttemptId(attempt.name or f"{attempt.tell_id()}.{checked_nonce(0)}", attempt.id)
 
     @property
     def node(self) -> str:
@@ -100,8 +104,14 @@ class Transaction(Generic[V]):
         """
         return self._attempt.token
 
-    def get(self, key: str) -> V | None:
-        """Read one key; ``None`` if the key has no value."""
+    def get(self, key: str, *, fresh: bool = False) -> V | None:
+        """Read one key; ``None`` if the key has no value.
+
+        A ``fresh`` read sees each commit that was acknowledged before the call, as far as the earlier
+        reads of this transaction allow.
+        """
+        if fresh:
+            return (self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
         request = attempt.plain_read(checked_key(key))
         if request is None:
@@ -114,8 +124,11 @@ class Transaction(Generic[V]):
             value = data if self._codec is BYTES or data is None else decoded(self._codec, key, data)
         return value
 
-    def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
-        """Read several keys in one round trip."""
+    def get_many(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, V | None]:
+        """Read several keys in one round trip. ``fresh`` is that of `get`."""
+        if fresh and checked_fresh(fresh):
+            self._driver.drive(self._attempt.require("fresh"))
+            return self._driver.drive(self._attempt.get(distinct_keys(keys), self._codec, fresh))
         return self._read(distinct_keys(keys))
 
     def _read(self, keys: Sequence[str]) -> dict[str, Any]:
@@ -154,17 +167,29 @@ class Transaction(Generic[V]):
         a missing key.
 
         With ``expected``, raises ``UnexpectedValue`` unless the key has this value; ``None`` stands for
-        a missing key. The commit raises ``Conflict`` if the value has changed since.
+        a missing key. The store's version counts, also if this node has an older one. The commit raises
+        ``Conflict`` if the value has changed since, and so does this call if the transaction has read an
+        outdated value.
         """
         is_plain = ttl is None and expires_at is None and not keep_ttl
         lifetime = UNLIMITED if is_plain else lifetime_of(ttl, expires_at, keep_ttl)
         if expected is not ANY_VALUE:
             self._put_if(key, value, expected, lifetime)
         elif not self._attempt.buffers(key, value, lifetime, self._codec):
-            self._driver.drive(self._attempt.put({key: value}, lifetime, self._codec))
+            self._in_turn(self._attempt.put({key: value}, lifetime, self._codec))
+
+    def _in_turn(self, write: Flow[T]) -> T:
+        """Make a call that writes, after the earlier ones of other tasks and threads."""
+        attempt = self._attempt
+        lock, call = attempt.lock(self._driver.new_lock), attempt.note_call()
+        try:
+            with lock:
+                return self._driver.drive(write)
+        finally:
+            attempt.note_return(call)
 
     def _put_if(self, key: str, value: object, expected: object, lifetime: Lifetime) -> None:
-        if not self._driver.drive(self._attempt.put_if(key, value, expected, lifetime, self._codec)):
+        if not self._in_turn(self._attempt.put_if(key, value, expected, lifetime, self._codec)):
             why = f"the key {quoted(key)} does not have the expected value"
             raise about_key(UnexpectedValue(why, self._attempt.tell_id()), key)
 
@@ -181,7 +206,7 @@ class Transaction(Generic[V]):
         The commit raises ``Conflict`` if the key has got a value since.
         """
         lifetime = lifetime_of(ttl, expires_at)
-        return self._driver.drive(self._attempt.put_if(key, value, None, lifetime, self._codec))
+        return self._in_turn(self._attempt.put_if(key, value, None, lifetime, self._codec))
 
     def put_many(
         self,
@@ -199,9 +224,7 @@ class Transaction(Generic[V]):
         is_plain = ttl is None and expires_at is None and not keep_ttl
         if is_plain and self._attempt.buffers_all(writes, self._codec):
             return
-        self._driver.drive(
-            self._attempt.put(writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec)
-        )
+        self._in_turn(self._attempt.put(writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec))
 
     def delete(self, key: str) -> None:
         """Delete one key. Afterwards it reads as if it never had a value."""
@@ -209,7 +232,7 @@ class Transaction(Generic[V]):
 
     def delete_many(self, keys: Iterable[str]) -> None:
         """Delete several keys."""
-        self._driver.drive(self._attempt.delete(keys))
+        self._in_turn(self._attempt.delete(keys))
 
     def increment(
         self, key: str, by: int = 1, *, ttl: float | None = None, keep_ttl: bool = False
@@ -219,7 +242,7 @@ class Transaction(Generic[V]):
         A missing key counts as 0. The transaction becomes at least update-atomic, so no other update is
         lost. ``ttl`` and ``keep_ttl`` are those of `put`. The codec has no effect.
         """
-        return self._driver.drive(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
+        return self._in_turn(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
 
     def update(
         self,
@@ -235,7 +258,7 @@ class Transaction(Generic[V]):
         least update-atomic, so no other update is lost. ``ttl`` and ``keep_ttl`` are those of `put`.
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
-        data = self._driver.drive(self._attempt.update(key, function, lifetime, self._codec))
+        data = self._in_turn(self._attempt.update(key, function, lifetime, self._codec))
         return None if data is None else decoded(self._codec, key, data)
 
     @overload
@@ -246,6 +269,7 @@ class Transaction(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: Literal[False] = False,
+        fresh: bool = False,
     ) -> Iterator[str]: ...
 
     @overload
@@ -256,6 +280,7 @@ class Transaction(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: Literal[True],
+        fresh: bool = False,
     ) -> Iterator[tuple[str, V]]: ...
 
     def scan(
@@ -265,21 +290,23 @@ class Transaction(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: bool = False,
+        fresh: bool = False,
     ) -> Iterator[Any]:
         """Iterate over the keys that begin with ``prefix``, in order, or over pairs of keys and values.
 
         The scan is a part of the transaction's reads: it shows all writes of another transaction below
         the prefix or none. It shows the transaction's own writes and deletes. ``start_after`` is a key:
-        the scan continues behind it. ``limit`` is the most keys that the scan shows.
+        the scan continues behind it. ``limit`` is the most keys that the scan shows. ``fresh`` is that
+        of `get`.
 
         The loop may delete keys, and the scan does not show them afterwards. The scan reads ahead, so it
         can miss the loop's other writes.
         """
-        return self._scan(Scanner(prefix, start_after, limit, values, self._codec))
+        return self._scan(Scanner(prefix, start_after, limit, values, self._codec, fresh))
 
-    def items(self, prefix: str = "") -> Iterator[tuple[str, V]]:
+    def items(self, prefix: str = "", *, fresh: bool = False) -> Iterator[tuple[str, V]]:
         """Iterate over the keys that begin with ``prefix`` and their values, as `scan` does."""
-        return self.scan(prefix, values=True)
+        return self.scan(prefix, values=True, fresh=fresh)
 
     def _scan(self, scanner: Scanner) -> Iterator[Any]:
         while not scanner.is_done:
@@ -292,7 +319,18 @@ class Transaction(Generic[V]):
 
         The payload is bytes with every codec. Returns the id of the message.
         """
-        return self._driver.drive(self._attempt.emit(topic, payload))
+        return self._in_turn(self._attempt.emit(topic, payload))
+
+    def on_commit(self, callback: Callable[[], object]) -> None:
+        """Call a function once, after the commit. In a nested call, this is the outermost commit.
+
+        The callback does not run after an abort, for an earlier try, or in a replay. Its exception is
+        logged, and the further callbacks still run. The callback is lost if the process dies after the
+        commit, or if the outcome stays unknown: use `emit` for work that must happen. The callback of
+        an asyncio transaction may be asynchronous, too.
+        """
+        calls.check_function(callback)
+        self._attempt.on_commit(callback)
 
     def commit(self, also: Tokens = ()) -> Token:
         """Commit now, before the end of the block. Returns the session token.
@@ -302,7 +340,9 @@ class Transaction(Generic[V]):
 
         Under an ``id``, the value that the function returns afterwards is stored for replays, too.
         """
-        return self._driver.drive(self._attempt.commit_early(also))
+        token = self._driver.drive(self._attempt.commit_early(also))
+        self._driver.call_back(self._attempt.take_callbacks())
+        return token
 
     def abort(self) -> None:
         """Abort the transaction: none of its writes takes effect."""
@@ -374,7 +414,12 @@ class TransactionScope(Generic[V]):
             attempt = self._without_request(span)
             if attempt is None:
                 enter = blocks.enter(
-                    self._settings, driver.transport, self._level, self._options, self._tokens
+                    self._settings,
+                    driver.transport,
+                    self._level,
+                    self._options,
+                    self._tokens,
+                    self._hands_on,
                 )
                 attempt = driver.drive(_telemetry.below(span, enter))
         except BaseException as error:
@@ -382,6 +427,8 @@ class TransactionScope(Generic[V]):
             if span is not None:
                 _telemetry.end_span(span, None, error)
             raise
+        if self._hands_on:
+            attempt.hands_on = True
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)
         return Transaction(driver, attempt, attempt.settings.codec)
@@ -394,6 +441,9 @@ class TransactionScope(Generic[V]):
         after = () if options is None else options.session()
         attempt = Attempt(self._settings, self._driver.transport, self._level, after)
         attempt.stays = not self._hands_on
+        attempt.is_fresh = (
+            self._settings.fresh if options is None else self._settings.is_fresh(options.fresh)
+        )
         if span is not None:
             attempt.traceparent = _telemetry.traceparent(span)
         return attempt if attempt.can_begin_later() else None
@@ -415,7 +465,7 @@ class TransactionScope(Generic[V]):
         try:
             request = block.attempt.plain_commit() if error is None and not self._hands_on else None
             if request is None:
-                self._driver.drive(block.attempt.leave(error, self._hands_on))
+                self._driver.drive(block.attempt.leave(error))
             else:
                 self._commit(block.attempt, request)
         except BaseException as refused:
@@ -424,6 +474,8 @@ class TransactionScope(Generic[V]):
             raise
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
+        if block.attempt.has_callbacks_due:
+            self._driver.call_back(block.attempt.take_callbacks())
 
     def _commit(self, attempt: Attempt, request: Sendable) -> None:
         settings = self._settings

@@ -16,12 +16,12 @@ from typing import Any, TypeAlias
 import zmq
 
 from aft._older.adapter import spell_out
-from aft._older.steps import ORIGINAL_KINDS, Kind, Stepwise
+from aft._older.kinds import ORIGINAL_KINDS, Kind, Stepwise
 from aft._protocol.flow import Request
 from aft._transport.directory import CALL
 from aft._transport.frames import TRANSACT
 from aft._wire import v1_pb2 as v1
-from aft.testing._node import Node
+from tests.older_node import Node
 
 # Takes the reply address and the answer. Returns the messages to send instead, with their addresses.
 AnswerFault: TypeAlias = Callable[[str, bytes], list[tuple[str, bytes]]]

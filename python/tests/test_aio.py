@@ -13,7 +13,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._older.steps import ORIGINAL_KINDS, Kind
+from aft._older.kinds import ORIGINAL_KINDS, Kind
 from aft._transport.local import CHANNELS_MAX
 from aft.testing import FakeAft, Fault
 from tests.responder import BATCHED, Responder, forked, until

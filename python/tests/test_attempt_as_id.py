@@ -39,9 +39,9 @@ def test_an_attempt_without_effect_stands_for_its_id(world):
 
 
 def test_texts_that_look_like_attempt_ids_are_ids_of_their_own(world):
-    made = aft.new_id()
+    made, generated = aft.new_id(), world.client.run(lambda txn: txn.put("k", b"")).id
     alike = ["a", "a.0", "a.1", "a.2", "a.ask", "a.look", "a.0123456789abcdef", "a.0000000000000000"]
-    for one in [*alike, made, f"{made}.0", f"{made}.1"]:
+    for one in [*alike, made, f"{made}.0", f"{made}.1", f"{generated}.0"]:
         result = world.client.run(lambda txn: txn.put(txn.id, b""), id=one)
         assert (result.replayed, result.id) == (False, one)
 

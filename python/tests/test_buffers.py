@@ -141,10 +141,10 @@ def test_a_function_goes_on_after_its_own_write_was_no_number(start):
 def test_writes_that_a_signal_interrupts_do_not_commit_in_part(start, monkeypatch, count):
     client, buffers = start(), Sender.buffers
 
-    def interrupted(self, *write):
+    def interrupted(self, *write, **options):
         if len(self.written) == 2:
             raise TimeoutError
-        return buffers(self, *write)
+        return buffers(self, *write, **options)
 
     monkeypatch.setattr(Sender, "buffers", interrupted)
     with pytest.raises(aft.InvalidRequest, match="a write failed"), client.transaction() as txn:

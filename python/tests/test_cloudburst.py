@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 import aft
-from aft._older.steps import Kind
+from aft._older.kinds import Kind
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
 from aft.cloudburst import AftIpcClient

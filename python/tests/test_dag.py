@@ -187,7 +187,7 @@ def test_a_last_function_that_is_run_again_is_a_replay(fake: FakeAft) -> None:
 
     result = fake.client().run_dag(dag, id="order-17")
     assert (result.id, result.replayed) == ("order-17", True)
-    assert fake.requests["start"] == 3, "the later ones look for a stored value"
+    assert fake.requests["start"] == 2, "the second one looks for a stored value"
     assert fake.client(2).run(lambda txn: txn.get("b"), after=result.token).value == b"1"
 
 

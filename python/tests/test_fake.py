@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import aft
+import aft.aio
 from aft.testing import MemorySidecar
 from tests.sidecar import BINARY, Sidecar
 from tests.world import World
@@ -36,6 +38,59 @@ def test_a_value_has_a_limit(world: World) -> None:
 def test_an_id_from_before_the_retry_window(world: World) -> None:
     with pytest.raises(aft.InvalidRequest, match="was made more than 7200s ago"):
         world.client.run(lambda txn: None, id="01700000-0000-7000-8000-000000000000")
+
+
+def in_one_transaction(client: aft.Client, keys: int) -> None:
+    with client.transaction(isolation="serializable") as txn:
+        txn.get_many(map(str, range(keys)))
+        txn.put("0", b"1")
+
+
+PROBES = {
+    "guards": lambda client, over: in_one_transaction(client, 10_000 + over),
+    "scope": lambda client, over: client.increment("n", id="event", scope="s" * (256 + over)),
+    "topic": lambda client, over: client.run(lambda txn: txn.emit("t" * (2048 + over), b"")),
+    "group": lambda client, over: client.declare_group("topic", "g" * (2048 + over)),
+    "amount": lambda client, over: client.increment(f"a{over}", 10 ** (999 + over)),
+    "sum": lambda client, over: client.increment("sum", 1 if over else 10**1000 - 1),
+}
+
+
+def test_the_limits_are_those_of_the_sidecar(world: World) -> None:
+    client = world.client_with(deadline=120)
+    for name, probe in PROBES.items():
+        probe(client, 0)
+        with pytest.raises(aft.InvalidRequest):
+            pytest.fail(f"{name}: {probe(client, 1)}")
+
+
+@pytest.mark.parametrize("value", [None, 7, "text"])
+def test_an_increment_under_the_id_of_a_function_is_refused(world: World, value: object) -> None:
+    world.client.run(lambda txn: txn.put("f", b"1") or value, id="event")
+    with pytest.raises(aft.IdReused):
+        world.client.increment("g", id="event")
+
+
+def test_a_duplicate_waits_for_the_first_delivery(world: World) -> None:
+    runs = []
+
+    async def work(txn: aft.aio.AsyncTransaction) -> None:
+        runs.append(await txn.increment("n"))
+        await asyncio.sleep(0.02)
+
+    async def use(client: aft.aio.AsyncClient) -> list[aft.Result[None]]:
+        return await asyncio.gather(*(client.run(work, id="event", wait=20) for _ in range(2)))
+
+    assert (sorted(one.replayed for one in world.awaited(use)), runs) == ([False, True], [1])
+
+
+def test_a_block_reads_a_value_that_expires_after_its_entry(world: World) -> None:
+    other = world.client_with()
+    world.client.put("lease", b"mine", ttl=2)
+    with world.client.transaction() as txn:
+        was_alive = other.get("lease") is not None
+        world.wait(2, lambda: other.get("lease") is None)
+        assert txn.get("lease") == b"mine" or not was_alive
 
 
 USER_TESTS = """

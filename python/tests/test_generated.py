@@ -41,7 +41,7 @@ def test_the_protobuf_code_is_that_of_the_proto_files(tmp_path: Path) -> None:
 def test_the_blocking_client_is_that_of_the_asyncio_client(tmp_path: Path) -> None:
     subprocess.run([sys.executable, PYTHON / "tools/generate_blocking.py", tmp_path], check=True)
     made = sorted(tmp_path.iterdir())
-    names = ["client.py", "decorator.py", "transaction.py"]
+    names = ["_runner.py", "client.py", "decorator.py", "transaction.py"]
     assert [path.name for path in made] == names
     assert_current(PYTHON / "aft", made, "tools/generate_blocking.py")
 
@@ -51,3 +51,10 @@ def test_the_reference_is_that_of_the_docstrings(tmp_path: Path) -> None:
     page = tmp_path / "python-api.md"
     subprocess.run([sys.executable, PYTHON / "tools/generate_reference.py", page], check=True)
     assert_current(PYTHON.parent / "docs", [page], "tools/generate_reference.py")
+
+
+@in_repository
+def test_the_limits_of_the_fake_are_those_of_the_sidecar(tmp_path: Path) -> None:
+    module = tmp_path / "_limits.py"
+    subprocess.run([sys.executable, PYTHON / "tools/generate_limits.py", module], check=True)
+    assert_current(PYTHON / "aft/testing", [module], "tools/generate_limits.py")

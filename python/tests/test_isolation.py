@@ -72,12 +72,10 @@ def test_only_serializable_transactions_guard_what_they_only_read(world: World) 
         client.delete_many(["missing", "k/2"])
 
 
-# With a token, each transaction has a chosen id. The store checks all reads of such a transaction.
-@pytest.mark.parametrize("world", ["fake", "call", "grpc", "http"], indirect=True)
-def test_a_transaction_without_writes_sees_one_state(world: World) -> None:
+def test_a_transaction_without_writes_sees_the_latest_state(world: World) -> None:
     client = world.client
     client.put_many({"a": b"1", "b": b"1"})
-    with client.transaction(isolation="serializable") as txn:
+    with pytest.raises(aft.Conflict), client.transaction(isolation="serializable") as txn:
         assert txn.get("a") == b"1"
         client.put("a", b"2")
     with pytest.raises(aft.Conflict), client.transaction(isolation="serializable") as txn:

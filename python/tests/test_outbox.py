@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import math
 from concurrent.futures import ThreadPoolExecutor
@@ -71,7 +72,7 @@ def test_nothing_stays_of_a_message() -> None:
     assert sum(1 for _ in zip(mail, audit, strict=True)) == number
     payloads(client, "mail")
     stored = fake._cluster.versions.newest(fake._cluster.now_ms())
-    assert list(stored) == ["_aft.groups/orders/audit", "_aft.groups/orders/mail"]
+    assert stored == {}
 
 
 def test_a_group_that_is_gone_keeps_no_messages() -> None:
@@ -103,7 +104,23 @@ def test_a_consumer_can_wait_for_messages() -> None:
 
     client._driver._sleep = emit_then_sleep
     assert next(messages).payload == b"2"
-    assert fake._now_s == 5
+    assert fake._now_s == 0, "a wait without an end lets no value expire"
+
+
+@pytest.mark.parametrize("wait", [math.inf, 30])
+def test_a_consumer_that_waits_lets_other_tasks_run(wait: float) -> None:
+    fake = FakeAft()
+
+    async def main() -> bytes:
+        client = fake.async_client()
+        await client.put("lease", b"mine", ttl=5)
+        consumer = asyncio.ensure_future(anext(client.consume("orders", "mail", wait=wait)))
+        while fake.requests["scan"] < 3:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        await client.run(lambda txn: txn.emit("orders", b"17"))
+        return (await consumer).payload
+
+    assert (asyncio.run(main()), fake.values) == (b"17", {"lease": b"mine"})
 
 
 def test_tasks_consume(world: World) -> None:

@@ -17,7 +17,7 @@ import pytest
 
 import aft
 import aft.aio
-from aft._older.steps import Kind
+from aft._older.kinds import Kind
 from aft._transport.zmq_channel import ZmqChannel
 from aft._wire import anna_pb2 as anna
 from aft.testing import FakeAft, Fault

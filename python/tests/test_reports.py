@@ -15,7 +15,9 @@ from typing import Any
 import pytest
 
 import aft
+from aft._older.kinds import Kind
 from aft._wire import anna_pb2 as anna
+from aft._wire import v1_pb2 as v1
 from aft.testing import FakeAft, Fault
 from tests.responder import Responder
 from tests.sidecar import REPOSITORY
@@ -197,3 +199,16 @@ def test_a_newer_sidecar_works(client: aft.Client, responder: Responder) -> None
     responder.node.limits = anna.Limits.FromString(known + unknown_field)
     assert (client.info().version, client.info().isolation) == ("9.0.0", "serializable")
     assert client.increment("a") == 1
+
+
+@pytest.mark.parametrize("calls", ["batched"])
+@pytest.mark.parametrize(("policy", "pause_s"), [(5, 0.013), (aft.RetryPolicy(5, 0, 0), 0)])
+def test_run_obeys_the_advice_unless_its_policy_has_pauses(responder, ipc_dir, policy, pause_s):
+    failure = v1.Failure(code="OVERLOADED", retry=v1.Retry(pause_ms=13, wait_ms=700))
+    refusal = v1.TransactResponse(error=failure).SerializeToString()
+    responder.next(Kind.START, lambda address, _: [(address, refusal)])
+    retries = []
+    with aft.Client(ipc_dir, on_retry=retries.append) as client:
+        client.run(lambda txn: None, id="event", retries=policy)
+    again = v1.TransactRequest.FromString(responder.seen[Kind.START][1])
+    assert ([one.pause_s for one in retries], again.tries, again.begin.wait_ms) == ([pause_s], 1, 700)

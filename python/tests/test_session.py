@@ -4,9 +4,10 @@ import pickle
 import threading
 
 from aft._flows import session as _session
-from aft._flows.session import CUMULATIVE, INCARNATIONS_MAX, RECENT_MAX, Session, in_session
+from aft._flows.session import CUMULATIVE, INCARNATIONS_MAX, RECENT_MAX, Session
 from aft._protocol.flow import Request
 from aft._wire import aft_pb2 as wire
+from aft.testing import FakeAft
 
 
 def commit(number, incarnation="a"):
@@ -66,8 +67,6 @@ def test_each_thread_finds_its_own_commit():
 def test_a_session_survives_pickle():
     session = Session(map(commit, range(1, 20)))
     assert named(pickle.loads(pickle.dumps(session)).commits()) == set(range(1, 20))
-    carried = pickle.loads(pickle.dumps(in_session("order-17", session)))
-    assert (carried, named(carried.commits)) == ("order-17", set(range(1, 20)))
 
 
 def test_the_own_node_gets_one_token_for_its_commits():
@@ -87,3 +86,10 @@ def test_the_own_node_gets_a_commit_of_another_node_by_name(monkeypatch):
     monkeypatch.setattr(_session, "RECENT_S", -1)
     tokens = map(wire.CommitToken.FromString, Request.FromString(session.fields(is_local=True)).after)
     assert {(one.incarnation, one.number) for one in tokens} == {("other", 7), ("a", 1)}
+
+
+def test_the_id_of_a_dag_is_plain_text():
+    client = FakeAft().client()
+    client.run(lambda txn: txn.put("k", b"1"))
+
+    assert client.run_dag(lambda id: client.run(lambda txn: type(id), id=id).value).value is str  # noqa: A006

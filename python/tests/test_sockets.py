@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 import aft
-from aft._older.steps import ORIGINAL_KINDS, Kind
+from aft._older.kinds import ORIGINAL_KINDS, Kind
 from aft._transport.directory import IpcDir
 from aft._transport.local import CHANNELS_MAX, IDLE_CHANNELS_MAX
 from aft._wire import anna_pb2 as anna

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any, TypeVar
 
 import pytest
 
 import aft
-from aft._older.steps import Limits
+from aft import dag
 from aft.results import RESULT_BYTES_MAX
 from aft.testing import FakeAft, Fault
-from aft.testing._node import Node
 from tests.world import World
 
 T = TypeVar("T")
@@ -159,13 +159,39 @@ def test_a_value_is_kept_for_twice_the_retry_window() -> None:
     assert fake._cluster.versions.newest(fake._cluster.now_ms()) == {}
 
 
-def test_a_longer_retry_window_keeps_a_value_longer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remember_keeps_a_value_longer() -> None:
     fake = FakeAft()
-    monkeypatch.setattr(Node, "told_limits", lambda _: Limits(version="1", retry_window_ms=86_400_000))
     client = fake.client()
-    client.run(lambda txn: "value", id="event")
-    fake.advance(2 * 86_400 - 1)
-    assert client.run(lambda txn: "other", id="event").value == "value"
+    bill = aft.transactional(client=client, remember=timedelta(days=3))(lambda txn, value: value)
+    bill.once("event", "value")
+    client.run(lambda txn: "value", id="plain")
+    fake.advance(3 * 86_400 - 1)
+    assert bill.once("event", "other").value == "value"
+    assert not client.run(lambda txn: "other", id="plain").has_value
+
+
+def test_each_call_with_an_id_can_remember_it(world: World) -> None:
+    client, week = world.client, 7 * 86_400
+    for _ in range(2):
+        client.run(lambda txn: txn.increment("n"), id="run", remember=week)
+        client.increment("n", id="increment", remember=week)
+        client.update("n", lambda old: b"%d" % (int(old) + 1), id="update", remember=week)
+        dag.run(lambda: dag.call(count), client=client, id="dag", remember=week)
+    assert client.get("n") == b"4"
+
+
+@dag.function
+def count(txn: aft.Transaction) -> None:
+    txn.increment("n")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"remember": 60}, *({"id": "event", "remember": wrong} for wrong in (0, 367 * 86_400, "1d", True))],
+)
+def test_a_wrong_remember_is_refused(options: dict[str, object]) -> None:
+    with pytest.raises(aft.InvalidRequest, match="remember"):
+        FakeAft().client().run(lambda txn: None, **options)
 
 
 def test_a_dag_that_run_dag_commits_has_a_value_too(world: World) -> None:

@@ -145,7 +145,7 @@ def test_a_write_that_was_given_up_holds_the_others_back(monkeypatch: pytest.Mon
     with refused, client.transaction() as txn:
         txn.put("index", b"1")
         with monkeypatch.context() as patched, pytest.raises(KeyError):
-            patched.setattr(client._driver.transport, "ask", interrupted)
+            patched.setattr(client._driver.transport, "transact", interrupted)
             txn.put("blob", b"1")
     assert fake.values == {}
     assert fake.running == []
@@ -161,7 +161,7 @@ def test_an_end_that_was_given_up_is_made_up_for(
         with contextlib.suppress(KeyError), client.transaction() as txn:
             txn.put("a", b"1")
             with monkeypatch.context() as patched, contextlib.suppress(*[KeyError] * is_caught):
-                patched.setattr(client._driver.transport, "ask", interrupted)
+                patched.setattr(client._driver.transport, "transact", interrupted)
                 end(txn)
         assert fake.running == []
     assert fake.values == {}

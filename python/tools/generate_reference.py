@@ -63,7 +63,9 @@ def name_of(node: ast.stmt) -> str:
 
 def definition(module: str, name: str) -> tuple[str, ast.stmt] | None:
     """Find the module and the statement that define a name. Of overloads, this is the last one."""
-    for node in reversed(statements(module)):
+    # A package that imports its names lazily shows them to type checkers, below an `if`.
+    nested = [inner for node in statements(module) if isinstance(node, ast.If) for inner in node.body]
+    for node in reversed([*nested, *statements(module)]):
         if name_of(node) == name:
             return module, node
         if isinstance(node, ast.ImportFrom) and name in (one.name for one in node.names):

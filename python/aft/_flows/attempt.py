@@ -1,59 +1,43 @@
-"""An attempt, as its client knows it: its operations, and which of them are allowed when."""
+"""An attempt, as its client knows it: how it is continued, joined and ended."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
 from aft import _telemetry, results
 from aft._flows import outcomes, retries
+from aft._flows.confirmation import as_objection, is_decision, unshielded
+from aft._flows.operations import Operations
 from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
 from aft._flows.settings import Settings, session_for
+from aft._functions.typed import Returns
 from aft._process import NOTED_PID
-from aft._protocol.arguments import (
-    DELETION,
-    Lifetime,
-    bytes_of,
-    checked_amount,
-    checked_key,
-    checked_name,
-    distinct_keys,
-    encoded_writes,
-)
 from aft._protocol.encoding import (
     COMMIT,
     HAND_ON,
     ONCE,
-    STEP,
     WANTS_ID,
     Sendable,
-    add_step,
     field,
-    get_many_step,
-    get_step,
     joined,
     parsed,
-    put_step,
 )
-from aft._protocol.flow import Answer, Flow, Reply, Request, shielded
-from aft._protocol.replies import decoded_values, error_of, ttl_of
+from aft._protocol.flow import Answer, Flow, Reply, Request
+from aft._protocol.replies import error_of
 from aft._protocol.sidecar import (
-    BUFFER_BYTES_MAX,
-    BUFFER_KEYS_MAX,
-    CHECKED_BYTES_MIN,
-    WRITE_BYTES,
     Sidecar,
-    check_sizes,
 )
 from aft._wire import v1_pb2 as v1
-from aft.codecs import BYTES, Codec, decoded, encoded
 from aft.errors import (
     AftError,
     AlreadyCommitted,
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
+    Unsupported,
     quoted,
 )
 from aft.ids import id_of_attempt, nonce_of
@@ -76,13 +60,17 @@ _warned_of: set[str] = set()
 """The types of the values that this process could not store."""
 
 
+_nested_calls: ContextVar[tuple[object, ...]] = ContextVar("aft_nested_calls", default=())
+"""The nested calls in which the present code runs."""
+
+
 def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
     """Give the strongest isolation that the caller or one of the functions before has asked for."""
     return max([isolation, *(Level.parse(token.isolation) for token in tokens)])
 
 
-class Attempt(Sender):
-    """An attempt and the flows of its operations."""
+class Attempt(Operations):
+    """An attempt, with the flows that end it."""
 
     serializer: Serializer | None = None
     """How the commit stores the function's value."""
@@ -94,6 +82,17 @@ class Attempt(Sender):
     """The commit, once it may have been sent."""
     _commit_error: AftError | None = None
     _commit_token = b""
+    returns: Returns | None = None
+    """The type of the function's value."""
+    hands_on = False
+    """Whether another function goes on with the attempt after this block."""
+    is_retried = False
+    """Whether the function runs again if the sidecar objects to its failure or its abort."""
+    objection: AftError | None = None
+    """Why the failure or the abort of the function does not stand."""
+    _callbacks: Sequence[tuple[Callable[[], object], tuple[object, ...]]] = ()
+    """The callbacks of `on_commit`, each with the nested calls that have added it."""
+    has_callbacks_due = False
 
     def __init__(
         self, settings: Settings, sidecar: Sidecar, isolation: Level, after: tuple[Token, ...] = ()
@@ -103,6 +102,40 @@ class Attempt(Sender):
             self._session, self.after = (Token.merge(after),), commits_of(after)
         #: Nested calls that run, with ``None``, and those that have failed after a write.
         self._doubtful_calls: dict[object, BaseException | None] = {}
+
+    def lock(self, make: Callable[[], T]) -> T:
+        """Give the lock by which the calls that write take turns. ``make`` makes one for the caller."""
+        self._check_running()
+        # Most attempts need none. Threads and tasks have different ones, and `setdefault` is atomic.
+        locks = vars(self).setdefault("_locks", {})
+        lock: T = locks.get(make) or locks.setdefault(make, make())
+        return lock
+
+    def note_call(self) -> object:
+        """Refuse to commit until `note_return`: a write that waits for its turn belongs to the work."""
+        call = object()
+        self._doubtful_writes[call] = None
+        return call
+
+    def note_return(self, call: object) -> None:
+        """Note that a call of `note_call` has ended."""
+        del self._doubtful_writes[call]
+
+    def on_commit(self, callback: Callable[[], object]) -> None:
+        """Keep a callback until the commit."""
+        self._check_running()
+        if self.hands_on:
+            why = "a callback cannot travel to the function that commits: use emit, or on_commit there"
+            raise InvalidRequest(why, self.id or None)
+        vars(self).setdefault("_callbacks", []).append((callback, _nested_calls.get()))
+
+    def take_callbacks(self) -> list[Callable[[], object]]:
+        """Give the callbacks, once, after the commit of this very attempt."""
+        if not self.has_callbacks_due:
+            return []
+        self.has_callbacks_due = False
+        failed = vars(self).get("_failed_calls", set())
+        return [callback for callback, calls in self._callbacks if failed.isdisjoint(calls)]
 
     @property
     def has_committed(self) -> bool:
@@ -149,138 +182,11 @@ class Attempt(Sender):
         for node in dict.fromkeys([token.node for token in tokens]):
             request = Request(from_node=node, after=after)
             request.MergeFromString(self._address())
-            self.node, after = (
-                (yield from outcomes.continue_attempt(self.settings, request, self.id)),
-                (),
-            )
+            reply = yield from outcomes.continue_attempt(self.settings, request, self.id)
+            self.node, after = reply.node, ()
+            # An earlier function may have used another way in, whose token does not tell the level.
+            self._isolation = max(self._isolation, Level(min(reply.isolation, max(Level))))
         self._note_request()
-
-    def get(self, keys: Sequence[str], codec: Codec[Any] = BYTES) -> Flow[dict[str, Any]]:
-        """Read distinct keys."""
-        self._check_running()
-        is_written = not self.written.keys().isdisjoint(keys)
-        found = self._known(keys) if self._read else {}
-        if len(found) < len(keys):
-            asked = [key for key in keys if key not in found] if found else keys
-            step = get_step(asked[0]) if len(asked) == 1 else get_many_step(asked)
-            found |= self._values_in((yield from self._send([step], is_written)))
-        return decoded_values({key: found[key] for key in keys}, codec)
-
-    def ttl(self, key: str) -> Flow[float | None]:
-        """Read the rest of a key's lifetime."""
-        result = yield from self.step(v1.Step(get=v1.Get(keys=[checked_key(key)])))
-        return ttl_of(result.entries[0], self.settings.wall_clock())
-
-    def step(self, step: v1.Step) -> Flow[v1.StepResult]:
-        """Take a step that reads, behind all earlier writes."""
-        self._check_running()
-        return (yield from self._send(_fields_of(step), with_buffer=True)).results[-1]
-
-    def put(self, writes: Mapping[str, Any], lifetime: Lifetime, codec: Codec[Any]) -> Flow[None]:
-        """Write keys, all or none. Other transactions see the writes after the commit."""
-        self._check_running()
-        try:
-            given, size = encoded_writes(codec, writes)
-            if size >= CHECKED_BYTES_MIN:
-                yield from check_sizes(self._sidecar, given, size, self.settings.deadline_s)
-            # The caller may change its own buffers afterwards.
-            values = {key: bytes(value) for key, value in given.items()}
-            waiting = list(values.items())
-            while waiting and self.buffers(*waiting[-1], lifetime, BYTES):
-                waiting.pop()
-            step = put_step([(key, value, lifetime) for key, value in waiting]) if waiting else []
-        except BaseException as error:
-            self._note_failed_write(object(), error, len(writes))
-            raise
-        if waiting:
-            yield from self._write(step, len(values), sum(len(k) * 4 + len(v) for k, v in waiting))
-            self._written_bytes += WRITE_BYTES * len(waiting)
-            self.written.update(dict.fromkeys(values, lifetime is DELETION))
-
-    def delete(self, keys: Iterable[str]) -> Flow[None]:
-        """Delete keys."""
-        # A text is refused here. Other wrong keys are failed writes.
-        listed = distinct_keys(keys) if isinstance(keys, str) else keys
-        return self.put(dict.fromkeys(listed, b""), DELETION, BYTES)
-
-    def put_if(
-        self, key: str, value: Any, expected: Any, lifetime: Lifetime, codec: Codec[Any]
-    ) -> Flow[bool]:
-        """Write a key if it has the expected value. The commit checks that it still has that value."""
-        wanted = None if expected is None else bytes(encoded(codec, key, expected))
-        found = yield from self._get_guarded(key)
-        # Equal values can have different bytes, as a `dict` in another order has.
-        is_expected = found == wanted or (
-            found is not None and wanted is not None and (decoded(codec, key, found) == expected) is True
-        )
-        if is_expected:
-            yield from self.put({key: value}, lifetime, codec)
-        return is_expected
-
-    def update(
-        self, key: str, function: Callable[[Any], Any], lifetime: Lifetime, codec: Codec[Any]
-    ) -> Flow[bytes | None]:
-        """Replace a key's value by what a function makes of it. Returns the new bytes."""
-        old = yield from self._get_guarded(key)
-        new = shielded(lambda: function(None if old is None else decoded(codec, key, old)))
-        if new is None:
-            if old is not None:
-                yield from self.delete([key])
-            return None
-        data = bytes_of(codec, key, new)
-        yield from self.put({key: data}, lifetime, BYTES)
-        return data
-
-    def _get_guarded(self, key: str) -> Flow[bytes | None]:
-        if self._isolation < Level.UPDATE_ATOMIC:
-            self._isolation = Level.UPDATE_ATOMIC
-        found: bytes | None = (yield from self.get([checked_key(key)]))[key]
-        return found
-
-    def increment(self, key: str, by: int, lifetime: Lifetime) -> Flow[int]:
-        """Add to a counter. Returns the sum."""
-        self._check_running()
-        step = add_step(checked_key(key), checked_amount(by), lifetime)
-        self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
-        if self._buffer and key in self.written:
-            # In one request with the write, a value that is no number would end the attempt.
-            yield from self._send([], with_buffer=True)
-        result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
-        self.written[key] = False
-        return int(result.total)
-
-    def emit(self, topic: str, payload: Any) -> Flow[str]:
-        """Write a message, which consumers receive after the commit. Returns the message's id."""
-        self._check_running()
-        emit = v1.Emit(topic=checked_name(topic, "topic"), payload=bytes(encoded(BYTES, topic, payload)))
-        size = emit.ByteSize() + WRITE_BYTES
-        return (yield from self._write(_fields_of(v1.Step(emit=emit)), 1, size)).message_id
-
-    def _write(self, step: list[bytes], keys: int, size: int) -> Flow[v1.StepResult]:
-        """Take a step that writes, behind all earlier writes."""
-        this = object()
-        self._writes += 1
-        self._doubtful_writes[this] = None
-        try:
-            if (
-                size > BUFFER_BYTES_MAX
-                or keys > BUFFER_KEYS_MAX
-                or not self._fits_beside_buffer(keys, size)
-            ):
-                yield from self._send([], with_buffer=True)
-            reply = yield from self._send(step, with_buffer=True)
-        except BaseException as error:
-            self._note_failed_write(this, error, keys)
-            raise
-        del self._doubtful_writes[this]
-        self._written_bytes += size
-        return reply.results[-1]
-
-    def _note_failed_write(self, write: object, error: BaseException, keys: int) -> None:
-        self._doubtful_writes[write] = error
-        # The sidecar holds nothing of a refused write of one key. Of several keys, some may be held.
-        if isinstance(error, (InvalidRequest, TypeError)) and keys == 1:
-            del self._doubtful_writes[write]
 
     def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
         """Run a nested function as a part of this attempt.
@@ -291,6 +197,8 @@ class Attempt(Sender):
         self._isolation = max(self._isolation, isolation)
         this, writes_before = object(), self._writes
         self._doubtful_calls[this] = None
+        outer_calls = _nested_calls.get()
+        _nested_calls.set((*outer_calls, this))
         try:
             if commits := commits_of(after):
                 yield from self._send([Request(after=commits).SerializeToString()])
@@ -300,7 +208,11 @@ class Attempt(Sender):
             self._doubtful_calls[this] = error
             if self._writes == writes_before:
                 del self._doubtful_calls[this]
+            if self._callbacks:
+                vars(self).setdefault("_failed_calls", set()).add(this)
             raise
+        finally:
+            _nested_calls.set(outer_calls)
         del self._doubtful_calls[this]
         if not self.is_running:
             why = f"the transaction that the nested call has joined {self.phase.value}"
@@ -377,6 +289,8 @@ class Attempt(Sender):
             self._note_reply(reply)
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
+        if self._callbacks:
+            self.has_callbacks_due = True
 
     def leave_after(self, request: Sendable, answer: Answer, until: float) -> Flow[None]:
         """End a ``with`` block after an answer to `plain_commit` that is no plain success."""
@@ -444,11 +358,61 @@ class Attempt(Sender):
 
     def _once_in_use(self) -> v1.Once:
         once = self.once or v1.Once()
-        return v1.Once(id=self.id, operation=once.operation, fingerprint=once.fingerprint)
+        return v1.Once(
+            id=self.id,
+            operation=once.operation,
+            fingerprint=once.fingerprint,
+            remember_ms=once.remember_ms,
+        )
+
+    @property
+    def _has_reasons(self) -> bool:
+        """Whether the attempt is known to rely on its reads, or on an id that others may use."""
+        has_chosen_id = self.once is not None and not self.once.is_generated
+        return has_chosen_id or self._isolation > Level.READ_ATOMIC
+
+    def confirm(self, aborts: bool = True) -> Flow[bool]:
+        """Ask whether a failure stands, and set `objection` if not. Returns whether it was asked."""
+        can_ask = self.is_running and self.name and "confirm" in self._sidecar.features
+        # A later function of a DAG does not know who has chosen the id.
+        if not (can_ask and self.is_of_this_process and (self._has_reasons or self.branch)):
+            return False
+        request = parsed(self._address())
+        request.confirm = True
+        if self.branch or (self.once is not None and not self.once.is_generated):
+            request.once.CopyFrom(self._once_in_use())
+        if aborts:
+            request.abort.SetInParent()
+            self.phase = Phase.ABORTED
+        try:
+            reply: Reply = yield request, self.settings.outcome_s
+            if reply.HasField("error") or reply.replayed:
+                raise self._failure_in(reply)
+        except Unsupported:
+            # The store lacks the level, so the attempt could never have relied on its reads.
+            return False
+        except AftError as answer:
+            if self._has_reasons or isinstance(answer, AlreadyCommitted):
+                self.objection = as_objection(answer, self.id)
+        return True
+
+    def check_failure(self, error: BaseException, aborts: bool) -> Flow[bool]:
+        """Raise in place of a function's error that does not stand. Returns whether it was confirmed."""
+        if not is_decision(error, self.id):
+            return False
+        is_asked = yield from self.confirm(aborts)
+        if self.objection is not None:
+            raise self.objection from unshielded(error)
+        return is_asked
 
     def abort(self) -> Flow[None]:
         """Abort the attempt."""
         self._check_running()
+        # To give up is a decision of the function, as an exception is.
+        if self.is_retried and (yield from self.confirm()):
+            if isinstance(self.objection, AlreadyCommitted):
+                raise self.objection
+            return
         self.phase = Phase.ENDING
         try:
             if self.name:
@@ -458,17 +422,20 @@ class Attempt(Sender):
             raise
         self.phase = Phase.ABORTED
 
-    def leave(self, error: BaseException | None, hands_on: bool = False) -> Flow[None]:
+    def leave(self, error: BaseException | None) -> Flow[None]:
         """End a ``with`` block: commit, hand on, or abort if the block has raised ``error``."""
         if self.phase is not RUNNING:
             if self.phase is Phase.ENDING:
                 yield from self._abort_quietly(error)
             return
         if error is not None:
-            yield from self._abort_quietly(error)
+            # `run_dag` runs the functions of a DAG again. Nobody repeats any other block.
+            is_in_dag = self.hands_on or self.branch
+            if not (is_in_dag and (yield from self.check_failure(error, aborts=True))):
+                yield from self._abort_quietly(error)
             return
         try:
-            if hands_on:
+            if self.hands_on:
                 yield from self._hand_on()
             else:
                 yield from self.commit()
@@ -484,7 +451,9 @@ class Attempt(Sender):
         # A write of another task would stay in the buffer.
         self.phase = ENDING
         try:
-            yield from self._send([], with_buffer=True, end=HAND_ON)
+            # Without writes there is no request, unless the sidecar has to pass on more than the token.
+            remembers = self.once is not None and self.once.remember_ms
+            yield from self._send([b""] if remembers else [], with_buffer=True, end=HAND_ON)
         except BaseException:
             self.phase = Phase.ABORTED
             raise
@@ -499,6 +468,8 @@ class Attempt(Sender):
             if retries.is_retryable(error, begun=True):
                 self._check_not_committed(error)
             raise
+        if self.objection is not None:
+            raise self.objection
         is_early = self._commit is not None
         if self._commit is not None and self.phase in (Phase.ENDING, Phase.UNKNOWN):
             # The function has ignored that the outcome of its commit is not known. Commit again.
@@ -539,9 +510,9 @@ class Attempt(Sender):
         if value is None or self.serializer is None or not self.stores_result:
             return None
         try:
-            return results.stored(value, self.serializer)
+            return results.stored(value, self.serializer, self.returns)
         except InvalidRequest as refused:
-            if self.serializer != "auto" and not is_late:
+            if self.serializer != "auto" and not is_late and refused.reason != results.OTHER_TYPE:
                 raise
             _warn_once(value, refused.message)
             return v1.StoredResult(format=v1.RESULT_FORMAT_NOT_STORED, is_optional=True)
@@ -579,10 +550,6 @@ class Attempt(Sender):
         for error in self._doubtful_calls.values():
             why = f"failed after a write ({quoted(error)})" if error else "still runs"
             raise InvalidRequest(f"a nested call {why}, so the transaction cannot commit", self.id)
-
-
-def _fields_of(step: v1.Step) -> list[bytes]:
-    return [field(STEP, step.SerializeToString())]
 
 
 def _warn_once(value: Any, why: str) -> None:

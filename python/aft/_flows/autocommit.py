@@ -8,7 +8,7 @@ from typing import NamedTuple
 from aft import _telemetry, results
 from aft._flows import outcomes, retries
 from aft._flows.options import Options
-from aft._flows.retries import count_tries, pause_s
+from aft._flows.retries import advised_pause_s, count_tries, pause_s, require
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.arguments import (
     Lifetime,
@@ -18,11 +18,13 @@ from aft._protocol.arguments import (
 from aft._protocol.encoding import (
     BEGIN,
     COMMIT,
+    FRESH,
     ISOLATIONS,
     WANTS_ID,
     Encoded,
     add_step,
     generated_once,
+    get_step,
     parsed,
 )
 from aft._protocol.flow import Flow, NeedsId, Reply, Request
@@ -72,10 +74,26 @@ def resolve(
     return (yield from outcomes.resolve_id(settings, once, until))
 
 
-def ttl(settings: Settings, key: str) -> Flow[float | None]:
+def read(
+    settings: Settings, sidecar: Sidecar, fields: bytes, fresh: bool | None, wait_s: float = 0.0
+) -> Flow[Reply]:
+    """Take a step without a transaction, in the client's session."""
+    if settings.is_fresh(fresh):
+        yield from require(settings, sidecar, "fresh")
+        fields += FRESH
+    session = settings.session
+    news = session.news
+    if news is not session.seen:
+        fields += session.fields(sidecar.is_local)
+    reply = yield from retries.ask_patiently(settings, parsed(fields), wait_s)
+    if sidecar.is_local:
+        session.seen = news
+    return reply
+
+
+def ttl(settings: Settings, sidecar: Sidecar, key: str) -> Flow[float | None]:
     """Read the rest of a key's lifetime without a transaction."""
-    request = Request(steps=[v1.Step(get=v1.Get(keys=[checked_key(key)]))])
-    reply = yield from retries.ask_patiently(settings, request)
+    reply = yield from read(settings, sidecar, get_step(checked_key(key)), None)
     return ttl_of(reply.results[0].entries[0], settings.wall_clock())
 
 
@@ -162,6 +180,8 @@ def _at_once(
     if once is None:
         fields = generated_once(sidecar.take_id()) + WANTS_ID
     else:
+        if once.remember_ms:
+            yield from require(settings, sidecar, "remember")
         yield from retries.outlasting(
             settings, functools.partial(options.mend_id, settings, once), until
         )
@@ -221,7 +241,9 @@ def _repeat(
             if wait_s is None or not isinstance(error, retried):
                 count_tries(error, failures)
                 raise
-            retry = Retry(id, failures, error, wait_s)
+            advised_s = advised_pause_s(settings, settings.policy, error, until)
+            retry = Retry(id, failures, error, wait_s if advised_s is None else advised_s)
+            request.tries = failures
             if request.once.is_generated and error.reason == "settled_aborted":
                 id = request.once.id = sidecar.take_id()  # noqa: A001
         else:

@@ -20,11 +20,18 @@ from aft.policy import (
 from aft.tokens import Tokens, tokens_of_one_transaction
 
 
-def begin(settings: Settings, sidecar: Sidecar, level: Level, options: Options) -> Flow[Attempt]:
+def begin(
+    settings: Settings, sidecar: Sidecar, level: Level, options: Options, hands_on: bool
+) -> Flow[Attempt]:
     """Begin a transaction now, so that the block does not run if its id has taken effect."""
     attempt = Attempt(settings, sidecar, level, options.session())
-    attempt.traceparent = _telemetry.traceparent()
-    attempt.once, attempt.after = options.once(), (*options.brought(), *attempt.after)
+    attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
+    brought = options.brought()
+    attempt.after = (*(brought or ()), *attempt.after)
+    # The caller of `run_dag` in another process has commits that its first function must see.
+    has_unknown_caller = hands_on and options.id is not None and brought is None
+    attempt.is_fresh = settings.is_fresh(options.fresh) or has_unknown_caller
+    yield from options.check_features(settings, sidecar)
     yield from options.mend_id(settings, attempt.once)
     wait_s = checked_wait(options.wait)
     yield from attempt.begin(distinct_keys(options.keys), 0.0 if options.id is None else wait_s)
@@ -32,14 +39,26 @@ def begin(settings: Settings, sidecar: Sidecar, level: Level, options: Options) 
 
 
 def enter(
-    settings: Settings, sidecar: Sidecar, level: Level, options: Options | None, tokens: Tokens
+    settings: Settings,
+    sidecar: Sidecar,
+    level: Level,
+    options: Options | None,
+    tokens: Tokens,
+    hands_on: bool,
 ) -> Flow[Attempt]:
     """Begin the transaction of a ``with`` block, or continue one if there are tokens."""
+    options = options or Options()
     if tokens is None:
-        return begin(settings, sidecar, level, options or Options())
-    if options is not None and (options.id is not None or options.scope is not None or options.after):
+        return (yield from begin(settings, sidecar, level, options, hands_on))
+    if options.id is not None or options.scope is not None or options.after:
         raise InvalidRequest("`id` and `after` belong to the first step; later ones take its token only")
-    return join(settings, sidecar, level, tokens)
+    # This refuses the other options that need an id.
+    options.once()
+    yield from options.check_features(settings, sidecar)
+    attempt = yield from join(settings, sidecar, level, tokens)
+    if settings.is_fresh(options.fresh):
+        attempt.read_fresh_from_now()
+    return attempt
 
 
 def join(settings: Settings, sidecar: Sidecar, level: Level, tokens: Tokens) -> Flow[Attempt]:

@@ -9,9 +9,9 @@ from typing import Any
 from aft._flows import outcomes, retries
 from aft._flows.blocks import join
 from aft._flows.options import Options
-from aft._flows.retries import count_tries, is_restart, is_retryable, pause_s, single_errors
+from aft._flows.retries import count_tries, is_restart, is_retryable, pause_s, require, single_errors
 from aft._flows.runs import replay_of
-from aft._flows.session import in_session
+from aft._flows.session import of_dags
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.flow import Flow
 from aft._protocol.sidecar import Sidecar
@@ -41,6 +41,8 @@ def run_dag(
     until, policy = settings.clock() + checked_deadline(options.deadline), options.policy(settings)
     level, once = settings.level(options.isolation), options.once() or v1.Once(id=new_id())
     yield from retries.outlasting(settings, lambda: options.mend_id(settings, once), until)
+    if once.remember_ms:
+        yield from require(settings, sidecar, "remember")
     # Another client may begin the transaction, and the id is all that it gets.
     id = once.id = scoped(once.scope, once.id)  # noqa: A001
     once.scope, failures, counted = "", 0, 0
@@ -49,12 +51,12 @@ def run_dag(
     while True:
         began = settings.clock()
         try:
-            value = yield lambda: call(in_session(id, settings.session))
+            value = yield from _in_session(settings, call, id)
             if isinstance(value, Uncommitted):
                 _check_is_of(value, id)
                 attempt = yield from join(settings, sidecar, level, value.tokens)
                 attempt.once, attempt.serializer = once, options.serializer
-                attempt.stores_result = options.id is not None
+                attempt.stores_result, attempt.returns = options.id is not None, options.returns
                 token = yield from attempt.finish(value.value, until)
                 return Result(attempt.id, value.value, False, failures + 1, token)
             if options.isolation is not None:
@@ -91,6 +93,15 @@ def run_dag(
                 raise _unknown_after(refused, id) if is_unknown else refused
             return Result(reply.id or id, value, False, failures + 1, session_of_commit(reply.token))
         yield from retries.retry_after(settings, retry)
+
+
+def _in_session(settings: Settings, call: Callable[[str], Any], id: str) -> Flow[Any]:  # noqa: A002
+    """Run the functions once. Any client of this process that begins the id reads the session."""
+    of_dags[id] = settings.session
+    try:
+        return (yield lambda: call(id))
+    finally:
+        of_dags.pop(id, None)
 
 
 def _give_up_dag(

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import math
+import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from aft._flows import retries
+from aft._flows import autocommit, retries
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.arguments import checked_name
-from aft._protocol.flow import Flow, Request
+from aft._protocol.flow import Flow, Poll, Request
+from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import InvalidRequest, WrongType
 
@@ -53,16 +55,16 @@ class Consumer:
         self._poll_s = poll or POLL_S
         self._wait_s = wait if wait is not None else 0.0 if poll is None else math.inf
 
-    def take(self) -> Flow[Message | None]:
+    def take(self, sidecar: Sidecar) -> Flow[Message | None]:
         """Acknowledge the last message, and give the next one. ``None`` if none has come in time."""
         settings, receive = self._settings, self._receive
-        until = settings.clock() + self._wait_s
+        until, began_s = settings.clock() + self._wait_s, time.monotonic()
         while True:
             asked_s = settings.clock()
             wait_s = max(min(until - asked_s, RECEIVE_WAIT_S), 0.0)
             receive.wait_ms = math.ceil(wait_s * 1000)
-            request = Request(steps=[v1.Step(receive=receive)])
-            result = (yield from retries.ask_patiently(settings, request, wait_s)).results[0]
+            fields = Request(steps=[v1.Step(receive=receive)]).SerializeToString()
+            result = (yield from autocommit.read(settings, sidecar, fields, False, wait_s)).results[0]
             receive.start_after, receive.acknowledge[:] = (
                 result.next,
                 [one.key for one in result.entries],
@@ -74,7 +76,9 @@ class Consumer:
                 return None
             if not result.next and now_s < asked_s + wait_s / 2:
                 # This sidecar cannot wait.
-                yield min(self._poll_s, until - now_s)
+                pause = Poll(min(self._poll_s, until - now_s))
+                pause.left_s, pause.began_s = until - now_s, began_s
+                yield pause
 
 
 def declare(

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any
 
 from aft import results
 from aft._flows import outcomes
-from aft._flows.session import IdInSession
+from aft._flows.retries import require
+from aft._flows.session import IdInSession, of_dags
 from aft._flows.settings import Settings, checked_deadline
+from aft._functions import typed
 from aft._protocol.arguments import (
     checked_name,
     checked_operation,
 )
 from aft._protocol.flow import Flow
+from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
     InvalidRequest,
@@ -32,6 +38,20 @@ from aft.tokens import Token, Tokens, as_tuple
 
 WAIT_MAX_S = 60.0
 """The longest wait for a running attempt that a sidecar takes, in seconds."""
+
+
+REMEMBER_MAX_S = 366 * 86_400
+"""The longest time for which a sidecar remembers an id, in seconds."""
+
+
+def _remember_ms(remember: float | timedelta) -> int:
+    seconds = remember.total_seconds() if isinstance(remember, timedelta) else remember
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):
+        raise WrongType(f"remember must be a number of seconds or a timedelta, not {quoted(remember)}")
+    # Written so that NaN is refused, too.
+    if not 0 < seconds <= REMEMBER_MAX_S:
+        raise InvalidRequest(f"remember is {seconds} s, and must be more than 0 s and at most 366 days")
+    return math.ceil(seconds * 1000)
 
 
 def checked_wait(wait: float) -> float:
@@ -57,6 +77,17 @@ class Options:
     fingerprint: str | bytes | None = None
     name: str | None = None
     nested: Nested | None = "separate"
+    fresh: bool | None = None
+    remember: float | timedelta | None = None
+    returns: typed.Returns | None = None
+
+    def name_type(self, returns: Any) -> None:
+        """Take the option ``returns``."""
+        if returns is None:
+            return
+        if self.serializer != "auto":
+            raise InvalidRequest(f"returns needs serializer='auto', not {quoted(self.serializer)}")
+        self.returns = typed.named(returns)
 
     def policy(self, settings: Settings) -> RetryPolicy:
         """Give the retry policy of the call or of the client."""
@@ -78,6 +109,8 @@ class Options:
                 )
             if self.scope is not None:
                 raise InvalidRequest("scope needs an id: the same id takes effect once in each scope")
+            if self.remember is not None:
+                raise InvalidRequest("remember needs an id: it says how long that id protects")
             return None
         once = v1.Once(id=checked_id(self.id))
         if self.scope is not None:
@@ -86,7 +119,16 @@ class Options:
             once.operation = checked_operation(self.name)
         if self.fingerprint is not None:
             once.fingerprint = _digest(self.fingerprint)
+        if self.remember is not None:
+            once.remember_ms = _remember_ms(self.remember)
         return once
+
+    def check_features(self, settings: Settings, sidecar: Sidecar) -> Flow[None]:
+        """Refuse the options that this sidecar would ignore."""
+        if settings.is_fresh(self.fresh):
+            yield from require(settings, sidecar, "fresh")
+        if self.remember is not None:
+            yield from require(settings, sidecar, "remember")
 
     def mend_id(self, settings: Settings, once: v1.Once | None) -> Flow[None]:
         """Replace an attempt id by its transaction id. In a scope, each id is plain text."""
@@ -96,15 +138,18 @@ class Options:
     @property
     def needs_no_answer(self) -> bool:
         """Whether a block may run before the sidecar has heard of its transaction."""
-        return self.id is None and self.scope is None and not self.keys
+        return self.id is None and self.scope is None and self.remember is None and not self.keys
 
     def session(self) -> tuple[Token, ...]:
         """Give the sessions that the transaction reads."""
         return () if self.after == () else as_tuple(self.after)
 
-    def brought(self) -> tuple[bytes, ...]:
-        """Give the commits that the id has brought from the caller of `run_dag`."""
-        return self.id.commits if isinstance(self.id, IdInSession) else ()
+    def brought(self) -> tuple[bytes, ...] | None:
+        """Give the session of the `run_dag` that has passed the id; ``None`` if none is known here."""
+        if isinstance(self.id, IdInSession):
+            return self.id.commits
+        session = of_dags.get(self.id or "")
+        return None if session is None else session.commits()
 
 
 def _digest(fingerprint: str | bytes) -> bytes:

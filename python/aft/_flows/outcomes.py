@@ -240,10 +240,10 @@ def _outcome_in(settings: Settings, reply: Reply, id: str | None) -> Outcome:  #
     return Outcome.ABORTED
 
 
-def continue_attempt(settings: Settings, request: Request, id: str | None) -> Flow[str]:  # noqa: A002
-    """Continue on this node an attempt that ran on another one. Returns the address of this node."""
+def continue_attempt(settings: Settings, request: Request, id: str | None) -> Flow[Reply]:  # noqa: A002
+    """Continue on this node an attempt that ran on another one."""
     try:
-        return (yield from ask(request, settings.deadline_s, id)).node
+        return (yield from ask(request, settings.deadline_s, id))
     except SidecarUnavailable as error:
         error.id = id
         raise

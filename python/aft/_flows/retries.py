@@ -10,12 +10,15 @@ from aft import _telemetry
 from aft._flows.settings import Settings
 from aft._protocol.flow import Flow, Reply, Request
 from aft._protocol.replies import error_of
+from aft._protocol.sidecar import Sidecar
+from aft._version import VERSION
 from aft.errors import (
     AftError,
     Conflict,
     OutcomeUnknown,
     RetryableError,
     SidecarUnavailable,
+    Unsupported,
 )
 from aft.policy import Retry, RetryPolicy
 
@@ -47,6 +50,16 @@ def ask(request: Request, within_s: float, id: str | None = None) -> Flow[Reply]
 def ask_patiently(settings: Settings, request: Request, wait_s: float = 0.0) -> Flow[Reply]:
     """Send a request without a transaction, and wait for a sidecar that restarts."""
     return outlasting(settings, lambda: ask(request, settings.deadline_s + wait_s))
+
+
+def require(settings: Settings, sidecar: Sidecar, feature: str) -> Flow[None]:
+    """Raise ``Unsupported`` if the sidecar would ignore an option."""
+    if feature in sidecar.features:
+        return
+    limits = (yield from ask_patiently(settings, Request(wants_limits=True))).limits
+    if feature not in limits.features:
+        told = f"sidecar {limits.version}" if limits.version else "sidecar without a version"
+        raise Unsupported(f"the sidecar is too old for the option {feature} [{told}, client {VERSION}]")
 
 
 def poll_pause_s(draw: float) -> float:
@@ -131,6 +144,17 @@ def pause_s(
         return min(max(poll_pause_s(draw), draw * min(took_s, policy.longest_pause_s)), left_s)
     try_s = draw * 2 * took_s if failures > 1 else 0.0
     return min(max(policy.pause_s(failures, draw), try_s), left_s)
+
+
+def advised_pause_s(
+    settings: Settings, policy: RetryPolicy, error: BaseException, until: float
+) -> float | None:
+    """Give the pause that the sidecar has advised, unless the user has chosen the pauses."""
+    advice = error._advice if isinstance(error, AftError) else None
+    has_own_pauses = RetryPolicy(policy.retries) != policy
+    if advice is None or (has_own_pauses and not isinstance(error, Conflict)):
+        return None
+    return max(min(advice[0], until - settings.clock()), 0.0)
 
 
 _GROUP: Any = vars(builtins).get("BaseExceptionGroup", ())

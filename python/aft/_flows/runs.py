@@ -9,9 +9,17 @@ from typing import Any
 from aft import _telemetry, results
 from aft._flows import nesting, outcomes, retries
 from aft._flows.attempt import Attempt
+from aft._flows.confirmation import is_decision, unshielded
 from aft._flows.nesting import Block
 from aft._flows.options import WAIT_MAX_S, Options, checked_wait
-from aft._flows.retries import count_tries, is_retryable, pause_s, single_errors
+from aft._flows.retries import (
+    advised_pause_s,
+    count_tries,
+    is_restart,
+    is_retryable,
+    pause_s,
+    single_errors,
+)
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.arguments import (
     distinct_keys,
@@ -20,9 +28,11 @@ from aft._protocol.flow import Flow, Reply
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
+    AftError,
     AlreadyCommitted,
     Conflict,
     InvalidRequest,
+    RetryableError,
     TransactionAborted,
     UsedAfterCommit,
 )
@@ -34,7 +44,7 @@ from aft.results import Result
 from aft.tokens import Token, commits_of, session_of_commit
 
 TURN_TRIES_MAX = 10
-"""Number of conflicts that are retried without a pause: the sidecar lets the losers take turns."""
+"""Without the sidecar's advice, so many conflicts get no pause: the losers take turns there."""
 
 
 def run(
@@ -63,6 +73,9 @@ def _run_joined(
 
     # Wrong options are errors here, too.
     options.once()
+    if settings.is_fresh(options.fresh) and not outer.is_fresh:
+        yield from outer.require("fresh")
+        outer.read_fresh_from_now()
     value = yield from outer.nest(call_once(), settings.level(options.isolation), options.session())
     return Result(outer.tell_id(), value, False, 1, None, joined=True)
 
@@ -85,6 +98,9 @@ class _Run:
         #: How long the next beginning waits for a running attempt of the id, in seconds.
         self._wait_s = 0.0 if self._once is None else checked_wait(options.wait)
         self._failures = 0
+        self._is_fresh = settings.is_fresh(options.fresh)
+        #: The error of the function's last run, if the sidecar has not confirmed it.
+        self._unconfirmed: BaseException | None = None
         #: The last attempt that has begun, and its error.
         self._last: tuple[Attempt, BaseException] | None = None
 
@@ -93,6 +109,8 @@ class _Run:
         while True:
             attempt, has_run, began = self._new_attempt(), False, settings.clock()
             try:
+                if self._is_fresh or options.remember is not None:
+                    yield from options.check_features(settings, self._sidecar)
                 if options.id is not None and "." in options.id:
                     yield from retries.outlasting(
                         settings, lambda: options.mend_id(settings, self._once), self._until
@@ -127,9 +145,13 @@ class _Run:
         attempt = Attempt(self._settings, self._sidecar, self._level, self._after)
         attempt.once, attempt.waits_until, attempt.stays = self._once, self._until, True
         attempt.traceparent = _telemetry.traceparent()
+        attempt.is_fresh, attempt.is_retried = self._is_fresh, True
+        if self._failures:
+            attempt.note_tries(self._failures)
         if self._options.id is not None:
+            attempt.returns = self._options.returns
             attempt.stores_result, attempt.serializer = True, self._options.serializer
-            attempt.after = (*self._options.brought(), *attempt.after)
+            attempt.after = (*(self._options.brought() or ()), *attempt.after)
         return attempt
 
     def _in_block(self, attempt: Attempt) -> Flow[Any]:
@@ -150,6 +172,14 @@ class _Run:
         settings, has_own_id = self._settings, self._options.id is not None
         if self._once is None and attempt.id:
             self._once = v1.Once(id=attempt.id, is_generated=True)
+        is_aborted = False
+        if has_run:
+            self._unconfirmed = None
+            if error is not attempt.objection and is_decision(error, attempt.id):
+                is_aborted = yield from attempt.confirm()
+                if attempt.objection is not None:
+                    self._unconfirmed = attempt.objection.__cause__ = unshielded(error)
+                    error, is_aborted = attempt.objection, False
         for one in single_errors(error):
             if isinstance(one, AlreadyCommitted) and (
                 not has_run or (attempt.id and attempt.id == one.id)
@@ -157,18 +187,13 @@ class _Run:
                 return (yield from self._replay(one, attempt.replay, self._failures + has_run))
         self._failures += 1
         attempt.give_up()
-        self._last = (attempt, error) if attempt.name else self._last
-        wait_s = pause_s(settings, self._policy, self._failures, self._until, took_s, error)
-        if wait_s is not None and is_retryable(error, begun=has_run):
-            takes_turns = self._sidecar.limits is not None and isinstance(error, Conflict)
-            if takes_turns and self._failures <= TURN_TRIES_MAX:
-                wait_s = 0.0
-            # A duplicate that fences an attempt is alive. Otherwise the running attempt may be ours.
-            is_fenced = isinstance(error, TransactionAborted) and error.reason == "fenced"
-            if is_fenced or attempt.name:
-                self._wait_s = WAIT_MAX_S if is_fenced and self._options.wait else 0.0
-            return Retry(attempt.id or self._options.id, self._failures, error, wait_s)
+        if attempt.name:
+            self._last = None if is_aborted else (attempt, error)
+        if (retry := self._retry_after(attempt, error, has_run, took_s)) is not None:
+            return retry
         count_tries(error, self._failures)
+        if self._unconfirmed is not None and isinstance(error, RetryableError):
+            error.__cause__ = self._unconfirmed
         yield from self._abort_last()
         # A duplicate that has taken effect may have caused the failure. No retry finds that out.
         if has_own_id and self._once is not None and isinstance(error, TransactionAborted):
@@ -177,6 +202,34 @@ class _Run:
                 done = outcomes.already_committed(settings, reply, None)
                 return (yield from self._replay(done, reply, self._failures))
         raise error
+
+    def _retry_after(
+        self, attempt: Attempt, error: BaseException, has_run: bool, took_s: float
+    ) -> Retry | None:
+        """Plan the next try, if there is one."""
+        settings, options = self._settings, self._options
+        wait_s = pause_s(settings, self._policy, self._failures, self._until, took_s, error)
+        if wait_s is None or not is_retryable(error, begun=has_run):
+            return None
+        # The store could not confirm the function's failure. Another run would only repeat its effects.
+        if error is attempt.objection and not (
+            isinstance(error, TransactionAborted) or is_restart(error)
+        ):
+            return None
+        advice = _advice_for(attempt, error, has_run)
+        if advice is not None:
+            advised_s = advised_pause_s(settings, self._policy, error, self._until)
+            wait_s = wait_s if advised_s is None else advised_s
+            self._wait_s = min(advice[1], WAIT_MAX_S) if options.wait else 0.0
+        else:
+            takes_turns = self._sidecar.limits is not None and isinstance(error, Conflict)
+            if takes_turns and self._failures <= TURN_TRIES_MAX:
+                wait_s = 0.0
+            # A duplicate that fences an attempt is alive. Otherwise the running attempt may be ours.
+            is_fenced = isinstance(error, TransactionAborted) and error.reason == "fenced"
+            if is_fenced or attempt.name:
+                self._wait_s = WAIT_MAX_S if is_fenced and options.wait else 0.0
+        return Retry(attempt.id or options.id, self._failures, error, wait_s)
 
     def _replay(self, done: AlreadyCommitted, reply: Reply | None, tries: int) -> Flow[Result[Any]]:
         once = self._once or v1.Once(id=done.id)
@@ -189,6 +242,13 @@ class _Run:
         if self._last is not None:
             attempt, error = self._last
             yield from outcomes.abort_quietly(attempt.name, attempt.id, error)
+
+
+def _advice_for(attempt: Attempt, error: BaseException, has_run: bool) -> tuple[float, float] | None:
+    """Give the sidecar's advice, unless it concerns another request that the function has made."""
+    if not isinstance(error, AftError) or (has_run and error.id != attempt.id):
+        return None
+    return error._advice
 
 
 def replay_of(
@@ -212,6 +272,8 @@ def replay_of(
     if options.id is None:
         return Result(id, None, True, 0, token)
     has_value, value = (
-        (False, None) if reply is None else results.loaded(reply.result, options.serializer, id)
+        (False, None)
+        if reply is None
+        else results.loaded(reply.result, options.serializer, id, options.returns)
     )
     return Result(id, value, True, 0, token, has_value=has_value)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from aft._flows import retries
+from aft._flows import autocommit
 from aft._flows.attempt import Attempt
-from aft._flows.settings import Settings
+from aft._flows.settings import Settings, checked_fresh
 from aft._protocol.arguments import checked_key, checked_prefix
 from aft._protocol.flow import Flow, Request
+from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
 from aft.codecs import Codec, decoded
 from aft.errors import InvalidRequest, WrongType, quoted
@@ -29,22 +30,32 @@ class Scanner:
     """The position of a scan, with the options that the user chose."""
 
     def __init__(
-        self, prefix: str, start_after: str | None, limit: int | None, values: bool, codec: Codec[Any]
+        self,
+        prefix: str,
+        start_after: str | None,
+        limit: int | None,
+        values: bool,
+        codec: Codec[Any],
+        fresh: bool | None,
     ) -> None:
         self._scan = v1.Scan(prefix=checked_prefix(prefix), values=bool(values))
         self._scan.start_after = "" if start_after is None else _checked_start(start_after, prefix)
         self._left = None if limit is None else _checked_limit(limit)
         self._codec = codec
+        self._fresh = None if fresh is None else checked_fresh(fresh)
         self.is_done = False
 
-    def next_page(self, settings: Settings, attempt: Attempt | None) -> Flow[list[Any]]:
+    def next_page(self, settings: Settings, source: Attempt | Sidecar) -> Flow[list[Any]]:
         """List the next keys, or pairs of keys and values. A page may be empty."""
         self._scan.limit = 0 if self._left is None or self._left >= PAGE_KEYS else self._left
         step = v1.Step(scan=self._scan)
-        if attempt is None:
-            page = (yield from retries.ask_patiently(settings, Request(steps=[step]))).results[0]
+        if isinstance(source, Sidecar):
+            fields = Request(steps=[step]).SerializeToString()
+            page = (yield from autocommit.read(settings, source, fields, self._fresh)).results[0]
         else:
-            page = yield from attempt.step(step)
+            if self._fresh:
+                yield from source.require("fresh")
+            page = yield from source.step(step, bool(self._fresh))
         self._scan.start_after = page.next
         if self._left is not None:
             self._left -= len(page.entries)

@@ -13,7 +13,7 @@ import enum
 import functools
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from aft._flows import outcomes, retries
@@ -21,20 +21,24 @@ from aft._flows.settings import Settings, session_for
 from aft._process import NOTED_PID, pid
 from aft._protocol.arguments import DELETION, UNLIMITED, Lifetime, checked_key
 from aft._protocol.encoding import (
+    AGE_MS,
     ATTEMPT,
     BEGIN,
     BRANCH,
+    FRESH,
     ISOLATIONS,
     ONCE,
     TRACEPARENT,
+    TRIES,
     Encoded,
     field,
     get_many_step,
     get_step,
     joined,
     put_step,
+    varint,
 )
-from aft._protocol.flow import Answer, Flow, Reply, Request
+from aft._protocol.flow import Answer, Flow, Poll, Reply, Request
 from aft._protocol.replies import error_of, value_in, values_of
 from aft._protocol.sidecar import SILENCE_MAX_S, WRITE_BYTES, Bounds, Sidecar
 from aft._wire import v1_pb2 as v1
@@ -45,6 +49,7 @@ from aft.errors import (
     SidecarAway,
     SidecarUnavailable,
     TransactionAborted,
+    quoted,
 )
 from aft.policy import Level
 
@@ -60,7 +65,7 @@ FEW_WRITES_MAX = 16
 PLAIN_KEY_LENGTH_MAX = 128
 """Each store takes a key of this many characters. The sidecar judges a longer key at once."""
 
-BUSY_PAUSE_S = 0.0005
+BUSY_PAUSE_S = Poll(0.0005)
 """Pause between two looks whether another thread or task has sent the beginning or the buffer."""
 
 
@@ -116,6 +121,12 @@ class Sender:
     """`once`, as the beginning has sent it."""
     stays = False
     """Whether it is known that no other node continues the attempt."""
+    is_fresh = False
+    """Whether the attempt sees all commits that were acknowledged before its beginning."""
+    _in_each_request = b""
+    """Fields that each request of the attempt has."""
+    _changing: tuple[str, int] | None = None
+    """The key of the read-modify-write in progress, and the thread that makes it."""
 
     def __init__(self, settings: Settings, sidecar: Sidecar, isolation: Level) -> None:
         self.settings = settings
@@ -123,6 +134,7 @@ class Sender:
         #: The isolation of the commit. Some operations need more than the caller chose at the start.
         self._isolation = isolation
         self._pid = NOTED_PID[0] or pid()
+        self._entered_s = time.monotonic()
         #: Writes that the sidecar does not have, each with its time. New ones are only appended.
         self._buffer: list[tuple[str, bytes, Lifetime, float]] = []
         #: Says of each written key whether its last write here was a delete.
@@ -155,7 +167,20 @@ class Sender:
     def can_begin_later(self) -> bool:
         """Whether the beginning may wait: the sidecar is known, and would accept the isolation."""
         limits = self._sidecar.limits
-        return limits is not None and self._isolation <= limits.isolation
+        is_known = not self.is_fresh or "fresh" in self._sidecar.features
+        return limits is not None and is_known and self._isolation <= limits.isolation
+
+    def note_tries(self, tries: int) -> None:
+        """Tell the sidecar how often the work has failed: its advice depends on that."""
+        self._in_each_request += TRIES + varint(tries)
+
+    def read_fresh_from_now(self) -> None:
+        """Let the further reads of an attempt that others have begun be fresh."""
+        if not self._in_each_request.endswith(FRESH):
+            self._in_each_request += FRESH
+        if self.name:
+            self._note_name(self.name)
+        self._forget_missing()
 
     def begin(self, keys: Sequence[str] = (), wait_s: float = 0.0) -> Flow[None]:
         """Begin now, unless that has happened, and read ``keys`` ahead."""
@@ -258,10 +283,14 @@ class Sender:
                     break
         return found
 
-    def buffers(self, key: str, value: Any, lifetime: Lifetime, codec: Codec[Any]) -> bool:
+    def buffers(
+        self, key: str, value: Any, lifetime: Lifetime, codec: Codec[Any], is_in_turn: bool = False
+    ) -> bool:
         """Put a write into the buffer, if it can wait there. Otherwise the caller uses `put`."""
         limits, written, now_s = self._sidecar.limits, self.written, time.monotonic()
         if limits is None or codec is not BYTES or type(value) is not bytes or now_s >= self._send_at_s:
+            return False
+        if self._changing is not None and not is_in_turn:
             return False
         size = len(checked_key(key)) * 4 + len(value) + WRITE_BYTES
         if (
@@ -283,7 +312,16 @@ class Sender:
         if self.phase is not RUNNING:
             # Another thread has sent the commit meanwhile, perhaps without this write.
             self._check_running()
+        if self._changing is not None:
+            self._note_overlap((key,))
         return True
+
+    def _note_overlap(self, keys: Collection[str]) -> None:
+        """Keep the attempt from committing if a write has come between another call's read and write."""
+        key, thread = self._changing or ("", 0)
+        if key in keys and thread != threading.get_ident():
+            why = f"two threads have changed the key {quoted(key)} of one transaction at once"
+            self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
 
     def buffers_all(self, writes: Mapping[str, Any], codec: Codec[Any]) -> bool:
         """Do what `buffers` does with a few writes. Otherwise the caller gives all of them to `put`."""
@@ -414,6 +452,10 @@ class Sender:
 
     def _beginning(self, wait_s: float) -> bytes:
         fields = (_waiting_begin(int(wait_s * 1000)) if wait_s else BEGIN) + ISOLATIONS[self._isolation]
+        fields += self._in_each_request + FRESH if self.is_fresh else self._in_each_request
+        # The attempt reads the values that were alive when its block began.
+        if age_ms := int((time.monotonic() - self._entered_s) * 1000):
+            fields += AGE_MS + varint(min(age_ms, 0xFFFFFFFF))
         if self.once is not None:
             self._once_field = field(ONCE, self.once.SerializeToString())
             fields += self._once_field
@@ -425,7 +467,7 @@ class Sender:
         return fields + self.settings.session.fields(self.stays and self._sidecar.is_local)
 
     def _note_name(self, name: str) -> None:
-        self._name_field = field(ATTEMPT, name.encode())
+        self._name_field = field(ATTEMPT, name.encode()) + self._in_each_request
         self.name = name
 
     def _note_reply(self, reply: Reply, sent_writes: int = 0) -> None:

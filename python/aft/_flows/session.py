@@ -52,6 +52,10 @@ class Session:
         self._last: Place = ("", 0)
         #: When the last commit was added that another node may have made.
         self._foreign_at_s = float("-inf")
+        #: A new object after each commit that the client's own node may not know.
+        self.news = object()
+        #: The `news` that the own node has caught up with. Calls then need not name the session.
+        self.seen = None if self._earlier else self.news
         for commit in recent:
             self.add(commit)
 
@@ -66,7 +70,8 @@ class Session:
             return
         now_s, token = time.monotonic(), wire.CommitToken.FromString(commit)
         self._recent.setdefault(commit, now_s)
-        if not (is_local and token.node):
+        is_foreign = not (is_local and token.node)
+        if is_foreign:
             self._foreign_at_s = now_s
         if token.node:
             place = token.incarnation, token.number
@@ -76,6 +81,8 @@ class Session:
                 self._all.pop(last, None)
             else:
                 _keep_greatest(self._all)
+        if is_foreign:
+            self.news = object()
         if len(self._recent) > 4 * RECENT_MAX:
             self._shorten()
 
@@ -123,17 +130,11 @@ def _keep_greatest(tokens: dict[Place, bytes]) -> None:
             tokens.pop(place, None)
 
 
+of_dags: dict[str, Session] = {}
+"""For each id that `run_dag` runs in this process, the session that the first function must read."""
+
+
 class IdInSession(str):
-    """A transaction id that brings a session to the client that begins the transaction."""
+    """An id in a pickle of 0.3.0, which brings the session of `run_dag` to the first function."""
 
     commits: tuple[bytes, ...] = ()
-
-
-def in_session(id: str, session: Session) -> str:  # noqa: A002
-    """Attach a session to an id. The result keeps the session when it is pickled."""
-    commits = session.commits()
-    if not commits:
-        return id
-    carrier = IdInSession(id)
-    carrier.commits = commits
-    return carrier

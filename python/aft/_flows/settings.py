@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import math
-import random
+import os
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -36,7 +36,7 @@ from aft.tokens import (
 def _draw() -> float:
     # A pickled `random.random` would carry its state along, and all receivers would pause alike.
     # So would processes that were forked without Python's hooks, if they used that generator.
-    return random.SystemRandom().random()
+    return int.from_bytes(os.urandom(6), "big") / (1 << 48)
 
 
 @dataclass
@@ -61,6 +61,8 @@ class Settings:
     codec: Codec[Any] = BYTES
     nested: Nested = "join"
     on_retry: Callable[[Retry], object] | None = None
+    #: Whether the reads of calls that do not say otherwise see all acknowledged commits.
+    fresh: bool = False
     #: Copies of the settings, such as those for another codec, share the session.
     session: Session = field(default_factory=Session)
 
@@ -76,6 +78,10 @@ class Settings:
     def level(self, isolation: str | None) -> Level:
         """Check the isolation that a call names, or give the default."""
         return self.isolation if isolation is None else Level.parse(isolation)
+
+    def is_fresh(self, fresh: bool | None) -> bool:
+        """Check the option ``fresh`` of a call, or give the default."""
+        return self.fresh if fresh is None else checked_fresh(fresh)
 
 
 def session_for(settings: Settings, after: Sequence[bytes]) -> Sequence[bytes]:
@@ -94,6 +100,7 @@ def settings_for(
     nested: Nested = "join",
     on_retry: Callable[[Retry], object] | None = None,
     restart_deadline: float = RESTART_DEADLINE_S,
+    fresh: bool = False,
 ) -> Settings:
     """Check a client's options and make its settings."""
     _check_is_number(deadline)
@@ -115,7 +122,15 @@ def settings_for(
         codec=checked_codec(codec),
         nested=checked_nested(nested),
         on_retry=on_retry,
+        fresh=checked_fresh(fresh),
     )
+
+
+def checked_fresh(fresh: object) -> bool:
+    """Return the option ``fresh``, or raise."""
+    if not isinstance(fresh, bool):
+        raise WrongType(f"fresh must be True or False, not {quoted(fresh)}")
+    return fresh
 
 
 def checked_deadline(deadline: float) -> float:

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 OPERATION = "_aft_operation"
 """By this attribute a function tells `run` its name. A subclass's ``run`` may lack ``name``."""
 
+RETURNS = "_aft_returns"
+"""By this attribute a function tells `run` how to find the type of its value."""
+
 _FINISHED = (type(None), bool, int, float, str, bytes, list, tuple, dict)
 """The usual types of values. These never stand for work that is not done yet."""
 

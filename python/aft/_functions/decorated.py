@@ -11,6 +11,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from aft._functions.calls import given, unwrap
@@ -57,12 +58,14 @@ class Options:
     scope: str | None = None
     keys: Callable[..., Iterable[str]] | None = None
     wait: float = DUPLICATE_WAIT_S
+    fresh: bool | None = None
+    remember: float | timedelta | None = None
 
     def of_run(self, has_id: bool, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """Give the arguments of ``run``, without defaults: a subclass's ``run`` may lack options."""
-        chosen = given(
-            isolation=self.isolation, nested=self.nested, scope=self.scope if has_id else None
-        )
+        chosen = given(isolation=self.isolation, nested=self.nested, fresh=self.fresh)
+        if has_id:
+            chosen |= given(scope=self.scope, remember=self.remember)
         if has_id and self.fingerprint is not None:
             chosen |= given(fingerprint=self.fingerprint(*args, **kwargs))
         if self.keys is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from aft._functions.calls import is_coroutine_function
@@ -105,6 +106,8 @@ def transactional(
     scope: str | None = None,
     keys: Callable[..., Iterable[str]] | None = None,
     wait: float = DUPLICATE_WAIT_S,
+    fresh: bool | None = None,
+    remember: float | timedelta | None = None,
 ) -> Decorator: ...
 
 
@@ -123,6 +126,8 @@ def transactional(
     scope: str | None = None,
     keys: Callable[..., Iterable[str]] | None = None,
     wait: float = DUPLICATE_WAIT_S,
+    fresh: bool | None = None,
+    remember: float | timedelta | None = None,
 ) -> Any:
     """Make a function, a coroutine function or a method run in a transaction at each call.
 
@@ -136,11 +141,27 @@ def transactional(
     ``once`` raises ``IdReused`` if its id has taken effect with another ``name``. The default is the
     module and the qualified name of the function, so give the earlier name after a rename.
 
+    The return annotation takes the place of ``returns``. Before a retry, a stream among the arguments is
+    rewound. If the first run has used an iterator, or a stream that cannot seek, the call raises
+    ``InvalidRequest``, and its id stays open.
+
     ``fingerprint`` and ``keys`` are functions of the arguments that callers pass. Their values and the
     other options are those of `Client.run`.
     """
     options = Options(
-        client, retries, deadline, isolation, serializer, fingerprint, nested, name, scope, keys, wait
+        client,
+        retries,
+        deadline,
+        isolation,
+        serializer,
+        fingerprint,
+        nested,
+        name,
+        scope,
+        keys,
+        wait,
+        fresh,
+        remember,
     )
     if function is not None:
         return _decorate(function, options)

@@ -1,8 +1,7 @@
 """Spells a batched request out in single steps, for the original AFT and for older sidecars.
 
-The in-memory sidecar answers through this module, too. Nothing else in this package knows what a newer
-sidecar does with successors, results, counters and messages, or reads the words of a refusal. The keys
-and records are those of the sidecar, so they stay valid after an upgrade.
+This package does what a newer sidecar does with successors, results, counters and messages. The keys and
+records are those of the sidecar, so they stay valid after an upgrade.
 """
 
 from __future__ import annotations
@@ -15,16 +14,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from aft._older import steps
 from aft._older.groups import Group, emit
 from aft._older.keys import COMMITTED_ALREADY, PAGE_KEYS, Keys, exception_for
+from aft._older.kinds import Stepwise
 from aft._older.records import RESULT_LIFETIME_MS, parse_record, record_of, result_key
-from aft._older.steps import (
-    Abort,
-    Commit,
-    Put,
-    Status,
-    Stepwise,
-    transaction_id_of,
-)
-from aft._protocol.arguments import DELETION, PREFIXES, UNLIMITED, Lifetime, is_reserved
+from aft._older.steps import Abort, Commit, Put, Status, transaction_id_of
+from aft._protocol.arguments import DELETION, PREFIXES, Lifetime, is_reserved
 from aft._protocol.flow import NeedsId, Reply, Request
 from aft._protocol.replies import UNKNOWN_EXPIRY
 from aft._transport.driver import UNDO_S
@@ -112,6 +105,7 @@ class Spelling(Keys):
         elif end == "late_result":
             self._store_late()
         elif request.steps:
+            self._catch_up(request.after)
             self._serve_alone(request.steps[0])
         else:
             self._tell_limits()
@@ -285,9 +279,8 @@ class Spelling(Keys):
         found = self.get(list(keys))
         for key in keys:
             item = found[key]
-            expires_ms = item.expires_ms if self.sidecar.tells_lifetimes else UNKNOWN_EXPIRY
             result.entries.add(
-                key=key, value=item.value, timestamp_ns=item.timestamp, expires_ms=expires_ms
+                key=key, value=item.value, timestamp_ns=item.timestamp, expires_ms=UNKNOWN_EXPIRY
             )
 
     def _list(self, scan: v1.Scan, result: v1.StepResult) -> None:
@@ -309,10 +302,8 @@ class Spelling(Keys):
     def _lifetime_of(self, change: v1.Change | v1.Add) -> Lifetime:
         if isinstance(change, v1.Change) and change.deletes:
             return DELETION
-        if change.keep_ttl and not self.sidecar.tells_lifetimes:
+        if change.keep_ttl:
             raise Unsupported(f"the sidecar is too old to keep the lifetime of a key [client {VERSION}]")
-        if change.keep_ttl and (item := self.get([change.key])[change.key]).value is not None:
-            return {"expires_ms": item.expires_ms} if item.expires_ms else UNLIMITED
         given = {"ttl_ms": change.ttl_ms, "expires_ms": change.expires_ms}
         return {name: number for name, number in given.items() if number}
 

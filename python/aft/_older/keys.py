@@ -6,14 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from aft._older import steps
-from aft._older.steps import (
-    Item,
-    Items,
-    Put,
-    SingleStep,
-    Stepwise,
-    transaction_id_of,
-)
+from aft._older.kinds import Stepwise
+from aft._older.steps import Item, Items, Put, SingleStep, transaction_id_of
 from aft._protocol.arguments import Lifetime
 from aft._protocol.replies import away
 from aft._version import VERSION

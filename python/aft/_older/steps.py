@@ -16,9 +16,10 @@ from typing import Any, ClassVar, Generic, TypeVar
 from google.protobuf.message import DecodeError
 
 from aft import _telemetry
+from aft._older.kinds import Kind
 from aft._older.records import RESULT_LIFETIME_MS
 from aft._protocol.arguments import TRANSACTION_ID, Lifetime
-from aft._protocol.sidecar import CHECKED_BYTES_MIN, Sidecar
+from aft._protocol.sidecar import CHECKED_BYTES_MIN
 from aft._version import VERSION
 from aft._wire import aft_pb2 as wire
 from aft._wire import anna_pb2 as anna
@@ -32,30 +33,6 @@ R = TypeVar("R")
 
 
 _request_numbers = itertools.count(1)
-
-
-class Kind(enum.Enum):
-    """The kinds of request."""
-
-    START = "start"
-    GET = "get"
-    PUT = "put"
-    CONTINUE = "continue"
-    COMMIT = "commit"
-    ABORT = "abort"
-    SCAN = "scan"
-
-    @property
-    def code(self) -> int:
-        """The number of this kind on the socket ``call``."""
-        return _CODES[self]
-
-
-_CODES = {kind: code for code, kind in enumerate(Kind, 1)}
-
-
-ORIGINAL_KINDS: tuple[Kind, ...] = tuple(kind for kind in Kind if kind is not Kind.SCAN)
-"""The kinds of request that the original AFT knows. Each has a ZeroMQ socket with the kind's name."""
 
 
 class Status(enum.Enum):
@@ -86,8 +63,6 @@ class Item:
     timestamp: int = 0
     value: bytes | None = None
     error: int = anna.NO_ERROR
-    expires_ms: int = 0
-    """Only the in-memory sidecar tells this."""
 
 
 @dataclass(frozen=True)
@@ -590,7 +565,7 @@ def _item(tuple_: anna.KeyTuple, kind: Kind) -> Item:
         value = anna.LWWValue.FromString(tuple_.payload)
     except DecodeError:
         return Item(error=anna.LATTICE)
-    return Item(value.timestamp, value.value, expires_ms=tuple_.expires_ms)
+    return Item(value.timestamp, value.value)
 
 
 def transaction_id_of(attempt: str | None) -> str | None:
@@ -598,14 +573,3 @@ def transaction_id_of(attempt: str | None) -> str | None:
     if attempt is None:
         return None
     return attempt.transaction_id if isinstance(attempt, AttemptId) else id_of_attempt(attempt)
-
-
-class Stepwise(Sidecar):
-    """A way to a sidecar that can take single steps."""
-
-    tells_lifetimes = False
-    """Whether the answer to a get says when each value ends."""
-
-    def ask(self, request: SingleStep[R], within_s: float) -> R:
-        """Send a step and wait for the answer. Raises ``SidecarUnavailable`` if none comes."""
-        raise NotImplementedError

@@ -21,12 +21,15 @@ ONCE = b"\x4a"
 AFTER = b"\x5a"
 BRANCH = b"\x69"
 TRACEPARENT = b"\x72"
+TRIES = b"\xa0\x01"
+AGE_MS = b"\xa8\x01"
 
 # Whole fields of a request.
 BEGIN = b"\x12\x00"
 COMMIT = b"\x22\x00"
 HAND_ON = b"\x32\x00"
 WANTS_ID = b"\x80\x01\x01"
+FRESH = b"\x90\x01\x01"
 ISOLATIONS = (b"", b"\x50\x01", b"\x50\x02")
 
 LARGE_BYTES = 64 << 10

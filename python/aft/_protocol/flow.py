@@ -30,6 +30,19 @@ Answer: TypeAlias = Reply | BaseException
 """What came of a request that was sent without a flow."""
 
 
+class Poll(float):
+    """A pause until another thread, task or process may have acted.
+
+    The fake lets other pauses pass at once. For this one, it has to let the others run.
+    """
+
+    left_s = 0.0
+    """How much longer the caller is willing to wait. 0 if the other side is sure to act soon."""
+
+    began_s = 0.0
+    """When the caller has begun to wait, by ``time.monotonic``."""
+
+
 class ShieldedError(Exception):
     """Holds a ``StopIteration`` or ``GeneratorExit`` of the user's function.
 

@@ -67,6 +67,8 @@ def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftErr
         error = _plain_error(failure.code, why, id)
     error.reason, error.key = failure.reason, failure.key or None
     error.is_restart = failure.code == "SIDECAR_UNAVAILABLE"
+    if failure.HasField("retry"):
+        error._advice = failure.retry.pause_ms / 1000, failure.retry.wait_ms / 1000
     return error
 
 

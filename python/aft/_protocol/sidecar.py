@@ -93,6 +93,9 @@ class Sidecar:
     limits: Bounds | None = None
     """The limits, once the sidecar has taken a batched request. Only then the client buffers writes."""
 
+    features: frozenset[str] = frozenset()
+    """The newer fields of a request that the last sidecar has obeyed. Older sidecars ignore them."""
+
     def __init__(self) -> None:
         #: Ids that the sidecar has handed out, each with its process and its time. No lock is needed.
         self._next_ids: list[tuple[str, int, float]] = []

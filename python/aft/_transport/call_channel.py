@@ -7,15 +7,17 @@ import socket
 import sys
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from aft._older.steps import SingleStep
 from aft._protocol.encoding import Encoded, Parts
 from aft._protocol.flow import Reply
 from aft._protocol.sidecar import Bounds, too_large
 from aft._transport.directory import CALL, Endpoint, IpcDir
 from aft._transport.failures import is_from_signal_handler, is_raised_by_python, not_answered
 from aft._transport.frames import BUFFER_BYTES, REPLY_HEAD, REQUEST_HEAD, TRANSACT, Frames
+
+if TYPE_CHECKING:
+    from aft._older.steps import SingleStep
 
 T = TypeVar("T")
 

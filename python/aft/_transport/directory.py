@@ -9,12 +9,15 @@ import socket
 import stat
 import sys
 import time
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from aft._older.steps import ORIGINAL_KINDS, Kind, SingleStep
+from aft._older.kinds import ORIGINAL_KINDS, Kind
 from aft._protocol.flow import NeedsId
 from aft._transport.failures import not_sent
 from aft.errors import InvalidRequest, SidecarUnavailable, quoted
+
+if TYPE_CHECKING:
+    from aft._older.steps import SingleStep
 
 DEFAULT_DIR = "/requests"
 DIR_VARIABLE = "AFT_IPC_DIR"

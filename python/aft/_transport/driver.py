@@ -6,13 +6,12 @@ import contextlib
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
+from aft import _telemetry
 from aft._functions.calls import call_function
-from aft._older.steps import (
-    Stepwise,
-)
+from aft._older.kinds import Stepwise
 from aft._protocol.encoding import Encoded, Sendable, parsed
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
 
@@ -32,7 +31,7 @@ class Transport(Stepwise):
     """Carries requests to a sidecar, and replies back, for any number of threads."""
 
     is_in_memory = False
-    """Whether a request never waits, so that an event loop may send it."""
+    """Whether this is the fake, which has a method ``transact_in_loop`` for event loops."""
 
     def transact(self, request: Sendable, within_s: float) -> Reply:
         """Send a request and wait for the reply.
@@ -91,6 +90,17 @@ class Driver:
                 error = raised
 
     drive_now = drive
+
+    # The function of an `update`, and a signal handler, may use the transaction in the same thread.
+    new_lock = staticmethod(threading.RLock)
+
+    def call_back(self, callbacks: Iterable[Callable[[], object]]) -> None:
+        """Call the callbacks of a commit. Their errors are logged: the commit has succeeded."""
+        for callback in callbacks:
+            try:
+                callback()
+            except Exception:
+                _telemetry.report_failed_callback(callback)
 
     def close(self) -> None:
         """Close the transport."""

@@ -13,11 +13,11 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
-from typing import Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from google.protobuf.message import DecodeError
 
-from aft._older.steps import WITHOUT_CALL, AskLimits, Kind, Limits, SingleStep
+from aft._older.kinds import Kind
 from aft._process import NOTED_PID, PerProcess
 from aft._protocol.encoding import Encoded, Parts, Sendable, parsed
 from aft._protocol.flow import Reply, Request
@@ -36,6 +36,9 @@ from aft._transport.failures import (
 from aft._transport.frames import TRANSACT
 from aft._transport.zmq_channel import StepSockets, ZmqChannel
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable
+
+if TYPE_CHECKING:
+    from aft._older.steps import Limits, SingleStep
 
 T = TypeVar("T")
 Channel: TypeAlias = CallChannel | ZmqChannel
@@ -199,9 +202,10 @@ class LocalTransport(Transport):
                 # The caller's own request has not left.
                 answer.sent = False
                 raise answer
-            self._older = endpoint
+            self._older, self.features = endpoint, frozenset()
             return False
         if answer.HasField("limits"):
+            self.features = frozenset(answer.limits.features)
             self._batching, self.limits = endpoint, Bounds(answer.limits)
             self.keep_id(answer.next_id)
         return True
@@ -257,6 +261,9 @@ class LocalTransport(Transport):
             raise explained from explained.__cause__
 
     def _limits_of(self, endpoint: Endpoint, channel: Channel, trip: _Trip) -> Limits:
+        # Only older sidecars need the steps, whose import takes long.
+        from aft._older.steps import WITHOUT_CALL, AskLimits
+
         if endpoint.name != CALL:
             return WITHOUT_CALL
         limits = self._step_limits.get(endpoint)

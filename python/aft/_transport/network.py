@@ -11,8 +11,9 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
 
+from aft._older.kinds import Kind
 from aft._older.ports import REQUEST_HEADERS, Refused, Service, Unanswered, answer_by
-from aft._older.steps import Kind, Limits, SingleStep
+from aft._older.steps import Limits, SingleStep
 from aft._process import PerProcess
 from aft._protocol.encoding import Sendable, parsed, serialized
 from aft._protocol.flow import NeedsId, Reply
@@ -88,6 +89,7 @@ class NetworkTransport(Transport):
         reply = self._send(service, HELLO, until)
         if reply is None or not reply.HasField("limits"):
             return reply
+        self.features = frozenset(reply.limits.features)
         self.limits = Bounds(reply.limits)
         self.keep_id(reply.next_id)
         return None
@@ -103,7 +105,7 @@ class NetworkTransport(Transport):
                 raise
             return refusal(refused.code, "", refused.detail)
         if reply is None:
-            self._is_older, self.limits = True, None
+            self._is_older, self.limits, self.features = True, None, frozenset()
         return reply
 
     def ask(self, request: SingleStep[T], within_s: float) -> T:

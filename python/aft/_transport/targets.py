@@ -7,7 +7,6 @@ import os
 import re
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
-from urllib.parse import unquote, urlsplit
 
 from aft._transport.directory import DIR_VARIABLE, IpcDir
 from aft.errors import InvalidRequest, quoted
@@ -102,6 +101,9 @@ def target_of(where: File | None, credentials: Credentials | None) -> IpcDir | R
     text = os.environ.get(DIR_VARIABLE) if where is None else where
     url = text.strip() if isinstance(text, str) else ""
     if url.lower().startswith("unix:///"):
+        # Most programs name no URL, and should not wait for this import.
+        from urllib.parse import unquote
+
         where = unquote(url[len("unix://") :])
     elif _URL.match(url):
         return _remote(url, credentials or Credentials())
@@ -113,6 +115,8 @@ def target_of(where: File | None, credentials: Credentials | None) -> IpcDir | R
 
 
 def _remote(url: str, credentials: Credentials) -> Remote:
+    from urllib.parse import urlsplit
+
     if "@" in url:
         # The message must not repeat a password.
         raise InvalidRequest("a URL cannot hold a user or a password: use aft.Credentials(token=...)")

@@ -6,11 +6,14 @@ import contextlib
 import os
 import threading
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from aft._older.steps import ORIGINAL_KINDS, Kind, SingleStep
+from aft._older.kinds import ORIGINAL_KINDS, Kind
 from aft._transport.directory import CALL, Endpoint, IpcDir
 from aft._transport.failures import not_sent
+
+if TYPE_CHECKING:
+    from aft._older.steps import SingleStep
 
 _open_step_sockets: set[StepSockets] = set()
 """Keeps ZeroMQ from the garbage collector, which could end a context before its sockets, and hang."""

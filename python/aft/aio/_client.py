@@ -5,18 +5,16 @@ from __future__ import annotations
 import dataclasses
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import autocommit, dags, nesting, runs
-from aft._flows.attempt import Attempt
+from aft._flows import autocommit, nesting
 from aft._flows.messages import Consumer, Message, declare, remove_group
 from aft._flows.options import Options
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
-from aft._functions import calls
 from aft._functions.calls import given
 from aft._maps import AsyncMap
 from aft._protocol.arguments import (
@@ -44,32 +42,28 @@ from aft._protocol.sidecar import CHECKED_BYTES_MIN, SidecarInfo, check_sizes
 from aft._transport.driver import Transport
 from aft._transport.local import LocalTransport
 from aft._transport.targets import Credentials, Remote, target_of
-from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction, AsyncTransactionScope
+from aft.aio._runner import AsyncRunner
+from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction
 from aft.aio._transports import AsyncDriver, turn
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
-from aft.errors import AlreadyCommitted, OutcomeUnknown, RetryableError
+from aft.errors import AlreadyCommitted, RetryableError
 from aft.policy import (
     DEADLINE_S,
-    DUPLICATE_WAIT_S,
     RESTART_DEADLINE_S,
     RUN_DEADLINE_S,
     Isolation,
     Level,
     Nested,
     Retry,
-    RetryPolicy,
 )
-from aft.results import Outcome, Result, Serializer, Uncommitted
-from aft.tokens import Tokens, as_tuple
 
 __all__ = ["AsyncClient"]
 
-T = TypeVar("T")
 W = TypeVar("W")
 # blocking: F = TypeVar("F", bound=Callable[..., Any])
 
 
-class AsyncClient(Generic[V]):
+class AsyncClient(AsyncRunner[V]):
     """Asyncio client of the sidecar on this machine.
 
     One client serves all tasks of an event loop, and keeps working in a forked process. The constructor
@@ -92,6 +86,7 @@ class AsyncClient(Generic[V]):
         nested: Nested = "join",
         on_retry: Callable[[Retry], object] | None = None,
         credentials: Credentials | None = None,
+        fresh: bool = False,
     ) -> None:
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
@@ -105,14 +100,14 @@ class AsyncClient(Generic[V]):
 
         ``codec`` turns values into bytes and back; the default is `BYTES`. ``nested`` is the default of
         `run`. ``on_retry`` is a plain function that receives a `Retry` before each retry; its exceptions
-        are only logged.
+        are only logged. ``fresh`` is the default of all reads and transactions: see `get`.
 
         A URL in place of the directory names a sidecar on any machine: ``grpc://HOST:PORT``,
         ``http://HOST:PORT``, or with TLS ``grpcs://`` and ``https://``. ``credentials`` has the token
         and the certificates for such a sidecar. ``unix:///DIR`` is a directory.
         """
         self._settings = settings_for(
-            deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline
+            deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline, fresh
         )
         self._driver = AsyncDriver(_transport_for(ipc_dir, credentials))
 
@@ -150,12 +145,18 @@ class AsyncClient(Generic[V]):
         attempt = nesting.enclosing(self._driver.transport.address)
         return self if attempt is None else AsyncTransaction(self._driver, attempt, self._settings.codec)
 
-    async def get(self, key: str) -> V | None:
-        """Read one key without a transaction; ``None`` if the key has no value."""
-        if type(self) is not AsyncClient:
-            # A subclass may have overridden only that method.
-            return (await self.get_many([key]))[key]
-        settings, request = self._settings, get_step(checked_key(key))
+    async def get(self, key: str, *, fresh: bool | None = None) -> V | None:
+        """Read one key without a transaction; ``None`` if the key has no value.
+
+        The read sees this client's own commits. A ``fresh`` read sees each commit that was acknowledged
+        before the call, on any node. On a shared store, this costs a look at the store.
+        """
+        settings = self._settings
+        session = settings.session
+        # A subclass may have overridden only `get_many`.
+        if fresh or settings.fresh or session.news is not session.seen or type(self) is not AsyncClient:
+            return (await self.get_many([key], **given(fresh=fresh)))[key]
+        request = get_step(checked_key(key))
         if _telemetry.is_on():
             request += _trace_field()
         try:
@@ -168,14 +169,17 @@ class AsyncClient(Generic[V]):
         )
         return value
 
-    async def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
-        """Read several keys without a transaction; the result is read-atomic."""
+    async def get_many(self, keys: Iterable[str], *, fresh: bool | None = None) -> dict[str, V | None]:
+        """Read several keys as `get` does; the result is read-atomic."""
         settings, distinct = self._settings, distinct_keys(keys)
         if not distinct:
             return {}
         request = get_many_step(distinct)
         if _telemetry.is_on():
             request += _trace_field()
+        if fresh or settings.fresh or settings.session.news is not settings.session.seen:
+            read = autocommit.read(settings, self._driver.transport, request, fresh)
+            return values_of((await self._driver.drive(read)).results[0], settings.codec)
         try:
             reply = await self._driver.transact(request, settings.deadline_s)
             if reply.HasField("error"):
@@ -186,7 +190,7 @@ class AsyncClient(Generic[V]):
 
     async def ttl(self, key: str) -> float | None:
         """Give the rest of a key's lifetime, as `AsyncTransaction.ttl` does, without a transaction."""
-        return await self._driver.drive(autocommit.ttl(self._settings, key))
+        return await self._driver.drive(autocommit.ttl(self._settings, self._driver.transport, key))
 
     async def put(
         self,
@@ -258,7 +262,11 @@ class AsyncClient(Generic[V]):
     async def _commit(self, fields: list[bytes]) -> None:
         if _telemetry.is_on():
             fields.append(_trace_field())
-        settings, request = self._settings, joined(fields)
+        settings = self._settings
+        if settings.session.news is not settings.session.seen:
+            # The write must come after the client's earlier ones, which this node may not know.
+            fields.append(settings.session.fields(self._driver.transport.is_local))
+        request = joined(fields)
         try:
             reply = await self._driver.transact(request, settings.deadline_s)
             if reply.HasField("error"):
@@ -279,14 +287,17 @@ class AsyncClient(Generic[V]):
         deadline: float = RUN_DEADLINE_S,
         scope: str | None = None,
         keep_ttl: bool = False,
+        remember: float | timedelta | None = None,
     ) -> V | None:
         """Do what `AsyncTransaction.update` does, and commit at once.
 
-        The function runs again if the value has changed meanwhile. ``id``, ``scope`` and ``deadline``
-        are those of `run`.
+        The function runs again if the value has changed meanwhile. ``id``, ``scope``, ``remember`` and
+        ``deadline`` are those of `run`.
         """
         codec, lifetime = self._settings.codec, lifetime_of(ttl, None, keep_ttl)
-        options = Options(id, scope, (), self._guarded_isolation(), serializer="bytes")
+        options = Options(
+            id, scope, (), self._guarded_isolation(), serializer="bytes", remember=remember
+        )
         options.name, options.keys = f"update {checked_key(key)}", (key,) if id is not None else ()
 
         def change(txn: AsyncTransaction[V]) -> Awaitable[bytes | None]:
@@ -311,13 +322,18 @@ class AsyncClient(Generic[V]):
         deadline: float = RUN_DEADLINE_S,
         scope: str | None = None,
         keep_ttl: bool = False,
+        remember: float | timedelta | None = None,
     ) -> int:
         """Do what `AsyncTransaction.increment` does, and commit at once.
 
         An increment with an ``id`` counts once, however often it is tried. The same id with another key
-        or amount raises ``IdReused``. ``id``, ``scope`` and ``deadline`` are those of `run`.
+        or amount raises ``IdReused``. ``id``, ``scope``, ``remember`` and ``deadline`` are those of
+        `run`.
         """
-        transport, options = self._driver.transport, Options(id, scope, deadline=deadline)
+        transport, options = (
+            self._driver.transport,
+            Options(id, scope, deadline=deadline, remember=remember),
+        )
         lifetime = lifetime_of(ttl, None, keep_ttl)
         add = autocommit.increment(self._settings, transport, checked_key(key), by, lifetime, options)
         if transport.limits is not None:
@@ -338,6 +354,7 @@ class AsyncClient(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: Literal[False] = False,
+        fresh: bool | None = None,
     ) -> AsyncIterator[str]: ...
 
     @overload
@@ -348,6 +365,7 @@ class AsyncClient(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: Literal[True],
+        fresh: bool | None = None,
     ) -> AsyncIterator[tuple[str, V]]: ...
 
     def scan(
@@ -357,21 +375,24 @@ class AsyncClient(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: bool = False,
+        fresh: bool | None = None,
     ) -> AsyncIterator[Any]:
         """Iterate over keys as `AsyncTransaction.scan` does, without a transaction.
 
         The scan reads up to 1,000 keys at once. Each of these pages is read-atomic, and later ones can
-        show newer commits.
+        show newer commits. ``fresh`` is that of `get`.
         """
-        return self._scan(Scanner(prefix, start_after, limit, values, self._settings.codec))
+        return self._scan(Scanner(prefix, start_after, limit, values, self._settings.codec, fresh))
 
-    def items(self, prefix: str = "") -> AsyncIterator[tuple[str, V]]:
+    def items(self, prefix: str = "", *, fresh: bool | None = None) -> AsyncIterator[tuple[str, V]]:
         """Iterate over the keys that begin with ``prefix`` and their values, as `scan` does."""
-        return self.scan(prefix, values=True)
+        return self.scan(prefix, values=True, **given(fresh=fresh))
 
     async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
         while not scanner.is_done:
-            for found in await self._driver.drive(scanner.next_page(self._settings, None)):
+            for found in await self._driver.drive(
+                scanner.next_page(self._settings, self._driver.transport)
+            ):
                 yield found
 
     def consume(
@@ -397,7 +418,7 @@ class AsyncClient(Generic[V]):
         return self._consume(Consumer(self._settings, topic, group, poll, wait))
 
     async def _consume(self, consumer: Consumer) -> AsyncIterator[Message]:
-        while (message := await self._driver.drive(consumer.take())) is not None:
+        while (message := await self._driver.drive(consumer.take(self._driver.transport))) is not None:
             yield message
 
     async def declare_group(
@@ -421,241 +442,15 @@ class AsyncClient(Generic[V]):
         """Remove a group, so that no message waits for it."""
         await self._driver.drive(remove_group(self._settings, topic, group))
 
-    async def _run(
-        self, function: Callable[[AsyncTransaction[V]], Awaitable[T]], options: Options
-    ) -> Result[T]:
-        driver, settings = self._driver, self._settings
-
-        def call(attempt: Attempt) -> Awaitable[T]:
-            return function(AsyncTransaction(driver, attempt, settings.codec))
-
-        return await driver.drive(runs.run(settings, driver.transport, call, options))
-
     async def info(self) -> SidecarInfo:
         """Ask the sidecar for its version, and for what it and its store can do."""
         return await self._driver.drive(autocommit.info(self._settings))
-
-    def transaction(
-        self,
-        id: str | None = None,  # noqa: A002
-        *,
-        after: Tokens = (),
-        isolation: Isolation | None = None,
-        scope: str | None = None,
-        keys: Iterable[str] = (),
-        wait: float = 0.0,
-    ) -> AsyncTransactionScope[V]:
-        """Begin a transaction: ``async with client.transaction() as txn``.
-
-        The transaction commits at the end of the block, and aborts if the block raises.
-
-        ``id`` is the transaction id; the default is a new one. An id takes effect at most once, however
-        often it is tried. If it has taken effect, entering the block raises ``AlreadyCommitted``. If its
-        outcome is ABORTED, the transaction runs under the id's successor, which ``txn.id`` names.
-
-        The same id takes effect once in each ``scope``, such as the name of one handler of an event. If
-        an attempt at the id runs on this node, the transaction waits up to ``wait`` seconds for its end,
-        and then replaces it. ``keys`` are read with the beginning, which saves their round trip.
-
-        ``after`` takes session tokens. The transaction reads the commits that these tokens name, or
-        newer versions, also if the commits were made on another node. The earlier commits of this client
-        need no token.
-
-        ``isolation`` says what the commit guarantees beyond read atomicity:
-
-        - ``"read-atomic"``: nothing. If two transactions read a key and then write it, the later one
-          wins.
-        - ``"update-atomic"``: no lost updates. No other transaction has changed a key between the read
-          and the write of this transaction.
-        - ``"serializable"``: no other transaction has changed anything that this transaction has read.
-
-        If the guarantee cannot be kept, the commit raises ``Conflict``, and nothing has taken effect.
-        """
-        options = None
-        if id is not None or after or scope is not None or keys:
-            # An iterator could be read only once, and a scope can be entered several times.
-            options = Options(id, scope, as_tuple(after), keys=distinct_keys(keys), wait=wait)
-        return AsyncTransactionScope(self._driver, self._settings, isolation, options)
-
-    def step(
-        self,
-        tokens: Tokens | None = None,
-        *,
-        id: str | None = None,  # noqa: A002
-        after: Tokens = (),
-        isolation: Isolation | None = None,
-        scope: str | None = None,
-    ) -> AsyncTransactionScope[V]:
-        """Run one function of a DAG: ``async with client.step(token) as txn``.
-
-        Without a token the step begins a transaction; ``id``, ``scope`` and ``after`` are those
-        of `transaction`. With tokens it continues their transaction. Several tokens of parallel
-        functions join the branches. The transaction commits with the strongest ``isolation`` of all
-        steps.
-
-        The transaction does not commit at the end of the block. ``txn.token`` is then the token for the
-        next functions. If the block raises, the transaction is aborted on all nodes.
-        """
-        options = Options(id, scope, as_tuple(after), wait=0.0)
-        earlier = None if tokens is None else as_tuple(tokens)
-        return AsyncTransactionScope(
-            self._driver, self._settings, isolation, options, earlier, hands_on=True
-        )
-
-    def join(self, tokens: Tokens, *, isolation: Isolation | None = None) -> AsyncTransactionScope[V]:
-        """Run the last function of a DAG: ``async with client.join(tokens) as txn``.
-
-        The transaction continues as in `step`, and commits at the end of the block.
-        """
-        return AsyncTransactionScope(self._driver, self._settings, isolation, None, as_tuple(tokens))
-
-    async def run(
-        self,
-        function: Callable[[AsyncTransaction[V]], Awaitable[T]],
-        *,
-        retries: int | RetryPolicy | None = None,
-        id: str | None = None,  # noqa: A002
-        after: Tokens = (),
-        deadline: float = RUN_DEADLINE_S,
-        isolation: Isolation | None = None,
-        serializer: Serializer | None = "auto",
-        fingerprint: str | bytes | None = None,
-        nested: Nested | None = None,
-        scope: str | None = None,
-        name: str | None = None,
-        keys: Iterable[str] = (),
-        wait: float = DUPLICATE_WAIT_S,
-    ) -> Result[T]:
-        """Run a coroutine function in a transaction, and retry until the transaction has committed.
-
-        The function may run several times, so all its effects should go through the transaction. Errors
-        that a retry can cure are retried under the same id, after a random pause that grows. Any other
-        error aborts the transaction and is raised. No retry begins later than ``deadline`` seconds after
-        the call. Until then, the call also waits for a sidecar that drains or restarts. This wait does
-        not count against ``retries``.
-
-        An ``id`` of your own takes effect once across calls and processes. If it has taken effect, the
-        function does not run, and the result has ``replayed`` set.
-
-        ``isolation``, ``scope``, ``keys`` and ``wait`` are those of `transaction`. A conflict is retried
-        at once. A run that a duplicate has replaced waits for that duplicate, unless ``wait`` is 0.
-
-        If there is an ``id``, the transaction stores the function's value, and a replay returns that
-        value. ``serializer`` says how. ``"auto"`` stores Python's built-in data types. With any other
-        value the function commits, a warning is logged once, and a replay has ``has_value`` unset.
-        ``"json"``, ``"pickle"`` and ``"bytes"`` raise ``InvalidRequest`` before the commit if they
-        cannot store the value. ``None`` stores nothing.
-
-        ``name`` stands for the function, and ``fingerprint`` for its arguments. If the id has taken
-        effect with another name or fingerprint, ``IdReused`` is raised.
-
-        ``nested`` says what the call does inside a running transaction of the same sidecar:
-
-        - ``"join"``: the function runs once, as a part of that transaction, which commits with the
-          stronger isolation of both. A call with an ``id`` is a transaction of its own.
-        - ``"refuse"``: raises ``InvalidRequest``.
-        - ``"separate"``: the function runs in a transaction of its own.
-
-        Raises ``OutcomeUnknown`` if the commit was sent and its outcome did not become known in time.
-        """
-        calls.check_coroutine_function(function)
-        if name is None:
-            name = getattr(function, calls.OPERATION, None)
-        options = Options(
-            id,
-            scope,
-            after,
-            isolation,
-            keys,
-            wait,
-            retries,
-            deadline,
-            serializer,
-            fingerprint,
-            name,
-            nested,
-        )
-        return await self._run(function, options)
-
-    @overload
-    async def run_dag(
-        self,
-        dag: Callable[[str], Awaitable[Uncommitted[T]]],
-        *,
-        retries: int | RetryPolicy | None = None,
-        id: str | None = None,
-        deadline: float = RUN_DEADLINE_S,
-        isolation: Isolation | None = None,
-        serializer: Serializer | None = "auto",
-        fingerprint: str | bytes | None = None,
-        scope: str | None = None,
-        name: str | None = None,
-    ) -> Result[T]: ...
-
-    @overload
-    async def run_dag(
-        self,
-        dag: Callable[[str], Awaitable[T]],
-        *,
-        retries: int | RetryPolicy | None = None,
-        id: str | None = None,
-        deadline: float = RUN_DEADLINE_S,
-        isolation: None = None,
-        serializer: Serializer | None = "auto",
-        fingerprint: str | bytes | None = None,
-        scope: str | None = None,
-        name: str | None = None,
-    ) -> Result[T]: ...
-
-    async def run_dag(
-        self,
-        dag: Callable[[str], Awaitable[Any]],
-        *,
-        retries: int | RetryPolicy | None = None,
-        id: str | None = None,  # noqa: A002
-        deadline: float = RUN_DEADLINE_S,
-        isolation: Isolation | None = None,
-        serializer: Serializer | None = "auto",
-        fingerprint: str | bytes | None = None,
-        scope: str | None = None,
-        name: str | None = None,
-    ) -> Result[Any]:
-        """Run a DAG of functions as one transaction, and retry all of them together.
-
-        ``dag(id)`` runs the functions once, by any means. The first function begins with
-        ``step(id=id)``, and the others continue with tokens. ``dag`` has to raise the functions' errors,
-        as the futures of `concurrent.futures` do.
-
-        Either the last function commits, or ``dag`` returns ``Uncommitted(value, tokens)`` and this
-        method commits. Only then, ``isolation`` has an effect, and the value is stored as `run` does.
-        The other options are those of `run`.
-
-        The id takes effect at most once. When a retry has committed, an earlier try can no longer
-        commit.
-        """
-        calls.check_coroutine_function(dag)
-        options = Options(
-            id, scope, (), isolation, (), 0.0, retries, deadline, serializer, fingerprint, name
-        )
-        run = dags.run_dag(self._settings, self._driver.transport, dag, options)
-        return await self._driver.drive(_telemetry.traced("aft.run_dag", run))
 
     # blocking: def function(self, body: F, /) -> F:
     # blocking:     """Let DAGs call a function, which then uses this client. See `aft.dag.function`."""
     # blocking:     from aft import dag  # It imports this module, and most programs do not need it.
     # blocking:
     # blocking:     return dag.function(body, client=self)
-
-    async def resolve(
-        self, what: str | OutcomeUnknown, *, deadline: float | None = None, scope: str | None = None
-    ) -> Outcome:
-        """Find the outcome of a transaction, given its ``OutcomeUnknown``, or its id and scope.
-
-        The question itself decides an open id: if no attempt runs and there is no outcome, the outcome
-        becomes ABORTED. While an attempt still runs there is no outcome; then ``OutcomeUnknown`` is
-        raised when the deadline has passed.
-        """
-        return await self._driver.drive(autocommit.resolve(self._settings, what, scope, deadline))
 
     async def aclose(self) -> None:
         """Close the sockets and remove their files."""

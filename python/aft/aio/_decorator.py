@@ -5,10 +5,12 @@ from __future__ import annotations
 import functools
 import types
 from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from aft._functions import calls, defaults
+from aft._functions import calls, defaults, typed
 from aft._functions.decorated import Decorated, Options, is_class_method_call
+from aft._functions.streams import renewing
 from aft.aio._client import AsyncClient
 from aft.aio._transaction import AsyncTransaction
 from aft.errors import AlreadyCommitted, WrongType
@@ -113,8 +115,10 @@ class AsyncTransactional(Decorated, Generic[P, T]):
             return self._call(txn, args, kwargs)
 
         setattr(call, calls.OPERATION, options.name)
+        if id is not None:
+            setattr(call, calls.RETURNS, functools.partial(typed.annotation_of, self._function))
         return await self._chosen_client().run(
-            call, id=id, **options.of_run(id is not None, args, kwargs)
+            renewing(call, args, kwargs), id=id, **options.of_run(id is not None, args, kwargs)
         )
 
     def _call(
@@ -202,6 +206,8 @@ def transactional(
     scope: str | None = None,
     keys: Callable[..., Iterable[str]] | None = None,
     wait: float = DUPLICATE_WAIT_S,
+    fresh: bool | None = None,
+    remember: float | timedelta | None = None,
 ) -> AsyncDecorator: ...
 
 
@@ -220,6 +226,8 @@ def transactional(
     scope: str | None = None,
     keys: Callable[..., Iterable[str]] | None = None,
     wait: float = DUPLICATE_WAIT_S,
+    fresh: bool | None = None,
+    remember: float | timedelta | None = None,
 ) -> Any:
     """Make a coroutine function run in a transaction at each call, as `AsyncClient.run` does.
 
@@ -229,7 +237,19 @@ def transactional(
     The other options are those of `aft.transactional`.
     """
     options = Options(
-        client, retries, deadline, isolation, serializer, fingerprint, nested, name, scope, keys, wait
+        client,
+        retries,
+        deadline,
+        isolation,
+        serializer,
+        fingerprint,
+        nested,
+        name,
+        scope,
+        keys,
+        wait,
+        fresh,
+        remember,
     )
     if function is not None:
         return AsyncTransactional(function, options)

@@ -16,20 +16,22 @@ from aft._flows.attempt import Attempt
 from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
 from aft._flows.scans import Scanner
-from aft._flows.settings import Settings
+from aft._flows.settings import Settings, checked_fresh
+from aft._functions import calls
 from aft._protocol.arguments import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
 from aft._protocol.encoding import Sendable, value_or_reply
-from aft._protocol.flow import Answer
+from aft._protocol.flow import Answer, Flow
 from aft._protocol.replies import decoded_values
 from aft.aio._transports import AsyncDriver
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
 from aft.errors import InvalidRequest, UnexpectedValue, WrongType, about_key, quoted
-from aft.ids import AttemptId
+from aft.ids import AttemptId, checked_nonce
 from aft.policy import Isolation
 from aft.tokens import Token, Tokens
 
 __all__ = ["ANY_VALUE", "AnyValue", "AsyncTransaction", "AsyncTransactionScope"]
 
+T = TypeVar("T")
 W = TypeVar("W")
 
 
@@ -49,6 +51,8 @@ class AsyncTransaction(Generic[V]):
     Reads are read-atomic: they show all writes of another transaction or none. This transaction sees its
     own writes at once; others see them after the commit. Transactions hold no locks while they run. What
     happens if two transactions read a key and then write it depends on their ``isolation``.
+
+    Tasks and threads may share a transaction. Their calls act as if one came after the other.
 
     Values are those of the client's codec, by default ``bytes``.
     """
@@ -75,7 +79,7 @@ class AsyncTransaction(Generic[V]):
     def attempt(self) -> str:
         """The attempt id."""
         attempt = self._begun()
-        return AttemptId(attempt.name or f"{attempt.tell_id()}.0", attempt.id)
+        return AttemptId(attempt.name or f"{attempt.tell_id()}.{checked_nonce(0)}", attempt.id)
 
     @property
     def node(self) -> str:
@@ -99,8 +103,14 @@ class AsyncTransaction(Generic[V]):
         """
         return self._attempt.token
 
-    async def get(self, key: str) -> V | None:
-        """Read one key; ``None`` if the key has no value."""
+    async def get(self, key: str, *, fresh: bool = False) -> V | None:
+        """Read one key; ``None`` if the key has no value.
+
+        A ``fresh`` read sees each commit that was acknowledged before the call, as far as the earlier
+        reads of this transaction allow.
+        """
+        if fresh:
+            return (await self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
         request = attempt.plain_read(checked_key(key))
         if request is None:
@@ -111,8 +121,11 @@ class AsyncTransaction(Generic[V]):
             value = data if self._codec is BYTES or data is None else decoded(self._codec, key, data)
         return value
 
-    async def get_many(self, keys: Iterable[str]) -> dict[str, V | None]:
-        """Read several keys in one round trip."""
+    async def get_many(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, V | None]:
+        """Read several keys in one round trip. ``fresh`` is that of `get`."""
+        if fresh and checked_fresh(fresh):
+            await self._driver.drive(self._attempt.require("fresh"))
+            return await self._driver.drive(self._attempt.get(distinct_keys(keys), self._codec, fresh))
         return await self._read(distinct_keys(keys))
 
     async def _read(self, keys: Sequence[str]) -> dict[str, Any]:
@@ -151,19 +164,29 @@ class AsyncTransaction(Generic[V]):
         a missing key.
 
         With ``expected``, raises ``UnexpectedValue`` unless the key has this value; ``None`` stands for
-        a missing key. The commit raises ``Conflict`` if the value has changed since.
+        a missing key. The store's version counts, also if this node has an older one. The commit raises
+        ``Conflict`` if the value has changed since, and so does this call if the transaction has read an
+        outdated value.
         """
         is_plain = ttl is None and expires_at is None and not keep_ttl
         lifetime = UNLIMITED if is_plain else lifetime_of(ttl, expires_at, keep_ttl)
         if expected is not ANY_VALUE:
             await self._put_if(key, value, expected, lifetime)
         elif not self._attempt.buffers(key, value, lifetime, self._codec):
-            await self._driver.drive(self._attempt.put({key: value}, lifetime, self._codec))
+            await self._in_turn(self._attempt.put({key: value}, lifetime, self._codec))
+
+    async def _in_turn(self, write: Flow[T]) -> T:
+        """Make a call that writes, after the earlier ones of other tasks and threads."""
+        attempt = self._attempt
+        lock, call = attempt.lock(self._driver.new_lock), attempt.note_call()
+        try:
+            async with lock:
+                return await self._driver.drive(write)
+        finally:
+            attempt.note_return(call)
 
     async def _put_if(self, key: str, value: object, expected: object, lifetime: Lifetime) -> None:
-        if not await self._driver.drive(
-            self._attempt.put_if(key, value, expected, lifetime, self._codec)
-        ):
+        if not await self._in_turn(self._attempt.put_if(key, value, expected, lifetime, self._codec)):
             why = f"the key {quoted(key)} does not have the expected value"
             raise about_key(UnexpectedValue(why, self._attempt.tell_id()), key)
 
@@ -180,7 +203,7 @@ class AsyncTransaction(Generic[V]):
         The commit raises ``Conflict`` if the key has got a value since.
         """
         lifetime = lifetime_of(ttl, expires_at)
-        return await self._driver.drive(self._attempt.put_if(key, value, None, lifetime, self._codec))
+        return await self._in_turn(self._attempt.put_if(key, value, None, lifetime, self._codec))
 
     async def put_many(
         self,
@@ -198,7 +221,7 @@ class AsyncTransaction(Generic[V]):
         is_plain = ttl is None and expires_at is None and not keep_ttl
         if is_plain and self._attempt.buffers_all(writes, self._codec):
             return
-        await self._driver.drive(
+        await self._in_turn(
             self._attempt.put(writes, lifetime_of(ttl, expires_at, keep_ttl), self._codec)
         )
 
@@ -208,7 +231,7 @@ class AsyncTransaction(Generic[V]):
 
     async def delete_many(self, keys: Iterable[str]) -> None:
         """Delete several keys."""
-        await self._driver.drive(self._attempt.delete(keys))
+        await self._in_turn(self._attempt.delete(keys))
 
     async def increment(
         self, key: str, by: int = 1, *, ttl: float | None = None, keep_ttl: bool = False
@@ -218,9 +241,7 @@ class AsyncTransaction(Generic[V]):
         A missing key counts as 0. The transaction becomes at least update-atomic, so no other update is
         lost. ``ttl`` and ``keep_ttl`` are those of `put`. The codec has no effect.
         """
-        return await self._driver.drive(
-            self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl))
-        )
+        return await self._in_turn(self._attempt.increment(key, by, lifetime_of(ttl, None, keep_ttl)))
 
     async def update(
         self,
@@ -236,7 +257,7 @@ class AsyncTransaction(Generic[V]):
         least update-atomic, so no other update is lost. ``ttl`` and ``keep_ttl`` are those of `put`.
         """
         lifetime = lifetime_of(ttl, None, keep_ttl)
-        data = await self._driver.drive(self._attempt.update(key, function, lifetime, self._codec))
+        data = await self._in_turn(self._attempt.update(key, function, lifetime, self._codec))
         return None if data is None else decoded(self._codec, key, data)
 
     @overload
@@ -247,6 +268,7 @@ class AsyncTransaction(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: Literal[False] = False,
+        fresh: bool = False,
     ) -> AsyncIterator[str]: ...
 
     @overload
@@ -257,6 +279,7 @@ class AsyncTransaction(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: Literal[True],
+        fresh: bool = False,
     ) -> AsyncIterator[tuple[str, V]]: ...
 
     def scan(
@@ -266,21 +289,23 @@ class AsyncTransaction(Generic[V]):
         start_after: str | None = None,
         limit: int | None = None,
         values: bool = False,
+        fresh: bool = False,
     ) -> AsyncIterator[Any]:
         """Iterate over the keys that begin with ``prefix``, in order, or over pairs of keys and values.
 
         The scan is a part of the transaction's reads: it shows all writes of another transaction below
         the prefix or none. It shows the transaction's own writes and deletes. ``start_after`` is a key:
-        the scan continues behind it. ``limit`` is the most keys that the scan shows.
+        the scan continues behind it. ``limit`` is the most keys that the scan shows. ``fresh`` is that
+        of `get`.
 
         The loop may delete keys, and the scan does not show them afterwards. The scan reads ahead, so it
         can miss the loop's other writes.
         """
-        return self._scan(Scanner(prefix, start_after, limit, values, self._codec))
+        return self._scan(Scanner(prefix, start_after, limit, values, self._codec, fresh))
 
-    def items(self, prefix: str = "") -> AsyncIterator[tuple[str, V]]:
+    def items(self, prefix: str = "", *, fresh: bool = False) -> AsyncIterator[tuple[str, V]]:
         """Iterate over the keys that begin with ``prefix`` and their values, as `scan` does."""
-        return self.scan(prefix, values=True)
+        return self.scan(prefix, values=True, fresh=fresh)
 
     async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
         while not scanner.is_done:
@@ -295,7 +320,18 @@ class AsyncTransaction(Generic[V]):
 
         The payload is bytes with every codec. Returns the id of the message.
         """
-        return await self._driver.drive(self._attempt.emit(topic, payload))
+        return await self._in_turn(self._attempt.emit(topic, payload))
+
+    def on_commit(self, callback: Callable[[], object]) -> None:
+        """Call a function once, after the commit. In a nested call, this is the outermost commit.
+
+        The callback does not run after an abort, for an earlier try, or in a replay. Its exception is
+        logged, and the further callbacks still run. The callback is lost if the process dies after the
+        commit, or if the outcome stays unknown: use `emit` for work that must happen. The callback of
+        an asyncio transaction may be asynchronous, too.
+        """
+        calls.check_coroutine_function(callback)
+        self._attempt.on_commit(callback)
 
     async def commit(self, also: Tokens = ()) -> Token:
         """Commit now, before the end of the block. Returns the session token.
@@ -305,7 +341,9 @@ class AsyncTransaction(Generic[V]):
 
         Under an ``id``, the value that the function returns afterwards is stored for replays, too.
         """
-        return await self._driver.drive(self._attempt.commit_early(also))
+        token = await self._driver.drive(self._attempt.commit_early(also))
+        await self._driver.call_back(self._attempt.take_callbacks())
+        return token
 
     async def abort(self) -> None:
         """Abort the transaction: none of its writes takes effect."""
@@ -387,7 +425,12 @@ class AsyncTransactionScope(Generic[V]):
             attempt = self._without_request(span)
             if attempt is None:
                 enter = blocks.enter(
-                    self._settings, driver.transport, self._level, self._options, self._tokens
+                    self._settings,
+                    driver.transport,
+                    self._level,
+                    self._options,
+                    self._tokens,
+                    self._hands_on,
                 )
                 attempt = await driver.drive(_telemetry.below(span, enter))
         except BaseException as error:
@@ -395,6 +438,8 @@ class AsyncTransactionScope(Generic[V]):
             if span is not None:
                 _telemetry.end_span(span, None, error)
             raise
+        if self._hands_on:
+            attempt.hands_on = True
         self._entry = entry_stack(sys._getframe(1))
         self._block = Block(attempt, driver.transport.address, self._entry)
         return AsyncTransaction(driver, attempt, attempt.settings.codec)
@@ -407,6 +452,9 @@ class AsyncTransactionScope(Generic[V]):
         after = () if options is None else options.session()
         attempt = Attempt(self._settings, self._driver.transport, self._level, after)
         attempt.stays = not self._hands_on
+        attempt.is_fresh = (
+            self._settings.fresh if options is None else self._settings.is_fresh(options.fresh)
+        )
         if span is not None:
             attempt.traceparent = _telemetry.traceparent(span)
         return attempt if attempt.can_begin_later() else None
@@ -428,7 +476,7 @@ class AsyncTransactionScope(Generic[V]):
         try:
             request = block.attempt.plain_commit() if error is None and not self._hands_on else None
             if request is None:
-                await self._driver.drive(block.attempt.leave(error, self._hands_on))
+                await self._driver.drive(block.attempt.leave(error))
             else:
                 await self._commit(block.attempt, request)
         except BaseException as refused:
@@ -437,6 +485,8 @@ class AsyncTransactionScope(Generic[V]):
             raise
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
+        if block.attempt.has_callbacks_due:
+            await self._driver.call_back(block.attempt.take_callbacks())
 
     async def _commit(self, attempt: Attempt, request: Sendable) -> None:
         settings = self._settings

@@ -10,12 +10,14 @@ import asyncio
 import contextlib
 import contextvars
 import functools
+import inspect
 import time
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
+from aft import _telemetry
 from aft._functions.calls import call_coroutine_function
 from aft._process import PerProcess
 from aft._protocol.encoding import Encoded, Sendable, parsed, serialized
@@ -84,6 +86,18 @@ class AsyncDriver:
             except BaseException as raised:
                 error = raised
 
+    new_lock = asyncio.Lock
+
+    async def call_back(self, callbacks: Iterable[Callable[[], object]]) -> None:
+        """Await the callbacks of a commit. Their errors are logged: the commit has succeeded."""
+        for callback in callbacks:
+            try:
+                # A task that the callback has started runs by itself.
+                if inspect.isawaitable(work := callback()) and not asyncio.isfuture(work):
+                    await work
+            except Exception:
+                _telemetry.report_failed_callback(callback)
+
     def drive_now(self, flow: Flow[T]) -> T:
         """Run a flow for a property, which cannot be awaited. This blocks the loop."""
         return Driver(self.transport).drive(flow)
@@ -92,7 +106,8 @@ class AsyncDriver:
         """Send a request and wait for the reply, as `Transport.transact` does."""
         transport, until = self.transport, time.monotonic() + within_s
         if transport.is_in_memory:
-            return transport.transact(request, within_s)
+            answer: Reply = await cast(Any, transport).transact_in_loop(request, within_s)
+            return answer
         if self._is_closed:
             raise InvalidRequest("the client is closed")
         channels = self._channels_of_loop()

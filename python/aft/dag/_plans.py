@@ -13,11 +13,14 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Executor, Future
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from queue import Empty, SimpleQueue
 from typing import Any, Concatenate, Generic, NoReturn, TypeVar
 
 from aft import _telemetry
+from aft._flows.confirmation import is_decision
 from aft._functions import calls
+from aft._functions.streams import renewing
 from aft.client import Client
 from aft.dag._platforms import Local, OnExecutor, Platform
 from aft.dag._tasks import (
@@ -32,7 +35,7 @@ from aft.dag._tasks import (
     name_of,
 )
 from aft.decorator import default_client
-from aft.errors import AftError, AlreadyCommitted, InvalidRequest, WrongType
+from aft.errors import AftError, AlreadyCommitted, InvalidRequest, RetryableError, WrongType
 from aft.policy import Isolation, RetryPolicy
 from aft.results import Result, Serializer, Uncommitted
 from aft.tokens import Token, Tokens, as_tuple
@@ -156,6 +159,14 @@ class Schedule:
             is_in_function.reset(outer[1])
             for future, _ in self._running.values():
                 future.cancel()
+
+    def reasons_of(self, error: BaseException) -> tuple[Token, ...]:
+        """Give the guarded branches on which an error of the plan itself rests."""
+        # The worker of a function has confirmed the error of that function.
+        if error is self._failure or not is_decision(error, self._id):
+            return ()
+        tokens = _tokens_of(self._joined)
+        return tokens if any(token.isolation != "read-atomic" for token in tokens) else ()
 
     def add(self, function: AnyFunction, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Branch[Any]:
         """Add a call, and start it if its inputs are there."""
@@ -324,13 +335,16 @@ def run(
     fingerprint: str | bytes | None = None,
     scope: str | None = None,
     name: str | None = None,
+    fresh: bool | None = None,
+    remember: float | timedelta | None = None,
+    returns: Any = None,
 ) -> Result[Any]:
     """Run ``plan(*args)``, and commit the writes of all functions that the plan calls, or none.
 
     The plan uses `call` and `gather`. In its value, branches are replaced by their values. If a worker
     or a node is lost, the whole plan runs again under the same id. An exception of a function or of the
-    plan aborts the transaction and is raised. A branch that the plan has not used raises
-    `UnjoinedBranch`.
+    plan aborts the transaction, and is raised if its reasons stand, as in `aft.Client.run`. A branch
+    that the plan has not used raises `UnjoinedBranch`.
 
     ``on`` runs the functions: a platform, or an executor of `concurrent.futures`. By default they run in
     this thread. ``client`` begins and commits the transaction; by default the default client does.
@@ -343,15 +357,22 @@ def run(
         raise InvalidRequest(f"timeout must be above 0 and at most {TIMEOUT_MAX_S:g} seconds")
     chosen = client or default_client()
     platform, session = _platform_of(on, chosen), as_tuple(after)
+    run_plan: Callable[[Schedule], Uncommitted[Any]] = renewing(
+        lambda schedule: schedule.run(lambda: plan(*args)), args, {}
+    )
+    first_step = calls.given(fresh=fresh, remember=remember)
 
     def try_once(id: str) -> Uncommitted[Any]:  # noqa: A002
         # The transaction begins here, so that a DAG can have several sources.
-        with chosen.step(id=id, after=session, isolation=isolation) as txn:
+        with chosen.step(id=id, after=session, isolation=isolation, **first_step) as txn:
             pass
         token = replace(txn.token, traceparent=_telemetry.traceparent())
+        schedule = Schedule(token, txn.id, platform, timeout)
         try:
-            return Schedule(token, txn.id, platform, timeout).run(lambda: plan(*args))
+            return run_plan(schedule)
         except BaseException as error:
+            if reasons := schedule.reasons_of(error):
+                _confirm(chosen, reasons, error)
             _abort(chosen, token, error)
             raise
 
@@ -362,7 +383,7 @@ def run(
         deadline=deadline,
         serializer=serializer,
         fingerprint=fingerprint,
-        **calls.given(scope=scope, name=name),
+        **calls.given(scope=scope, name=name, remember=remember, returns=returns),
     )
 
 
@@ -377,6 +398,15 @@ def _platform_of(on: Platform | Executor | None, client: Client[Any]) -> Platfor
             "or a platform such as aft.dag.dask.Dask(client)"
         )
     return on
+
+
+def _confirm(client: Client[Any], tokens: tuple[Token, ...], error: BaseException) -> None:
+    """Raise in place of a plan's error that does not stand."""
+    try:
+        with client.step(tokens) as txn:
+            txn._driver.drive(txn._attempt.check_failure(error, aborts=False))
+    except RetryableError as objection:
+        raise objection from error
 
 
 def _abort(client: Client[Any], token: Token, why: BaseException) -> None:

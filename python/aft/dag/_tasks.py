@@ -240,9 +240,10 @@ class Task:
                     value = self._call(txn)
                 except Exception as error:
                     failure = error
-        except InvalidRequest:
+                    txn._driver.drive(attempt.check_failure(error, aborts=False))
+        except InvalidRequest as refused:
             # The block refuses to end after a failed write. The write's own error says more.
-            if failure is None:
+            if failure is None or refused.__cause__ is failure:
                 raise
         if failure is not None:
             raise failure

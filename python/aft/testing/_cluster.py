@@ -7,9 +7,11 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
+from aft._protocol.arguments import is_reserved
 from aft._wire import aft_pb2 as wire
 from aft.ids import name_of_attempt
 from aft.policy import Level
+from aft.results import Outcome
 
 
 @dataclass(frozen=True)
@@ -74,6 +76,20 @@ class ReadSet:
         is_listed = any(key in scanned for scanned in self.ranges)
         return key in self.versions or key in self.missing or is_listed
 
+    def guards(self, writes: Collection[str], isolation: Level) -> int:
+        """Count the keys that a commit at this level relies on."""
+        if isolation is Level.READ_ATOMIC:
+            return 0
+        guarded = {key for key in writes if key in self}
+        if isolation is Level.SERIALIZABLE:
+            # The guard of a range covers its keys without a value.
+            empty = {
+                key for key, one in self.versions.items() if one.stored.value is None
+            } | self.missing
+            covered = {key for key in empty if any(key in scanned for scanned in self.ranges)}
+            guarded |= (self.versions.keys() | self.missing) - covered
+        return len(guarded)
+
     def copy(self) -> ReadSet:
         """Copy the read set for another branch."""
         return ReadSet(**{name: part.copy() for name, part in vars(self).items()})
@@ -114,6 +130,14 @@ class Versions:
         latest = {key: versions[-1].stored.at(time_ms) for key, versions in self._by_key.items()}
         return {key: value for key, value in latest.items() if value is not None}
 
+    def latest(self, key: str) -> Stored | None:
+        """Give what the last commit of a key has stored."""
+        return self._by_key[key][-1].stored if key in self._by_key else None
+
+    def forget(self, key: str) -> None:
+        """Remove all versions of a key that no transaction reads."""
+        del self._by_key[key]
+
     def read(self, keys: Collection[str], seen: ReadSet, time_ms: int = 0) -> dict[str, bytes | None]:
         """Read keys, read-atomically with all earlier reads in ``seen``.
 
@@ -131,25 +155,19 @@ class Versions:
 
     def changed_since(self, seen: ReadSet, writes: Collection[str], isolation: Level) -> str | None:
         """Find a key whose change forbids a commit at this isolation."""
-        # The place of a transaction without writes is right behind the newest version that it has read.
-        newest_read = max((version.number for version in seen.versions.values()), default=0)
-        place = self._number if writes else newest_read
         if isolation is Level.READ_ATOMIC:
             return None
         if isolation is Level.UPDATE_ATOMIC:
             read = {key for key in writes if key in seen}
         else:
             listed = {key for scanned in seen.ranges for key in self.keys_in(scanned)}
+            listed = {key for key in listed if not is_reserved(key)}
             read = seen.versions.keys() | seen.missing | listed
         for key in sorted(read):
-            if key in seen.appeared or self._at(place, key) is not seen.versions.get(key):
+            newest = self._by_key[key][-1] if key in self._by_key else None
+            if key in seen.appeared or newest is not seen.versions.get(key):
                 return key
         return None
-
-    def _at(self, place: int, key: str) -> Version | None:
-        """Find the latest version of a key up to a place in the order of commits."""
-        versions = reversed(self._by_key.get(key, []))
-        return next((version for version in versions if version.number <= place), None)
 
     def _read_one(self, key: str, seen: ReadSet, time_ms: int) -> bytes | None:
         version = seen.versions.get(key) or self._choose(key, seen)
@@ -226,6 +244,11 @@ class View:
     read_back: set[str] = field(default_factory=set)
     #: Keys that were read, and that parallel branches wrote. The merge has dropped one of the writes.
     lost_updates: set[str] = field(default_factory=set)
+    #: The highest level that a request of the attempt has named, on any node.
+    isolation: Level = Level.READ_ATOMIC
+    written_bytes: int = 0
+    #: What the branches on this node have read, by their numbers.
+    branches: dict[int, BranchReads] = field(default_factory=dict)
 
     def for_node(self, node: str) -> View:
         """Copy the view for the next node."""
@@ -233,7 +256,9 @@ class View:
         writes = dict(self.writes)
         hops = self.hops if node in clock else self.hops + 1
         read_back, lost = set(self.read_back), set(self.lost_updates)
-        return View(self.began_ms, self.reads.copy(), writes, clock, hops, None, read_back, lost)
+        view = View(self.began_ms, self.reads.copy(), writes, clock, hops, None, read_back, lost)
+        view.isolation, view.written_bytes = self.isolation, self.written_bytes
+        return view
 
     def knows(self, write: Write) -> bool:
         """Whether a write happened before this view, by the branch clock."""
@@ -265,7 +290,7 @@ class View:
 
 
 class Conflict(Exception):
-    """The isolation of a transaction forbids it to commit."""
+    """The isolation of a transaction forbids it to commit. The arguments are a message and the key."""
 
 
 class Cluster:
@@ -275,22 +300,18 @@ class Cluster:
         self._clock = clock
         self.versions = Versions()
         #: Outcomes by the name of the transaction id.
-        self.outcomes: dict[str, wire.TransactionStatus] = {}
+        self.outcomes: dict[str, Outcome] = {}
         #: Commit tokens by the name of the transaction id.
         self.tokens: dict[str, bytes] = {}
         #: Running attempts by node, then by attempt id.
         self.attempts: dict[str, dict[str, View]] = {}
-        #: Attempt ids and names of transactions that committed without writes.
-        self.without_writes: set[str] = set()
+        #: The keys of each commit, by the name of the transaction id.
+        self.written_keys: dict[str, frozenset[str]] = {}
         self.nonces = itertools.count(1)
 
     def now_ms(self) -> int:
         """Give the time in milliseconds since the Unix epoch."""
         return int(self._clock() * 1000)
-
-    def is_running(self, attempt: str) -> bool:
-        """Whether an attempt runs on some node."""
-        return any(attempt in running for running in self.attempts.values())
 
     def end(self, attempt: str) -> None:
         """End an attempt on all nodes. Its transaction id stays open."""
@@ -315,6 +336,7 @@ class Cluster:
         theirs.clock.setdefault(upstream, ClockEntry())
         taken = theirs.for_node(here)
         if mine is None or taken.includes(mine):
+            taken.branches = {} if mine is None else mine.branches
             self.attempts[here][attempt] = taken
         elif not mine.includes(taken):
             try:
@@ -323,7 +345,9 @@ class Cluster:
                 self.end(attempt)
                 return "the branches of this transaction show a fraction of another one"
         # The attempt is back, so a commit on this node is not forwarded any more.
-        self.attempts[here][attempt].migrated_to = None
+        joined = self.attempts[here][attempt]
+        joined.migrated_to = None
+        joined.isolation = max(theirs.isolation, (mine or theirs).isolation)
         return ""
 
     def commit(self, attempt: str, here: str, addresses: list[str], isolation: Level) -> str:
@@ -344,17 +368,18 @@ class Cluster:
                 return f"node {name} does not have what it wrote there any more"
             if name != here and view is not None and view.clock[name].puts > entry.puts:
                 return f"this transaction wrote on node {name} after it had gone on from there"
+        isolation = max(isolation, mine.isolation)
         if mine.lost_updates and isolation is not Level.READ_ATOMIC:
-            raise Conflict(f"parallel branches have read and written the key {min(mine.lost_updates)!r}")
+            lost = min(mine.lost_updates)
+            raise Conflict(f"parallel branches have read and written the key {lost!r}", lost)
         changed = self.versions.changed_since(mine.reads, mine.writes, isolation)
         if changed is not None:
-            raise Conflict(f"another transaction has written the key {changed!r}")
+            raise Conflict(f"another transaction has written the key {changed!r}", changed)
         values = {key: write.stored for key, write in mine.writes.items()}
         number = self.versions.commit(values)
         token = wire.CommitToken(id=attempt, node=here, incarnation="fake", number=number)
         self.tokens[name_of_attempt(attempt)] = token.SerializeToString()
-        if not values:
-            self.without_writes |= {attempt, name_of_attempt(attempt)}
+        self.written_keys[name_of_attempt(attempt)] = frozenset(values)
         return ""
 
 

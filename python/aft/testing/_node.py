@@ -1,391 +1,359 @@
-"""A sidecar in memory, for single steps. tests/test_fake.py compares it with the real one."""
+"""A sidecar in memory, which answers the one request. tests/test_fake.py compares it with a real one."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Sequence
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypeAlias
 
-from aft._older.keys import COMMITTED_ALREADY
-from aft._older.steps import AskLimits, Kind, Limits, last_writer_wins
-from aft._protocol.arguments import TRANSACTION_ID
-from aft._wire import aft_pb2 as wire
-from aft._wire import anna_pb2 as anna
-from aft.errors import InvalidRequest
-from aft.ids import checked_nonce, created_ms, id_from_request, name_of_attempt, name_of_id, new_id
+from aft._protocol.flow import Reply, Request
+from aft._wire import v1_pb2 as v1
+from aft.errors import SidecarUnavailable
+from aft.ids import checked_nonce, name_of_attempt, name_of_id, new_id, scoped, successor
 from aft.policy import Level
-from aft.testing._cluster import (
-    BranchReads,
-    ClockEntry,
-    Cluster,
-    Conflict,
-    NoFittingVersion,
-    Range,
-    Stored,
-    View,
-    Write,
-)
+from aft.results import Outcome
+from aft.testing import _limits as limits
+from aft.testing import _records as records
+from aft.testing._checks import Refusal, check, check_amount, level_of
+from aft.testing._cluster import BranchReads, Cluster, Conflict, NoFittingVersion, View
+from aft.testing._outbox import Outbox
+from aft.testing._steps import Work
+from aft.tokens import attempt_of_commit
 
-KEY_BYTES_MAX = 32 << 10
-TRANSACTION_BYTES_MAX = 256 << 20
-RETRY_WINDOW_S = 2 * 3600
-
-
-def default_limits(isolation: Level = Level.SERIALIZABLE, scans: bool = True) -> anna.Limits:
-    """Make the limits of a sidecar whose store supports ``isolation``."""
-    return anna.Limits(
-        message_bytes=128 << 20,
-        value_bytes=64 << 20,
-        keys=65_536,
-        isolation=isolation,
-        isolation_detail="" if isolation is Level.SERIALIZABLE else "planned by the test",
-        scans=scans,
-        version="fake",
-    )
-
-
-def refusal_of_keys(keys: Sequence[str], limits: anna.Limits) -> str:
-    """Say why the keys of a request are refused; empty if they are not."""
-    if 0 < limits.keys < len(keys):
-        return f"the request names {len(keys)} keys, at most {limits.keys} are allowed"
-    longest = max((len(key.encode()) for key in keys), default=0)
-    if longest > KEY_BYTES_MAX:
-        return f"the key has {longest} bytes, at most {KEY_BYTES_MAX} are allowed"
-    return ""
-
-
-def refusal_of_bytes(size: int) -> str:
-    """Say why a transaction cannot hold writes of this size; empty if it can."""
-    if size <= TRANSACTION_BYTES_MAX:
-        return ""
-    return (
-        f"the transaction would hold {size} bytes of writes, at most {TRANSACTION_BYTES_MAX} are "
-        "allowed (txn-bytes-max)"
-    )
-
-
-def refusal_of_id(id: str) -> str:  # noqa: A002
-    """Say why an id cannot begin an attempt; empty if it can."""
-    made_ms = created_ms(id)
-    # The real clock, as in `new_id`. By an advanced clock, every new id would be too old.
-    if made_ms is not None and time.time() - made_ms / 1000 > RETRY_WINDOW_S:
-        return f"the transaction id was made more than {RETRY_WINDOW_S}s ago: give it with scope="
-    return ""
-
-
-ADDRESS = "127.0.0.1"
-
-LIMITS = default_limits()
-
-_COMMITTED = f"{COMMITTED_ALREADY}; its id has taken effect, so do not run it again"
+Part: TypeAlias = Callable[[str, str], contextlib.AbstractContextManager[None]]
+"""Surrounds each part of a request, given its kind and its attempt. Planned faults strike there."""
 
 
 class Node:
-    """One node: takes encoded requests, and returns encoded answers."""
+    """One node of the fake."""
 
-    def __init__(
-        self, cluster: Cluster | None = None, address: str = ADDRESS, limits: anna.Limits = LIMITS
-    ) -> None:
+    def __init__(self, cluster: Cluster, outbox: Outbox, address: str, told: v1.LimitsResponse) -> None:
+        self.cluster = cluster
+        self.outbox = outbox
         self.address = address
-        self.limits = limits
-        self.cluster = cluster or Cluster()
-        self.versions = self.cluster.versions
-        self.running = self.cluster.attempts.setdefault(address, {})
-        self.outcomes = self.cluster.outcomes
-        #: By attempt id, then by branch.
-        self._branch_reads: dict[str, dict[int, BranchReads]] = {}
-        self._serve: dict[Kind, Callable[[bytes], tuple[str, bytes]]] = {
-            Kind.START: self._start,
-            Kind.GET: self._get,
-            Kind.PUT: self._put,
-            Kind.CONTINUE: self._continue,
-            Kind.COMMIT: self._commit,
-            Kind.ABORT: self._abort,
-            Kind.SCAN: self._scan,
-        }
+        self.told = told
+        self.running = cluster.attempts.setdefault(address, {})
+        #: The attempts that a newer attempt has replaced.
+        self.fenced: set[str] = set()
 
-    def answer(self, kind: Kind, frame: bytes) -> tuple[str, bytes]:
-        """Serve one request. Returns the reply address and the answer."""
-        return self._serve[kind](frame)
-
-    def told_limits(self) -> Limits:
-        """Give the limits as a client knows them."""
-        ask = AskLimits()
-        _, answer = self._get(ask.encode(""))
-        return ask.decode(answer) or Limits()
-
-    def restart(self) -> None:
-        """Lose the running attempts of this node, as a restarted sidecar does."""
-        attempts = list(self.running)
-        self.running.clear()
-        for attempt in attempts:
-            if not self.cluster.is_running(attempt):
-                self.end(attempt)
-
-    def end(self, attempt: str) -> None:
-        """End an attempt. Its transaction id stays open."""
-        self.cluster.end(attempt)
-
-    def _start(self, frame: bytes) -> tuple[str, bytes]:
-        reply_to, _, rest = frame.decode().partition("~")
-        # All nodes see a commit at once, so session tokens change nothing.
-        brought = rest.partition("~")[0]
-        if not brought:
-            return reply_to, self._begin(f"{new_id()}.0")
+    def answer(self, request: Request, part: Part) -> Reply:
+        """Serve one request."""
+        served = _Served(self, request, part)
+        reply = served.reply
         try:
-            transaction_id = id_from_request(brought)
-        except InvalidRequest as refused:
-            return reply_to, self._tag("", wire.RUNNING, anna.INVALID, refused.message)
-        name = name_of_id(transaction_id)
-        if why := refusal_of_id(transaction_id):
-            return reply_to, self._tag("", wire.RUNNING, anna.INVALID, why)
-        if name in self.outcomes:
-            return reply_to, self._tag(name, self.outcomes[name])
-        # Attempts on other nodes are not fenced: the first to commit takes effect.
-        for attempt in [one for one in self.running if name_of_attempt(one) == name]:
-            self.end(attempt)
-        return reply_to, self._begin(f"{name}.{checked_nonce(next(self.cluster.nonces))}")
+            check(request, self.told)
+            served.serve()
+        except Refusal as refusal:
+            refusal.failure.key = refusal.failure.key or served.key
+            del reply.results[:]
+            reply.error.CopyFrom(refusal.failure)
+            reply.state = refusal.state or reply.state  # type: ignore[assignment]
+        return reply
 
-    def _has_committed(self, attempt: str) -> bool:
-        return self.outcomes.get(name_of_attempt(attempt)) == wire.COMMITTED
+    def id_in_use(self, once: v1.Once) -> str:
+        """Give the id for some work, or its first successor that is not aborted."""
+        id = scoped(once.scope, once.id)  # noqa: A001
+        while self.cluster.outcomes.get(name_of_id(id)) is Outcome.ABORTED:
+            id = successor(id)  # noqa: A001
+        return id
 
-    def _has_lost(self, attempt: str | None) -> bool:
-        """End a running attempt if another attempt of its id has committed, and say so."""
-        if not attempt or not self._has_committed(attempt):
-            return False
-        self.end(attempt)
-        return True
+    def attempts_at(self, id: str) -> list[str]:  # noqa: A002
+        """List the attempts at an id that run on this node."""
+        name = name_of_id(id)
+        return [attempt for attempt in self.running if name_of_attempt(attempt) == name]
 
-    def _begin(self, attempt: str) -> bytes:
-        self.running[attempt] = self._new_view()
-        return self._tag(attempt, wire.RUNNING)
 
-    def _continue(self, frame: bytes) -> tuple[str, bytes]:
-        request = wire.MetadataRequest.FromString(frame)
-        if self._has_committed(request.tid):
-            return request.responseAddress, f"{self.address}~{int(anna.INVALID)}~{_COMMITTED}".encode()
-        why = self.cluster.migrate(request.tid, request.address, self.address)
-        answer = f"{self.address}~{int(anna.RETRY)}~{why}" if why else self.address
-        return request.responseAddress, answer.encode()
+class _Served:
+    """One request, with the reply that it has so far."""
 
-    def _commit(self, frame: bytes) -> tuple[str, bytes]:
-        request = wire.CommitRequest.FromString(frame)
-        attempt, name = request.tid, name_of_attempt(request.tid)
-        why = ""
-        if attempt in self.running:
-            if name not in self.outcomes:
-                try:
-                    why = self.cluster.commit(
-                        attempt, self.address, list(request.addresses), Level(request.isolation)
-                    )
-                except Conflict as conflict:
-                    # The id stays open for the next attempt.
-                    self.end(attempt)
-                    tag = self._tag(attempt, wire.ABORTED, anna.CONFLICT, str(conflict))
-                    return request.responseAddress, tag
-                self.outcomes[name] = wire.ABORTED if why else wire.COMMITTED
-            self.end(attempt)
-        elif name not in self.outcomes and self.cluster.has_attempt(name):
-            unknown = self._tag(attempt, wire.RUNNING, anna.UNDECIDED, "an attempt still runs")
-            return request.responseAddress, unknown
-        elif name not in self.outcomes and attempt.endswith(".look"):
-            unknown = self._tag(attempt, wire.RUNNING, anna.RETRY, "nothing is known of it")
-            return request.responseAddress, unknown
-        outcome = self.outcomes.setdefault(name, wire.ABORTED)
-        error = anna.RETRY if why else anna.NO_ERROR
-        return request.responseAddress, self._tag(attempt, outcome, error, why)
+    def __init__(self, node: Node, request: Request, part: Part) -> None:
+        self._node = node
+        self._cluster = node.cluster
+        self._request = request
+        self._part = part
+        self._attempt = request.attempt
+        self.reply = Reply()
+        #: The first key of the step in progress.
+        self.key = ""
 
-    def _abort(self, frame: bytes) -> tuple[str, bytes]:
-        attempt, _, reply_to = frame.decode().partition("~")
-        name = name_of_attempt(attempt)
-        if attempt in self.running:
-            self.end(attempt)
-            return reply_to, self._tag(attempt, wire.ABORTED)
-        if name not in self.outcomes and self.cluster.has_attempt(name):
-            why = "a newer attempt runs"
-            return reply_to, self._tag(attempt, wire.ABORTED, anna.RETRY, why)
-        return reply_to, self._tag(attempt, self.outcomes.setdefault(name, wire.ABORTED))
+    @property
+    def _name(self) -> str:
+        return name_of_attempt(self._attempt)
 
-    def _get(self, frame: bytes) -> tuple[str, bytes]:
-        if not frame:
-            return "", anna.KeyResponse(type=anna.GET, limits=self.limits).SerializeToString()
-        request = anna.KeyRequest.FromString(frame)
-        attempt, tuples = _split(request)
-        view = self._new_view() if attempt is None else self.running.get(attempt)
+    @property
+    def _outcome(self) -> Outcome | None:
+        return self._cluster.outcomes.get(self._name)
+
+    def serve(self) -> None:
+        request = self._request
+        if request.HasField("begin"):
+            self._begin()
+        elif request.attempt:
+            self._go_on()
+        elif request.HasField("outcome"):
+            self._find_outcome()
+        elif request.HasField("late_result"):
+            with self._part("put", ""):
+                records.store_late(self._cluster, name_of_id(request.once.id), request.late_result)
+        elif request.steps:
+            self._serve_alone()
+        else:
+            with self._part("get", ""):
+                self.reply.limits.CopyFrom(self._node.told)
+
+    def _serve_alone(self) -> None:
+        step, outbox = self._request.steps[0], self._node.outbox
+        if step.HasField("receive"):
+            with self._part("scan", ""):
+                self.reply.results.append(outbox.receive(step.receive))
+        elif step.HasField("declare"):
+            with self._part("put", ""):
+                outbox.declare(step.declare)
+        else:
+            self._take(step)
+
+    def _begin(self) -> None:
+        node, once = self._node, self._request.once
+        with self._part("start", ""):
+            self.reply.id = node.id_in_use(once) if once.id else new_id()
+            nonce = checked_nonce(next(self._cluster.nonces) if once.id else 0)
+            self._attempt = f"{name_of_id(self.reply.id)}.{nonce}"
+            if self._outcome is None:
+                # Attempts on other nodes are not fenced: the first to commit takes effect.
+                for earlier in node.attempts_at(self.reply.id):
+                    self._cluster.end(earlier)
+                    node.fenced.add(earlier)
+                node.running[self._attempt] = View(self._cluster.now_ms())
+        if self._outcome is not None:
+            self._replay()
+            return
+        self.reply.attempt, self.reply.node = self._attempt, node.address
+        try:
+            self._go_on()
+        except Refusal:
+            # If a request with a beginning fails, no attempt runs.
+            if self.reply.state == v1.STATE_RUNNING:
+                self._cluster.end(self._attempt)
+                self.reply.state = v1.STATE_NONE
+            raise
+
+    def _go_on(self) -> None:
+        request, reply = self._request, self.reply
+        reply.state = v1.STATE_RUNNING
+        if request.from_node:
+            self._continue()
+        if (view := self._node.running.get(self._attempt)) is not None:
+            view.isolation = max(view.isolation, level_of(request))
+            reply.isolation = view.isolation.number
+        for step in request.steps:
+            self._take(step)
+        if request.HasField("commit"):
+            self._store_record()
+            self._commit()
+        elif request.HasField("abort"):
+            with self._part("abort", self._attempt):
+                self._confirm() if request.confirm else self._abort()
+        elif request.confirm:
+            self._confirm()
+
+    def _continue(self) -> None:
+        with self._part("continue", self._attempt):
+            self._check_is_open()
+            if why := self._cluster.migrate(self._attempt, self._request.from_node, self._node.address):
+                raise Refusal("ABORTED", "", why, state=v1.STATE_ABORTED)
+        self.reply.node = self._node.address
+
+    def _check_is_open(self) -> None:
+        if self._outcome is Outcome.COMMITTED:
+            self._cluster.end(self._attempt)
+            why = (
+                "the transaction has committed already; its id has taken effect, so do not run it again"
+            )
+            raise Refusal("ALREADY_COMMITTED", "already_committed", why)
+
+    def _view(self) -> View:
+        """Give the running attempt, or raise why it has ended."""
+        view = self._node.running.get(self._attempt)
         if view is None:
-            return _refused(request, anna.GET, tuples, anna.RETRY, "no such transaction runs here")
-        if self._has_lost(attempt):
-            return _refused(request, anna.GET, tuples, anna.INVALID, _COMMITTED)
-        if why := refusal_of_keys([tuple_.key for tuple_ in tuples], self.limits):
-            return _refused(request, anna.GET, tuples, anna.INVALID, why)
-        stored = [tuple_.key for tuple_ in tuples if tuple_.key not in view.writes]
+            reason = "fenced" if self._attempt in self._node.fenced else ""
+            raise Refusal("ABORTED", reason, "no such transaction runs here", state=v1.STATE_ABORTED)
+        self._check_is_open()
+        return view
+
+    @contextlib.contextmanager
+    def _work(self, kind: str) -> Iterator[Work]:
+        """Read or write in the attempt. Without an attempt, the writes commit at once."""
+        cluster, branch = self._cluster, self._request.branch
+        with self._part(kind, self._attempt):
+            view = self._view() if self._attempt else View(cluster.now_ms())
+            # Nothing is kept for a request that names no branch.
+            reads = view.branches.setdefault(branch, BranchReads()) if branch else BranchReads()
+            try:
+                yield Work(cluster, self._node.address, view, reads)
+            except NoFittingVersion:
+                cluster.end(self._attempt)
+                raise Refusal(
+                    "ABORTED", "no_fit", "no version of a key fits", state=v1.STATE_ABORTED
+                ) from None
+            if view.writes and not self._attempt:
+                cluster.versions.commit({key: write.stored for key, write in view.writes.items()})
+                self.reply.state = v1.STATE_COMMITTED
+
+    def _take(self, step: v1.Step) -> None:
+        result = self.reply.results.add()
+        keys = (*step.get.keys[:1], *(change.key for change in step.put.changes[:1]))
+        self.key = keys[0] if keys else step.add.key or step.check.key
+        match step.WhichOneof("step"):
+            case "get":
+                with self._work("get") as work:
+                    result.entries.extend(work.get(step.get.keys))
+            case "scan":
+                with self._work("scan") as work:
+                    result.CopyFrom(work.scan(step.scan))
+            case "check":
+                with self._work("get") as work:
+                    work.check(step.check)
+            case "put":
+                self._put(step.put.changes)
+            case "add":
+                with self._work("get") as work:
+                    change = work.added(step.add)
+                self._put([change])
+                result.total = change.value.decode()
+            case "emit":
+                result.message_id, change = self._node.outbox.message_for(step.emit)
+                self._put([change])
+        self.key = ""
+
+    def _put(self, changes: Sequence[v1.Change]) -> None:
+        with self._work("put") as work:
+            work.put(changes)
+
+    def _store_record(self) -> None:
+        """Write what a replay needs, in the attempt that is about to commit."""
+        request = self._request
+        total = self.reply.results[0].total if self.reply.results else ""
+        change = records.change_for(self._name, request, total)
         try:
-            values = self.versions.read(stored, view.reads, view.began_ms)
-            self._clock_entry(view).steps += 1
-        except NoFittingVersion:
-            self.end(attempt or "")
-            return _refused(request, anna.GET, tuples, anna.RETRY, "no version of a key fits")
-        view.read_back.update(tuple_.key for tuple_ in tuples if tuple_.key in view.writes)
-        self._reads_of(attempt, request.branch).note_read(view, (tuple_.key for tuple_ in tuples))
-        values |= self._written(view)
-        response = anna.KeyResponse(type=anna.GET, response_id=request.request_id)
-        for tuple_ in tuples:
-            value = values[tuple_.key]
-            if value is None:
-                response.tuples.add(key=tuple_.key, error=anna.KEY_DNE)
-            else:
-                lattice, payload = last_writer_wins(value, timestamp=1)
-                expires_ms = _stored_in(view, tuple_.key).expires_ms
-                response.tuples.add(
-                    key=tuple_.key, lattice_type=lattice, payload=payload, expires_ms=expires_ms
+            if change is not None:
+                self._put([change])
+        except Refusal as refusal:
+            code = refusal.failure.code
+            # The attempt has ended, so the commit only asks for the outcome.
+            is_over = code == "ALREADY_COMMITTED" or (code == "ABORTED" and request.commit.is_repeated)
+            if code == "TOO_LARGE" and request.commit.result.is_optional:
+                self.reply.result.format = request.commit.result.format = v1.RESULT_FORMAT_NOT_STORED
+                request.commit.result.value, request.commit.result.is_optional = b"", False
+                self._store_record()
+            elif not is_over:
+                raise
+
+    def _commit(self) -> None:
+        cluster, attempt = self._cluster, self._attempt
+        self.reply.state = v1.STATE_UNKNOWN
+        with self._part("commit", attempt):
+            if attempt in self._node.running and self._outcome is None:
+                self._decide()
+            cluster.end(attempt)
+            if self._outcome is None and attempt in self._node.fenced:
+                self._view()
+            if self._outcome is None and cluster.has_attempt(self._name):
+                raise Refusal("OUTCOME_UNKNOWN", "", "an attempt still runs")
+            if cluster.outcomes.setdefault(self._name, Outcome.ABORTED) is Outcome.ABORTED:
+                raise Refusal(
+                    "ABORTED", "settled_aborted", "the transaction was aborted", state=v1.STATE_ABORTED
                 )
-        return request.response_address, response.SerializeToString()
+        if self._has_lost:
+            self._replay()
+        else:
+            self._tell_commit()
 
-    def _put(self, frame: bytes) -> tuple[str, bytes]:
-        request = anna.KeyRequest.FromString(frame)
-        attempt, tuples = _split(request)
-        view = self._new_view() if attempt is None else self.running.get(attempt)
-        if view is None:
-            return _refused(request, anna.PUT, tuples, anna.RETRY, "no such transaction runs here")
-        if self._has_lost(attempt):
-            return _refused(request, anna.PUT, tuples, anna.INVALID, _COMMITTED)
-        why = refusal_of_keys([tuple_.key for tuple_ in tuples], self.limits)
-        if any(10**9 <= tuple_.expires_ms < 10**11 for tuple_ in tuples):
-            why = "expires_ms looks like seconds since the Unix epoch, and must be milliseconds"
-        if why := why or refusal_of_bytes(_bytes_after(view, tuples)):
-            return _refused(request, anna.PUT, tuples, anna.INVALID, why)
-        entry = self._clock_entry(view)
-        entry.steps, entry.puts = entry.steps + 1, entry.puts + 1
-        response = anna.KeyResponse(type=anna.PUT, response_id=request.request_id)
-        for tuple_ in tuples:
-            error = anna.NO_ERROR if tuple_.lattice_type == anna.LWW else anna.LATTICE
-            response.tuples.add(key=tuple_.key, lattice_type=anna.LWW, error=error)
-            if error == anna.NO_ERROR:
-                write = Write(view.hops, self.address, entry.puts, self._stored(tuple_))
-                self._reads_of(attempt, request.branch).note_write(view, tuple_.key, write)
-                view.writes[tuple_.key] = write
-        if attempt is None:
-            self.versions.commit({key: write.stored for key, write in view.writes.items()})
-        return request.response_address, response.SerializeToString()
-
-    def _stored(self, tuple_: anna.KeyTuple) -> Stored:
-        """Give what a put stores."""
-        if tuple_.deletes:
-            return Stored(None)
-        expires_ms = tuple_.expires_ms
-        if tuple_.ttl_ms:
-            expires_ms = self.cluster.now_ms() + tuple_.ttl_ms
-        return Stored(anna.LWWValue.FromString(tuple_.payload).value, expires_ms)
-
-    def _written(self, view: View) -> dict[str, bytes | None]:
-        """Give the values that an attempt has written."""
-        return {key: write.stored.at(view.began_ms) for key, write in view.writes.items()}
-
-    def _scan(self, frame: bytes) -> tuple[str, bytes]:
-        request = wire.ScanRequest.FromString(frame)
-        view = self.running.get(request.tid) if request.tid else self._new_view()
-        if view is None:
-            why = "no such transaction runs here"
-            return "", wire.ScanResponse(error=anna.RETRY, detail=why).SerializeToString()
-        if self._has_lost(request.tid):
-            return "", wire.ScanResponse(error=anna.INVALID, detail=_COMMITTED).SerializeToString()
+    def _decide(self) -> None:
+        """Commit the running attempt, or raise. After a conflict, the id stays open."""
+        cluster, view = self._cluster, self._node.running[self._attempt]
         try:
-            page, up_to = self._page(view, Range(request.prefix, request.startAfter, ""), request.limit)
-        except NoFittingVersion:
-            self.end(request.tid)
-            why = "no version of a key fits"
-            return "", wire.ScanResponse(error=anna.RETRY, detail=why).SerializeToString()
-        self._clock_entry(view).steps += 1
-        view.reads.ranges.add(Range(request.prefix, request.startAfter, up_to, frozenset(view.writes)))
-        listed = Range(request.prefix, request.startAfter, up_to)
-        self._reads_of(request.tid, request.branch).note_listed(view, listed)
-        response = wire.ScanResponse(next=up_to)
-        for key, value in page.items():
-            response.keys.add(key=key, value=value if request.values else b"")
-        return "", response.SerializeToString()
+            guards = view.reads.guards(view.writes, view.isolation)
+            check_amount("the commit relies on {} keys", guards, limits.GUARDS_MAX, "too_many_guards")
+            nodes = list(self._request.commit.nodes)
+            why = cluster.commit(self._attempt, self._node.address, nodes, view.isolation)
+        except Conflict as conflict:
+            raise self._conflict(*conflict.args) from None
+        except Refusal as refusal:
+            refusal.state = v1.STATE_ABORTED
+            raise
+        finally:
+            cluster.end(self._attempt)
+        cluster.outcomes[self._name] = Outcome.ABORTED if why else Outcome.COMMITTED
+        if why:
+            raise Refusal("ABORTED", "", why, state=v1.STATE_ABORTED)
 
-    def _page(self, view: View, rest: Range, limit: int) -> tuple[dict[str, bytes], str]:
-        """Read up to ``limit`` keys that have a value. Also gives the last key, if more keys follow."""
-        written = self._written(view)
-        page: dict[str, bytes] = {}
-        for key in sorted({*self.versions.keys_in(rest), *(key for key in written if key in rest)}):
-            if page and len(page) >= limit:
-                return page, max(page)
-            if key in written:
-                view.read_back.add(key)
-                value = written[key]
-            else:
-                value = self.versions.read([key], view.reads, view.began_ms)[key]
-            if value is not None:
-                page[key] = value
-        return page, ""
+    def _conflict(self, why: str, key: str) -> Refusal:
+        self._cluster.end(self._attempt)
+        return Refusal("CONFLICT", "conflict", why, key, v1.STATE_ABORTED)
 
-    def _reads_of(self, attempt: str | None, branch: int) -> BranchReads:
-        """Give what a branch has read. Nothing is kept for a request that names no branch."""
-        if not attempt or not branch:
-            return BranchReads()
-        for ended in self._branch_reads.keys() - self.running.keys():
-            del self._branch_reads[ended]
-        return self._branch_reads.setdefault(attempt, {}).setdefault(branch, BranchReads())
+    def _abort(self) -> None:
+        cluster, was_running = self._cluster, self._attempt in self._node.running
+        cluster.end(self._attempt)
+        if not was_running and not cluster.has_attempt(self._name):
+            cluster.outcomes.setdefault(self._name, Outcome.ABORTED)
+        if self._outcome is Outcome.COMMITTED:
+            self._tell_commit()
+        else:
+            self.reply.state = v1.STATE_ABORTED
 
-    def _new_view(self) -> View:
-        return View(self.cluster.now_ms())
+    def _confirm(self) -> None:
+        """Answer whether the reasons of a failure stand."""
+        if self._outcome is Outcome.COMMITTED and self._has_lost:
+            self._cluster.end(self._attempt)
+            self._replay()
+            return
+        view = self._view()
+        if view.isolation > Level.READ_ATOMIC:
+            key = self._cluster.versions.changed_since(view.reads, (), Level.SERIALIZABLE)
+            if key is not None:
+                raise self._conflict(f"another transaction has written the key {key!r}", key)
+        if self._request.HasField("abort"):
+            self._abort()
 
-    def _clock_entry(self, view: View) -> ClockEntry:
-        return view.clock.setdefault(self.address, ClockEntry())
+    def _find_outcome(self) -> None:
+        keep_open, once = self._request.outcome.keep_open, self._request.once
+        # A test plans and counts the requests of its own calls, not the looks that the client adds.
+        with contextlib.nullcontext() if keep_open else self._part("commit", ""):
+            self.reply.id = self._node.id_in_use(once)
+            self._attempt = name_of_id(self.reply.id)
+            if self._outcome is Outcome.COMMITTED:
+                self._tell_commit()
+            elif self._cluster.has_attempt(self._name):
+                raise Refusal("OUTCOME_UNKNOWN", "", "an attempt still runs", state=v1.STATE_UNKNOWN)
+            elif self.reply.id != scoped(once.scope, once.id):
+                # A successor stays open, since a retry of the work would go on under it.
+                self.reply.state = v1.STATE_ABORTED
+            elif not keep_open:
+                self._cluster.outcomes[self._name] = Outcome.ABORTED
+                self.reply.state = v1.STATE_ABORTED
 
-    def _tag(
-        self,
-        id: str,  # noqa: A002
-        status: wire.TransactionStatus,
-        error: anna.AnnaError = anna.NO_ERROR,
-        detail: str = "",
-    ) -> bytes:
-        is_committed = status == wire.COMMITTED
-        has_token = is_committed and id not in self.cluster.without_writes
-        token = self.cluster.tokens.get(name_of_attempt(id), b"") if has_token else b""
-        return tag(id, status, error, detail, self.address, token)
+    @property
+    def _has_lost(self) -> bool:
+        """Whether another attempt has made the commit of this id."""
+        return attempt_of_commit(self._cluster.tokens[self._name]) != self._attempt
 
+    def _tell_commit(self) -> None:
+        self.reply.state = v1.STATE_COMMITTED
+        # An attempt that has lost learns that from the token, even if the winner wrote nothing.
+        if self._cluster.written_keys[self._name] or (self._request.attempt and self._has_lost):
+            self.reply.token = self._cluster.tokens[self._name]
 
-def tag(
-    id: str,  # noqa: A002
-    status: wire.TransactionStatus,
-    error: anna.AnnaError = anna.NO_ERROR,
-    detail: str = "",
-    address: str = ADDRESS,
-    token: bytes = b"",
-) -> bytes:
-    """Encode the answer to a start, commit or abort."""
-    return wire.TransactionTag(
-        id=id, status=status, address=address, error=error, detail=detail, token=token
-    ).SerializeToString()
-
-
-def _split(request: anna.KeyRequest) -> tuple[str | None, list[anna.KeyTuple]]:
-    """Separate the attempt id from the tuples of a request."""
-    ids = [tuple_ for tuple_ in request.tuples if tuple_.key == TRANSACTION_ID]
-    tuples = [tuple_ for tuple_ in request.tuples if tuple_.key != TRANSACTION_ID]
-    return (ids[0].payload.decode() if ids else None), tuples
-
-
-def _stored_in(view: View, key: str) -> Stored:
-    """Give what an attempt has written to a key, or else what it has read."""
-    return (view.writes.get(key) or view.reads.versions[key]).stored
-
-
-def _bytes_after(view: View, tuples: list[anna.KeyTuple]) -> int:
-    """Give the size of an attempt's writes after a put."""
-    sizes = {key: len(write.stored.value or b"") for key, write in view.writes.items()}
-    return sum((sizes | {tuple_.key: len(tuple_.payload) for tuple_ in tuples}).values())
-
-
-def _refused(
-    request: anna.KeyRequest,
-    kind: anna.RequestType,
-    tuples: list[anna.KeyTuple],
-    error: anna.AnnaError,
-    detail: str,
-) -> tuple[str, bytes]:
-    response = anna.KeyResponse(type=kind, response_id=request.request_id, error=error, detail=detail)
-    for tuple_ in tuples:
-        response.tuples.add(key=tuple_.key, error=error)
-    return request.response_address, response.SerializeToString()
+    def _replay(self) -> None:
+        reply = self.reply
+        self._tell_commit()
+        reply.replayed, reply.attempt = True, ""
+        del reply.results[:]
+        if self._request.once.is_generated and not self._request.steps:
+            return
+        try:
+            with self._part("get", ""):
+                reply.result.CopyFrom(records.replay(self._cluster, self._name, self._request))
+        except SidecarUnavailable as error:
+            # The reply has to say that the id has taken effect.
+            code = error.code if error.is_restart else "STORE_UNAVAILABLE"
+            raise Refusal(code, "", error.message) from None

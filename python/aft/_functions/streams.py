@@ -1,0 +1,125 @@
+"""The arguments that one run of a function uses up: iterators and streams.
+
+A second run would find them empty, and commit that under the id of the whole work.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import io
+import itertools
+import operator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from aft.errors import InvalidRequest
+
+T = TypeVar("T")
+
+DEPTH_MAX = 2
+"""How deep the search goes into the lists, tuples and dicts among the arguments."""
+
+ITEMS_MAX = 100
+"""How many items of each container the search looks at. Each call of the function pays for them."""
+
+_PLAIN = frozenset((type(None), bool, int, float, str, bytes))
+_ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
+
+
+def renewing(
+    call: Callable[[Any], T], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> Callable[[Any], T]:
+    """Wrap a function of the transaction, so that each run finds the arguments as the first one did."""
+    sources = [*_sources_in(args, DEPTH_MAX), *_sources_in(kwargs.values(), DEPTH_MAX)]
+    if not sources:
+        return call
+    marks: list[_Mark] = []
+
+    @functools.wraps(call)
+    def renewed(txn: Any) -> T:
+        for mark in marks:
+            mark.restore()
+        marks[:] = marks or map(_Mark, sources)
+        return call(txn)
+
+    return renewed
+
+
+def _sources_in(values: Iterable[Any], depth: int) -> Iterator[Any]:
+    for value in values:
+        kind = type(value)
+        if kind in _PLAIN:
+            continue
+        if issubclass(kind, (list, tuple, dict)):
+            items = value.values() if isinstance(value, dict) else value
+            if depth:
+                yield from _sources_in(itertools.islice(items, ITEMS_MAX), depth - 1)
+        elif (source := _source_of(value)) is not None:
+            yield source
+
+
+def _source_of(value: Any) -> Any:
+    """Give the stream or iterator that an object is or wraps; ``None`` for any other object."""
+    kind = type(value)
+    # A mock claims to be anything.
+    if issubclass(kind, _ENDLESS) or kind.__module__ == "unittest.mock":
+        return None
+    if hasattr(kind, "read") or hasattr(kind, "__getattr__"):
+        # The uploads of web frameworks, and temporary files, wrap a stream.
+        attributes = getattr(value, "__dict__", {})
+        wrapped = attributes.get("file", attributes.get("stream"))
+        value = wrapped if _is_stream(wrapped) else value
+    if _is_stream(value):
+        return None if _is_output(value) else value
+    return value if hasattr(kind, "__next__") or hasattr(kind, "__anext__") else None
+
+
+def _is_stream(value: object) -> bool:
+    kind = type(value)
+    return hasattr(kind, "read") and (hasattr(kind, "tell") or hasattr(kind, "readline"))
+
+
+def _is_output(stream: object) -> bool:
+    return isinstance(stream, io.IOBase) and (stream.closed or not stream.readable())
+
+
+class _Mark:
+    """Where a stream or an iterator stood before the first run."""
+
+    def __init__(self, source: Any) -> None:
+        self._source = source
+        self._position = _position_of(source)
+
+    def restore(self) -> None:
+        """Rewind the source, or raise unless it is untouched."""
+        source, position = self._source, self._position
+        if position is not None and (_seek(source, position) or _position_of(source) == position):
+            return
+        raise InvalidRequest(
+            f"the function has to run again, and its first run has used up an argument of the type "
+            f"{type(source).__name__!r}. Give a list, bytes, or a file that can seek"
+        )
+
+
+def _position_of(source: Any) -> int | None:
+    """Give a number that changes when the source is used; ``None`` if nothing tells."""
+    if _is_stream(source):
+        try:
+            position = None if inspect.iscoroutinefunction(source.tell) else source.tell()
+        except (AttributeError, OSError, ValueError):
+            return None
+        return position if isinstance(position, int) else None
+    if inspect.isgenerator(source):
+        return 0 if inspect.getgeneratorstate(source) == inspect.GEN_CREATED else None
+    # The readers of `csv` count their lines, and the iterators of collections know their rest.
+    position = getattr(source, "line_num", operator.length_hint(source, -1))
+    return position if isinstance(position, int) and position >= 0 else None
+
+
+def _seek(source: Any, position: int) -> bool:
+    try:
+        source.seek(position)
+    except (AttributeError, OSError, ValueError):
+        return False
+    return True

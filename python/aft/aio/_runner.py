@@ -1,0 +1,316 @@
+"""The methods of the asyncio client that run transactions."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import timedelta
+from typing import Any, Generic, TypeVar, overload
+
+from aft import _telemetry
+from aft._flows import autocommit, dags, runs
+from aft._flows.attempt import Attempt
+from aft._flows.options import Options
+from aft._flows.settings import Settings
+from aft._functions import calls
+from aft._functions.streams import renewing
+from aft._protocol.arguments import (
+    distinct_keys,
+)
+from aft.aio._transaction import AsyncTransaction, AsyncTransactionScope
+from aft.aio._transports import AsyncDriver
+from aft.codecs import V
+from aft.errors import OutcomeUnknown
+from aft.policy import (
+    DUPLICATE_WAIT_S,
+    RUN_DEADLINE_S,
+    Isolation,
+    Nested,
+    RetryPolicy,
+)
+from aft.results import Outcome, Result, Serializer, Uncommitted
+from aft.tokens import Tokens, as_tuple
+
+T = TypeVar("T")
+
+
+class AsyncRunner(Generic[V]):
+    """The part of `AsyncClient` that begins, continues and retries transactions."""
+
+    _driver: AsyncDriver
+    _settings: Settings
+
+    def transaction(
+        self,
+        id: str | None = None,  # noqa: A002
+        *,
+        after: Tokens = (),
+        isolation: Isolation | None = None,
+        scope: str | None = None,
+        keys: Iterable[str] = (),
+        wait: float = 0.0,
+        fresh: bool | None = None,
+        remember: float | timedelta | None = None,
+    ) -> AsyncTransactionScope[V]:
+        """Begin a transaction: ``async with client.transaction() as txn``.
+
+        The transaction commits at the end of the block, and aborts if the block raises.
+
+        ``id`` is the transaction id; the default is a new one. An id takes effect at most once, however
+        often it is tried. If it has taken effect, entering the block raises ``AlreadyCommitted``. If its
+        outcome is ABORTED, the transaction runs under the id's successor, which ``txn.id`` names.
+
+        The same id takes effect once in each ``scope``, such as the name of one handler of an event. If
+        an attempt at the id runs on this node, the transaction waits up to ``wait`` seconds for its end,
+        and then replaces it. ``keys`` are read with the beginning, which saves their round trip.
+
+        ``after`` takes session tokens. The transaction reads the commits that these tokens name, or
+        newer versions, also if the commits were made on another node. The earlier commits of this client
+        need no token.
+
+        A ``fresh`` transaction sees each commit that was acknowledged before it began, on any node and
+        without a token. The default is that of the client.
+
+        With ``remember``, the id protects for at least this number of seconds, up to 366 days. Give the
+        option with each try. Without it, the id protects for the sidecar's retry window.
+
+        ``isolation`` says what the commit guarantees beyond read atomicity:
+
+        - ``"read-atomic"``: nothing. If two transactions read a key and then write it, the later one
+          wins.
+        - ``"update-atomic"``: no lost updates. No other transaction has changed a key between the read
+          and the write of this transaction.
+        - ``"serializable"``: no other transaction has changed anything that this transaction has read.
+
+        If the guarantee cannot be kept, the commit raises ``Conflict``, and nothing has taken effect.
+        """
+        options = None
+        if (
+            id is not None
+            or after
+            or scope is not None
+            or keys
+            or fresh is not None
+            or remember is not None
+        ):
+            # An iterator could be read only once, and a scope can be entered several times.
+            options = Options(id, scope, as_tuple(after), keys=distinct_keys(keys), wait=wait)
+            options.fresh, options.remember = fresh, remember
+        return AsyncTransactionScope(self._driver, self._settings, isolation, options)
+
+    def step(
+        self,
+        tokens: Tokens | None = None,
+        *,
+        id: str | None = None,  # noqa: A002
+        after: Tokens = (),
+        isolation: Isolation | None = None,
+        scope: str | None = None,
+        fresh: bool | None = None,
+        remember: float | timedelta | None = None,
+    ) -> AsyncTransactionScope[V]:
+        """Run one function of a DAG: ``async with client.step(token) as txn``.
+
+        Without a token the step begins a transaction, with the options of `transaction`. With tokens it
+        continues their transaction. Several tokens of parallel functions join the branches. The
+        transaction commits with the strongest ``isolation`` of all steps.
+
+        The transaction does not commit at the end of the block. ``txn.token`` is then the token for the
+        next functions. If the block raises, the transaction is aborted on all nodes. If the exception
+        rests on outdated reads, ``Conflict`` takes its place, so that `run_dag` tries again.
+        """
+        options = Options(id, scope, as_tuple(after), wait=0.0, fresh=fresh, remember=remember)
+        earlier = None if tokens is None else as_tuple(tokens)
+        return AsyncTransactionScope(
+            self._driver, self._settings, isolation, options, earlier, hands_on=True
+        )
+
+    def join(self, tokens: Tokens, *, isolation: Isolation | None = None) -> AsyncTransactionScope[V]:
+        """Run the last function of a DAG: ``async with client.join(tokens) as txn``.
+
+        The transaction continues as in `step`, and commits at the end of the block.
+        """
+        return AsyncTransactionScope(self._driver, self._settings, isolation, None, as_tuple(tokens))
+
+    async def run(
+        self,
+        function: Callable[[AsyncTransaction[V]], Awaitable[T]],
+        *,
+        retries: int | RetryPolicy | None = None,
+        id: str | None = None,  # noqa: A002
+        after: Tokens = (),
+        deadline: float = RUN_DEADLINE_S,
+        isolation: Isolation | None = None,
+        serializer: Serializer | None = "auto",
+        fingerprint: str | bytes | None = None,
+        nested: Nested | None = None,
+        scope: str | None = None,
+        name: str | None = None,
+        keys: Iterable[str] = (),
+        wait: float = DUPLICATE_WAIT_S,
+        fresh: bool | None = None,
+        remember: float | timedelta | None = None,
+        returns: Any = None,
+    ) -> Result[T]:
+        """Run a coroutine function in a transaction, and retry until the transaction has committed.
+
+        The function may run several times, so all its effects should go through the transaction. Errors
+        that a retry can cure are retried under the same id, after a random pause that grows. Any other
+        error aborts the transaction and is raised. No retry begins later than ``deadline`` seconds after
+        the call. Until then, the call also waits for a sidecar that drains or restarts. This wait does
+        not count against ``retries``.
+
+        An exception of the function is raised only if its reasons stand. Above ``"read-atomic"``, the
+        function runs again if it has read something outdated. If its ``id`` has taken effect meanwhile,
+        the result is a replay. If the store cannot tell, a ``RetryableError`` is raised from the
+        exception.
+
+        An ``id`` of your own takes effect once across calls and processes. If it has taken effect, the
+        function does not run, and the result has ``replayed`` set.
+
+        ``isolation``, ``scope``, ``keys``, ``wait``, ``fresh`` and ``remember`` are those of
+        `transaction`. A conflict is retried at once. A run that a duplicate has replaced waits for that
+        duplicate, unless ``wait`` is 0.
+
+        If there is an ``id``, the transaction stores the function's value, and a replay returns that
+        value. ``serializer`` says how. ``"auto"`` stores Python's built-in data types. With any other
+        value the function commits, a warning is logged once, and a replay has ``has_value`` unset.
+        ``"json"``, ``"pickle"`` and ``"bytes"`` raise ``InvalidRequest`` before the commit if they
+        cannot store the value. ``None`` stores nothing. ``returns`` is the type of the value, such as a
+        dataclass or ``list[Order]``. With it and pydantic, ``"auto"`` stores values of that type, too.
+
+        ``name`` stands for the function, and ``fingerprint`` for its arguments. If the id has taken
+        effect with another name or fingerprint, ``IdReused`` is raised.
+
+        ``nested`` says what the call does inside a running transaction of the same sidecar:
+
+        - ``"join"``: the function runs once, as a part of that transaction, which commits with the
+          stronger isolation of both. A call with an ``id`` is a transaction of its own.
+        - ``"refuse"``: raises ``InvalidRequest``.
+        - ``"separate"``: the function runs in a transaction of its own.
+
+        Raises ``OutcomeUnknown`` if the commit was sent and its outcome did not become known in time.
+        """
+        calls.check_coroutine_function(function)
+        if name is None:
+            name = getattr(function, calls.OPERATION, None)
+        options = Options(
+            id,
+            scope,
+            after,
+            isolation,
+            keys,
+            wait,
+            retries,
+            deadline,
+            serializer,
+            fingerprint,
+            name,
+            nested,
+            fresh,
+            remember,
+            getattr(function, calls.RETURNS, None),
+        )
+        if returns is not None:
+            options.name_type(returns)
+        if isinstance(function, functools.partial):
+            function = renewing(function, function.args, function.keywords)
+        return await self._run(function, options)
+
+    @overload
+    async def run_dag(
+        self,
+        dag: Callable[[str], Awaitable[Uncommitted[T]]],
+        *,
+        retries: int | RetryPolicy | None = None,
+        id: str | None = None,
+        deadline: float = RUN_DEADLINE_S,
+        isolation: Isolation | None = None,
+        serializer: Serializer | None = "auto",
+        fingerprint: str | bytes | None = None,
+        scope: str | None = None,
+        name: str | None = None,
+        remember: float | timedelta | None = None,
+        returns: Any = None,
+    ) -> Result[T]: ...
+
+    @overload
+    async def run_dag(
+        self,
+        dag: Callable[[str], Awaitable[T]],
+        *,
+        retries: int | RetryPolicy | None = None,
+        id: str | None = None,
+        deadline: float = RUN_DEADLINE_S,
+        isolation: None = None,
+        serializer: Serializer | None = "auto",
+        fingerprint: str | bytes | None = None,
+        scope: str | None = None,
+        name: str | None = None,
+        remember: float | timedelta | None = None,
+        returns: Any = None,
+    ) -> Result[T]: ...
+
+    async def run_dag(
+        self,
+        dag: Callable[[str], Awaitable[Any]],
+        *,
+        retries: int | RetryPolicy | None = None,
+        id: str | None = None,  # noqa: A002
+        deadline: float = RUN_DEADLINE_S,
+        isolation: Isolation | None = None,
+        serializer: Serializer | None = "auto",
+        fingerprint: str | bytes | None = None,
+        scope: str | None = None,
+        name: str | None = None,
+        remember: float | timedelta | None = None,
+        returns: Any = None,
+    ) -> Result[Any]:
+        """Run a DAG of functions as one transaction, and retry all of them together.
+
+        ``dag(id)`` runs the functions once, by any means. The first function begins with
+        ``step(id=id)``, and the others continue with tokens. ``dag`` has to raise the functions' errors,
+        as the futures of `concurrent.futures` do.
+
+        Either the last function commits, or ``dag`` returns ``Uncommitted(value, tokens)`` and this
+        method commits. Only then, ``isolation`` has an effect, and the value is stored as `run` does.
+        The other options are those of `run`. The first step needs ``remember``, too.
+
+        The id takes effect at most once. When a retry has committed, an earlier try can no longer
+        commit.
+        """
+        calls.check_coroutine_function(dag)
+        options = Options(
+            id, scope, (), isolation, (), 0.0, retries, deadline, serializer, fingerprint, name
+        )
+        options.remember = remember
+        options.name_type(returns)
+        run = dags.run_dag(self._settings, self._driver.transport, dag, options)
+        return await self._driver.drive(_telemetry.traced("aft.run_dag", run))
+
+    async def resolve(
+        self, what: str | OutcomeUnknown, *, deadline: float | None = None, scope: str | None = None
+    ) -> Outcome:
+        """Find the outcome of a transaction, given its ``OutcomeUnknown``, or its id and scope.
+
+        The question itself decides an open id: if no attempt runs and there is no outcome, the outcome
+        becomes ABORTED. While an attempt still runs there is no outcome; then ``OutcomeUnknown`` is
+        raised when the deadline has passed.
+        """
+        return await self._driver.drive(autocommit.resolve(self._settings, what, scope, deadline))
+
+    async def _run(
+        self, function: Callable[[AsyncTransaction[V]], Awaitable[T]], options: Options
+    ) -> Result[T]:
+        driver, settings = self._driver, self._settings
+        last: Attempt | None = None
+
+        def call(attempt: Attempt) -> Awaitable[T]:
+            nonlocal last
+            last = attempt
+            return function(AsyncTransaction(driver, attempt, settings.codec))
+
+        result = await driver.drive(runs.run(settings, driver.transport, call, options))
+        if last is not None and last.has_callbacks_due:
+            await driver.call_back(last.take_callbacks())
+        return result

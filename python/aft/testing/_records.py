@@ -1,0 +1,93 @@
+"""What the fake keeps of an id that has taken effect: the work that it named, and its result.
+
+The record is a key that the attempt writes. Its value is the request that has ended the work, without
+all that a replay does not compare or return.
+"""
+
+from __future__ import annotations
+
+from aft._protocol.arguments import RESERVED
+from aft._protocol.flow import Request
+from aft._wire import v1_pb2 as v1
+from aft.errors import quoted
+from aft.testing import _limits as limits
+from aft.testing._checks import Refusal
+from aft.testing._cluster import Cluster, Stored
+
+LIFETIME_MS = 2 * limits.RETRY_WINDOW * 1000
+"""For so long, a sidecar keeps outcomes and results."""
+
+
+def key_of(name: str) -> str:
+    """Give the key of the record for the name of an id."""
+    return f"{RESERVED}results/{name}"
+
+
+def _is_increment(request: Request) -> bool:
+    is_whole = request.HasField("begin") and request.HasField("commit")
+    return is_whole and [step.WhichOneof("step") for step in request.steps] == ["add"]
+
+
+def _work_of(request: Request) -> Request:
+    """Keep what tells one work from another. Lifetimes do not: a retry may ask for the time left."""
+    work = Request(once=v1.Once(operation=request.once.operation, fingerprint=request.once.fingerprint))
+    if _is_increment(request):
+        work.steps.add(add=v1.Add(key=request.steps[0].add.key, amount=request.steps[0].add.amount))
+    return work
+
+
+def change_for(name: str, request: Request, total: str) -> v1.Change | None:
+    """Give the write of the record for a commit. ``total`` is the sum of an increment."""
+    record = _work_of(request)
+    if _is_increment(request):
+        record.commit.result.CopyFrom(
+            v1.StoredResult(format=v1.RESULT_FORMAT_JSON, value=total.encode())
+        )
+    elif request.commit.result.format != v1.RESULT_FORMAT_NONE:
+        record.commit.result.CopyFrom(request.commit.result)
+    elif not record.once.ByteSize():
+        # A missing record stands for a function that has returned nothing.
+        return None
+    lifetime_ms = max(LIFETIME_MS, request.once.remember_ms)
+    return v1.Change(key=key_of(name), value=record.SerializeToString(), ttl_ms=lifetime_ms)
+
+
+def replay(cluster: Cluster, name: str, request: Request) -> v1.StoredResult:
+    """Give the result of an id. Refuses a request that is known to be other work."""
+    stored = cluster.versions.latest(key_of(name)) or Stored(b"")
+    data = stored.at(cluster.now_ms())
+    record = Request.FromString(data or b"")
+    _compare(record, _work_of(request))
+    if _is_increment(request) and not record.steps:
+        _compare_effect(record.commit.result, request.steps[0].add.key, cluster.written_keys[name])
+    return v1.StoredResult(format=v1.RESULT_FORMAT_GONE) if data is None else record.commit.result
+
+
+def _compare(before: Request, now: Request) -> None:
+    if before.once.operation and now.once.operation not in ("", before.once.operation):
+        raise _reused("operation", f"as {quoted(before.once.operation)}")
+    if before.steps and now.steps and before.steps != now.steps:
+        raise _reused("steps", f"as {quoted(before.once.operation)} with other contents")
+    if before.once.fingerprint and now.once.fingerprint not in (b"", before.once.fingerprint):
+        raise _reused("fingerprint", "with another fingerprint")
+
+
+def _compare_effect(result: v1.StoredResult, key: str, written: frozenset[str]) -> None:
+    """Refuse an increment whose id has an effect that the increment cannot have had."""
+    if result.value and not result.value.removeprefix(b"-").isdigit():
+        raise _reused("operation", "as a function that returned a value")
+    if key not in written:
+        raise _reused("operation", f"as work that did not write {quoted(key)}")
+
+
+def _reused(reason: str, how: str) -> Refusal:
+    return Refusal("ID_REUSED", reason, f"the id has taken effect {how}")
+
+
+def store_late(cluster: Cluster, name: str, result: v1.StoredResult) -> None:
+    """Store the result of a function that has committed before it returned."""
+    stored = cluster.versions.latest(key_of(name)) or Stored(None)
+    record = Request.FromString(stored.value or b"")
+    if record.commit.result.format == v1.RESULT_FORMAT_PENDING:
+        record.commit.result.CopyFrom(result)
+        cluster.versions.commit({key_of(name): Stored(record.SerializeToString(), stored.expires_ms)})

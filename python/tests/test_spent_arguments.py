@@ -1,0 +1,104 @@
+"""A function that runs again gets its streams rewound, or does not run."""
+
+from __future__ import annotations
+
+import asyncio
+import csv
+import functools
+import io
+import itertools
+import os
+import tempfile
+from unittest import mock
+
+import pytest
+
+import aft
+from aft import dag
+from aft.testing import FakeAft, Fault
+
+
+@pytest.fixture
+def fake():
+    fake = FakeAft()
+    fake.abort_next_commit()
+    with aft.use(fake.client(), fake.async_client()):
+        yield fake
+
+
+@aft.transactional
+def count(txn, rows):
+    txn.put("rows", b"%d" % len(list(rows)))
+
+
+class Upload:
+    """Has its stream as the uploads of Starlette do."""
+
+    def __init__(self, file):
+        self.file = file
+
+    async def read(self):
+        return self.file.read()
+
+
+def test_a_stream_is_rewound_to_where_it_stood(fake):
+    with tempfile.NamedTemporaryFile() as file:
+        file.write(b"head\n1\n2\n")
+        file.seek(len(b"head\n"))
+        assert count.once("file", rows=file).attempts == 2
+    assert fake.values == {"rows": b"2"}
+
+
+def test_an_upload_in_an_event_is_rewound(fake):
+    @aft.transactional
+    async def store(txn, event):
+        await txn.put("body", await event["files"][0].read())
+
+    asyncio.run(store({"files": [Upload(io.BytesIO(b"lamp"))]}))
+    assert fake.values == {"body": b"lamp"}
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: csv.reader(["1", "2"]),
+        lambda: (row for row in "12"),
+        lambda: iter("12"),
+        lambda: map(int, "12"),
+    ],
+)
+def test_a_spent_iterator_raises_and_leaves_the_id_open(fake, make):
+    with pytest.raises(aft.InvalidRequest, match="has used up an argument"):
+        count.once("file", make())
+    assert not count.once("file", make()).replayed
+    assert fake.values == {"rows": b"2"}
+
+
+def test_a_pipe_cannot_be_rewound(fake):
+    reader, writer = os.pipe()
+    os.write(writer, b"1\n")
+    os.close(writer)
+    with open(reader, "rb") as pipe, pytest.raises(aft.InvalidRequest, match="BufferedReader"):
+        count(pipe)
+
+
+def test_the_arguments_of_a_partial_and_of_a_plan_count_too(fake):
+    with pytest.raises(aft.InvalidRequest, match="used up"):
+        fake.client().run(functools.partial(lambda rows, txn: list(rows), iter("12")))
+    fake.abort_next_commit()
+    assert dag.run(lambda file: file.read(), io.StringIO("lamp")).value == "lamp"
+
+
+def test_what_a_run_has_not_used_up_is_no_obstacle():
+    fake = FakeAft()
+
+    @aft.transactional(client=fake.client())
+    def work(txn, rows, numbers, log, context):
+        log.write(f"{next(numbers)}")
+        txn.get("first")
+        return list(rows)
+
+    for rows in (iter("12"), (row for row in "12")):
+        fake.fail_next("get", Fault.ABORT)
+        with open(os.devnull, "w") as log:
+            assert work(rows, itertools.count(), log, mock.MagicMock()) == ["1", "2"]
