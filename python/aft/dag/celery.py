@@ -43,11 +43,13 @@ class Celery(ThreadedPlatform):
     """The platform for an application of Celery. Each machine with workers needs a sidecar.
 
     ``options`` are those of Celery's ``send_task``, such as ``queue``. At most ``concurrency`` calls are
-    in progress at once.
+    in progress at once. With ``task_always_eager``, the functions run in this process.
     """
 
     def __init__(self, app: celery.Celery, *, concurrency: int = CONCURRENCY, **options: Any) -> None:
-        if isinstance(app.backend, celery.backends.base.DisabledBackend):
+        if not app.conf.task_always_eager and isinstance(
+            app.backend, celery.backends.base.DisabledBackend
+        ):
             raise InvalidRequest("the plan needs the replies of functions: set Celery's result_backend")
         super().__init__(concurrency, _LOST)
         self._app = app
@@ -55,11 +57,19 @@ class Celery(ThreadedPlatform):
         self._pid = os.getpid()
 
     def _deliver(self, task: Task, event: Json) -> Reply:
+        if self._app.conf.task_always_eager:
+            return self._run_here(task, event)
         if self._pid == os.getpid():
             return self._send(task, event, self._options)
         # Celery notices only some forks, so its pool may hold connections of the parent process.
         with self._app.connection_for_write() as connection:
             return self._send(task, event, {"connection": connection, **self._options})
+
+    def _run_here(self, task: Task, event: Json) -> Reply:
+        """Call the task of an eager application. ``send_task`` would wait for a worker."""
+        if TASK not in self._app.tasks:
+            raise InvalidRequest("task_always_eager is set: call aft.dag.celery.serve in this process")
+        return reply_in(self._app.tasks[TASK](event), task)
 
     def _send(self, task: Task, event: Json, options: dict[str, Any]) -> Reply:
         result = self._app.send_task(TASK, (event,), shadow=task.name, **options)
