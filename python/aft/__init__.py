@@ -9,38 +9,46 @@ Other modules: `aft.aio` has the asyncio client, `aft.cloudburst` replaces Cloud
 `aft.testing` has an in-memory sidecar for your tests.
 """
 
-from aft._flows.messages import Message
-from aft._functions.decorating import transactional
-from aft._functions.defaults import use
-from aft._maps import Map
-from aft._protocol.sidecar import SidecarInfo
-from aft._transport.targets import Credentials
+import importlib
+
+from aft import _moved  # noqa: F401  # Pickles of earlier releases need its import hook.
 from aft._version import VERSION as _VERSION
-from aft.client import Client
-from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
-from aft.decorator import Transactional, default_client
-from aft.errors import (
-    AccessDenied,
-    AftError,
-    AlreadyCommitted,
-    Conflict,
-    IdReused,
-    InvalidRequest,
-    OutcomeUnknown,
-    RetryableError,
-    SidecarAway,
-    SidecarUnavailable,
-    StoreUnavailable,
-    TransactionAborted,
-    UnexpectedValue,
-    Unsupported,
-    WrongType,
-)
-from aft.ids import base_of, new_id
-from aft.policy import Isolation, Nested, Retry, RetryPolicy
-from aft.results import Outcome, Result, Serializer, Uncommitted
-from aft.tokens import Token
-from aft.transaction import Transaction
+
+# Not from `typing`, whose import takes longer than that of this module.
+TYPE_CHECKING = False
+
+if TYPE_CHECKING:
+    from aft._flows.messages import Message
+    from aft._functions.decorating import transactional
+    from aft._functions.defaults import use
+    from aft._maps import Map
+    from aft._protocol.sidecar import SidecarInfo
+    from aft._transport.targets import Credentials
+    from aft.client import Client
+    from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
+    from aft.decorator import Transactional, default_client
+    from aft.errors import (
+        AccessDenied,
+        AftError,
+        AlreadyCommitted,
+        Conflict,
+        IdReused,
+        InvalidRequest,
+        OutcomeUnknown,
+        RetryableError,
+        SidecarAway,
+        SidecarUnavailable,
+        StoreUnavailable,
+        TransactionAborted,
+        UnexpectedValue,
+        Unsupported,
+        WrongType,
+    )
+    from aft.ids import base_of, new_id
+    from aft.policy import Isolation, Nested, Retry, RetryPolicy
+    from aft.results import Outcome, Result, Serializer, Uncommitted
+    from aft.tokens import Token
+    from aft.transaction import Transaction
 
 __version__ = _VERSION
 
@@ -89,3 +97,49 @@ __all__ = [
     "transactional",
     "use",
 ]
+
+_HOMES = {
+    "_flows.messages": ("Message",),
+    "_functions.decorating": ("transactional",),
+    "_functions.defaults": ("use",),
+    "_maps": ("Map",),
+    "_protocol.sidecar": ("SidecarInfo",),
+    "_transport.targets": ("Credentials",),
+    "client": ("Client",),
+    "codecs": ("BYTES", "JSON", "MSGPACK", "NUMPY", "PICKLE", "TEXT", "Codec"),
+    "decorator": ("Transactional", "default_client"),
+    "ids": ("base_of", "new_id"),
+    "policy": ("Isolation", "Nested", "Retry", "RetryPolicy"),
+    "results": ("Outcome", "Result", "Serializer", "Uncommitted"),
+    "tokens": ("Token",),
+    "transaction": ("Transaction",),
+}
+"""The modules that define the public names. The other names are errors."""
+
+_MODULES = (
+    "client",
+    "codecs",
+    "decorator",
+    "errors",
+    "ids",
+    "policy",
+    "results",
+    "tokens",
+    "transaction",
+)
+"""The public modules that need no import of their own."""
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        """Import a name at its first use, so that a cold start pays only for what the program needs."""
+        if name in _MODULES:
+            return importlib.import_module(f"aft.{name}")
+        if name not in __all__:
+            raise AttributeError(f"module 'aft' has no attribute {name!r}")
+        home = next((module for module, names in _HOMES.items() if name in names), "errors")
+        found = globals()[name] = getattr(importlib.import_module(f"aft.{home}"), name)
+        return found
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__, *_MODULES})

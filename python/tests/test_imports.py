@@ -1,0 +1,41 @@
+"""A cold start imports only what the program uses."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import aft
+
+
+def modules_after(program):
+    command = [sys.executable, "-c", f"{program}; import sys; print(*sys.modules)"]
+    return set(subprocess.check_output(command, cwd=Path(aft.__file__).parents[1], text=True).split())
+
+
+def test_the_package_alone_imports_nothing_slow():
+    assert not modules_after("import aft") & {"google.protobuf", "dataclasses", "socket"}
+
+
+def test_a_local_client_imports_nothing_for_other_ways():
+    slow = {"aft._older.steps", "asyncio", "http.client", "pydantic", "ssl", "zmq"}
+    assert (
+        not modules_after("import aft; aft.transactional(client=aft.Client('/x'))(lambda txn: 1)") & slow
+    )
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        "aft.Map",
+        "aft.Message",
+        "aft.Credentials",
+        "aft.SidecarInfo",
+        "aft.transactional",
+        "aft.results",
+        "aft.tokens",
+    ],
+)
+def test_each_name_can_be_the_first(first):
+    assert "aft.client" in modules_after(f"import aft; {first}; from aft import *")
