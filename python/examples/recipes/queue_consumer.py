@@ -20,9 +20,6 @@ client = aft.Client()
 
 
 def deposit(record: dict[str, Any], txn: aft.Transaction) -> None:
-    # A transaction id would protect only during the retry window. This key protects for longer.
-    if not txn.put_if_absent(f"seen/{record['messageId']}", b"1", ttl=RETENTION_S):
-        return
     message = json.loads(record["body"])
     key = f"balance/{message['account']}"
     txn.put(key, b"%d" % (int(txn.get(key) or b"0") + message["amount"]))
@@ -44,7 +41,14 @@ def handler(event: dict[str, Any], context: Any) -> dict[str, list[dict[str, str
 def process(record: dict[str, Any]) -> bool:
     """Returns whether the message has surely taken effect."""
     try:
-        client.run(functools.partial(deposit, record), isolation="update-atomic", deadline=5)
+        client.run(
+            functools.partial(deposit, record),
+            id=record["messageId"],
+            scope="deposit",
+            remember=RETENTION_S,
+            isolation="update-atomic",
+            deadline=5,
+        )
     except Exception:  # Also OutcomeUnknown: the next delivery finds out.
         logging.exception("message %s has failed", record["messageId"])
         return False
