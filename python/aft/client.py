@@ -388,8 +388,8 @@ class Client(Runner[V]):
 
     def _scan(self, scanner: Scanner) -> Iterator[Any]:
         while not scanner.is_done:
-            for found in self._driver.drive(scanner.next_page(self._settings, self._driver.transport)):
-                yield found
+            page = scanner.next_page(self._settings, self._driver.transport)
+            yield from self._driver.drive(page)
 
     def consume(
         self, topic: str, group: str, *, poll: float | None = None, wait: float | None = None

@@ -390,9 +390,8 @@ class AsyncClient(AsyncRunner[V]):
 
     async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
         while not scanner.is_done:
-            for found in await self._driver.drive(
-                scanner.next_page(self._settings, self._driver.transport)
-            ):
+            page = scanner.next_page(self._settings, self._driver.transport)
+            for found in await self._driver.drive(page):
                 yield found
 
     def consume(
