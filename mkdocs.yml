@@ -15,6 +15,7 @@ nav:
       - Tutorial: docs/tutorial.md
       - Guarantees: docs/guarantees.md
   - Use:
+      - The clients: docs/clients.md
       - Python: python/README.md
       - TypeScript: docs/typescript.md
       - Rust: docs/rust.md

@@ -11,7 +11,7 @@ use crate::config::WAIT_MAX;
 /// The longest pause doubles with each try, from the first value to the second.
 const FIRST_PAUSE_MS: u32 = 20;
 const PAUSE_MAX_MS: u32 = 2_000;
-/// So many conflicts are retried without a pause, because the door lets the losers take turns.
+/// The number of conflicts that are retried without a pause, because the door lets the losers take turns.
 const TURN_TRIES: u32 = 10;
 /// After a conflict the rival is done, so a pause only spreads the next tries.
 const CONFLICT_PAUSE_MAX_MS: u32 = 200;
