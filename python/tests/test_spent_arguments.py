@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import csv
+import dataclasses
 import functools
 import io
 import itertools
 import os
 import tempfile
+import types
 from unittest import mock
 
 import pytest
@@ -47,6 +49,37 @@ def test_a_stream_is_rewound_to_where_it_stood(fake):
         file.seek(len(b"head\n"))
         assert count.once("file", rows=file).attempts == 2
     assert fake.values == {"rows": b"2"}
+
+
+@dataclasses.dataclass
+class Job:
+    rows: object
+
+
+def with_itself(file):
+    items = [file]
+    items.append(items)
+    return items
+
+
+@pytest.mark.parametrize(
+    "holder",
+    [
+        lambda file: [*(io.BytesIO() for _ in range(500)), file],
+        lambda file: {**dict.fromkeys(range(500)), "file": file},
+        lambda file: {"event": [Job(types.SimpleNamespace(files={file}))]},
+        with_itself,
+    ],
+)
+def test_a_stream_is_found_wherever_the_arguments_hold_it(fake, holder):
+    file = io.BytesIO(b"lamp")
+
+    @aft.transactional
+    def store(txn, _argument):
+        txn.put("body", file.read())
+
+    store(holder(file))
+    assert fake.values == {"body": b"lamp"}
 
 
 def test_an_upload_in_an_event_is_rewound(fake):

@@ -5,24 +5,24 @@ A second run would find them empty, and commit that under the id of the whole wo
 
 from __future__ import annotations
 
+import collections
 import functools
 import inspect
 import io
 import itertools
 import operator
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+import types
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any, TypeVar, cast
 
 from aft.errors import InvalidRequest
 
 T = TypeVar("T")
 
-DEPTH_MAX = 2
-"""How deep the search goes into the lists, tuples and dicts among the arguments."""
+DEPTH_MAX = 8
+"""How deep the search goes into the containers and records among the arguments."""
 
-ITEMS_MAX = 100
-"""How many items of each container the search looks at. Each call of the function pays for them."""
-
+_COLLECTIONS = (list, tuple, set, frozenset, collections.deque)
 _PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 _ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
 
@@ -31,7 +31,7 @@ def renewing(
     call: Callable[[Any], T], args: tuple[Any, ...], kwargs: Mapping[str, Any]
 ) -> Callable[[Any], T]:
     """Wrap a function of the transaction, so that each run finds the arguments as the first one did."""
-    sources = [*_sources_in(args, DEPTH_MAX), *_sources_in(kwargs.values(), DEPTH_MAX)]
+    sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, set()))
     if not sources:
         return call
     marks: list[_Mark] = []
@@ -46,17 +46,31 @@ def renewing(
     return renewed
 
 
-def _sources_in(values: Iterable[Any], depth: int) -> Iterator[Any]:
-    for value in values:
-        kind = type(value)
-        if kind in _PLAIN:
+def _sources_in(values: Collection[Any], depth: int, seen: set[int]) -> Iterator[Any]:
+    # Each call of the function pays for the search, and most containers hold only plain values.
+    if _PLAIN.issuperset(map(type, values)):
+        return
+    # A copy, because another thread may change a shared container.
+    for value in tuple(values):
+        if type(value) in _PLAIN or id(value) in seen:
             continue
-        if issubclass(kind, (list, tuple, dict)):
-            items = value.values() if isinstance(value, dict) else value
-            if depth:
-                yield from _sources_in(itertools.islice(items, ITEMS_MAX), depth - 1)
-        elif (source := _source_of(value)) is not None:
+        seen.add(id(value))
+        if (source := _source_of(value)) is not None:
             yield source
+        elif depth:
+            yield from _sources_in(_parts_of(value), depth - 1, seen)
+
+
+def _parts_of(value: Any) -> Collection[Any]:
+    """Give the items of a container, or the fields of a record. Other objects keep their own state."""
+    kind = type(value)
+    if issubclass(kind, dict):
+        return dict.values(value)
+    if issubclass(kind, _COLLECTIONS):
+        return cast("Collection[Any]", value)
+    if issubclass(kind, types.SimpleNamespace) or hasattr(kind, "model_fields"):
+        return tuple(getattr(value, "__dict__", {}).values())
+    return [getattr(value, name, None) for name in getattr(kind, "__dataclass_fields__", ())]
 
 
 def _source_of(value: Any) -> Any:
