@@ -154,7 +154,7 @@ class Client(Runner[V]):
         settings = self._settings
         session = settings.session
         # A subclass may have overridden only `get_many`.
-        if fresh or settings.fresh or session.news is not session.seen or type(self) is not Client:
+        if fresh or settings.asks_store or session.news is not session.seen or type(self) is not Client:
             return (self.get_many([key], **given(fresh=fresh)))[key]
         request = get_step(checked_key(key))
         if _telemetry.is_on():
@@ -177,7 +177,7 @@ class Client(Runner[V]):
         request = get_many_step(distinct)
         if _telemetry.is_on():
             request += _trace_field()
-        if fresh or settings.fresh or settings.session.news is not settings.session.seen:
+        if fresh or settings.asks_store or settings.session.news is not settings.session.seen:
             read = autocommit.read(settings, self._driver.transport, request, fresh)
             return values_of((self._driver.drive(read)).results[0], settings.codec)
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import aft
 import pytest
 from aft._wire import v1_pb2 as v1
 
@@ -127,6 +128,12 @@ def test_own_writes_and_stored_results_outdate_no_listing(door):
     door.do(once={"id": "other work"}, begin={}, commit=json_result(b"1"))
     assert door.do(attempt=begun.attempt, confirm=True).state == v1.STATE_RUNNING
     assert door.do(attempt=begun.attempt, commit={}).state == v1.STATE_COMMITTED
+
+
+@pytest.mark.parametrize("once", [None, {"id": "event"}])
+def test_a_failure_under_an_id_stands_without_a_duplicate(door, once):
+    begun = door.do(get("k"), begin={}, once={"id": "event"}, isolation=UPDATE_ATOMIC)
+    assert door.do(attempt=begun.attempt, once=once, **FAILS).state == v1.STATE_ABORTED
 
 
 def test_a_read_atomic_failure_stands_on_old_values(door):
@@ -257,3 +264,11 @@ def test_a_conflict_names_no_key_beyond_the_rights_of_a_token(start, door_of, pl
     answer = call("POST", "/v1/transact", {"attempt": attempt, "commit": {}}, headers)
     assert (answer.code, answer.json["error"]["key"]) == ("CONFLICT", "shop/1")
     assert b"ada" not in answer.body
+
+
+def test_the_single_reads_of_a_serializable_client_are_fresh(start, redis_store):
+    one, other = (start(*redis_store, "--port-offset", free_offset(), name=name).ipc for name in "ab")
+    with aft.Client(one) as writer, aft.Client(other, isolation="serializable") as reader:
+        for number in ROUNDS:
+            writer.put("k", b"%d" % number)
+            assert reader.get("k") == b"%d" % number

@@ -81,6 +81,9 @@ def read(
     if settings.is_fresh(fresh):
         yield from require(settings, sidecar, "fresh")
         fields += FRESH
+    elif fresh is None and settings.asks_store:
+        # An older sidecar ignores the field, and reads as it did before.
+        fields += FRESH
     session = settings.session
     news = session.news
     if news is not session.seen:

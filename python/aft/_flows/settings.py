@@ -63,6 +63,8 @@ class Settings:
     on_retry: Callable[[Retry], object] | None = None
     #: Whether the reads of calls that do not say otherwise see all acknowledged commits.
     fresh: bool = False
+    #: Whether single reads are fresh by default. Those of a serializable client are, too.
+    asks_store: bool = False
     #: Copies of the settings, such as those for another codec, share the session.
     session: Session = field(default_factory=Session)
 
@@ -123,6 +125,7 @@ def settings_for(
         nested=checked_nested(nested),
         on_retry=on_retry,
         fresh=checked_fresh(fresh),
+        asks_store=fresh or Level.parse(isolation) is Level.SERIALIZABLE,
     )
 
 
