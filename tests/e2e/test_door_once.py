@@ -62,7 +62,8 @@ def test_a_replay_repeats_the_results_of_the_steps(door):
 
 def test_a_record_of_an_older_release_matches_any_operation_but_not_any_fingerprint(door):
     attempt = door.do(begin={}, once={"id": "event"}).attempt
-    door.do(put("_aft.results/event", b"j\x01a42"), attempt=attempt, commit={}, reserved=True)
+    writes = (put("n", b"42"), put("_aft.results/event", b"j\x01a42"))
+    door.do(*writes, attempt=attempt, commit={}, reserved=True)
     assert replay(door, operation="any", fingerprint=b"a").result.value == b"42"
     assert door.do(add("n"), once={"id": "event"}).results[0].total == "42"
     assert replay(door, operation="any", fingerprint=b"b").error.code == "ID_REUSED"
