@@ -5,7 +5,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
-use aft_api::v1::{self, TransactRequest, transact_request::End};
+use aft_api::v1::{self, TransactRequest, TransactResponse, transact_request::End};
 use aft_client::{
     Change, Client, DeadLetters, Error, ErrorCode, Lifetime, NoValue, Once, Outcome, Owner,
     Transaction,
@@ -18,16 +18,16 @@ use crate::client::all_ways;
 use crate::client_scenarios::trips;
 use crate::common::sidecar::Sidecar;
 
-async fn value_of(client: &Client, key: &str) -> Option<String> {
+pub async fn value_of(client: &Client, key: &str) -> Option<String> {
     let found = client.get(None, &[key]).await.unwrap().remove(0);
     found.map(|value| String::from_utf8(value.bytes.into()).unwrap())
 }
 
-async fn never<T>(_: Transaction) -> Result<T, Error> {
+pub async fn never<T>(_: Transaction) -> Result<T, Error> {
     panic!("the work of a replay ran")
 }
 
-async fn count(transaction: Transaction) -> Result<i128, Error> {
+pub async fn count(transaction: Transaction) -> Result<i128, Error> {
     transaction.increment("n", 1, Lifetime::default()).await
 }
 
@@ -59,7 +59,7 @@ async fn an_id_belongs_to_one_operation() {
 async fn the_slower_duplicate_gets_the_result_of_the_faster_one() {
     for (_sidecar, client) in all_ways() {
         for reads_again in [false, true] {
-            let once = Once::new(format!("twice {reads_again}"));
+            let once = Once::new(format!("twice {reads_again}")).wait(Duration::ZERO);
             let slow = async |transaction: Transaction| {
                 let fast = client.run_once(&once, count).await?;
                 if reads_again {
@@ -196,6 +196,26 @@ fn losing(sidecar: &Path, lost: usize) -> TempDir {
         upstream.write_all(request).ok()?;
         number += 1;
         frame(&mut upstream).filter(|_| number != lost)
+    })
+}
+
+/// Passes requests on to a sidecar. The two functions see each request and each reply, and may change them.
+pub fn editing(
+    sidecar: &Path,
+    mut on_request: impl FnMut(&mut TransactRequest) + Send + 'static,
+    mut on_reply: impl FnMut(&mut TransactResponse) + Send + 'static,
+) -> TempDir {
+    let framed = |head: &[u8], body: Vec<u8>| {
+        [&u32::try_from(head.len() + body.len()).unwrap().to_be_bytes(), head, &body].concat()
+    };
+    let mut upstream = UnixStream::connect(sidecar.join("call")).unwrap();
+    serve(move |sent| {
+        let mut request = TransactRequest::decode(&sent[9..]).unwrap();
+        on_request(&mut request);
+        upstream.write_all(&framed(&sent[4..9], request.encode_to_vec())).ok()?;
+        let mut reply = TransactResponse::decode(&frame(&mut upstream)?[8..]).unwrap();
+        on_reply(&mut reply);
+        Some(framed(&sent[4..8], reply.encode_to_vec()))
     })
 }
 

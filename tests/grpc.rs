@@ -240,3 +240,17 @@ async fn a_token_opens_its_keys_only() {
         code(ErrorCode::Unauthenticated)
     );
 }
+
+#[tokio::test]
+async fn the_status_of_a_request_has_the_advised_pause() {
+    let sidecar = Sidecar::start(&["--grpc", "127.0.0.1:0"]);
+    let mut client = open(&sidecar).await;
+    let attempt = start(&mut client, "event").await;
+    start(&mut client, "event").await;
+    let request = v1::TransactRequest { attempt, tries: 30, ..Default::default() };
+    let status = client.transact(request).await.unwrap_err();
+    let reply = status.metadata().get_bin("aft-response-bin").unwrap().to_bytes().unwrap();
+    let reply: v1::TransactResponse = prost::Message::decode(reply).unwrap();
+    let advised = Duration::from_millis(reply.error.unwrap().retry.unwrap().pause_ms.into());
+    assert_eq!(status.get_details_retry_info().unwrap().retry_delay, Some(advised));
+}

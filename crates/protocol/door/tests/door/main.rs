@@ -1,5 +1,6 @@
 //! A door and its node on the store in memory, driven by hand.
 
+mod advice;
 mod allocations;
 mod contention;
 mod driver;
