@@ -5,6 +5,9 @@ import { invalid } from "./errors.js";
 import { ISOLATIONS, type Once, type Step } from "./messages.js";
 import { BROKEN_TEXT } from "./protobuf.js";
 
+/** The longest operation that a sidecar takes. */
+const OPERATION_BYTES_MAX = 1024;
+
 /** A text is stored as UTF-8. */
 export type Value = string | Uint8Array;
 export type Isolation = "read-atomic" | "update-atomic" | "serializable";
@@ -126,5 +129,9 @@ export function onceOf({ id, scope, operation, fingerprint, rememberMs }: OnceOp
   if (id === undefined ? needsId : !id) throw invalid("id", "the id is empty or missing");
   rememberMs = whole("rememberMs", rememberMs, 1, Number.MAX_SAFE_INTEGER);
   const digest = fingerprint === undefined ? undefined : createHash("sha256").update(bytesOf(fingerprint)).digest();
+  // All clients shorten a long name in this way, so they can replay each other's work.
+  if (operation && Buffer.byteLength(operation) > OPERATION_BYTES_MAX) {
+    operation = createHash("sha256").update(bytesOf(operation)).digest("hex");
+  }
   return { id, scope, operation, fingerprint: digest, rememberMs };
 }

@@ -12,6 +12,9 @@ use crate::exact::survives_json;
 use crate::exchange::checked_id;
 use crate::{Client, Error, ErrorCode, Isolation, SessionToken};
 
+/// The longest operation that a sidecar takes.
+const OPERATION_BYTES_MAX: usize = 1_024;
+
 /// How a transaction of [`Client::begin`] or [`Client::run`] runs.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -65,7 +68,12 @@ impl Once {
     /// What the work is, such as the name of a function. If the id has taken effect as another operation, the error is
     /// [`ErrorCode::IdReused`].
     pub fn operation(mut self, operation: impl Into<String>) -> Self {
-        self.name.operation = operation.into();
+        let operation = operation.into();
+        // All clients shorten a long name in this way, so they can replay each other's work.
+        self.name.operation = match operation.len() {
+            ..=OPERATION_BYTES_MAX => operation,
+            _ => format!("{:x}", Sha256::digest(operation)),
+        };
         self
     }
 
