@@ -1,0 +1,1 @@
+"""Random programs, the model that answers them, and a driver for each client."""

@@ -1,0 +1,203 @@
+"""What each call must answer, as the manual says. The model shares no code with any client."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass, field
+from typing import Any
+
+LEVELS = ["read-atomic", "update-atomic", "serializable"]
+DAY_MS = 86_400_000
+KEY_BYTES_MAX = 32 << 10
+RESULT_BYTES_MAX = 1 << 20
+TOPIC_BYTES_MAX = 2048
+NAME_BYTES_MAX = {"id": 256, "scope": 256}
+#: Clients send the digest of a longer operation.
+OPERATION_BYTES_MAX = 1024
+KEYS_MAX = 65_536
+GUARDS_MAX = 10_000
+DIGITS_MAX = 1000
+TTL_MS_MAX = 100 * 365 * DAY_MS
+REMEMBER_MS_MAX = 366 * DAY_MS
+WAIT_MS_MAX = 60_000
+
+
+class RefusedError(Exception):
+    """Holds the code."""
+
+
+def require(condition: object, code: str = "INVALID") -> None:
+    if not condition:
+        raise RefusedError(code)
+
+
+def checked(key: str) -> str:
+    require(0 < len(key.encode()) <= KEY_BYTES_MAX and not key.startswith("_aft.results/"))
+    return key
+
+
+@dataclass
+class Attempt:
+    """One run of a function. It needs no snapshot, because no function reads after its `meanwhile`."""
+
+    model: Model
+    level: int
+    is_first: bool
+    #: The committed values that the attempt has read.
+    reads: dict[str, Any] = field(default_factory=dict)
+    writes: dict[str, Any] = field(default_factory=dict)
+    messages: list[tuple[str, str]] = field(default_factory=list)
+    is_replaced: bool = False
+
+    def get(self, keys: list[str]) -> list[Any]:
+        require(len(keys) <= KEYS_MAX, "TOO_LARGE")
+        for key in map(checked, keys):
+            if key not in self.writes:
+                self.reads.setdefault(key, self.model.values.get(key))
+        return [self.writes[key] if key in self.writes else self.reads[key] for key in keys]
+
+    def scan(self, prefix: str) -> list[str]:
+        values = {**self.model.values, **self.writes}
+        keys = [key for key, value in values.items() if value is not None and key.startswith(prefix)]
+        return sorted(keys, key=str.encode)
+
+    def put(self, key: str, value: str | int, ttl_ms: int = 0) -> None:
+        require(isinstance(value, str) or value <= self.model.value_bytes_max, "TOO_LARGE")
+        require(ttl_ms <= TTL_MS_MAX)
+        self.writes[checked(key)] = value
+
+    def delete(self, key: str) -> None:
+        self.writes[checked(key)] = None
+
+    def increment(self, key: str, amount: str) -> str:
+        (before,) = self.get([key])
+        self.level = max(self.level, LEVELS.index("update-atomic"))
+        require(before is None or re.fullmatch(r"-?\d+", before))
+        total = str(int(before or 0) + int(amount))
+        require(len(total.lstrip("-")) <= DIGITS_MAX)
+        self.writes[key] = total
+        return total
+
+    def emit(self, topic: str, payload: str) -> None:
+        require(len(topic) <= TOPIC_BYTES_MAX)
+        self.messages.append((topic, payload))
+
+    def pause(self) -> None:
+        """Time has no effect."""
+
+    def fail(self) -> None:
+        raise RefusedError("OF_THE_FUNCTION")
+
+    def pad(self, length: int) -> str:
+        return "x" * length
+
+    def together(self, steps: list[list[Any]]) -> list[str]:
+        return sorted(found for found in self.take(steps) if found is not None)
+
+    def meanwhile(self, call: dict[str, Any]) -> None:
+        if self.is_first:
+            self.is_replaced = "id" in call["options"]
+            self.model.answer(call)
+
+    def take(self, steps: list[list[Any]]) -> list[Any]:
+        return [getattr(self, name)(*given) for name, *given in steps]
+
+    def guarded(self, has_failed: bool) -> list[str]:
+        """The keys that must be unchanged. A failure rests on all reads."""
+        if LEVELS[self.level] == "read-atomic":
+            return []
+        guards_all = has_failed or LEVELS[self.level] == "serializable"
+        return [key for key in self.reads if guards_all or key in self.writes]
+
+    def must_run_again(self, has_failed: bool) -> bool:
+        changed = (self.model.values.get(key) != self.reads[key] for key in self.guarded(has_failed))
+        return self.is_replaced or any(changed)
+
+    def commit(self) -> None:
+        require(len(self.guarded(has_failed=False)) <= GUARDS_MAX, "TOO_LARGE")
+        self.model.values.update(self.writes)
+        for topic, payload in self.messages:
+            self.model.messages.get(topic, []).append(payload)
+
+
+class Model:
+    """A store whose transactions run one after the other."""
+
+    def __init__(self, value_bytes_max: int) -> None:
+        self.value_bytes_max = value_bytes_max
+        self.values: dict[str, Any] = {}
+        #: The waiting messages of each topic with a group.
+        self.messages: dict[str, list[str]] = {}
+        #: For each scope and id that has taken effect: what the work was, and its result.
+        self.done: dict[tuple[Any, Any], tuple[dict[str, Any], Any]] = {}
+
+    def answer(self, call: dict[str, Any]) -> Any:
+        try:
+            return getattr(self, call["kind"])(*call["given"], **call["options"])
+        except RefusedError as refused:
+            return {"error": refused.args[0]}
+
+    def run(self, steps: list[list[Any]], is_first: bool = True, **options: Any) -> dict[str, Any]:
+        check_options(options)
+        name = (options.get("scope"), options.get("id"))
+        if name in self.done:
+            return {"value": self.replay(name, options), "replayed": True, "called": 0}
+        attempt = Attempt(self, LEVELS.index(options.get("isolation", LEVELS[0])), is_first)
+        attempt.get(options.get("keys", []))
+        try:
+            value = attempt.take(steps)
+        except RefusedError:
+            if not attempt.must_run_again(has_failed=True):
+                raise
+            return self.run(steps, is_first=False, **options)
+        if attempt.must_run_again(has_failed=False):
+            return self.run(steps, is_first=False, **options)
+        attempt.commit()
+        if "id" in options:
+            self.done[name] = (
+                options,
+                value if len(json.dumps(value)) <= RESULT_BYTES_MAX else "missing",
+            )
+        return {"value": value, "replayed": False, "called": 1}
+
+    def replay(self, name: tuple[Any, Any], asked: dict[str, Any]) -> Any:
+        first, value = self.done[name]
+        for option in {"operation", "fingerprint"} & first.keys() & asked.keys():
+            require(first[option] == asked[option], "ID_REUSED")
+        return value
+
+    def copies(self, count: int, call: dict[str, Any]) -> list[Any]:
+        return [self.answer(call) for _ in range(count)]
+
+    def alone(self, *step: Any) -> Any:
+        return self.run([list(step)])["value"][0]
+
+    def get(self, keys: list[str], **_: Any) -> Any:
+        return self.alone("get", keys)
+
+    def scan(self, prefix: str, **_: Any) -> Any:
+        return self.alone("scan", prefix)
+
+    def put(self, key: str, value: str) -> None:
+        self.alone("put", key, value)
+
+    def increment(self, key: str, amount: str, **options: Any) -> Any:
+        work = {"operation": f"{key} {amount}"} if options else {}
+        return self.run([["increment", key, amount]], **options, **work)["value"][0]
+
+    def declare(self, topic: str, _group: str) -> None:
+        self.messages[topic] = []
+
+    def receive(self, topic: str, _group: str) -> list[str]:
+        waiting, self.messages[topic] = self.messages[topic], []
+        return sorted(waiting)
+
+
+def check_options(options: dict[str, Any]) -> None:
+    require(options.get("id") != "")
+    require("id" in options or not {"scope", "rememberMs"} & options.keys())
+    require(options.get("rememberMs", 0) <= REMEMBER_MS_MAX)
+    require(options.get("waitMs", 0) <= WAIT_MS_MAX)
+    for option, limit in NAME_BYTES_MAX.items():
+        require(len(options.get(option, "").encode()) <= limit)

@@ -1,0 +1,184 @@
+"""Makes random programs: lists of calls. A call is JSON with `kind`, `given` and `options`.
+
+| kind | given | answer |
+| --- | --- | --- |
+| `run` | steps | `value`, with an item for each step; `replayed`; `called`, the calls of the callback |
+| `copies` | a number, a call | the answers of these concurrent copies of the call |
+| `get`, `scan`, `put`, `increment` | as in a step | as in a step |
+| `declare`, `receive` | a topic, a group | nothing, or the sorted payloads |
+
+The steps are `get` (keys), `scan` (prefix), `put` (key, value, maybe a lifetime in milliseconds),
+`delete` (key), `increment` (key, amount as text), `emit` (topic, payload), `pause`, `fail`, and these:
+
+- `pad` (number) gives a text of this length.
+- `together` (steps) takes the steps concurrently, and gives their sorted results.
+- `meanwhile` (call) makes the call outside of the transaction, only in the first run of the function.
+
+A number as a value stands for bytes of this length, in both directions. A refusal is `{"error": CODE}`.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from random import Random
+from typing import Any
+
+from differential import model
+
+Call = dict[str, Any]
+Step = list[Any]
+
+TEXTS = ["t/a", "t/b", "t/é日本", "u"]
+COUNTERS = ["n/a", "n/b"]
+KEYS = TEXTS + COUNTERS
+TOPIC = "orders"
+
+
+def call(kind: str, *given: Any, **options: Any) -> Call:
+    return {"kind": kind, "given": list(given), "options": options}
+
+
+class Author:
+    """Draws calls. Each value that it writes is new, so an answer tells which write it shows."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = Random(seed)
+        self.numbers = itertools.count()
+
+    def program(self, length: int, value_bytes_max: int) -> list[Call]:
+        kinds = [self.plain_run] * 4 + [self.rivalled_run] * 3 + [self.replaced_run, self.copies]
+        kinds += [self.single] * 3
+        calls = [self.random.choice(kinds)() for _ in range(length)]
+        for one in at_limits(value_bytes_max):
+            calls.insert(self.random.randrange(len(calls)), one)
+        ending = [call("get", KEYS), call("scan", ""), call("receive", TOPIC, "group")]
+        return [call("declare", TOPIC, "group"), *calls, *ending]
+
+    def value(self) -> str:
+        return f"v{next(self.numbers)}"
+
+    def amount(self) -> str:
+        return str(self.random.choice([1, -1, 0, 7, 2**53 + 1, -(2**64)]))
+
+    def put(self) -> Step:
+        key = self.random.choice(KEYS)
+        is_number = key in COUNTERS and self.random.random() < 0.9
+        return ["put", key, str(next(self.numbers)) if is_number else self.value()]
+
+    def write(self) -> Step:
+        delete = ["delete", self.random.choice(KEYS)]
+        return self.random.choice([self.put(), self.put(), delete, ["emit", TOPIC, self.value()]])
+
+    def step(self, may_scan: bool = True) -> Step:
+        draw = self.random.random()
+        increment = ["increment", self.random.choice(COUNTERS), self.amount()]
+        if draw < 0.35:
+            return self.write()
+        if draw < 0.5:
+            return increment
+        if draw < 0.6:
+            # All orders of these steps give the same sorted results.
+            puts = [["put", key, self.value()] for key in self.random.sample(TEXTS, 2)]
+            return ["together", [increment] * self.random.randint(2, 6) + puts]
+        if draw < 0.7 and may_scan:
+            return ["scan", self.random.choice(["t/", "n/", "u"])]
+        return ["get", self.random.sample(KEYS, self.random.randint(1, 3))]
+
+    def steps(self, may_scan: bool = True) -> list[Step]:
+        return [self.step(may_scan) for _ in range(self.random.randint(0, 4))]
+
+    def ending(self, failures: float) -> list[Step]:
+        writes = [self.write() for _ in range(self.random.randint(0, 2))]
+        return writes + [["fail"]] * (self.random.random() < failures)
+
+    def options(self) -> dict[str, Any]:
+        options: dict[str, Any] = {"isolation": self.random.choice(model.LEVELS)}
+        if self.random.random() < 0.2:
+            options["keys"] = self.random.sample(KEYS, 2)
+        if self.random.random() < 0.2:
+            options["fresh"] = True
+        return options
+
+    def name(self, is_new: bool = False) -> dict[str, Any]:
+        name: dict[str, Any] = {"id": self.value() if is_new else f"évent.{self.random.randrange(20)}"}
+        for option in ("scope", "operation", "fingerprint"):
+            if self.random.random() < 0.3:
+                name[option] = self.random.choice(["one", "other"])
+        if self.random.random() < 0.2:
+            name["rememberMs"] = 7 * model.DAY_MS
+        return name
+
+    def plain_run(self) -> Call:
+        name = self.name() if self.random.random() < 0.5 else {}
+        return call("run", self.steps() + self.ending(0.2), **self.options(), **name)
+
+    def rivalled_run(self) -> Call:
+        """Another transaction writes a key between the function's last read and its end."""
+        rival = ["meanwhile", call("put", *self.put()[1:])]
+        name = self.name(is_new=True) if self.random.random() < 0.3 else {}
+        steps = [*self.steps(may_scan=False), rival, *self.ending(0.4)]
+        return call("run", steps, **self.options(), **name)
+
+    def replaced_run(self) -> Call:
+        """A duplicate replaces the attempt, and commits or fails."""
+        name = self.name(is_new=True)
+        duplicate = call("run", self.steps() + self.ending(0.3), waitMs=0, **name)
+        steps = [*self.steps(), ["meanwhile", duplicate], *self.ending(0.4)]
+        return call("run", steps, **self.options(), **name)
+
+    def copies(self) -> Call:
+        steps = [*self.steps(), ["pause"], *self.ending(0.2)]
+        copied = call("run", steps, **self.options(), **self.name(is_new=True))
+        return call("copies", self.random.randint(2, 4), copied)
+
+    def single(self) -> Call:
+        fresh = {"fresh": True} if self.random.random() < 0.5 else {}
+        counter, amount = self.random.choice(COUNTERS), self.random.choice(["1", "-2"])
+        return self.random.choice(
+            [
+                call("get", self.random.sample(KEYS, 3), **fresh),
+                call("scan", self.random.choice(["t/", "n/"]), **fresh),
+                call("put", *self.put()[1:]),
+                call("increment", counter, self.amount()),
+                call("increment", counter, amount, id=f"count {self.random.randrange(4)}"),
+                call("receive", TOPIC, "group"),
+            ]
+        )
+
+
+def at_limits(value_bytes_max: int) -> Iterator[Call]:
+    """Calls at each limit, and just beyond it."""
+    for more in (0, 1):
+        key = "k" * (model.KEY_BYTES_MAX + more)
+        yield call("run", [["put", key, "1"], ["get", [key]], ["delete", key]])
+        yield call("get", [key])
+        yield call("run", [["put", "large", value_bytes_max + more], ["delete", "large"]])
+        yield call("run", [["put", "lasting", "1", model.TTL_MS_MAX + more * 1000]])
+        yield call("run", [["emit", "t" * (model.TOPIC_BYTES_MAX + more), "unheard"]])
+        yield call("run", [], id=f"remembered {more}", rememberMs=model.REMEMBER_MS_MAX + more * 1000)
+        yield call("run", [], id=f"waiting {more}", waitMs=model.WAIT_MS_MAX + more * 1000)
+        for option, limit in model.NAME_BYTES_MAX.items():
+            # A limit counts bytes, and not letters.
+            named = {"id": f"{option} {more}", option: "é" * (limit // 2) + "x" * more}
+            yield call("run", [["put", "named", option]], **named)
+        for last in "aba":
+            yield call(
+                "run", [], id=f"long {more}", operation=last.rjust(model.OPERATION_BYTES_MAX + more)
+            )
+        # The JSON of the result has four more bytes than its text.
+        padded = call("run", [["pad", model.RESULT_BYTES_MAX - 4 + more]], id=f"result {more}")
+        yield from (padded, padded)
+        read = ["get", [f"g{number}" for number in range(model.GUARDS_MAX - 1 + more)]]
+        yield call(
+            "run", [read, ["get", ["guarded"]], ["put", "guarded", "1"]], isolation="serializable"
+        )
+    yield call("run", [["put", "sum", "9" * model.DIGITS_MAX], ["increment", "sum", "1"]])
+    yield call("get", [f"g{number}" for number in range(model.KEYS_MAX + 1)])
+    for key in ("", "_aft.results/event"):
+        yield call("run", [["put", key, "1"]])
+        yield call("increment", key, "1")
+    yield call("run", [["put", "empty", ""], ["get", ["empty"]]])
+    yield call("run", [], id="")
+    yield call("run", [], scope="without an id")
+    yield call("run", [], rememberMs=model.DAY_MS)
