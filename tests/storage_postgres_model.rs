@@ -149,7 +149,7 @@ impl Calls {
         match self.rng.u8(0..if self.has_groups { 21 } else { 17 }) {
             0..=4 => Call::Decide(Arc::new(self.decision())),
             5 => Call::Outcomes([self.attempt().0.transaction_id()].into()),
-            6 => Call::Versions(self.versions()),
+            6 => Call::Versions(self.versions(), self.rng.i64(0..60)),
             7 => Call::LatestVersions((0..4).map(|_| self.name()).collect()),
             8 | 9 => Call::Log {
                 after: LogMark::default(),

@@ -44,6 +44,7 @@ mod deleted_keys;
 mod evicted;
 mod failovers;
 mod failures;
+mod fetches;
 mod forgotten;
 mod forgotten_keys;
 mod garbage;

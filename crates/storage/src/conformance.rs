@@ -26,6 +26,7 @@
 mod garbage;
 mod guards;
 mod listing;
+mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,6 +65,7 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
         listing::keys_are_listed_in_order(&on).await;
     }
     what_is_missing_is_none(&on).await;
+    reads::a_read_of_values_ends_at_its_limit(&on).await;
     a_batch_that_does_not_fit_together_is_refused(&on).await;
     if on.store.profile().collects_garbage {
         heads_are_the_newest_commits(&on).await;

@@ -47,11 +47,15 @@ pub mod range_set;
 pub mod remains;
 pub mod runtime;
 pub mod server_clock;
+pub mod sizes;
 pub mod snapshot;
 mod together;
 
 /// Largest value that any store accepts, in bytes. A message of the wire protocol must stay below 2 GiB.
 pub const VALUE_BYTES_MAX: usize = 1 << 30;
+
+/// Number of values that a store reads first if it knows nothing of their sizes.
+const FIRST_VALUES: usize = 8;
 
 /// Why a storage operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -230,6 +234,28 @@ pub trait Storage: Send + Sync + 'static {
     /// not exist.
     async fn versions(&self, wanted: &[(Key, Version)])
     -> Result<Vec<Option<Bytes>>, StorageError>;
+
+    /// Returns the values of the first wanted versions, as many as fit into `bytes_max`. The list is empty if the first value does
+    /// not fit.
+    ///
+    /// A store that learns a size only by reading the value stops soon after it has exceeded `bytes_max`. The default does so.
+    async fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let mut steps = sizes::Steps::new(bytes_max, FIRST_VALUES);
+        let (mut found, mut rest) = (Vec::new(), wanted);
+        while let Some(count) = steps.count().filter(|_| !rest.is_empty()) {
+            let (some, later) = rest.split_at(count.min(rest.len()));
+            let values = self.versions(some).await?;
+            steps.note(&values);
+            steps.grow();
+            found.extend(values);
+            rest = later;
+        }
+        Ok(found)
+    }
 
     /// Returns the first keys of a range that have a committed version, at most `max`. Only for stores whose
     /// [profile](Profile::lists_keys) supports it.

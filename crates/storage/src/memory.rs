@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::{
     CommitBatch, Floors, Garbage, GuardSupport, Guards, KeyPage, KeyRange, LatticeType, LogPage,
     LogPosition, LogScope, PlainValue, Profile, Storage, StorageError, Superseded, Sweep, Swept,
-    Usage, codec, late, position, remains,
+    Usage, codec, late, position, remains, sizes,
 };
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version, WrittenKey};
 use late::LateCommitFence;
@@ -430,6 +430,14 @@ impl Storage for MemoryStore {
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
         Ok(self.versions_now(wanted))
+    }
+
+    async fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        Ok(sizes::first_within(self.versions_now(wanted), bytes_max))
     }
 
     async fn keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage, StorageError> {

@@ -53,7 +53,7 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::Commit(_) => 0,
         StoreRequest::SettleAborted(_) => 1,
         StoreRequest::Outcome(_) => 2,
-        StoreRequest::Versions(_) => 3,
+        StoreRequest::Versions(..) => 3,
         StoreRequest::Keys(..) => 4,
         StoreRequest::Plain(_) => 5,
         StoreRequest::Merge(_) => 6,
@@ -190,11 +190,13 @@ mod tests {
     fn a_panic_on_the_way_to_the_store_is_an_answer_that_says_nothing() {
         let mut driver =
             StoreDriver::new(MonitoredStore::new(Arc::new(Panics)), Waker::noop().clone());
-        let id = AttemptId::parse("a").unwrap().transaction_id();
+        let writer = AttemptId::parse("a").unwrap();
+        let id = writer.transaction_id();
+        let version = Version { timestamp: aft_core::Timestamp(1), writer };
         for (number, request) in [
             StoreRequest::Outcome(id.clone()),
             StoreRequest::SettleAborted(id),
-            StoreRequest::Versions(Vec::new()),
+            StoreRequest::Versions(vec![(Key::unknown(), version)], 1),
         ]
         .into_iter()
         .enumerate()

@@ -123,7 +123,7 @@ pub(super) fn of_effect(effect: &Effect) -> usize {
 fn of_store_request(request: &StoreRequest) -> usize {
     match request {
         StoreRequest::Commit(batch) | StoreRequest::Publish(batch) => batch.values.len(),
-        StoreRequest::Versions(wanted) => wanted.len(),
+        StoreRequest::Versions(wanted, _) => wanted.len(),
         StoreRequest::Plain(keys) | StoreRequest::LatestVersions(keys) => keys.len(),
         StoreRequest::Merge(values) => values.len(),
         StoreRequest::SetLatestVersions(heads) => heads.len(),

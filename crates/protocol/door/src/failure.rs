@@ -18,6 +18,7 @@ pub fn code_of(why: &Refusal) -> ErrorCode {
             | R::TransactionTooLarge { .. }
             | R::TooManyKeys { .. }
             | R::TooManyReads { .. }
+            | R::ReplyTooLarge { .. }
             | R::TooManyGuards { .. },
             _,
         ) => ErrorCode::TooLarge,

@@ -76,6 +76,12 @@ pub struct NodeConfig {
     pub txn_max: usize,
     /// Size of the value cache, in bytes.
     pub cache_bytes_max: u64,
+    /// Most bytes of values that are on their way from the store, for all reads together. The oldest read may exceed them.
+    pub fetch_bytes_max: usize,
+    /// A get is refused if it would fetch more bytes of values, unless `value_bytes_max` is nearly as large.
+    pub get_bytes_max: usize,
+    /// A page of a scan ends before it would fetch more bytes of values.
+    pub page_bytes_max: usize,
     /// Most recently ended attempts, and most recently decided ids, that the node remembers.
     pub recent_outcomes_max: usize,
     /// Most tombstones that the node keeps. A tombstone stands for an ended attempt that also ran on other nodes.
@@ -191,6 +197,9 @@ impl Default for NodeConfig {
             buffer_bytes_max: 1 << 30,
             txn_max: 250_000,
             cache_bytes_max: 256 << 20,
+            fetch_bytes_max: 256 << 20,
+            get_bytes_max: 512 << 20,
+            page_bytes_max: 64 << 20,
             recent_outcomes_max: 100_000,
             attempt_tombstones_max: 1_000_000,
             collects: false,

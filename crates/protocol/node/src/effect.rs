@@ -56,8 +56,8 @@ pub enum StoreRequest {
     SettleAborted(TransactionId),
     /// Look up the outcome of a transaction id.
     Outcome(TransactionId),
-    /// Read the values of committed versions.
-    Versions(Vec<(Key, Version)>),
+    /// Read the values of the first committed versions, as many as fit into this number of bytes.
+    Versions(Vec<(Key, Version)>, usize),
     /// List the first keys of a range, at most this number.
     Keys(KeyRange, usize),
     /// Look up the values of plain keys.

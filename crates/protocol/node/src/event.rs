@@ -237,7 +237,7 @@ pub enum StoreResult {
     Decided(Result<Outcome, StorageError>),
     /// Result of [`StoreRequest::Outcome`](super::StoreRequest::Outcome). `None` if the id has no outcome.
     Outcome(Result<Option<Outcome>, StorageError>),
-    /// Result of [`StoreRequest::Versions`](super::StoreRequest::Versions): one value for each version, in order.
+    /// Result of [`StoreRequest::Versions`](super::StoreRequest::Versions): the values of the first versions, in order.
     /// `None` if the store does not have the version.
     Versions(Result<Vec<Option<Bytes>>, StorageError>),
     /// Result of [`StoreRequest::Keys`](super::StoreRequest::Keys).

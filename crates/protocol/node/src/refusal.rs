@@ -236,6 +236,14 @@ pub enum Refusal {
         /// Most bytes that all running transactions may buffer.
         max: usize,
     },
+    /// The values of one get take too much memory.
+    #[error(
+        "the requested values have more than the {max} bytes that fit into one reply; request fewer keys at once"
+    )]
+    ReplyTooLarge {
+        /// Most bytes of values that one get fetches.
+        max: usize,
+    },
     /// The read sets of all running transactions take too much memory.
     #[error(
         "what the transactions that run here have read takes {max} bytes of memory; try again later, or read fewer keys in each"
@@ -359,6 +367,7 @@ impl Refusal {
             | Self::TransactionTooLarge { .. }
             | Self::TooManyKeys { .. }
             | Self::TooManyReads { .. }
+            | Self::ReplyTooLarge { .. }
             | Self::TooManyNodes { .. }
             | Self::TooManyRequiredCommits { .. }
             | Self::TooOld(_)
@@ -443,6 +452,7 @@ impl Refusal {
             Self::TooManyNodes { .. } => "too_many_nodes",
             Self::TooManyRequiredCommits { .. } => "too_many_shown",
             Self::TooManyReads { .. } => "too_many_reads",
+            Self::ReplyTooLarge { .. } => "reply_too_large",
             Self::Draining => "draining",
             Self::Storage(_) => "storage",
             Self::Deadline(_) => "deadline",

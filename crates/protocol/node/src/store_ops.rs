@@ -79,11 +79,26 @@ impl<C> StoreOps<C> {
         continuation: C,
         within: Option<Duration>,
     ) {
+        let op = self.open_unsent(turn, request, continuation, within);
+        match pause {
+            Some(pause) => _ = turn.timers.set(turn.now.elapsed + pause, Timer::Again(op)),
+            None => self.send_again(turn, op),
+        }
+    }
+
+    /// Like [`send`](Self::send), but the store gets the request only with [`send_again`](Self::send_again).
+    pub(super) fn open_unsent(
+        &mut self,
+        turn: &mut Turn<'_>,
+        request: StoreRequest,
+        continuation: C,
+        within: Option<Duration>,
+    ) -> OpId {
         let op = turn.next_op();
         let since = turn.now.elapsed;
         let deadline = within.map(|time| turn.timers.set(since + time, Timer::Deadline(op)));
         let entry = StoreOp {
-            request: request.clone(),
+            request,
             continuation,
             failures: 0,
             last_error: None,
@@ -92,10 +107,7 @@ impl<C> StoreOps<C> {
             deadline,
         };
         self.open.insert(op, entry);
-        match pause {
-            Some(pause) => _ = turn.timers.set(since + pause, Timer::Again(op)),
-            None => turn.effects.push(Effect::Store { op, request }),
-        }
+        op
     }
 
     /// Sends a request again that the store did not confirm.

@@ -13,7 +13,9 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         StoreRequest::Commit(batch) => StoreResult::Decided(store.commit(batch).await),
         StoreRequest::SettleAborted(id) => StoreResult::Decided(store.settle_aborted(&id).await),
         StoreRequest::Outcome(id) => StoreResult::Outcome(store.outcome(&id).await),
-        StoreRequest::Versions(wanted) => StoreResult::Versions(store.versions(&wanted).await),
+        StoreRequest::Versions(wanted, bytes_max) => {
+            StoreResult::Versions(store.versions_within(&wanted, bytes_max).await)
+        }
         StoreRequest::Keys(range, max) => StoreResult::Keys(store.keys(&range, max).await),
         StoreRequest::Plain(keys) => StoreResult::Plain(store.plain_values(&keys).await),
         StoreRequest::Merge(values) => {
@@ -44,7 +46,7 @@ pub fn panicked(request: &StoreRequest) -> StoreResult {
             StoreResult::Decided(Err(error()))
         }
         StoreRequest::Outcome(_) => StoreResult::Outcome(Err(error())),
-        StoreRequest::Versions(_) => StoreResult::Versions(Err(error())),
+        StoreRequest::Versions(..) => StoreResult::Versions(Err(error())),
         StoreRequest::Keys(..) => StoreResult::Keys(Err(error())),
         StoreRequest::Plain(_) => StoreResult::Plain(Err(error())),
         StoreRequest::Merge(values) => {

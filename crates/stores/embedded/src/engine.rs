@@ -151,14 +151,27 @@ impl Engine {
     }
 
     pub fn versions(&self, wanted: &[(Key, Version)]) -> Result<Vec<Option<Bytes>>, StorageError> {
-        let value = |(key, version): &(Key, Version)| {
-            let name = names::version(key, version);
-            match self.tables.get(Table::Versions, &name)? {
-                Some(stored) => codec::decode_version(key, version, detached(stored)).map(Some),
-                None => Ok(None),
+        self.versions_within(wanted, usize::MAX)
+    }
+
+    /// The values of the first versions. The last one may exceed `bytes_max`: to learn its size costs as much as to read it.
+    pub fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for (key, version) in wanted {
+            let stored = self.tables.get(Table::Versions, &names::version(key, version))?;
+            let decode = |stored| codec::decode_version(key, version, detached(stored));
+            let value = stored.map(decode).transpose()?;
+            bytes += value.as_ref().map_or(0, Bytes::len);
+            found.push(value);
+            if bytes > bytes_max {
+                break;
             }
-        };
-        wanted.iter().map(value).collect()
+        }
+        Ok(found)
     }
 
     /// The latest version of a key. Every stored version is committed.

@@ -474,6 +474,15 @@ impl Storage for EmbeddedStore {
         self.read(move |engine| engine.versions(&wanted)).await
     }
 
+    async fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let wanted = wanted.to_vec();
+        self.read(move |engine| engine.versions_within(&wanted, bytes_max)).await
+    }
+
     async fn commits_since(
         &self,
         position: &LogPosition,

@@ -341,9 +341,17 @@ impl Storage for ObjectStore {
         &self,
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        self.versions_within(wanted, usize::MAX).await
+    }
+
+    async fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
         let (engine, wanted) = (self.engine.clone(), wanted.to_vec());
         let deadline = Some(engine.runtime.since_boot() + READ_TIME);
-        let read = async move { engine.versions(&wanted).await };
+        let read = async move { engine.versions_within(&wanted, bytes_max).await };
         let read = Work { lane: Lane::Read, deadline }.run(read);
         while_awaited(&self.engine.runtime, read).await
     }

@@ -234,6 +234,11 @@ impl OutcomeRecord {
         Some(outcome_object::encode_record(codec::record_of(&remains)))
     }
 
+    /// Whether the value of `key` has objects of its own.
+    pub fn is_apart(&self, key: &Key) -> bool {
+        matches!(self.value(key), ValueLocation::OutOfLine(_))
+    }
+
     /// Where the value of `key` is stored.
     pub fn value(&self, key: &Key) -> ValueLocation {
         let Some(commit) = self.commit() else { return ValueLocation::Missing };

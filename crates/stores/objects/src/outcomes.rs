@@ -1,6 +1,6 @@
 //! Reads the stored outcomes of transaction ids, and the values in them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -10,10 +10,15 @@ use crate::names;
 use crate::outcome_record::{OutcomeRecord, ValueLocation};
 use crate::service::{Object, Tag};
 use aft_core::{Key, TransactionId, Version};
+use aft_storage::sizes::Steps;
 use aft_storage::{StorageError, codec};
 
 /// How often an outcome is read again because others change it at the same time.
 const TRIES: u32 = 4;
+/// Most outcomes that a read of values holds in memory.
+const OUTCOMES_AT_ONCE: usize = 200;
+/// Number of out-of-line values that are read before any of their sizes is known.
+const FIRST_OUT_OF_LINE: usize = 2;
 
 /// An outcome with the state of its object, or the reason why it cannot be decoded.
 pub(crate) type Found = Result<(OutcomeRecord, Tag), StorageError>;
@@ -89,16 +94,42 @@ impl Engine {
         &self,
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
-        let mut ids: Vec<_> =
-            wanted.iter().map(|(_, version)| version.writer.transaction_id()).collect();
-        ids.sort();
-        ids.dedup();
-        let objects = self.objects.get_written(ids.iter().map(names::outcome).collect()).await?;
-        let outcomes = self.open_outcomes(ids, objects).await?;
-        let values = wanted.iter().map(|(key, version)| {
-            self.value(key, version, outcomes.get(&version.writer.transaction_id()))
-        });
-        together(values).await
+        self.versions_within(wanted, usize::MAX).await
+    }
+
+    /// The values of the first versions. The read stops soon after it has exceeded `bytes_max`.
+    pub async fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let mut steps = Steps::new(bytes_max, FIRST_OUT_OF_LINE);
+        let mut found = Vec::new();
+        while found.len() < wanted.len() && steps.count().is_some() {
+            let (ids, mut rest) = first_writers(&wanted[found.len()..]);
+            let objects =
+                self.objects.get_written(ids.iter().map(names::outcome).collect()).await?;
+            let outcomes = self.open_outcomes(ids, objects).await?;
+            let outcome = |version: &Version| outcomes.get(&version.writer.transaction_id());
+            while let Some(count) = steps.count().filter(|_| !rest.is_empty()) {
+                // Values inside the outcomes are in memory already, so a step counts only the others.
+                let mut apart = (0..rest.len()).filter(|&place| {
+                    let (key, version) = &rest[place];
+                    matches!(outcome(version), Some(Ok((found, _))) if found.is_apart(key))
+                });
+                let end = apart.nth(count - 1).map(|last| last + 1);
+                let (some, later) = rest.split_at(end.unwrap_or(rest.len()));
+                let values = some.iter().map(|(key, of)| self.value(key, of, outcome(of)));
+                let values = together(values).await?;
+                steps.note(&values);
+                if end.is_some() {
+                    steps.grow();
+                }
+                found.extend(values);
+                rest = later;
+            }
+        }
+        Ok(found)
     }
 
     async fn value(
@@ -114,7 +145,8 @@ impl Engine {
         }
         match outcome.value(key) {
             ValueLocation::Missing => Ok(None),
-            ValueLocation::Inline(value) => Ok(Some(value)),
+            // A part of the outcome would keep the whole object in memory.
+            ValueLocation::Inline(value) => Ok(Some(Bytes::copy_from_slice(&value))),
             ValueLocation::OutOfLine(names) => self.out_of_line(key, version, names).await,
         }
     }
@@ -138,4 +170,18 @@ impl Engine {
             names.iter().map(|name| found.remove(name).map(|part| part.bytes)).collect();
         parts.map(|parts| decode(parts.concat().into())).transpose()
     }
+}
+
+/// The ids of the commits that wrote the first versions, at most [`OUTCOMES_AT_ONCE`], and these versions.
+fn first_writers(wanted: &[(Key, Version)]) -> (Vec<TransactionId>, &[(Key, Version)]) {
+    let (mut ids, mut count) = (BTreeSet::new(), 0);
+    for (_, version) in wanted {
+        let id = version.writer.transaction_id();
+        if ids.len() == OUTCOMES_AT_ONCE && !ids.contains(&id) {
+            break;
+        }
+        ids.insert(id);
+        count += 1;
+    }
+    (ids.into_iter().collect(), &wanted[..count])
 }

@@ -48,8 +48,9 @@ pub enum Call {
     Confirm,
     /// Reads the outcomes of transaction ids. The answer is [`Reply::Records`], in the same order.
     Outcomes(Arc<[TransactionId]>),
-    /// Reads the values of versions. The answer is [`Reply::Found`], in the same order.
-    Versions(Arc<[StoredVersion]>),
+    /// Reads the values of the first versions, as many as fit into this number of bytes. The answer is [`Reply::Found`], in the
+    /// same order.
+    Versions(Arc<[StoredVersion]>, i64),
     /// Reads the records of the commits that wrote the latest versions of keys, which are named as stored. The answer
     /// is [`Reply::Records`], in the same order.
     LatestVersions(Arc<[Bytes]>),

@@ -37,7 +37,7 @@ use aft_core::{Commit, Key, KeyRange, Outcome, Timestamp, TransactionId, Version
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope,
-    Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec, remains,
+    Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec, remains, sizes,
 };
 use aft_wire::TransactionRecord;
 
@@ -310,10 +310,25 @@ impl Storage for PostgresStore {
         &self,
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
-        let mut found = Vec::with_capacity(wanted.len());
+        self.versions_within(wanted, usize::MAX).await
+    }
+
+    async fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        let (mut found, mut room) = (Vec::new(), bytes_max);
         for some in wanted.chunks(VERSIONS_AT_ONCE) {
-            let some = some.iter().map(|(key, version)| StoredVersion::of(key, version));
-            found.extend(self.find(Call::Versions(some.collect())).await?);
+            let named = some.iter().map(|(key, version)| StoredVersion::of(key, version));
+            let call = Call::Versions(named.collect(), i64::try_from(room).unwrap_or(i64::MAX));
+            let values = self.find(call).await?;
+            let is_cut = values.len() < some.len();
+            room = room.saturating_sub(sizes::total(&values));
+            found.extend(values);
+            if is_cut {
+                break;
+            }
         }
         Ok(found)
     }

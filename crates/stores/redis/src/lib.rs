@@ -32,7 +32,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
@@ -74,6 +73,7 @@ mod servers;
 mod successors;
 mod sweep;
 mod usage;
+mod values;
 
 #[cfg(feature = "client")]
 pub use client::{Address, UrlError};
@@ -296,15 +296,15 @@ impl Storage for RedisStore {
         &self,
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
-        let slices = wanted.chunks(NAMES_MAX).map(async |slice| {
-            let names: Vec<_> = slice.iter().map(|(k, v)| self.names.version(k, v)).collect();
-            let stored = self.server.strings(&names).await?;
-            let found = slice.iter().zip(stored).map(|((key, version), stored)| {
-                stored.map(|stored| codec::decode_version(key, version, stored)).transpose()
-            });
-            found.collect::<Result<Vec<_>, StorageError>>()
-        });
-        Ok(try_join_all(slices).await?.concat())
+        Ok(self.values(wanted).await?)
+    }
+
+    async fn versions_within(
+        &self,
+        wanted: &[(Key, Version)],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StorageError> {
+        Ok(self.values_within(wanted, bytes_max).await?)
     }
 
     async fn keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage, StorageError> {

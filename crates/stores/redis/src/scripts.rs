@@ -30,11 +30,13 @@ pub enum Script {
     Forget,
     /// Reads an outcome and writes an empty value, so that `WAIT` covers the outcome.
     Touch,
+    /// Measures values, and reads small ones.
+    Values,
 }
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Commit,
         Self::Guarded,
         Self::Claim,
@@ -47,6 +49,7 @@ impl Script {
         Self::Expire,
         Self::Forget,
         Self::Touch,
+        Self::Values,
     ];
 
     /// The script in Lua. Functions that several scripts use are in front of it.
@@ -100,6 +103,7 @@ impl Script {
             Self::Expire => include_str!("lua/expire.lua"),
             Self::Forget => include_str!("lua/forget.lua"),
             Self::Touch => include_str!("lua/touch.lua"),
+            Self::Values => include_str!("lua/values.lua"),
         }
     }
 }

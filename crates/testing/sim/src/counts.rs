@@ -159,7 +159,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         StoreRequest::Commit(_) => "ask: commit",
         StoreRequest::SettleAborted(_) => "ask: settle",
         StoreRequest::Outcome(_) => "ask: outcome",
-        StoreRequest::Versions(_) => "ask: versions",
+        StoreRequest::Versions(..) => "ask: versions",
         StoreRequest::Keys(..) => "ask: keys",
         StoreRequest::Plain(_) => "ask: plain",
         StoreRequest::Merge(_) => "ask: merge",

@@ -178,6 +178,7 @@ impl World<'_> {
         let incarnation = self.incarnation(number);
         let small = self.rng.bool();
         let (forgetful, tight) = (self.rng.u32(0..8) == 0, self.rng.u32(0..8) == 0);
+        let has_little_memory = small && incarnation % 3 == 1;
         // The door writes its records beside the values of clients.
         let few_bytes = if self.workload == Workload::Door { 600 } else { 120 };
         let profile = store.map_or_else(|| self.store.profile(), |store| store.profile());
@@ -203,6 +204,9 @@ impl World<'_> {
             lifetime_max: TRANSACTION_LIFE,
             // So small that versions have to be fetched, and outcomes asked for.
             cache_bytes_max: if small { 500 } else { 1 << 20 },
+            // So small that fetches take several requests and wait for each other, and that pages end early.
+            fetch_bytes_max: if has_little_memory { 256 } else { 1 << 28 },
+            page_bytes_max: if has_little_memory { 12 } else { 1 << 20 },
             recent_outcomes_max: if small && (forgetful || self.sites.len() == 1) {
                 4
             } else {

@@ -13,7 +13,7 @@ use super::world::{EPOCH_NS, SimEvent, World, decode, encode};
 use super::{Flaw, clients};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_node::{ClientReply, Event, OpId, RequestId, StoreRequest, StoreResult};
-use aft_storage::{CommitBatch, Garbage, StorageError, Superseded};
+use aft_storage::{CommitBatch, Garbage, StorageError, Superseded, sizes};
 
 /// With [`Flaw::Brief`], outcomes older than this number of nanoseconds are forgotten.
 const BRIEF_NS: u64 = 2_000_000_000;
@@ -150,8 +150,12 @@ impl World<'_> {
                 StoreResult::Decided(Ok(self.store.settle_aborted_now(&id)))
             }
             StoreRequest::Outcome(id) => StoreResult::Outcome(Ok(self.outcome_told(&id))),
-            StoreRequest::Versions(wanted) => {
-                StoreResult::Versions(Ok(self.store.versions_now(&wanted)))
+            StoreRequest::Versions(wanted, bytes_max) => {
+                let values = sizes::first_within(self.store.versions_now(&wanted), bytes_max);
+                if values.len() < wanted.len() {
+                    self.report.counts.note("store: values exceed the allowance");
+                }
+                StoreResult::Versions(Ok(values))
             }
             StoreRequest::Keys(range, max) => {
                 let mut page = self.store.keys_now(&range, max);
@@ -373,7 +377,7 @@ fn failed(request: &StoreRequest, refused: bool) -> StoreResult {
             StoreResult::Decided(Err(error))
         }
         StoreRequest::Outcome(_) => StoreResult::Outcome(Err(error)),
-        StoreRequest::Versions(_) => StoreResult::Versions(Err(error)),
+        StoreRequest::Versions(..) => StoreResult::Versions(Err(error)),
         StoreRequest::Keys(..) => StoreResult::Keys(Err(error)),
         StoreRequest::Plain(_) => StoreResult::Plain(Err(error)),
         StoreRequest::LatestVersions(_) => StoreResult::LatestVersions(Err(error)),

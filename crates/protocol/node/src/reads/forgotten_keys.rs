@@ -169,24 +169,19 @@ impl Reads {
     pub(crate) fn prove_wanted(&mut self, turn: &mut Turn<'_>, txns: &mut Transactions) {
         let unproven = txns.replication.take_wanted_proofs();
         if !unproven.is_empty() {
-            self.ask_for_values(turn, Inquiry { get: None, unproven, began: turn.now.elapsed });
+            self.ask_for_old_values(turn, Inquiry { get: None, unproven, began: turn.now.elapsed });
         }
     }
 
     /// Begins the proofs that a get needs. The get then chooses again.
     pub(super) fn prove_forgotten(&mut self, turn: &mut Turn<'_>, get: Get, unproven: Unproven) {
-        self.ask_for_values(turn, Inquiry { began: get.asked_at, get: Some(get), unproven });
+        self.ask_for_old_values(turn, Inquiry { began: get.asked_at, get: Some(get), unproven });
     }
 
-    fn ask_for_values(&mut self, turn: &mut Turn<'_>, inquiry: Inquiry) {
+    fn ask_for_old_values(&mut self, turn: &mut Turn<'_>, inquiry: Inquiry) {
         let wanted = inquiry.unproven.iter().map(|(key, of)| (key.clone(), of.version.clone()));
-        let request = StoreRequest::Versions(wanted.collect());
-        self.inquire(turn, request, inquiry);
-    }
-
-    fn inquire(&mut self, turn: &mut Turn<'_>, request: StoreRequest, inquiry: Inquiry) {
-        let within = Some(self.config.time_left(turn.now, inquiry.began));
-        self.store_ops.send(turn, request, ReadContinuation::Forgotten(inquiry), within);
+        let wanted = wanted.collect();
+        self.fetch_values(turn, wanted, inquiry.began, ReadContinuation::Forgotten(inquiry));
     }
 
     /// Handles the result of step 1.
@@ -197,6 +192,9 @@ impl Reads {
         mut inquiry: Inquiry,
         found: Vec<Option<Bytes>>,
     ) {
+        if let Some(get) = &mut inquiry.get {
+            get.end_page_early(&inquiry.unproven, found.len());
+        }
         for ((key, commit), value) in std::mem::take(&mut inquiry.unproven).into_iter().zip(found) {
             match (value, &mut inquiry.get) {
                 (None, _) => inquiry.unproven.push((key, commit)),
@@ -211,7 +209,9 @@ impl Reads {
         let keys: Vec<_> = inquiry.unproven.iter().map(|(key, _)| key.clone()).collect();
         if !keys.is_empty() {
             txns.replication.latest_versions.begin(&keys);
-            self.inquire(turn, StoreRequest::LatestVersions(keys), inquiry);
+            let within = Some(self.config.time_left(turn.now, inquiry.began));
+            let request = StoreRequest::LatestVersions(keys);
+            self.store_ops.send(turn, request, ReadContinuation::Forgotten(inquiry), within);
         } else if let Some(get) = inquiry.get {
             self.choose(turn, txns, get);
         }

@@ -123,7 +123,7 @@ pub(crate) struct Reading {
     /// The keys of a scan, or of a get without a transaction, which may have to choose again. Empty otherwise.
     pub(super) keys: Vec<Key>,
     tries: u32,
-    scan: Option<Box<Scan>>,
+    pub(super) scan: Option<Box<Scan>>,
 }
 
 impl Reading {
@@ -150,6 +150,7 @@ const TRIES_MAX: u32 = 3;
 pub(crate) struct MissingValue {
     /// Position of the value in the reply.
     place: usize,
+    key: Key,
     /// The commit that wrote the value.
     commit: Arc<Commit>,
 }
@@ -402,7 +403,7 @@ impl Reads {
                 false => get.in_memory(&txns.replication, key, &version),
             };
             if value.is_none() {
-                holes.push(MissingValue { place: values.len(), commit });
+                holes.push(MissingValue { place: values.len(), key: key.clone(), commit });
                 wanted.push((key.clone(), version.clone()));
             }
             values.push(ReadValue { value, source: ValueSource::Committed(version), expires });
@@ -412,9 +413,9 @@ impl Reads {
         if holes.is_empty() {
             return turn.reply(reading.request_id, reading.reply(values));
         }
-        let within = Some(self.config.time_left(turn.now, reading.asked_at));
+        let asked_at = reading.asked_at;
         let continuation = ReadContinuation::Values { reading, values, holes };
-        self.store_ops.send(turn, StoreRequest::Versions(wanted), continuation, within);
+        self.fetch_values(turn, wanted, asked_at, continuation);
     }
 
     /// Fetches the values of versions that the get would choose now. The get then chooses again.
@@ -424,10 +425,14 @@ impl Reads {
         get: Get,
         wanted: Vec<(Key, Arc<Commit>)>,
     ) {
-        let within = Some(self.config.time_left(turn.now, get.asked_at));
         let versions = wanted.iter().map(|(key, commit)| (key.clone(), commit.version.clone()));
-        let request = StoreRequest::Versions(versions.collect());
-        self.store_ops.send(turn, request, ReadContinuation::Candidates { get, wanted }, within);
+        let versions = versions.collect();
+        self.fetch_values(
+            turn,
+            versions,
+            get.asked_at,
+            ReadContinuation::Candidates { get, wanted },
+        );
     }
 
     /// Continues a get after [`fetch_before_choice`](Self::fetch_before_choice).
@@ -460,12 +465,23 @@ impl Reads {
         &mut self,
         turn: &mut Turn<'_>,
         txns: &mut Transactions,
-        reading: Reading,
+        mut reading: Reading,
         mut values: Vec<ReadValue>,
-        fetched: Vec<(MissingValue, Key, Option<Bytes>)>,
+        holes: Vec<MissingValue>,
+        found: Vec<Option<Bytes>>,
     ) {
+        if let Some(first_unfetched) = holes.get(found.len()) {
+            values.truncate(first_unfetched.place);
+            if let Err(why) = reading.end_page_before(txns, first_unfetched.place) {
+                reading
+                    .txn
+                    .iter()
+                    .for_each(|txn| txns.attempts.end_aborted(turn, txn, why.clone()));
+                return turn.reply(reading.request_id, ClientReply::Refused(why));
+            }
+        }
         let mut gone = Vec::new();
-        for (MissingValue { place, commit }, key, value) in fetched {
+        for (MissingValue { place, key, commit }, value) in holes.into_iter().zip(found) {
             let Some(value) = value else {
                 gone.push((key, commit));
                 continue;

@@ -1,8 +1,10 @@
 //! Reads: chooses a version for each requested key, and fetches the values that are not in memory.
 
+mod budget;
 mod buffered_read;
 mod choice;
 mod counts;
+mod fetch;
 mod foreign_hashes;
 mod forgotten_keys;
 mod get;
@@ -20,6 +22,7 @@ use super::replication::Absent;
 use super::store_ops::StoreOps;
 use aft_core::{AttemptId, Consistency, Map};
 
+use budget::ReadBudget;
 use buffered_read::PendingGet;
 pub use counts::ReadCounts;
 pub(crate) use scan::Scan;
@@ -34,6 +37,7 @@ pub(crate) struct Reads {
     absent: Absent,
     foreign_hashes: foreign_hashes::ForeignHashes,
     pub(crate) store_ops: StoreOps<ReadContinuation>,
+    budget: ReadBudget,
     /// Gets that wait for values from other nodes.
     pending_gets: Map<u64, PendingGet>,
     /// Number of transactions that were aborted because a version that they had to read was gone.
@@ -51,6 +55,7 @@ impl Reads {
             absent: Absent::new(config.absent_ttl, hasher),
             foreign_hashes: Default::default(),
             store_ops: StoreOps::new(hasher),
+            budget: ReadBudget::new(config.fetch_bytes_max),
             pending_gets: Map::with_hasher(hasher.clone()),
             aborted: 0,
             counts: ReadCounts::default(),
@@ -72,6 +77,11 @@ impl Reads {
         in_store
             .map(|attempt| (attempt, ReadWait::Store))
             .chain(elsewhere.map(|attempt| (attempt, ReadWait::OtherNode)))
+    }
+
+    /// Number of fetches that hold a part of the budget, or wait for one.
+    pub(crate) fn fetches(&self) -> usize {
+        self.budget.fetches()
     }
 
     /// Number of gets that wait for values from other nodes.

@@ -7,11 +7,13 @@
 //! 3. A chosen commit may have written further keys in the range, which the store's list did not have yet. Then the node reads
 //!    these keys, too.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::Reads;
 use super::choice::Chosen;
-use super::get::Get;
+use super::get::{Get, Reading};
 use super::store_results::ReadContinuation;
 use crate::effect::{ClientReply, ReadValue};
 use crate::event::RequestId;
@@ -83,6 +85,12 @@ impl Scan {
                 && self.stored.binary_search(key).is_err())
     }
 
+    /// Lets the page end with `last`.
+    fn end_at(&mut self, last: &Key) {
+        self.next = Some(last.clone());
+        self.range.up_to = Some(last.clone());
+    }
+
     /// The answer to the client.
     pub(super) fn reply(self, keys: Vec<Key>, mut values: Vec<ReadValue>) -> ClientReply {
         if !self.with_values {
@@ -96,6 +104,39 @@ impl Scan {
             next = keys.last().map(|(key, _)| key.clone());
         }
         ClientReply::Listed { keys, next }
+    }
+}
+
+impl Get {
+    /// Shortens the page of a scan that has room only for the first `fetched` of the `wanted` values.
+    pub(super) fn end_page_early(&mut self, wanted: &[(Key, Arc<Commit>)], fetched: usize) {
+        let Some(scan) = self.scan.as_mut().filter(|_| fetched < wanted.len()) else { return };
+        let mut keys = wanted.iter().take(fetched).map(|(key, _)| key);
+        if let Some(last) = keys.rfind(|key| scan.range.contains(key)) {
+            scan.end_at(last);
+            self.keys.retain(|key| key <= last);
+        }
+    }
+}
+
+impl Reading {
+    /// Shortens a page whose versions are chosen, so that it ends before the key at `place`. Fails if that hides
+    /// [news](Reads::hidden_news).
+    pub(super) fn end_page_before(
+        &mut self,
+        txns: &Transactions,
+        place: usize,
+    ) -> Result<(), Refusal> {
+        let hidden = self.keys.split_off(place.min(self.keys.len()));
+        if let (Some(scan), Some(last)) = (&mut self.scan, self.keys.last()) {
+            scan.end_at(last);
+        }
+        let attempt = self.txn.as_ref().and_then(|txn| txns.attempts.get(txn));
+        let mut appeared = attempt.into_iter().flat_map(|attempt| attempt.reads.appeared());
+        match appeared.find(|key| hidden.binary_search(*key).is_ok()) {
+            Some(key) => Err(Refusal::NoConsistentVersion(key.clone())),
+            None => Ok(()),
+        }
     }
 }
 

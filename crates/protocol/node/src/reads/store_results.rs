@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::Reads;
+use super::fetch::Fetch;
 use super::forgotten_keys::Inquiry;
 use super::get::{Get, MissingValue, Reading};
 use crate::effect::ReadValue;
@@ -22,6 +25,8 @@ pub(crate) enum ReadContinuation {
     Keys { get: Get },
     /// Find foreign values for a get.
     Plain { get: Get },
+    /// Fetch values in several requests. One of the next two continuations, or `Forgotten`, follows the last request.
+    Fetch(Box<Fetch>),
     /// Fetch the values that a get would choose, before it chooses.
     Candidates { get: Get, wanted: Vec<(Key, Arc<Commit>)> },
     /// Fetch the values that a get has chosen.
@@ -45,12 +50,23 @@ impl ReadContinuation {
             | Self::Candidates { get, .. } => get.txn.as_ref(),
             Self::Values { reading, .. } | Self::Doubt { reading, .. } => reading.txn.as_ref(),
             Self::Forgotten(inquiry) => inquiry.get.as_ref()?.txn.as_ref(),
+            Self::Fetch(fetch) => fetch.then.attempt(),
             Self::Merge { .. } => None,
         }
     }
 
+    /// Whether the values are for a page, which may end early.
+    pub(super) fn is_for_scan(&self) -> bool {
+        match self {
+            Self::Candidates { get, .. } => get.scan.is_some(),
+            Self::Values { reading, .. } => reading.scan.is_some(),
+            Self::Forgotten(inquiry) => inquiry.get.as_ref().is_some_and(|get| get.scan.is_some()),
+            _ => false,
+        }
+    }
+
     /// The client request that waits for the result, if there is one.
-    fn request_id(&self) -> Option<RequestId> {
+    pub(super) fn request_id(&self) -> Option<RequestId> {
         match self {
             Self::LatestVersions { get }
             | Self::Keys { get }
@@ -58,6 +74,7 @@ impl ReadContinuation {
             | Self::Candidates { get, .. } => Some(get.request_id),
             Self::Values { reading, .. } | Self::Doubt { reading, .. } => Some(reading.request_id),
             Self::Forgotten(inquiry) => inquiry.get.as_ref().map(|get| get.request_id),
+            Self::Fetch(fetch) => fetch.then.request_id(),
             Self::Merge { request_id } => Some(*request_id),
         }
     }
@@ -90,19 +107,11 @@ impl Reads {
                 StoreRequest::Plain(asked),
                 StoreResult::Plain(Ok(found)),
             ) => self.plain_found(turn, txns, get, asked, found),
-            (ReadContinuation::Candidates { get, wanted }, _, StoreResult::Versions(Ok(found))) => {
-                self.candidates_fetched(turn, txns, get, wanted, found)
-            }
             (
-                ReadContinuation::Values { reading, values, holes },
-                StoreRequest::Versions(wanted),
-                StoreResult::Versions(Ok(found)),
-            ) => {
-                let keys = wanted.into_iter().map(|(key, _)| key);
-                let fetched = holes.into_iter().zip(keys).zip(found);
-                let fetched = fetched.map(|((hole, key), value)| (hole, key, value));
-                self.values_fetched(turn, txns, reading, values, fetched.collect());
-            }
+                ReadContinuation::Fetch(fetch),
+                StoreRequest::Versions(asked, _),
+                StoreResult::Versions(Ok(values)),
+            ) => self.part_fetched(turn, txns, fetch, asked, values),
             (
                 ReadContinuation::Doubt { commit, reading, key },
                 _,
@@ -110,9 +119,6 @@ impl Reads {
             ) => {
                 txns.replication.resolve_doubt(&commit, outcome.as_ref());
                 self.found_gone(turn, txns, reading, key);
-            }
-            (ReadContinuation::Forgotten(inquiry), _, StoreResult::Versions(Ok(found))) => {
-                self.old_values_found(turn, txns, inquiry, found)
             }
             (ReadContinuation::Forgotten(inquiry), _, StoreResult::LatestVersions(Ok(found))) => {
                 self.successors_found(turn, txns, inquiry, found)
@@ -126,11 +132,37 @@ impl Reads {
         }
     }
 
+    /// Goes on with the values of a fetch. Only a scan gets fewer values than it has asked for.
+    pub(super) fn fetched(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txns: &mut Transactions,
+        continuation: ReadContinuation,
+        found: Vec<Option<Bytes>>,
+    ) {
+        match continuation {
+            ReadContinuation::Candidates { mut get, wanted } => {
+                get.end_page_early(&wanted, found.len());
+                self.candidates_fetched(turn, txns, get, wanted, found);
+            }
+            ReadContinuation::Values { reading, values, holes } => {
+                self.values_fetched(turn, txns, reading, values, holes, found);
+            }
+            ReadContinuation::Forgotten(inquiry) => {
+                self.old_values_found(turn, txns, inquiry, found);
+            }
+            _ => {}
+        }
+    }
+
     /// Handles the deadline of the client request behind a store request.
     pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>, replication: &mut Replication, id: OpId) {
         let Some(op) = self.store_ops.close(turn, id) else { return };
         if let StoreRequest::LatestVersions(keys) = &op.request {
             replication.latest_versions.end(keys);
+        }
+        if let ReadContinuation::Fetch(fetch) = &op.continuation {
+            self.end_fetch(turn, fetch);
         }
         if let Some(request_id) = op.continuation.request_id() {
             self.get_failed(turn, request_id, op.last_error);

@@ -93,10 +93,14 @@ const OUTCOMES: &str = concat!(
     ", id FROM aft.outcomes WHERE id = ANY ($1)"
 );
 const VERSIONS: &str = "
-    SELECT found.value
-    FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, timestamp, attempt, place)
-    LEFT JOIN aft.versions AS found ON found.key = wanted.key AND found.timestamp = wanted.timestamp
-        AND found.attempt = wanted.attempt COLLATE \"C\"
+    SELECT value
+    FROM (
+        SELECT found.value, place, sum(coalesce(octet_length(found.value), 0)) OVER (ORDER BY place) AS bytes
+        FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, timestamp, attempt, place)
+        LEFT JOIN aft.versions AS found ON found.key = wanted.key AND found.timestamp = wanted.timestamp
+            AND found.attempt = wanted.attempt COLLATE \"C\"
+    ) AS measured
+    WHERE bytes <= $4
     ORDER BY place";
 const LATEST_VERSIONS: &str = concat!(
     "SELECT record || write_set, entry, ",
@@ -263,7 +267,9 @@ impl Statements {
                 let rows = client.query_typed(&self.outcomes, &[(&ids, Type::TEXT_ARRAY)]).await?;
                 outcomes(&ids, &rows)
             }
-            Call::Versions(wanted) => found(&version_query(client, &self.versions, wanted).await?),
+            Call::Versions(wanted, bytes_max) => {
+                found(&version_query(client, &self.versions, wanted, Some(bytes_max)).await?)
+            }
             Call::LatestVersions(keys) => {
                 let keys = slices(keys);
                 let parameters: [Parameter<'_>; 1] = [(&keys, Type::BYTEA_ARRAY)];
@@ -301,7 +307,7 @@ impl Statements {
                 superseded(&client.query_typed(&self.superseded, &parameters).await?, *versions_max)
             }
             Call::Collect(versions) => {
-                let row = only(version_query(client, &self.collect, versions).await?)?;
+                let row = only(version_query(client, &self.collect, versions, None).await?)?;
                 Ok(Reply::Deleted { versions: number(&row, 0)?, records: number(&row, 1)? })
             }
             Call::ForgetKeys { after, ended_before, commits_max } => {
@@ -349,20 +355,24 @@ fn slices(of: &[Bytes]) -> Vec<&[u8]> {
     of.iter().map(|bytes| &bytes[..]).collect()
 }
 
-/// Runs a statement about versions, whose parameters are their keys, timestamps and attempts.
+/// Runs a statement about versions, whose parameters are their keys, timestamps and attempts, and perhaps a number.
 async fn version_query(
     client: &Client,
     statement: &str,
     versions: &[StoredVersion],
+    number: Option<&i64>,
 ) -> Result<Vec<Row>, Fault> {
     let keys: Vec<&[u8]> = versions.iter().map(|version| &version.key[..]).collect();
     let timestamps: Vec<i64> = versions.iter().map(|version| version.timestamp).collect();
     let attempts: Vec<&str> = versions.iter().map(|version| version.attempt.as_str()).collect();
-    let parameters: [Parameter<'_>; 3] = [
+    let mut parameters: Vec<Parameter<'_>> = vec![
         (&keys, Type::BYTEA_ARRAY),
         (&timestamps, Type::INT8_ARRAY),
         (&attempts, Type::TEXT_ARRAY),
     ];
+    if let Some(number) = number {
+        parameters.push((number, Type::INT8));
+    }
     Ok(client.query_typed(statement, &parameters).await?)
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use aft_core::{AttemptId, TransactionId};
-use aft_storage::Usage;
+use aft_storage::{Usage, sizes};
 
 use crate::call::{
     Call, Decision, Failure, NewCommit, NewValue, Primary, Reply, Status, StoredRecord,
@@ -129,8 +129,9 @@ impl Tables {
             }
             Call::Confirm => Reply::Confirmed(self.primary),
             Call::Outcomes(ids) => self.records(ids.iter().cloned().map(Some)),
-            Call::Versions(wanted) => {
-                Reply::Found(wanted.iter().map(|version| self.value(version)).collect())
+            Call::Versions(wanted, bytes_max) => {
+                let values = wanted.iter().map(|version| self.value(version)).collect();
+                Reply::Found(sizes::first_within(values, *bytes_max as usize))
             }
             Call::LatestVersions(keys) => {
                 let writers = keys.iter().map(|key| {

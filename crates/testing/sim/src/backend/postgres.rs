@@ -123,7 +123,7 @@ fn described(call: &Call) -> Request {
             Request::Write { kind: "decide group", target: listed(&ids), may_decide: ids }
         }
         Call::Outcomes(ids) => Request::Read { kind: "outcome", target: listed(ids) },
-        Call::Versions(_) => read("versions"),
+        Call::Versions(..) => read("versions"),
         Call::LatestVersions(_) => read("latest versions"),
         Call::Keys { .. } => read("keys"),
         Call::Log { .. } => read("log"),

@@ -1,0 +1,84 @@
+//! Values come from the store within a budget of bytes.
+
+use aft_core::KeyRange;
+use aft_node::{ClientReply, Event, NodeConfig, Refusal, StoreRequest};
+
+use super::harness::{Cluster, some};
+
+const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+const VALUE: &str = "ten bytes.";
+
+/// A node without a cache, on a store with six values of ten bytes.
+fn cluster(config: NodeConfig) -> Cluster {
+    let config = NodeConfig { cache_bytes_max: 0, value_bytes_max: 10, ..config };
+    let mut cluster = Cluster::with(1, config);
+    cluster.write(0, &NAMES.map(|name| (name, VALUE)));
+    cluster
+}
+
+#[test]
+fn a_page_ends_where_its_values_exceed_the_limit() {
+    assert_eq!(pages_within(25), ["ab", "cd", "ef"]);
+}
+
+#[test]
+fn a_page_has_one_value_that_exceeds_the_limit() {
+    assert_eq!(pages_within(5), NAMES);
+}
+
+/// The keys of each page of a scan with values. They are the same inside and outside of a transaction.
+fn pages_within(page_bytes_max: usize) -> Vec<String> {
+    let config = NodeConfig { page_bytes_max, fetch_bytes_max: 40, ..NodeConfig::default() };
+    let mut cluster = cluster(config);
+    let mut scans = Vec::new();
+    for txn in [None, Some(cluster.begin(0))] {
+        let (mut pages, mut after) = (Vec::new(), None);
+        while pages.is_empty() || after.is_some() {
+            let range = KeyRange { after, ..KeyRange::default() };
+            let txn = txn.clone();
+            let request_id = cluster.send_request(0, |request_id| Event::Scan {
+                request_id,
+                txn,
+                range,
+                keys_max: 100,
+                with_values: true,
+            });
+            let ClientReply::Listed { keys, next } = cluster.answer(request_id) else { panic!() };
+            assert!(keys.iter().all(|(_, read)| read.value.as_deref() == Some(VALUE.as_bytes())));
+            pages.push(keys.iter().map(|(key, _)| key.as_str()).collect::<String>());
+            after = next;
+        }
+        scans.push(pages);
+    }
+    assert_eq!(scans[0], scans[1]);
+    scans.remove(0)
+}
+
+#[test]
+fn a_get_is_refused_when_its_values_exceed_the_limit() {
+    let mut cluster = cluster(NodeConfig { get_bytes_max: 45, ..NodeConfig::default() });
+    let txn = cluster.begin(0);
+    assert_eq!(cluster.get(0, &txn, &["a"; 5]), Err(Refusal::ReplyTooLarge { max: 45 }));
+    assert_eq!(cluster.get(0, &txn, &NAMES[..4]), Ok(vec![some(VALUE); 4]));
+}
+
+#[test]
+fn gets_wait_until_the_budget_has_room_for_them() {
+    let mut cluster = cluster(NodeConfig { fetch_bytes_max: 40, ..NodeConfig::default() });
+    let txn = cluster.begin(0);
+    assert_eq!(cluster.get(0, &txn, &["a"]), Ok(vec![some(VALUE)]));
+    cluster.holds_store = true;
+    let gets = NAMES.map(|name| cluster.send_get(0, &txn, &[name]));
+    let held = cluster.take_held();
+    let allowances = held.iter().map(|(.., request)| match request {
+        StoreRequest::Versions(_, bytes) => *bytes,
+        _ => 0,
+    });
+    assert_eq!(allowances.sum::<usize>(), 40);
+    cluster.put_back(held);
+    cluster.holds_store = false;
+    cluster.release();
+    for get in gets {
+        assert_eq!(cluster.values(get), Ok(vec![some(VALUE)]));
+    }
+}
