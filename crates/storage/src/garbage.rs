@@ -69,8 +69,7 @@ pub struct Sweep {
     /// still run began after this time.
     pub superseded_before: Timestamp,
     /// A deleted or expired key leaves the store if it has had no value since before this time. The latest version of the key
-    /// is then deleted as well, together with the whole commit that wrote it. The key stays while the store needs that commit
-    /// for another key. 0: no key is forgotten.
+    /// is then deleted as well. The record of its commit stays while another key needs it. 0: no key is forgotten.
     ///
     /// This time is never later than `superseded_before`. Otherwise a deletion could leave the store before the value that it
     /// deleted, and the value would return.

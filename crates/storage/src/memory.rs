@@ -18,7 +18,7 @@ use super::{
     LogPosition, LogScope, PlainValue, Profile, Storage, StorageError, Superseded, Sweep, Swept,
     Usage, codec, late, position, remains, sizes,
 };
-use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version, WrittenKey};
+use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use late::LateCommitFence;
 
 const PAGE_COMMITS_MAX: usize = 1024;
@@ -379,7 +379,7 @@ impl State {
                 .skip_while(|version| version.timestamp >= sweep.superseded_before);
             found.extend(old.skip(1).map(|version| (key.clone(), version.clone())));
             if let Some((newest, _)) = of_key.last_key_value()
-                && self.has_ended(newest, sweep.ended_before)
+                && self.has_ended(key, newest, sweep.ended_before)
             {
                 found.push((key.clone(), newest.clone()));
             }
@@ -387,15 +387,11 @@ impl State {
         found
     }
 
-    /// Whether the store needs no version of a commit: newer versions supersede them, or their keys have had no value since
-    /// before `before`.
-    fn has_ended(&self, version: &Version, before: Timestamp) -> bool {
+    /// Whether a version is from before `before`, and has had no value since before then.
+    fn has_ended(&self, key: &Key, version: &Version, before: Timestamp) -> bool {
         let commit = self.entry_of.get(version).and_then(|entry| self.log.get(entry));
-        let is_over = |written: &WrittenKey| {
-            let newest = self.versions.get(&written.key).and_then(BTreeMap::last_key_value);
-            newest.is_none_or(|(newest, _)| newest != version) || written.expires < before
-        };
-        version.timestamp < before && commit.is_some_and(|commit| commit.keys.iter().all(is_over))
+        let written = commit.and_then(|commit| commit.written(key));
+        version.timestamp < before && written.is_some_and(|written| written.expires < before)
     }
 }
 

@@ -78,6 +78,12 @@ impl Commit {
         !self.has_expiry || self.written(key).is_none_or(|written| at < written.expires)
     }
 
+    /// The time from which this commit's version of `key` is old and without a value. `None` if the version keeps its value.
+    pub fn end_of(&self, key: &Key) -> Option<Timestamp> {
+        let expires = self.has_expiry.then(|| self.written(key))??.expires;
+        (expires != Timestamp::NEVER).then(|| expires.max(self.version.timestamp))
+    }
+
     /// Whether a listing by a transaction with the place `at` should have this latest version of `key`, or may lack an older
     /// one because of it: the version has a value at that time, or is newer.
     pub fn is_news(&self, key: &Key, at: Timestamp) -> bool {

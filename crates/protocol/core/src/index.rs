@@ -208,7 +208,7 @@ impl VersionIndex {
         }
         commits.insert(place, commit.clone());
         self.versions += 1;
-        if let Some(end) = ends(commit, key) {
+        if let Some(end) = commit.end_of(key) {
             self.ending.insert((end, key.clone()));
             self.has_known_endings = true;
         }
@@ -429,16 +429,13 @@ impl VersionIndex {
     }
 
     /// Removes keys that have had no value since before `before`. Such a key reads as if it had never been written. Each call
-    /// examines at most `max` keys, and continues where the last call stopped. `may_go` says whether a commit may be
+    /// examines at most `max` keys, and continues where the last call stopped. `may_go` says whether a key's version may be
     /// forgotten now. Returns the removed versions.
-    ///
-    /// A deleted key stays as long as the index needs the commit that deleted it for another key. Otherwise a later write of
-    /// the key could get a smaller timestamp than the deletion, and would be lost when the node reads the log again.
     pub fn drop_ended(
         &mut self,
         before: Timestamp,
         max: usize,
-        may_go: impl Fn(&Commit) -> bool,
+        may_go: impl Fn(&Key, &Version) -> bool,
     ) -> Vec<(Key, Version)> {
         let from = self.ended_up_to.take().map_or(Bound::Unbounded, Bound::Excluded);
         let examined: Vec<_> = (self.ending.range((from, Bound::Unbounded)).take(max))
@@ -448,23 +445,17 @@ impl VersionIndex {
         if examined.len() == max {
             self.ended_up_to = examined.last().cloned();
         }
-        let (mut staying, mut dropped) = (BTreeSet::new(), Vec::new());
+        let mut dropped = Vec::new();
         for (end, key) in examined {
             let versions = self.keys.get(&key).map_or(&[][..], |known| &known.commits[..]);
-            let Some(commit) = versions.iter().find(|c| ends(c, &key) == Some(end)).cloned() else {
+            let Some(commit) = versions.iter().find(|c| c.end_of(&key) == Some(end)) else {
                 self.ending.remove(&(end, key));
                 continue;
             };
-            // A commit may have deleted many keys. It is examined only once.
-            if versions.len() > 1 || staying.contains(&commit.version) {
-                continue;
-            }
-            if may_go(&commit)
-                && commit.keys.iter().all(|w| self.has_ended(&w.key, &commit, before))
-            {
-                self.forget_ended(&commit, &mut dropped);
-            } else {
-                staying.insert(commit.version.clone());
+            if versions.len() == 1 && may_go(&key, &commit.version) {
+                let version = commit.version.clone();
+                self.remove(&key);
+                dropped.push((key, version));
             }
         }
         if self.keys.capacity() > 4 * self.keys.len().max(SHRUNK_KEYS_MIN) {
@@ -473,31 +464,13 @@ impl VersionIndex {
         dropped
     }
 
-    /// Whether nothing needs this commit's version of `key`: the version is gone, or it has had no value since before
-    /// `before` and no older version is left.
-    fn has_ended(&self, key: &Key, commit: &Arc<Commit>, before: Timestamp) -> bool {
-        let Some(known) = self.keys.get(key) else { return !self.has_gaps };
-        match &known.commits[..] {
-            [only] if only.version == commit.version => {
-                ends(commit, key).is_some_and(|end| end < before)
-            }
-            versions => versions.iter().all(|version| version.version != commit.version),
-        }
-    }
-
-    /// Removes all keys whose only version is that of `commit`.
-    fn forget_ended(&mut self, commit: &Arc<Commit>, dropped: &mut Vec<(Key, Version)>) {
-        for written in &commit.keys {
-            let known = self.keys.get(&written.key).map(|known| &known.commits[..]);
-            if matches!(known, Some([only]) if only.version == commit.version) {
-                self.keys.swap_remove(&written.key);
-                self.ordered.remove(&written.key);
-                self.versions -= 1;
-                dropped.push((written.key.clone(), commit.version.clone()));
-            }
-            if let Some(end) = ends(commit, &written.key) {
-                self.ending.remove(&(end, written.key.clone()));
-            }
+    /// Removes a key with all that the index keeps for it.
+    fn remove(&mut self, key: &Key) {
+        let Some(known) = self.keys.swap_remove(key) else { return };
+        self.versions -= known.commits.len();
+        self.ordered.remove(key);
+        for end in known.commits.iter().filter_map(|commit| commit.end_of(key)) {
+            self.ending.remove(&(end, key.clone()));
         }
     }
 
@@ -531,9 +504,4 @@ impl VersionIndex {
     pub fn version_count(&self) -> usize {
         self.versions
     }
-}
-/// The time from which a version of `key` is old and without a value. `None` if the version keeps its value.
-fn ends(commit: &Commit, key: &Key) -> Option<Timestamp> {
-    let expires = commit.written(key)?.expires;
-    (expires != Timestamp::NEVER).then(|| expires.max(commit.version.timestamp))
 }

@@ -119,8 +119,8 @@ pub(super) async fn a_sweep_finds_what_was_not_collected(on: &StoreUnderTest) {
     assert!(usage.keys >= 3 && usage.versions >= 4 && usage.log_entries >= 4, "{usage:?}");
 }
 
-/// A deletion is a version like any other, until a sweep forgets the key. The key stays as long as the store needs the commit
-/// that deleted it.
+/// A deletion is a version like any other, until a sweep forgets the key. The commit that deleted the key stays as long as
+/// another key needs it.
 pub(super) async fn a_deleted_key_leaves_the_store(on: &StoreUnderTest) {
     let at = long_ago(on) + 2_000_000;
     let ending = |mut batch: CommitBatch, key: &str, expires: u64| {
@@ -133,7 +133,7 @@ pub(super) async fn a_deleted_key_leaves_the_store(on: &StoreUnderTest) {
     };
     let old = on.batch("ended-old", at, &["ended/k", "ended/l", "ended/m"]);
     let deletes_k = ending(on.batch("ended-k", at + 1, &["ended/k"]), "ended/k", 0);
-    // This commit is needed for `n`, so `l` stays.
+    // This commit is needed for `n`.
     let deletes_l = ending(on.batch("ended-l", at + 2, &["ended/l", "ended/n"]), "ended/l", 0);
     let expires = ending(on.batch("ended-x", at + 3, &["ended/x"]), "ended/x", at + 10);
     let expires_late = ending(on.batch("ended-y", at + 4, &["ended/y"]), "ended/y", at + 900);
@@ -163,10 +163,13 @@ pub(super) async fn a_deleted_key_leaves_the_store(on: &StoreUnderTest) {
     sweep_all(on, sweep(at)).await;
     assert_eq!(latest().await, before, "the deletions are too young to be forgotten");
     sweep_all(on, sweep(at + 50)).await;
-    let [_, l, m, n, _, y] = before;
+    let [_, _, m, n, _, y] = before;
+    let after = latest().await;
+    // The suite is released: a store of another project may still keep `l` for as long as its commit.
+    assert!(after[1].is_none() || after[1] == of(&deletes_l), "{after:?}");
     assert_eq!(
-        latest().await,
-        [None, l, m, n, None, y],
+        after,
+        [None, after[1].clone(), m, n, None, y],
         "the deleted and the expired key are gone"
     );
     for gone in [&deletes_k, &expires] {

@@ -289,20 +289,17 @@ impl Engine {
         Ok(false)
     }
 
-    /// The names of the versions to delete because a commit has left no value: newer versions supersede its writes, or the
-    /// written keys have had no value since before `before`. Empty if the store still needs the commit.
+    /// The names of the versions to delete because a commit wrote the latest version of their key, and the key has had no
+    /// value since before `before`.
     ///
     /// Older versions come first. If the newest one went first, an older one would be read again.
     pub fn ended(&self, commit: &Commit, before: Timestamp) -> Result<Vec<Vec<u8>>, StorageError> {
         let mut found = Vec::new();
-        for written in &commit.keys {
+        for written in commit.keys.iter().filter(|written| written.expires < before) {
             let versions = names::versions_of(&written.key);
             let own = names::version(&written.key, &commit.version);
             if self.tables.last_key(Table::Versions, &versions)?.as_ref() != Some(&own) {
                 continue;
-            }
-            if written.expires >= before {
-                return Ok(Vec::new());
             }
             for name in self.version_names(&versions) {
                 let name = name?;

@@ -18,6 +18,9 @@ use aft_storage::{StorageError, Sweep, Swept, remains};
 /// far in the future.
 const CLOCKS_DIFFER_NS: u64 = 3_600_000_000_000;
 
+/// This many keys of a commit count as one more entry.
+const KEYS_PER_ENTRY: usize = 8;
+
 /// The position at which the next call begins.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Cursor {
@@ -123,6 +126,8 @@ impl Walk<'_> {
             if self.count().is_break() {
                 return Ok(Cursor::Log(number));
             }
+            // A commit of many keys takes as long as many commits.
+            self.swept.looked_at += (commit.keys.len() / KEYS_PER_ENTRY) as u64;
             let is_ours = self.sweep.share.has(commit.version.writer.as_str());
             // The versions of a younger commit may be collected right now, together with the record.
             let is_old = commit.version.timestamp < self.sweep.superseded_before;
@@ -132,7 +137,7 @@ impl Walk<'_> {
             if is_old && !self.engine.has_values_of(&commit)? {
                 self.deletions.entries.push(number);
             } else if commit.may_end() && commit.version.timestamp < self.sweep.ended_before {
-                // The next sweep finds that the commit has no version any more.
+                // If these are the last versions of the commit, the next sweep deletes its record.
                 self.deletions
                     .versions
                     .extend(self.engine.ended(&commit, self.sweep.ended_before)?);

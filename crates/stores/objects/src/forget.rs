@@ -1,6 +1,6 @@
-//! Deletes keys that were deleted, or whose values have expired, with the commits that did so.
+//! Deletes keys that were deleted, or whose values have expired, with the commits that no other key needs.
 //!
-//! Such a commit may leave the store only after all older versions of its keys. Otherwise a node that reads the logs afterwards
+//! Such a version may leave the store only after all older versions of its keys. Otherwise a node that reads the logs afterwards
 //! would find an older value. The sweep has read all logs when it gets here, and knows the newest version of each key. It then
 //! reads the logs a second time, for the older versions of the few keys in question.
 
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::Engine;
 use crate::log::position::Position;
 use crate::outcome_record::EntryRef;
+use crate::outcomes::OUTCOMES_AT_ONCE;
 use crate::sweep::LiveSet;
 use aft_core::{Commit, Key, Timestamp};
 use aft_storage::{LogScope, StorageError, Superseded, Sweep, Swept};
@@ -19,7 +20,7 @@ use aft_storage::{LogScope, StorageError, Superseded, Sweep, Swept};
 pub(crate) struct Endings(Vec<(EntryRef, Arc<Commit>)>);
 
 impl Endings {
-    /// Notes a commit if all its values may have ended before `before`.
+    /// Notes a commit if some of its values may have ended before `before`.
     pub fn note(&mut self, place: &EntryRef, commit: &Arc<Commit>, before: Timestamp) {
         if commit.may_end() && commit.version.timestamp < before {
             self.0.push((place.clone(), commit.clone()));
@@ -42,12 +43,16 @@ impl Engine {
         };
         let is_ours =
             |commit: &Commit| sweep.share.has(commit.version.writer.transaction_id().as_str());
-        let mut over = endings.0;
-        over.retain(|(_, commit)| is_ours(commit) && is_over(commit));
-        if over.is_empty() {
+        let ours = endings.0.into_iter().filter(|(_, commit)| is_ours(commit));
+        let (over, staying): (Vec<_>, Vec<_>) = ours.partition(|(_, commit)| is_over(commit));
+        let parts = self.ended_parts(sweep, live_set, staying).await?;
+        if over.is_empty() && parts.is_empty() {
             return Ok(());
         }
         let mut newest = BTreeMap::new();
+        for Superseded { commit, keys, .. } in &parts {
+            newest.extend(keys.iter().map(|key| (key.clone(), commit.version.timestamp)));
+        }
         for (_, commit) in &over {
             let keys = commit.keys.iter().filter(|w| !live_set.has_newer(&w.key, commit));
             newest.extend(keys.map(|w| (w.key.clone(), commit.version.timestamp)));
@@ -63,7 +68,7 @@ impl Engine {
             keys: commit.keys.iter().map(|written| written.key.clone()).collect(),
             deletes_record: true,
         });
-        let collected = self.collect_all(commits.collect()).await?;
+        let collected = self.collect_all(commits.chain(parts).collect()).await?;
         swept.versions += collected.versions;
         swept.records += collected.records;
         for (_, commit) in &over {
@@ -73,6 +78,36 @@ impl Engine {
         let writer = |commit: &Commit| commit.version.writer.clone();
         self.remove_entries(over.iter().map(|(place, commit)| (place.clone(), writer(commit))))
             .await
+    }
+
+    /// The ended latest versions that these commits still hold. The commits stay for other keys.
+    async fn ended_parts(
+        &self,
+        sweep: &Sweep,
+        live_set: &LiveSet,
+        staying: Vec<(EntryRef, Arc<Commit>)>,
+    ) -> Result<Vec<Superseded>, StorageError> {
+        let commits: BTreeMap<_, _> = staying.iter().map(|(_, c)| (&c.version, c)).collect();
+        let parts = commits.into_values().filter_map(|commit| {
+            let ended = commit.keys.iter().filter(|written| {
+                written.expires < sweep.ended_before && !live_set.has_newer(&written.key, commit)
+            });
+            let keys: Vec<_> = ended.map(|written| written.key.clone()).collect();
+            let has_any = !keys.is_empty();
+            has_any.then(|| Superseded { commit: commit.clone(), keys, deletes_record: false })
+        });
+        let (parts, mut held): (Vec<_>, _) = (parts.collect(), Vec::new());
+        // The log names these keys for as long as the commit stays. Only the outcome shows whether an earlier sweep was here.
+        for some in parts.chunks(OUTCOMES_AT_ONCE) {
+            let id = |part: &Superseded| part.commit.version.writer.transaction_id();
+            let outcomes = self.find_outcomes(some.iter().map(id).collect()).await?;
+            for mut part in some.iter().cloned() {
+                let Some(Ok((found, _))) = outcomes.get(&id(&part)) else { continue };
+                part.keys.retain(|key| found.has_value(key, &part.commit.version));
+                held.extend(Some(part).filter(|part| !part.keys.is_empty()));
+            }
+        }
+        Ok(held)
     }
 
     /// Deletes all versions of keys that are older than the given ones. Returns their number.

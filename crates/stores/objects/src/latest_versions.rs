@@ -14,6 +14,7 @@
 //! outcome, too. If the value is gone, and the logs have no newer version afterwards, the key has no latest version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +26,6 @@ use crate::client::{Put, together};
 use crate::log::position::Position;
 use crate::log::segment::record_size;
 use crate::names;
-use crate::outcome_record::ValueLocation;
 use crate::outcomes::Found;
 use crate::service::{Object, Tag};
 use aft_core::{Commit, Key, Timestamp, Version};
@@ -45,6 +45,10 @@ pub(crate) struct LatestVersions {
 #[derive(Debug, Default)]
 struct State {
     commits: BTreeMap<Key, Arc<Commit>>,
+    /// The keys in `commits` whose version is a deletion or expires, each with the time from which it has no value.
+    ending: BTreeSet<(Timestamp, Key)>,
+    /// The entry of `ending` that [`next_ended`](LatestVersions::next_ended) has returned last.
+    examined: Option<(Timestamp, Key)>,
     /// Position up to which commits of other processes are in `commits`. Commits of this process are always added at
     /// once.
     position: Position,
@@ -85,19 +89,42 @@ impl LatestVersions {
     pub fn forget(&self, key: &Key, commit: &Commit) {
         let state = &mut *self.state.lock();
         if state.commits.get(key).is_some_and(|known| known.version <= commit.version) {
-            state.commits.remove(key);
+            state.set(key, None);
         }
+    }
+
+    /// The next keys that have had no value since before `before`, at most `max`, with their commits. After the last key, the
+    /// next call begins again.
+    pub fn next_ended(&self, before: Timestamp, max: usize) -> Vec<(Key, Arc<Commit>)> {
+        let state = &mut *self.state.lock();
+        let from = state.examined.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let next = state.ending.range((from, Bound::Unbounded));
+        let next: Vec<_> = next.take_while(|(end, _)| *end < before).take(max).collect();
+        state.examined = next.last().map(|last| (*last).clone());
+        let with_commit = |key: &Key| Some((key.clone(), state.commits.get(key)?.clone()));
+        next.into_iter().filter_map(|(_, key)| with_commit(key)).collect()
     }
 }
 
 impl State {
     fn note(&mut self, commit: &Arc<Commit>) {
         for written in &commit.keys {
-            let known = self.commits.entry(written.key.clone()).or_insert_with(|| commit.clone());
-            if known.version < commit.version {
-                *known = commit.clone();
+            if self.commits.get(&written.key).is_none_or(|known| known.version < commit.version) {
+                self.set(&written.key, Some(commit));
             }
         }
+    }
+
+    fn set(&mut self, key: &Key, commit: Option<&Arc<Commit>>) {
+        let before = match commit {
+            Some(commit) => self.commits.insert(key.clone(), commit.clone()),
+            None => self.commits.remove(key),
+        };
+        if let Some(end) = before.and_then(|before| before.end_of(key)) {
+            self.ending.remove(&(end, key.clone()));
+        }
+        let end = commit.and_then(|commit| commit.end_of(key));
+        self.ending.extend(end.map(|end| (end, key.clone())));
     }
 }
 
@@ -139,9 +166,7 @@ impl Engine {
     /// Whether the value of a committed version was collected. `outcome` is the outcome of its transaction id.
     pub fn is_collected(&self, key: &Key, version: &Version, outcome: Option<&Found>) -> bool {
         match outcome {
-            Some(Ok((outcome, _))) => {
-                !outcome.commits(version) || matches!(outcome.value(key), ValueLocation::Missing)
-            }
+            Some(Ok((outcome, _))) => !outcome.has_value(key, version),
             // The read of the value reports the damage.
             Some(Err(_)) => false,
             // A sweep has forgotten the outcome. If a log has named the commit, the outcome may be lost instead.

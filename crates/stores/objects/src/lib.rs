@@ -76,6 +76,7 @@ mod format;
 pub mod inspect;
 mod lanes;
 mod latest_versions;
+mod leftovers;
 mod log;
 pub mod memory;
 mod names;
@@ -101,6 +102,7 @@ use parking_lot::Mutex;
 use crate::client::ObjectClient;
 use crate::lanes::{Lane, Work};
 use crate::latest_versions::LatestVersions;
+use crate::leftovers::Leftovers;
 use crate::log::compaction::Compactions;
 use crate::log::registry::Registry;
 use crate::log::repair::DamagedSegments;
@@ -188,6 +190,7 @@ struct Engine {
     log: LogWriter,
     registry: Registry,
     latest_versions: LatestVersions,
+    leftovers: Leftovers,
     damaged_segments: DamagedSegments,
     /// Commits of other processes that were appended to this process's log, and that its node has not read yet.
     appended_again: Mutex<Vec<Arc<Commit>>>,
@@ -214,6 +217,7 @@ impl ObjectStore {
             claims: Claimant::new(runtime.clone()),
             runtime,
             latest_versions: LatestVersions::default(),
+            leftovers: Leftovers::default(),
             damaged_segments: DamagedSegments::default(),
             appended_again: Mutex::default(),
             compactions: Compactions::default(),
@@ -445,7 +449,8 @@ impl Engine {
         self.resolve_in_doubt().await?;
         self.log.drop_lost(&self.objects).await?;
         self.claims.forget_late(|timestamp| self.late.refuses(timestamp));
-        self.compact_own_log().await
+        self.compact_own_log().await?;
+        self.drop_swept_keys().await
     }
 }
 

@@ -82,14 +82,19 @@ fn of_key(prefix: &str, key: &Key) -> String {
     hash.iter().fold(prefix.to_owned(), |name, byte| format!("{name}{byte:02x}"))
 }
 
-/// The first half of the hash in the name of a claim object.
-pub(crate) fn claimed_key(name: &str) -> Option<[u8; 16]> {
-    let half = name.strip_prefix(CLAIMS)?.get(..32)?;
+/// The first half of the hash in the name of a claim object or of a latest version.
+pub(crate) fn hashed_key(name: &str) -> Option<[u8; 16]> {
+    let half = name.split_once('/')?.1.get(..32)?;
     u128::from_str_radix(half, 16).ok().map(u128::to_be_bytes)
 }
 
 pub(crate) fn probe(incarnation: u64) -> String {
     format!("probe/{incarnation:016x}")
+}
+
+/// Name of the object with which the process of a log tries a conditional deletion.
+pub(crate) fn probe_of_deletions(log: &str) -> String {
+    format!("probe/{log}")
 }
 
 /// Name of the log of a process: the incarnation, and the node's address for people.

@@ -234,6 +234,11 @@ impl OutcomeRecord {
         Some(outcome_object::encode_record(codec::record_of(&remains)))
     }
 
+    /// Whether this is the outcome of the commit of `version`, and still has the value of `key`.
+    pub fn has_value(&self, key: &Key, version: &Version) -> bool {
+        self.commits(version) && self.value(key) != ValueLocation::Missing
+    }
+
     /// Whether the value of `key` has objects of its own.
     pub fn is_apart(&self, key: &Key) -> bool {
         matches!(self.value(key), ValueLocation::OutOfLine(_))

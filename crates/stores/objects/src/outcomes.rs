@@ -15,8 +15,8 @@ use aft_storage::{StorageError, codec};
 
 /// How often an outcome is read again because others change it at the same time.
 const TRIES: u32 = 4;
-/// Most outcomes that a read of values holds in memory.
-const OUTCOMES_AT_ONCE: usize = 200;
+/// Most outcomes that one step holds in memory.
+pub(crate) const OUTCOMES_AT_ONCE: usize = 200;
 /// Number of out-of-line values that are read before any of their sizes is known.
 const FIRST_OUT_OF_LINE: usize = 2;
 

@@ -115,7 +115,8 @@ pub enum Request {
     Delete {
         /// Name of the object.
         name: String,
-        /// Deletes the object only in this state. Only if [`Profile::log_listing`] is [`LogListing::Each`].
+        /// Deletes the object only in this state. Unless [`Profile::log_listing`] is [`LogListing::Each`], a service may ignore
+        /// or refuse the condition.
         tag: Option<Tag>,
     },
     /// Lists objects.

@@ -9,8 +9,9 @@
 //! - **Outcomes** that are not live and old enough to be deleted. If a commit is in no log because its writer died, the
 //!   commit is appended to the log again. If the collection of a commit stopped halfway, the sweep finishes it.
 //! - **Out-of-line objects** to which no outcome refers. They are deleted after their transaction ids were settled.
+//! - **Stored latest versions** of keys that have left the store (`leftovers.rs`).
 //!
-//! The sweep reads no live outcomes or values: their names are enough.
+//! The sweep reads a live outcome only if a key of its commit has ended. Otherwise the name is enough.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::client::together;
 use crate::forget::Endings;
 use crate::log::position::Position;
 use crate::log::segment::{self, Entry, ListedSegment, Removal, Segment};
-use crate::names::{self, CLAIMS, LOGS, OUT_OF_LINE, OUTCOMES};
+use crate::names::{self, CLAIMS, LATEST_VERSIONS, LOGS, OUT_OF_LINE, OUTCOMES};
 use crate::outcome_record::{EntryRef, OutcomeRecord};
 use crate::resolve::vanished;
 use crate::service::{ListedObject, LogListing, Profile, Tag};
@@ -50,7 +51,7 @@ pub(crate) struct SweepCursor {
 /// Prefixes of the names that a sweep lists, one after the other.
 pub(crate) fn prefixes(profile: &Profile) -> &'static [&'static str] {
     match profile.log_listing {
-        LogListing::Together => &[LOGS, OUTCOMES, OUT_OF_LINE],
+        LogListing::Together => &[LOGS, OUTCOMES, OUT_OF_LINE, LATEST_VERSIONS],
         // Such a service reads the whole store for each listing that is not about one log.
         LogListing::Each => &[""],
     }
@@ -63,6 +64,7 @@ pub(crate) enum Kind {
     Outcome(TransactionId),
     OutOfLine(Version),
     Claims,
+    LatestVersion,
     Other,
 }
 
@@ -76,6 +78,7 @@ impl Kind {
                 names::out_of_line_version(name).map(Self::OutOfLine)
             }
             _ if name.starts_with(CLAIMS) => Some(Self::Claims),
+            _ if name.starts_with(LATEST_VERSIONS) => Some(Self::LatestVersion),
             _ => None,
         };
         kind.unwrap_or(Self::Other)
@@ -90,6 +93,8 @@ pub(crate) struct LiveSet {
     live: HashSet<u64>,
     /// For each key, by the key's hash, the timestamp of the newest version from before the bound.
     newest: HashMap<[u8; 16], Timestamp>,
+    /// Hashes of the keys with a version that has had no value since before the bound.
+    ended: HashSet<[u8; 16]>,
 }
 
 impl LiveSet {
@@ -98,8 +103,10 @@ impl LiveSet {
         let timestamp = commit.version.timestamp;
         if timestamp < bound {
             for written in &commit.keys {
-                let known = self.newest.entry(digest(&written.key)).or_insert(timestamp);
+                let key = digest(&written.key);
+                let known = self.newest.entry(key).or_insert(timestamp);
                 *known = (*known).max(timestamp);
+                self.ended.extend((written.expires < bound).then_some(key));
             }
         }
     }
@@ -120,7 +127,13 @@ impl LiveSet {
 
     /// Whether the key of a claim object has a version from before the bound.
     pub fn has_key(&self, claims: &str) -> bool {
-        names::claimed_key(claims).is_none_or(|key| self.newest.contains_key(&key))
+        names::hashed_key(claims).is_none_or(|key| self.newest.contains_key(&key))
+    }
+
+    /// Whether the key of a stored latest version may have left the store.
+    fn may_lack_key(&self, latest_version: &str) -> bool {
+        let key = names::hashed_key(latest_version);
+        key.is_some_and(|key| !self.newest.contains_key(&key) || self.ended.contains(&key))
     }
 
     /// Whether newer versions supersede all versions that are left of a commit.
@@ -228,6 +241,7 @@ impl Engine {
     ) -> Result<(), StorageError> {
         let (mut segments, mut outcomes) = (Vec::new(), Vec::new());
         let (mut apart, mut claims) = (Vec::new(), Vec::new());
+        let mut latest_versions = Vec::new();
         for listed in listed {
             match Kind::of(&listed.name) {
                 Kind::Segment => segments.extend(ListedSegment::of(listed)),
@@ -241,10 +255,16 @@ impl Engine {
                     }
                 }
                 Kind::Claims => claims.push(listed),
+                Kind::LatestVersion
+                    if self.is_ours(sweep, &listed.name) && live_set.may_lack_key(&listed.name) =>
+                {
+                    latest_versions.push(listed.name);
+                }
                 _ => {}
             }
         }
         self.sweep_claims(sweep, live_set, claims).await?;
+        self.sweep_latest_versions(sweep, latest_versions).await?;
         self.sweep_segments(sweep, live_set, segments, swept).await?;
         self.sweep_outcomes(sweep, live_set, outcomes, swept).await?;
         self.sweep_out_of_line(sweep, apart, swept).await

@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use crate::Engine;
 use crate::client::together;
 use crate::log::segment::ListedSegment;
-use crate::names;
 use crate::outcome_record::OutcomeRecord;
-use crate::service::{ListedObject, LogListing};
+use crate::service::ListedObject;
 use crate::sweep::{Kind, prefixes};
 use aft_core::{Key, Version};
 use aft_storage::{Share, StorageError, Usage};
@@ -27,11 +26,7 @@ struct Census {
 impl Engine {
     pub async fn usage(&self) -> Result<Usage, StorageError> {
         let mut census = Census::default();
-        let more: &[&str] = match self.objects.profile().log_listing {
-            LogListing::Together => &[names::LATEST_VERSIONS],
-            LogListing::Each => &[],
-        };
-        for prefix in prefixes(self.objects.profile()).iter().chain(more) {
+        for prefix in prefixes(self.objects.profile()) {
             let mut after = None;
             loop {
                 let page = self.objects.list(prefix, after, Share::ALL).await?;
@@ -57,7 +52,7 @@ impl Engine {
                 Kind::Outcome(id) => ids.push(id),
                 Kind::Segment => segments.extend(ListedSegment::of(listed)),
                 Kind::OutOfLine(_) => census.out_of_line += 1,
-                Kind::Claims | Kind::Other => {}
+                Kind::Claims | Kind::LatestVersion | Kind::Other => {}
             }
         }
         for (_, found) in self.find_outcomes(ids).await? {

@@ -82,8 +82,8 @@ pub enum Call {
     /// Deletes those of these versions that a newer version supersedes, and the log entries of commits without any
     /// other version. The answer is [`Reply::Deleted`].
     Collect(Arc<[StoredVersion]>),
-    /// Deletes commits whose stored versions have all ended: the keys were deleted, or the values have expired. The answer
-    /// is [`Reply::Ended`].
+    /// Deletes deletions and expired values that are the oldest versions of their keys, and the log entries of commits without
+    /// any other version. The answer is [`Reply::Ended`].
     ForgetKeys {
         /// The commits behind this attempt are examined. `None`: from the first one.
         after: Option<AttemptId>,
@@ -245,7 +245,7 @@ pub enum Reply {
         /// Number of commits that left the log.
         records: u64,
     },
-    /// Deletions of whole commits.
+    /// Deletions of versions that have ended.
     Ended {
         /// Number of deleted versions.
         versions: u64,

@@ -90,7 +90,7 @@ async fn delete_superseded(
     Ok(next)
 }
 
-/// Deletes commits whose values have all ended. Returns the last examined commit, or `None` if no others follow.
+/// Deletes deletions and expired values. Returns the last examined commit, or `None` if no others follow.
 async fn delete_ended(
     store: &PostgresStore,
     sweep: &Sweep,

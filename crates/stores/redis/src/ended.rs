@@ -1,13 +1,12 @@
 //! Deleted and expired keys leave the store.
 //!
-//! A sweep forgets a key when its latest version has had no value for long enough, and when the commit of this version is
-//! needed for no other key:
+//! A sweep forgets a key when its latest version has had no value for long enough:
 //!
-//! 1. The walk through the outcomes finds such commits.
+//! 1. The walk through the outcomes finds such keys.
 //! 2. The walk through the versions finds other committed versions of the same keys. A key with an older version stays: without its
 //!    latest version, the older one would become the latest one again. The sweep of another node may have to delete it.
 //! 3. After both walks, the sweep deletes the values and the latest versions of the other keys.
-//! 4. The next sweep finds a commit without versions, and deletes its record. If a failover brings a latest version back
+//! 4. If a commit has no versions left, the next sweep deletes its record. If a failover brings a latest version back
 //!    before that, the record is still there, and the sweep repeats step 3.
 //!
 //! A commit of a key that arrives meanwhile is safe: step 3 deletes only the version that step 1 has seen.
@@ -31,8 +30,8 @@ impl EndedKeys {
         self.0.len() >= KEYS_MAX
     }
 
-    /// Adds the keys of a commit. `left` are the keys for which the store still has the commit's version. Does nothing if
-    /// one of them has had a value since `before`, or has a newer version.
+    /// Adds the keys of a commit that have had no value since before `before`, and have no newer version. `left` are the keys for
+    /// which the store still has the commit's version.
     pub fn add(
         &mut self,
         commit: &Commit,
@@ -41,11 +40,13 @@ impl EndedKeys {
         before: Timestamp,
     ) {
         let version = &commit.version;
-        let has_ended = |written: &&WrittenKey| {
+        let has_ended = |written: &&&WrittenKey| {
             written.expires < before && latest.get(&written.key) == Some(version)
         };
-        if version.timestamp < before && left.iter().all(has_ended) {
-            self.0.extend(left.iter().map(|written| (written.key.clone(), version.clone())));
+        if version.timestamp < before {
+            self.0.extend(
+                left.iter().filter(has_ended).map(|written| (written.key.clone(), version.clone())),
+            );
         }
     }
 

@@ -71,7 +71,9 @@ impl World<'_> {
         }
         let live = self.live_keys();
         let staying: BTreeSet<&Version> = live.iter().map(|(_, version)| version).collect();
-        let leaves = |key: &Key| self.newest.get(key).is_some_and(|last| !staying.contains(last));
+        let leaves = |key: &Key| {
+            self.newest.contains_key(key) && live.iter().all(|(staying, _)| staying != key)
+        };
         let leaving: BTreeSet<_> = (0..self.options.keys).map(key).filter(leaves).collect();
         let commits = self.history.landed.iter().map(|landed| &landed.commit);
         let staying_commits = commits.filter(|commit| staying.contains(&commit.version));

@@ -253,7 +253,7 @@ impl World<'_> {
         }
         let wanted = match remembers_keys {
             true => self.newest.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
-            false => self.stored_keys(),
+            false => self.live_keys(),
         };
         for number in 0..self.sites.len() {
             let status = self.sites[number].node.as_ref().map(aft_node::Node::status);

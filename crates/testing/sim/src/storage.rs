@@ -1,7 +1,7 @@
 //! The simulated store. It is slow, fails before or after it has executed a request, or executes a request
 //! long after it reported a failure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -279,15 +279,6 @@ impl World<'_> {
         let is_live = |(key, version): &(&Key, &Version)| self.end_of(key, version).is_none();
         let live = self.newest.iter().filter(is_live);
         live.map(|(key, version)| (key.clone(), version.clone())).collect()
-    }
-
-    /// The keys that have a version in the store when all garbage is gone. A deleted key is one of them as long as the
-    /// commit that deleted it is needed for another key.
-    pub(super) fn stored_keys(&self) -> Vec<(Key, Version)> {
-        let live = self.live_keys();
-        let needed: BTreeSet<&Version> = live.iter().map(|(_, version)| version).collect();
-        let stored = self.newest.iter().filter(|(_, version)| needed.contains(version));
-        stored.map(|(key, version)| (key.clone(), version.clone())).collect()
     }
 
     /// Checks invariant I6: after each deletion, the store still holds the latest committed version of each key,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Replication, nanos};
 use crate::Now;
-use aft_core::{Commit, Key, Timestamp};
+use aft_core::{Commit, Key, Timestamp, Version};
 
 impl Replication {
     /// Returns the keys that have superseded versions, each with its newest version.
@@ -45,10 +45,10 @@ impl Replication {
         let before = Timestamp(self.keys_forgotten_before(now).0.saturating_sub(unread_ns));
         let failovers = &self.failovers;
         let (unconfirmed, latest_versions) = (&self.unconfirmed_commits, &self.latest_versions);
-        let may_go = |commit: &Commit| {
-            unconfirmed.get(&commit.version).is_none()
-                && !failovers.suspects(&commit.version)
-                && !commit.keys.iter().any(|written| latest_versions.is_looked_up(&written.key))
+        let may_go = |key: &Key, version: &Version| {
+            unconfirmed.get(version).is_none()
+                && !failovers.suspects(version)
+                && !latest_versions.is_looked_up(key)
         };
         let dropped = self.index.drop_ended(before, max, may_go);
         dropped.iter().for_each(|(key, version)| self.values.remove(key, version));

@@ -13,6 +13,7 @@ use object_store::client::{
     HttpResponseBody, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions, Error};
+use reqwest::header::HeaderValue;
 
 use super::response::{self, AttemptError, ErrorClass, RawResponse, RequestKind};
 use crate::errors::error_chain;
@@ -24,6 +25,11 @@ const CONNECT_MAX: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Size of the largest object that the store reads, in bytes.
 const OBJECT_BYTES_MAX: u64 = (aft_storage::VALUE_BYTES_MAX as u64) + (64 << 20);
+
+tokio::task_local! {
+    /// The ETag that an object must have for its deletion. The S3 client has no option for this condition.
+    pub(super) static DELETES_ONLY: Option<String>;
+}
 
 /// Marks a response about an object that is encrypted with a key of its own. The ETag of such an object is not the
 /// MD5 of its bytes.
@@ -111,13 +117,18 @@ impl ResponseInterceptor {
 
 #[async_trait]
 impl HttpService for ResponseInterceptor {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         // Requests for credentials have no such mark.
         let marked = request.extensions().get::<RequestKind>().cloned();
         let is_delete = request.method().as_str() == "DELETE";
         let Some(asked) = marked.or(is_delete.then_some(RequestKind::Delete)) else {
             return self.execute(request).await;
         };
+        if is_delete && let Ok(Some(tag)) = DELETES_ONLY.try_with(Clone::clone) {
+            let tag = HeaderValue::from_str(&tag)
+                .map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
+            request.headers_mut().insert("if-match", tag);
+        }
         if let Some(sending) = request.extensions().get::<Sending>() {
             sending.0.store(true, Ordering::Relaxed);
         }

@@ -95,7 +95,7 @@ async fn open_bucket(options: S3Options, may_write: bool) -> Result<ObjectStore,
         let whole = service::Bucket::new(client, String::new(), clock, listing_max);
         Arc::new(Original::new(Arc::new(whole))) as Arc<dyn PlainSource>
     });
-    // Claims would stay for ever, because S3 cannot delete an object only if it is unchanged.
+    // Claims would stay for ever, because not every server for S3 can delete an object only if it is unchanged.
     let guards = GuardSupport::Nothing("S3 cannot check reads at a commit");
     Ok(store.with_guards(guards).with_plain_values(plain))
 }

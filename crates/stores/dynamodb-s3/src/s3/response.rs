@@ -147,7 +147,9 @@ fn refusal(asked: &RequestKind, status: u16, code: &str) -> ErrorClass {
         (404, "NoSuchKey", RequestKind::Get | RequestKind::Delete) => ErrorClass::Missing,
         (404, "NoSuchKey", RequestKind::Replace)
         | (412, "PreconditionFailed", RequestKind::Create) => ErrorClass::ConditionFailed,
-        (412, "PreconditionFailed", RequestKind::Replace) => ErrorClass::ConditionFailed,
+        (412, "PreconditionFailed", RequestKind::Replace | RequestKind::Delete) => {
+            ErrorClass::ConditionFailed
+        }
         _ if TRANSIENT_CODES.contains(&code) => ErrorClass::Transient,
         _ if PERMANENT_CODES.contains(&code) => ErrorClass::Permanent,
         // 409 ConditionalRequestConflict is one of these codes. The conflicting request may be a copy of this one,

@@ -15,7 +15,7 @@ use object_store::{
     UpdateVersion,
 };
 
-use super::interceptor::{Encrypted, Sending};
+use super::interceptor::{DELETES_ONLY, Encrypted, Sending};
 use super::response::{AttemptError, ErrorClass, RequestKind};
 use crate::errors::error_chain;
 use crate::time_limit::within;
@@ -155,10 +155,19 @@ impl Bucket {
         Ok(Answer::Done)
     }
 
-    async fn delete(&self, name: &str, limit: Duration) -> Result<Answer, Failure> {
+    async fn delete(
+        &self,
+        name: &str,
+        tag: Option<&Tag>,
+        limit: Duration,
+    ) -> Result<Answer, Failure> {
         self.count(Price::Delete);
         let path = self.path(name)?;
-        match classified(limit, 0, self.store.delete(&path)).await {
+        let deletion = DELETES_ONLY.scope(tag.map(|tag| tag.0.clone()), self.store.delete(&path));
+        match classified(limit, 0, deletion).await {
+            Err(AttemptError { class: ErrorClass::ConditionFailed, .. }) if tag.is_some() => {
+                Ok(Answer::ConditionFailed(None))
+            }
             Ok(()) | Err(AttemptError { class: ErrorClass::Missing, .. }) => Ok(Answer::Done),
             Err(error) => Err(error.into()),
         }
@@ -235,7 +244,7 @@ impl ObjectService for Bucket {
             Request::Write { name, bytes } => {
                 self.put(name, bytes, PutMode::Overwrite, limit).await
             }
-            Request::Delete { name, .. } => self.delete(name, limit).await,
+            Request::Delete { name, tag } => self.delete(name, tag.as_ref(), limit).await,
             Request::List(listing) => self.list(listing, limit).await.map(Answer::Names),
         }
     }

@@ -163,7 +163,39 @@ const SUPERSEDED: &str = "
     WHERE is_superseded OR place = count
     ORDER BY place";
 const COLLECT: &str = "SELECT * FROM aft.collect($1, $2, $3)";
-const FORGET_KEYS: &str = "SELECT * FROM aft.forget_keys($1, $2, $3)";
+/// The part also ends with the commit of its 2,000th version, and then counts as full. Commits that another process has locked are
+/// left to the next sweep. A lost deletion is repeated by a sweep, so the reply need not wait for the disk.
+const FORGET_KEYS: &str = "
+    WITH cut AS MATERIALIZED (
+        SELECT attempt FROM aft.versions WHERE expires IS NOT NULL AND attempt > $1 ORDER BY attempt OFFSET 2000 LIMIT 1
+    ), part AS MATERIALIZED (
+        SELECT attempt, min(expires) AS first_end FROM aft.versions
+        WHERE expires IS NOT NULL AND attempt > $1 AND attempt <= coalesce((SELECT attempt FROM cut), '~')
+        GROUP BY attempt ORDER BY attempt LIMIT $3
+    ), locked AS MATERIALIZED (
+        SELECT attempt FROM part JOIN aft.outcomes ON id = split_part(attempt, '.', 1) COLLATE \"C\"
+        WHERE first_end < $2 FOR NO KEY UPDATE OF outcomes SKIP LOCKED
+    ), deleted AS (
+        DELETE FROM aft.versions AS one
+        WHERE one.attempt = ANY (ARRAY(SELECT attempt FROM locked)) AND one.expires < $2 AND one.timestamp < $2
+            AND NOT EXISTS (
+                SELECT FROM aft.versions AS older
+                WHERE older.key = one.key AND (older.timestamp, older.attempt) < (one.timestamp, one.attempt)
+            )
+        RETURNING one.attempt
+    ), changed AS (
+        UPDATE aft.outcomes SET
+            versions = versions - less.count,
+            entry = CASE WHEN versions > less.count THEN entry END,
+            write_set = CASE WHEN versions > less.count THEN write_set END
+        FROM (SELECT split_part(attempt, '.', 1) COLLATE \"C\" AS id, count(*)::integer FROM deleted GROUP BY 1) AS less
+        WHERE outcomes.id = less.id
+        RETURNING outcomes.versions
+    )
+    SELECT (SELECT count(*) FROM deleted), (SELECT count(*) FROM changed WHERE versions = 0),
+        CASE WHEN EXISTS (SELECT FROM cut) THEN $3::bigint ELSE (SELECT count(*) FROM part) END,
+        (SELECT max(attempt) FROM part)
+    WHERE set_config('synchronous_commit', 'off', true) <> ''";
 const FORGET: &str = "SELECT aft.forget($1, $2, $3)";
 /// Returns where the next part begins, or no row. A `late_before` in the future is from a wrong clock.
 const FORGET_FLOORS: &str = "

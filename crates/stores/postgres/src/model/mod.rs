@@ -330,16 +330,18 @@ impl Tables {
                 continue;
             }
             deleted += 1;
-            let row = self.outcomes.get_mut(&version.attempt.transaction_id());
-            let Some(live) = row.map(|row| &mut row.live) else { continue };
-            if let Some(commit) = live {
-                commit.versions -= 1;
-            }
-            if live.take_if(|commit| commit.versions == 0).is_some() {
-                records += 1;
-            }
+            records += u64::from(self.count_deleted_version(&version.attempt));
         }
         Reply::Deleted { versions: deleted, records }
+    }
+
+    /// Notes that a commit has one version fewer. Returns whether it was the last one, so that the commit has left the log.
+    fn count_deleted_version(&mut self, attempt: &AttemptId) -> bool {
+        let Some(row) = self.outcomes.get_mut(&attempt.transaction_id()) else { return false };
+        if let Some(commit) = &mut row.live {
+            commit.versions -= 1;
+        }
+        row.live.take_if(|commit| commit.versions == 0).is_some()
     }
 
     fn forget_keys(
@@ -366,21 +368,14 @@ impl Tables {
                 oldest == attempt && *timestamp < ended_before && has_ended
             })
         };
-        let gone = part.into_iter().filter(|(attempt, keys)| {
-            let row = self.outcomes.get(&attempt.transaction_id());
-            let versions = row.and_then(|row| row.live.as_ref()).map(|live| live.versions);
-            versions == Some(keys.len()) && keys.iter().all(|key| is_over(attempt, key))
-        });
-        let gone: Vec<_> = gone.map(|(attempt, keys)| (attempt.clone(), keys)).collect();
-        let (records, mut versions) = (gone.len() as u64, 0);
-        for (attempt, keys) in gone {
-            versions += keys.len() as u64;
-            for key in &keys {
-                self.versions.entry(key.clone()).or_default().pop_first();
-            }
-            if let Some(row) = self.outcomes.get_mut(&attempt.transaction_id()) {
-                row.live = None;
-            }
+        let all = part
+            .into_iter()
+            .flat_map(|(attempt, keys)| keys.into_iter().map(move |key| (attempt.clone(), key)));
+        let gone: Vec<_> = all.filter(|(attempt, key)| is_over(attempt, key)).collect();
+        let (versions, mut records) = (gone.len() as u64, 0);
+        for (attempt, key) in gone {
+            self.versions.entry(key).or_default().pop_first();
+            records += u64::from(self.count_deleted_version(&attempt));
         }
         Reply::Ended { versions, records, examined, last }
     }
