@@ -100,3 +100,17 @@ fn a_page_does_not_hide_that_a_missing_key_has_appeared() {
         assert_ne!(cluster.get(0, &txn, &["b"]), Ok(vec![Some("new".to_owned())]));
     }
 }
+
+#[test]
+fn results_of_ids_leave_a_full_index_before_the_keys_of_users() {
+    let config = NodeConfig { collects: true, index_keys_max: 3, ..NodeConfig::default() };
+    let mut cluster = Cluster::with(1, config);
+    let result = |number: usize| format!("_aft.results/{number}");
+    for number in 0..20 {
+        cluster.write(0, &[(&result(number), "done"), (["a", "b"][number % 2], "1")]);
+    }
+    cluster.settle();
+    assert!(cluster.status(0).garbage.evicted > 15);
+    assert_eq!(cluster.list(0, None, "a"), ["a"]);
+    assert_eq!(cluster.read(0, &result(0)).as_deref(), Some("done"));
+}

@@ -6,6 +6,8 @@
 //! the store. Versions older than this latest version may then be missing here, so they are not read. The latest
 //! version is the *floor* of the key.
 //!
+//! The [results](Key::is_result) of transaction ids are evicted first. That leaves the index complete for all other keys.
+//!
 //! Versions that no transaction needs are *dropped*. The entry remembers that the key had older versions, because no
 //! read may report that the key did not exist then.
 
@@ -23,8 +25,10 @@ use super::commit_list::CommitList;
 use super::ordered_keys::OrderedKeys;
 use super::{Commit, Key, KeyRange, Timestamp, Version, WrittenKey};
 
-/// Number of keys that eviction examines for each key that it may evict.
-const LOOKS_PER_EVICTION: usize = 16;
+mod eviction;
+
+pub use eviction::IndexLimits;
+
 /// A table with room for fewer keys is not worth shrinking.
 const SHRUNK_KEYS_MIN: usize = 1_024;
 
@@ -40,8 +44,14 @@ pub struct VersionIndex {
     /// Whether a key without an entry may have versions, because a key was evicted or the index was not loaded
     /// completely.
     has_gaps: bool,
+    /// The same for the keys of results only.
+    has_result_gaps: bool,
+    /// The keys of results.
+    results: BTreeSet<Key>,
     /// The position of the key that eviction examines next.
     hand: usize,
+    /// The key of a result that eviction has examined last.
+    result_hand: Option<Key>,
     /// Keys with a version that was deleted or expires, each with the time from which the version is old: its commit was
     /// made before that time, and it has no value any more.
     ending: BTreeSet<(Timestamp, Key)>,
@@ -97,7 +107,10 @@ impl VersionIndex {
             newest: Timestamp(0),
             superseded: Vec::new(),
             has_gaps: false,
+            has_result_gaps: false,
+            results: BTreeSet::new(),
             hand: 0,
+            result_hand: None,
             ending: BTreeSet::new(),
             ended_up_to: None,
             has_known_endings: false,
@@ -114,13 +127,22 @@ impl VersionIndex {
     /// The first keys of a range, at most `max`, and whether the range has no further keys. `None` if the index does not list
     /// its keys, or if the store may have keys that the index lacks.
     pub fn first_keys(&self, range: &KeyRange, max: usize) -> Option<(Vec<Key>, bool)> {
-        self.ordered.first(range, max)
+        self.ordered.first(range, max).filter(|_| !(self.has_result_gaps && range.is_of_results()))
     }
 
     /// Notes that keys without an entry may have versions.
     fn note_gap(&mut self) {
         self.has_gaps = true;
         self.ordered.give_up();
+    }
+
+    /// Notes that `key` may have versions although it has no entry.
+    fn note_gap_at(&mut self, key: &Key) {
+        if key.is_result() {
+            self.has_result_gaps = true;
+        } else {
+            self.note_gap();
+        }
     }
 
     /// Makes a commit readable: all its keys in one step. Installing a commit twice has no further effect.
@@ -136,7 +158,7 @@ impl VersionIndex {
     pub fn install_latest_version(&mut self, key: &Key, head: Option<&Arc<Commit>>) {
         if let Some(commit) = head {
             // An index without gaps knows a commit at all its keys, or at none.
-            if !self.has_gaps && self.find(commit).is_none() {
+            if !self.has_gaps_at(key) && !self.has_had_all_keys_of(commit) {
                 self.install(commit);
             }
             self.install_at(key, commit);
@@ -188,11 +210,13 @@ impl VersionIndex {
     }
 
     fn install_at(&mut self, key: &Key, commit: &Arc<Commit>) {
+        let has_gaps = self.has_gaps_at(key);
         let known = match self.keys.entry(key.clone()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(vacant) => {
                 self.ordered.insert(key);
-                let (is_partial, is_pruned) = (self.has_gaps, self.has_gaps);
+                self.results.extend(key.is_result().then(|| key.clone()));
+                let (is_partial, is_pruned) = (has_gaps, has_gaps);
                 vacant.insert(Versions { is_partial, is_pruned, ..Versions::default() })
             }
         };
@@ -237,17 +261,14 @@ impl VersionIndex {
 
     /// Removes a version of `key` that the store does not have.
     pub fn retract(&mut self, key: &Key, version: &Version) {
-        let Entry::Occupied(mut entry) = self.keys.entry(key.clone()) else { return };
-        let known = entry.get_mut();
+        let has_gaps = self.has_gaps_at(key);
+        let Some(known) = self.keys.get_mut(key) else { return };
         let before = known.commits.len();
         known.commits.remove(version);
         self.versions -= before - known.commits.len();
         match &known.commits[..] {
             // An empty entry stays if only the entry says that the store may have a newer version.
-            [] if self.has_gaps || !known.is_partial => {
-                entry.swap_remove();
-                self.ordered.remove(key);
-            }
+            [] if has_gaps || !known.is_partial => self.remove(key),
             [_, .., newest] => self.superseded.push((key.clone(), newest.clone())),
             [] | [_] => {}
         }
@@ -274,30 +295,42 @@ impl VersionIndex {
                     floor: known.floor,
                 }
             }
-            None => KnownVersions { versions: &[], is_pruned: self.has_gaps, floor: Timestamp(0) },
+            None => KnownVersions {
+                versions: &[],
+                is_pruned: self.has_gaps_at(key),
+                floor: Timestamp(0),
+            },
         }
     }
 
     /// Whether the latest version of `key` must be looked up in the store before a read.
     pub fn is_partial(&self, key: &Key) -> bool {
-        self.keys.get(key).map_or(self.has_gaps, |known| known.is_partial)
+        self.keys.get(key).map_or_else(|| self.has_gaps_at(key), |known| known.is_partial)
     }
 
-    /// Whether a key without an entry may have versions.
-    pub fn has_gaps(&self) -> bool {
-        self.has_gaps
+    /// Whether `key` may have versions even if it has no entry.
+    pub fn has_gaps_at(&self, key: &Key) -> bool {
+        self.has_gaps || (self.has_result_gaps && key.is_result())
+    }
+
+    /// Whether a commit has entered the index at all its keys, and no key but that of a result was evicted since.
+    pub fn has_had_all_keys_of(&self, commit: &Commit) -> bool {
+        // A look-up installs a commit at one key only.
+        let mut keys = commit.keys.iter().map(|written| &written.key);
+        !self.has_gaps
+            && keys.any(|key| !self.has_gaps_at(key) && self.has_at(key, &commit.version))
     }
 
     /// Whether this node is sure that `key` never had a version.
     pub fn is_new(&self, key: &Key) -> bool {
-        !self.has_gaps && !self.keys.contains_key(key)
+        !self.has_gaps_at(key) && !self.keys.contains_key(key)
     }
 
     /// Notes that the store has, or may have, a newer version of `key` than this index.
     pub fn mark_incomplete(&mut self, key: &Key) {
         match self.keys.get_mut(key) {
             Some(known) => (known.is_partial, known.is_pruned) = (true, true),
-            None => self.note_gap(),
+            None => self.note_gap_at(key),
         }
     }
 
@@ -383,51 +416,6 @@ impl VersionIndex {
         Some(from + place)
     }
 
-    /// Selects keys to evict if the index has more than `keys_max` keys. Returns at most `max` keys, each with its only
-    /// version. The keys stay in the index until the caller passes each of them to [`evict`](Self::evict).
-    pub fn to_evict(&mut self, keys_max: usize, max: usize) -> Vec<(Key, Arc<Commit>)> {
-        let count = self.keys.len().saturating_sub(keys_max).min(max);
-        let mut found = Vec::new();
-        for _ in 0..count.saturating_mul(LOOKS_PER_EVICTION).min(self.keys.len()) {
-            let at = if self.hand < self.keys.len() { self.hand } else { 0 };
-            let Some((key, known)) = self.keys.get_index_mut(at).filter(|_| found.len() < count)
-            else {
-                break;
-            };
-            self.hand = at + 1;
-            match &known.commits[..] {
-                _ if known.is_selected => {}
-                [only] if !known.was_read.replace(false) => {
-                    found.push((key.clone(), only.clone()));
-                    known.is_selected = true;
-                }
-                [] => {
-                    self.keys.swap_remove_index(at);
-                    self.note_gap();
-                }
-                _ => {}
-            }
-        }
-        found
-    }
-
-    /// Removes a key if `may_go` is true, `version` is still its only version, and the key was not read in the
-    /// meantime. Returns whether the key was removed.
-    pub fn evict(&mut self, key: &Key, version: &Version, may_go: bool) -> bool {
-        let Some(known) = self.keys.get_mut(key) else { return false };
-        let is_same = matches!(&known.commits[..], [only] if only.version == *version);
-        if !is_same || !may_go || known.was_read.get() {
-            known.is_selected = false;
-            return false;
-        }
-        self.keys.swap_remove(key);
-        // New keys are appended, and must not be the next to go.
-        self.hand = if self.hand < self.keys.len() { self.hand } else { 0 };
-        self.versions -= 1;
-        self.note_gap();
-        true
-    }
-
     /// Removes keys that have had no value since before `before`. Such a key reads as if it had never been written. Each call
     /// examines at most `max` keys, and continues where the last call stopped. `may_go` says whether a key's version may be
     /// forgotten now. Returns the removed versions.
@@ -469,6 +457,7 @@ impl VersionIndex {
         let Some(known) = self.keys.swap_remove(key) else { return };
         self.versions -= known.commits.len();
         self.ordered.remove(key);
+        self.results.remove(key);
         for end in known.commits.iter().filter_map(|commit| commit.end_of(key)) {
             self.ending.remove(&(end, key.clone()));
         }

@@ -10,6 +10,9 @@ pub const KEY_BYTES_MAX: usize = 32 * 1024;
 /// Longer keys are cut to this number of characters in error messages.
 const SHOWN_CHARACTERS_MAX: usize = 100;
 
+/// The door stores the results of transaction ids under this prefix.
+pub(crate) const RESULTS: &str = "_aft.results/";
+
 /// Why a text is not a valid key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
@@ -43,6 +46,12 @@ impl Key {
     /// The key as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Whether the key holds the result of a transaction id. Such keys grow with the number of transactions, and users do not see
+    /// them.
+    pub fn is_result(&self) -> bool {
+        self.0.starts_with(RESULTS)
     }
 
     /// The key as it appears in error messages: a long key is cut.

@@ -27,7 +27,7 @@ pub use consistency::{Choice, Consistency, LastWriterWins, ReadAtomic};
 pub use format::{NewerFormat, refuse_newer};
 pub use id::abbreviated;
 pub use id::{AttemptId, IdError, IdSource, TransactionId};
-pub use index::{KnownVersions, VersionIndex};
+pub use index::{IndexLimits, KnownVersions, VersionIndex};
 pub use key::{Key, KeyError};
 pub use range::KeyRange;
 pub use reads::{ForeignPin, Pinned, ReadSet};

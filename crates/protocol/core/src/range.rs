@@ -1,6 +1,7 @@
 //! Ranges of keys, in the order of their bytes.
 
 use super::Key;
+use super::key::RESULTS;
 
 /// The keys that begin with a prefix and follow a given key. Keys are ordered by their bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -25,5 +26,15 @@ impl KeyRange {
     pub fn start(&self) -> &str {
         let after = self.after.as_ref().map_or("", Key::as_str);
         after.max(&self.prefix)
+    }
+
+    /// Whether the range has only keys of [results](Key::is_result).
+    pub(crate) fn is_of_results(&self) -> bool {
+        self.prefix.starts_with(RESULTS)
+    }
+
+    /// Whether a listing of the range shows if `key` has a value. A listing of users' keys may pass over results.
+    pub(crate) fn shows(&self, key: &Key) -> bool {
+        self.contains(key) && (self.is_of_results() || !key.is_result())
     }
 }

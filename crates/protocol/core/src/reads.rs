@@ -265,7 +265,8 @@ impl ReadSet {
     /// The keys of a range that must have a value for this transaction, because of its earlier reads.
     pub fn bound_in(&self, range: &KeyRange) -> Vec<Key> {
         let pinned = self.pins.keys().filter(|key| range.contains(key));
-        self.lower_bound.keys_in(range).chain(pinned).cloned().collect()
+        let bound = self.lower_bound.keys_in(range).chain(pinned);
+        bound.filter(|key| range.shows(key)).cloned().collect()
     }
 
     /// Whether `key` was found to have no value, by a read of the key or by a listing.
@@ -275,7 +276,7 @@ impl ReadSet {
 
     /// Whether a listing of a range with `key` has shown that the key has no value, and no other read has.
     pub fn is_unlisted(&self, key: &Key) -> bool {
-        self.listed.iter().any(|range| range.contains(key))
+        self.listed.iter().any(|range| range.shows(key))
             && !self.pins.contains_key(key)
             && !self.missing.contains_key(key)
     }

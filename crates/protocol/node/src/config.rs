@@ -91,6 +91,8 @@ pub struct NodeConfig {
     pub collects: bool,
     /// About how many keys the version index holds. The node evicts further keys if it collects garbage.
     pub index_keys_max: usize,
+    /// About how many of these keys may be results of transaction ids. Results are evicted first in any case.
+    pub index_results_max: usize,
     /// Interval at which the node looks for superseded versions.
     pub collect_each: Duration,
     /// Pause between the end of a sweep through the whole store and the start of the next sweep.
@@ -204,6 +206,7 @@ impl Default for NodeConfig {
             attempt_tombstones_max: 1_000_000,
             collects: false,
             index_keys_max: 4_000_000,
+            index_results_max: usize::MAX,
             collect_each: Duration::from_secs(1),
             sweep_each: Duration::from_secs(600),
             sweep_entries: 10_000,

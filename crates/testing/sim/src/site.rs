@@ -226,6 +226,7 @@ impl World<'_> {
                 (true, false) => 1_000,
                 (false, _) => 1_000_000,
             },
+            index_results_max: if small { 1 } else { usize::MAX },
             collect_each: Duration::from_millis(100),
             sweep_each: if self.options.flaw == Some(Flaw::Hoarding) { NEVER } else { SWEPT_EACH },
             retry_window: self.retry_window(),

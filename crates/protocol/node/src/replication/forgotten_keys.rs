@@ -66,7 +66,7 @@ pub(crate) struct CommitStanding {
 impl Replication {
     pub(crate) fn standing_of(&self, now: Now, commit: &Commit) -> CommitStanding {
         CommitStanding {
-            was_indexed: !self.index.has_gaps() && self.index.find(commit).is_some(),
+            was_indexed: self.index.has_had_all_keys_of(commit),
             is_old: self.is_old(now, commit),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Replication, nanos};
 use crate::Now;
-use aft_core::{Commit, Key, Timestamp, Version};
+use aft_core::{Commit, IndexLimits, Key, Timestamp, Version};
 
 impl Replication {
     /// Returns the keys that have superseded versions, each with its newest version.
@@ -58,16 +58,19 @@ impl Replication {
     /// Selects keys to evict if the version index has too many. Returns at most `max` keys, each with its only version.
     /// The caller passes each of them to [`evict`](Self::evict) or to [`keep`](Self::keep).
     pub(crate) fn select_for_eviction(&mut self, max: usize) -> Vec<(Key, Arc<Commit>)> {
-        let keys_max = self.config.index_keys_max;
-        if !self.config.collects || self.index.key_count() <= keys_max {
+        if !self.config.collects {
             return Vec::new();
         }
+        let limits = IndexLimits {
+            keys: self.config.index_keys_max,
+            results: self.config.index_results_max,
+        };
         // `evict` would keep a key that is looked up, and the caller would select it again at once.
         let must_stay = |(key, only): &(Key, Arc<Commit>)| {
             self.unconfirmed_commits.get(&only.version).is_some()
                 || self.latest_versions.is_looked_up(key)
         };
-        let found = self.index.to_evict(keys_max, max).into_iter();
+        let found = self.index.to_evict(limits, max).into_iter();
         let (staying, found): (Vec<_>, Vec<_>) = found.partition(must_stay);
         self.keep(&staying);
         found
