@@ -336,6 +336,12 @@ pub trait Storage: Send + Sync + 'static {
         Ok(Swept { end: true, ..Swept::default() })
     }
 
+    /// When a sweep of the whole store has last ended, in any process; 0 if none has. `None` if the store does not keep this time.
+    /// The first sweep of a node then comes one [interval](Profile::sweep_interval) after its start.
+    async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
+        Ok(None)
+    }
+
     /// Counts the keys, versions, log entries and outcomes in the store.
     async fn usage(&self) -> Result<Usage, StorageError> {
         Err(StorageError::Refused("this store cannot count its contents".into()))

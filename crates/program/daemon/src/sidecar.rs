@@ -18,7 +18,7 @@ use aft_cluster::channels::{self, Channels, KeyOptions};
 use aft_cluster::members::{self, Members};
 use aft_cluster::peer::{NodeAddress, PeerError, PeerSockets};
 use aft_config::{Config, ConsistencyKind, DEFAULT_ADMIN, guards, node_config};
-use aft_core::{Consistency, LastWriterWins, ReadAtomic};
+use aft_core::{Consistency, LastWriterWins, ReadAtomic, Timestamp};
 use aft_door::Door;
 use aft_node::Node;
 use aft_ops::admin;
@@ -157,6 +157,10 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
             let _ = store.maintain().await;
             if let Some(reading) = store.clock().await {
                 node.store_clock(clock.now(), reading);
+            }
+            // If the time cannot be read, the sweep counts as overdue.
+            if let Some(ended) = store.last_sweep().await.unwrap_or(Some(Timestamp(0))) {
+                node.note_last_sweep(clock.now(), ended);
             }
         }
         Ok::<_, SidecarError>(loaded)

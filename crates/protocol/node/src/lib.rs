@@ -52,7 +52,7 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 
 use aft_core::timers::Timers;
-use aft_core::{Commit, Consistency, Key};
+use aft_core::{Commit, Consistency, Key, Timestamp};
 use aft_storage::ClockReading;
 
 use balancing::Balancing;
@@ -186,6 +186,13 @@ impl Node {
     /// call this for every commit in the store's log.
     pub fn load(&mut self, now: Now, commit: &Arc<Commit>) {
         self.parts.transactions.replication.load(now, commit);
+    }
+
+    /// Notes when the last sweep of the store has ended. Only for use before the first event.
+    pub fn note_last_sweep(&mut self, now: Now, ended: Timestamp) {
+        self.parts
+            .garbage
+            .note_last_sweep(Duration::from_nanos(now.wall_ns.saturating_sub(ended.0)));
     }
 
     /// Records a reading of the store's clock that was taken at `now`.

@@ -86,6 +86,7 @@ mod probe;
 mod resolve;
 pub mod service;
 mod sweep;
+mod sweep_progress;
 #[cfg(test)]
 mod tests;
 mod unlogged;
@@ -110,7 +111,7 @@ use crate::log::writer::LogWriter;
 pub use crate::probe::ProbeError;
 use crate::service::ObjectService;
 use crate::sweep::SweepCursor;
-use aft_core::{Commit, Key, Outcome, TransactionId, Version};
+use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::claims::Claimant;
 use aft_storage::late::LateCommitFence;
 use aft_storage::log_failure::LogReadFailure;
@@ -408,6 +409,11 @@ impl Storage for ObjectStore {
         self.engine.late.follow(&sweep);
         let task = move |engine: Arc<Engine>| async move { engine.sweep(&sweep).await };
         self.run(Lane::Background, None, task).await
+    }
+
+    async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
+        let task = |engine: Arc<Engine>| async move { engine.last_sweep().await };
+        self.run(Lane::Upkeep, Some(READ_TIME), task).await.map(Some)
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

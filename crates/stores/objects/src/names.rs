@@ -11,6 +11,7 @@
 //! | `h/<hash>` | the latest version of the key with this SHA-256, as the commit that wrote it (`TransactionRecord`) |
 //! | `c/<hash>` | the claims on the key with this SHA-256, only in stores with claims (`KeyClaims`) |
 //! | `format` | the number of this format, as text |
+//! | `sweep` | the time and the position of the sweep, as JSON |
 //! | `probe/<incarnation>` | written at each start, to check that the service honours conditions |
 //!
 //! User keys are part of no name, so they may contain any character. `<hh>` is a hash of the transaction id in two
@@ -24,6 +25,7 @@ use aft_core::{AttemptId, Key, Timestamp, TransactionId, Version};
 
 /// The object with the number of the store's format.
 pub(crate) const FORMAT: &str = "format";
+pub(crate) const SWEEP: &str = "sweep";
 pub(crate) const OUTCOMES: &str = "o/";
 pub(crate) const OUT_OF_LINE: &str = "v/";
 pub(crate) const LOGS: &str = "l/";

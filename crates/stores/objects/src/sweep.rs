@@ -28,8 +28,12 @@ use crate::names::{self, CLAIMS, LATEST_VERSIONS, LOGS, OUT_OF_LINE, OUTCOMES};
 use crate::outcome_record::{EntryRef, OutcomeRecord};
 use crate::resolve::vanished;
 use crate::service::{ListedObject, LogListing, Profile, Tag};
+use crate::sweep_progress::SweepPosition;
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::{LogScope, Share, StorageError, Superseded, Sweep, Swept};
+
+/// The position is stored after this many pages.
+const PAGES_PER_NOTE: u32 = 16;
 
 /// Position at which the next call of the sweep continues.
 #[derive(Debug, Default)]
@@ -40,11 +44,12 @@ pub(crate) struct SweepCursor {
     has_live_set: bool,
     /// Commits that may have deleted keys, until the sweep has read all logs.
     endings: Endings,
-    /// Number of the prefix in [`prefixes`] that is being listed.
-    stage: usize,
+    /// The next page of the listings of [`prefixes`].
+    position: SweepPosition,
+    /// Number of pages that this process has listed.
+    pages: u32,
     /// Objects that were listed and not processed yet.
     listed: VecDeque<ListedObject>,
-    after: Option<String>,
     is_listed: bool,
 }
 
@@ -162,7 +167,8 @@ impl Engine {
     pub async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
         let cursor = &mut *self.cursor.lock().await;
         if cursor.share != Some(sweep.share) {
-            *cursor = SweepCursor { share: Some(sweep.share), ..SweepCursor::default() };
+            let position = self.sweep_position(sweep.share).await?;
+            *cursor = SweepCursor { share: Some(sweep.share), position, ..SweepCursor::default() };
         }
         let mut swept = Swept::default();
         if !cursor.has_live_set {
@@ -175,12 +181,15 @@ impl Engine {
         self.sweep_objects(sweep, &cursor.live_set, listed, &mut swept).await?;
         cursor.listed.drain(..count);
         if cursor.listed.is_empty() && cursor.is_listed {
-            (cursor.is_listed, cursor.after) = (false, None);
-            cursor.stage += 1;
-            swept.end = cursor.stage == prefixes(self.objects.profile()).len();
+            cursor.is_listed = false;
+            cursor.position = SweepPosition { stage: cursor.position.stage + 1, after: None };
+            swept.end = cursor.position.stage >= prefixes(self.objects.profile()).len();
         }
         if swept.end {
             *cursor = SweepCursor::default();
+            self.note_sweep(sweep.share, None).await?;
+        } else if cursor.listed.is_empty() && cursor.pages.is_multiple_of(PAGES_PER_NOTE) {
+            self.note_sweep(sweep.share, Some(cursor.position.clone())).await?;
         }
         Ok(swept)
     }
@@ -217,11 +226,15 @@ impl Engine {
         cursor: &mut SweepCursor,
     ) -> Result<Vec<ListedObject>, StorageError> {
         if cursor.listed.is_empty() && !cursor.is_listed {
-            let prefix = prefixes(self.objects.profile()).get(cursor.stage).unwrap_or(&"");
-            let page = self.objects.list(prefix, cursor.after.clone(), sweep.share).await?;
+            let SweepPosition { stage, after } = &mut cursor.position;
+            let prefix = prefixes(self.objects.profile()).get(*stage).unwrap_or(&"");
+            // The service may no longer accept a position of an earlier process. After a failure, the listing begins again.
+            let from = if cursor.pages == 0 { after.take() } else { after.clone() };
+            let page = self.objects.list(prefix, from, sweep.share).await?;
+            cursor.pages += 1;
             cursor.listed = page.objects.into();
             cursor.is_listed = page.next.is_none();
-            cursor.after = page.next;
+            cursor.position.after = page.next;
         }
         Ok(cursor.listed.iter().take(sweep.entries_max.max(1)).cloned().collect())
     }

@@ -131,6 +131,11 @@ impl GarbageCollector {
         self.counts
     }
 
+    /// Notes, before the start, how long ago the last sweep of the store has ended.
+    pub(crate) fn note_last_sweep(&mut self, age: Duration) {
+        self.sweeps.note_last(age);
+    }
+
     /// Begins no new grace period and no new sweep from now on.
     pub(crate) fn drain(&mut self) {
         self.is_draining = true;

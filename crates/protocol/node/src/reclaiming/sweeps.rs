@@ -16,6 +16,9 @@ const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// `collect_each`. With a fixed pause, a busy store could grow faster than the sweep examines it.
 const SWEEP_PAUSES: u32 = 9;
 
+/// Longest pause between the start of a node and an overdue sweep. Meanwhile the node learns of the others, and so of its share.
+const FIRST_PAUSE_MAX: Duration = Duration::from_secs(60);
+
 /// When the steps of the sweep are due.
 #[derive(Debug)]
 pub(super) struct Sweeps {
@@ -23,6 +26,10 @@ pub(super) struct Sweeps {
     /// Start time of the running step; none if no step runs.
     asked: Option<Duration>,
     next: Option<Duration>,
+    /// Time from the start of the node to the first step.
+    first_pause: Duration,
+    /// From this time on, the node may let outcomes be forgotten.
+    may_forget_from: Duration,
     /// Number of steps that have failed since the last successful one.
     failures: u32,
     /// The latest step was allowed to delete outcomes older than this time.
@@ -32,12 +39,28 @@ pub(super) struct Sweeps {
 impl Sweeps {
     pub(super) fn new(config: Arc<NodeConfig>) -> Self {
         let outcomes_before = Timestamp::default();
-        Self { config, asked: None, next: None, failures: 0, outcomes_before }
+        let (first_pause, may_forget_from) = (config.sweep_each, Duration::ZERO);
+        Self {
+            config,
+            asked: None,
+            next: None,
+            first_pause,
+            may_forget_from,
+            failures: 0,
+            outcomes_before,
+        }
+    }
+
+    /// Notes, before the start, how long ago the last sweep of the store has ended.
+    pub(super) fn note_last(&mut self, age: Duration) {
+        let shortest = (self.config.sweep_each / 10).min(FIRST_PAUSE_MAX);
+        self.first_pause = self.config.sweep_each.saturating_sub(age).max(shortest);
     }
 
     /// Schedules the first step.
     pub(super) fn start(&mut self, now: Duration) {
-        self.next = Some(now + self.config.sweep_each);
+        self.next = Some(now + self.first_pause);
+        self.may_forget_from = now + self.config.retry_window * 2 + FIRST_PAUSE_MAX;
     }
 
     /// Makes the next step due now.
@@ -66,7 +89,9 @@ impl Sweeps {
         };
         self.failures = 0;
         if swept.end {
-            self.next = Some(now + self.config.sweep_each);
+            // A node that is replaced daily may have no other chance to let outcomes be forgotten.
+            let early = Some(self.may_forget_from).filter(|from| *from > now);
+            self.next = Some((now + self.config.sweep_each).min(early.unwrap_or(Duration::MAX)));
             return None;
         }
         let pause = (took * SWEEP_PAUSES).max(PART_PAUSE).min(self.config.collect_each);
@@ -84,6 +109,20 @@ impl Sweeps {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_sweep_follows_the_last_one_of_the_store() {
+        let hours = |count: u64| Duration::from_secs(3600 * count);
+        let config = Arc::new(NodeConfig { sweep_each: hours(24), ..NodeConfig::default() });
+        for (age, first) in [(hours(23), hours(1)), (hours(90), FIRST_PAUSE_MAX)] {
+            let mut sweeps = Sweeps::new(config.clone());
+            sweeps.note_last(age);
+            sweeps.start(Duration::ZERO);
+            assert_eq!(sweeps.next, Some(first));
+            sweeps.step_ended(first, Some(Swept { end: true, ..Swept::default() }));
+            assert!(sweeps.is_due(hours(5)), "outcomes may be forgotten after four hours");
+        }
+    }
 
     #[test]
     fn a_failed_step_pauses_the_sweep_for_longer_each_time() {

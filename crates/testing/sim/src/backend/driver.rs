@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_core::Commit;
+use aft_core::{Commit, Timestamp};
 use aft_node::{Event, OpId, StoreRequest, store_requests};
 use aft_storage::runtime::Runtime;
 use aft_storage::{ClockReading, LogPage, LogPosition, LogScope, Storage, StorageError};
@@ -43,6 +43,8 @@ pub(super) struct OpenStore {
     /// The end of the log.
     position: LogPosition,
     clock: Option<ClockReading>,
+    /// When the last sweep has ended, if the store keeps this time.
+    pub(super) last_sweep: Option<Timestamp>,
 }
 
 /// Runs a backend. Each task has a clone of its own.
@@ -104,7 +106,8 @@ impl Driver {
             let _ = store.maintain().await;
             clock = store.clock().await;
         }
-        Ok(OpenStore { store, commits, is_damaged, position, clock })
+        let last_sweep = store.last_sweep().await.unwrap_or(Some(Timestamp(0)));
+        Ok(OpenStore { store, commits, is_damaged, position, clock, last_sweep })
     }
 
     /// Takes a step of the start, and repeats it while it fails for a reason that may pass.

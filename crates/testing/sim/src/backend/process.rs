@@ -144,6 +144,12 @@ impl World<'_> {
                     opened.commits.iter().map(|commit| commit.version.writer.transaction_id());
                 ids.collect::<Vec<_>>().iter().for_each(|id| self.look_for_commit(id));
                 self.start_node(site, &opened.commits, opened.is_damaged, Some(&*opened.store));
+                let now = self.now(site);
+                let hoards = self.options.flaw == Some(Flaw::Hoarding);
+                let last_sweep = opened.last_sweep.filter(|_| !hoards);
+                if let (Some(node), Some(ended)) = (&mut self.sites[site].node, last_sweep) {
+                    node.note_last_sweep(now, ended);
+                }
                 self.with_process(site, |process| process.serve(opened));
             }
             Message::Failed(error) => self.could_not_open(site, &error),
