@@ -251,3 +251,16 @@ fn very_many_versions_of_one_key_are_collected() {
     assert_clean(&cluster, &[0, 1]);
     assert_eq!(cluster.read(1, "hot"), some("4999"));
 }
+
+#[test]
+fn an_attempt_ends_on_its_first_node_when_its_id_has_an_outcome() {
+    let config = NodeConfig { idle_max: Duration::from_secs(5), ..collecting() };
+    let mut cluster = Cluster::with(2, config);
+    let txn = cluster.begin(0);
+    assert_eq!(cluster.go_on(1, &txn, 0), Ok(()));
+    cluster.network(|_, message| !matches!(message, aft_node::PeerMessage::Finished(_)));
+    assert!(cluster.put(1, &txn, "k", "1"));
+    assert_eq!(cluster.commit(1, &txn), Some(true));
+    cluster.pass(Duration::from_secs(11));
+    assert_eq!(cluster.status(0).transactions, 0);
+}

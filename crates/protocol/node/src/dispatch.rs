@@ -4,7 +4,7 @@ use super::balancing::Balancing;
 use super::event::{Event, OpId, StoreResult};
 use super::peer::PeerMessage;
 use super::reads::{Reads, Scan};
-use super::reclaiming::GarbageCollector;
+use super::reclaiming::{Departed, GarbageCollector};
 use super::transactions::Transactions;
 use super::{ClientReply, Timer, Turn};
 use aft_core::AttemptId;
@@ -17,6 +17,7 @@ pub(super) struct Parts {
     pub(super) transactions: Transactions,
     pub(super) reads: Reads,
     pub(super) garbage: GarbageCollector,
+    pub(super) departed: Departed,
     pub(super) balancing: Balancing,
 }
 
@@ -28,6 +29,7 @@ impl Parts {
         transactions.store_ops.len()
             + reads.store_ops.len()
             + garbage.store_ops.len()
+            + self.departed.store_ops.len()
             + doubts.len()
     }
 
@@ -139,7 +141,7 @@ impl Parts {
     }
 
     fn on_peer_message(&mut self, turn: &mut Turn<'_>, message: PeerMessage) {
-        let Self { transactions, reads, garbage, balancing } = self;
+        let Self { transactions, reads, garbage, balancing, .. } = self;
         let replication = &mut transactions.replication;
         match message {
             PeerMessage::Commits(batch) => {
@@ -187,6 +189,8 @@ impl Parts {
             reads.stored(turn, transactions, op, result);
         } else if garbage.store_ops.has(op) {
             garbage.stored(turn, &mut transactions.replication, op, result);
+        } else if self.departed.store_ops.has(op) {
+            self.departed.stored(turn, transactions, op, result);
         } else if transactions.replication.doubts.has(op) {
             transactions.replication.doubt_answered(turn, op, result);
         } else {
@@ -225,7 +229,12 @@ impl Parts {
                 reads.give_up(turn, &mut transactions.replication, op);
             }
             Timer::Deadline(op) => transactions.give_up(turn, op),
-            Timer::Attempt(id) => transactions.attempts.look_after(turn, &id),
+            Timer::Attempt(id) => {
+                transactions.attempts.look_after(turn, &id);
+                if transactions.attempts.has_departed(turn, &id) {
+                    self.departed.ask(turn, id);
+                }
+            }
             Timer::Waiter(id, request_id) => {
                 transactions.attempts.stop_waiting(turn, &id, request_id)
             }

@@ -58,7 +58,7 @@ use aft_storage::ClockReading;
 use balancing::Balancing;
 use dispatch::Parts;
 use reads::Reads;
-use reclaiming::GarbageCollector;
+use reclaiming::{Departed, GarbageCollector};
 use replication::Replication;
 use timers::Timer;
 use transactions::Transactions;
@@ -109,10 +109,11 @@ impl Node {
         let transactions = Transactions::new(config.clone(), replication, seed, hasher);
         let reads = Reads::new(config.clone(), consistency, hasher);
         let garbage = GarbageCollector::new(config.clone(), hasher);
+        let departed = Departed::new(hasher);
         let balancing = Balancing::new(config.clone());
         Self {
             config,
-            parts: Parts { transactions, reads, garbage, balancing },
+            parts: Parts { transactions, reads, garbage, departed, balancing },
             timers: Timers::default(),
             last_op: OpId(0),
             elapsed: Duration::ZERO,

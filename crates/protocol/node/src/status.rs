@@ -56,7 +56,7 @@ pub struct Status {
 impl Node {
     /// The present state of the node in numbers.
     pub fn status(&self) -> Status {
-        let Parts { transactions, reads, garbage, balancing } = &self.parts;
+        let Parts { transactions, reads, garbage, balancing, .. } = &self.parts;
         let replication = &transactions.replication;
         let (members, live) =
             (replication.gossip.members(), replication.gossip.members_live(self.elapsed));

@@ -19,6 +19,14 @@ impl Attempts {
         }
     }
 
+    /// Whether an attempt has moved on to another node, and has been idle here for as long as an attempt may be.
+    pub(crate) fn has_departed(&self, turn: &Turn<'_>, id: &AttemptId) -> bool {
+        self.running.get(id).is_some_and(|attempt| {
+            let is_idle = turn.now.elapsed >= attempt.touched + self.config.idle_max;
+            is_idle && !attempt.branch_clock.ahead.is_empty()
+        })
+    }
+
     /// Aborts an attempt that was idle, or has run, for too long.
     pub(crate) fn look_after(&mut self, turn: &mut Turn<'_>, id: &AttemptId) {
         let (idle_max, lifetime_max) = (self.config.idle_max, self.config.lifetime_max);
@@ -32,8 +40,8 @@ impl Attempts {
         let life_end = attempt.begun + lifetime_max;
         // An attempt that has migrated may work on another node for a long time. Here only its lifetime is limited.
         let is_waiting = !is_handed_out && !attempt.branch_clock.ahead.is_empty();
-        let idle_end = if is_waiting { life_end } else { attempt.touched + idle_max };
         let now = turn.now.elapsed;
+        let idle_end = if is_waiting { now + idle_max } else { attempt.touched + idle_max };
         if now < idle_end.min(life_end) {
             *timer = turn.timers.set(idle_end.min(life_end), Timer::Attempt(id.clone()));
             return;
