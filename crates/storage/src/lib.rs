@@ -32,6 +32,7 @@ pub mod claims;
 pub mod clock;
 pub mod codec;
 pub mod conformance;
+pub mod format_watch;
 mod garbage;
 mod guard;
 pub mod late;
@@ -287,6 +288,17 @@ pub trait Storage: Send + Sync + 'static {
     /// Does regular maintenance. The caller runs this about once per second.
     async fn maintain(&self) -> Result<(), StorageError> {
         Ok(())
+    }
+
+    /// Reads the number of the store's format again if that is due, and fails while the number has risen. The caller runs this
+    /// about once per second.
+    async fn watch_format(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    /// The newer format that this store has found since it was opened. The caller then writes nothing.
+    fn newer_format(&self) -> Option<NewerFormat> {
+        None
     }
 
     /// Takes over the logs of dead processes and deletes objects that no process needs any more. Returns the commits

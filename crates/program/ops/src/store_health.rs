@@ -264,7 +264,10 @@ pub async fn maintain(store: MonitoredStore) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let done = store.storage.maintain().await;
+        let mut done = store.storage.watch_format().await;
+        if store.storage.newer_format().is_none() {
+            done = store.storage.maintain().await.and(done);
+        }
         store.health.count_error(&done);
         failures.increment(done.is_err().into());
         error_log.note(done);

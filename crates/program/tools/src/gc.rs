@@ -14,7 +14,7 @@ use aft_node::NodeConfig;
 use aft_ops::clock::Clock;
 use aft_ops::logging::LogOnChange;
 use aft_ops::signals::Signals;
-use aft_storage::{Share, Storage, StorageError, Swept};
+use aft_storage::{Share, Storage, StorageError, Sweep, Swept};
 
 /// Number of sweeps after which `--once` ends. The second sweep finds the records whose last versions the first one
 /// deleted.
@@ -118,7 +118,7 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
             }
             let ended_before = self.config.superseded_before(now_ns);
             let sweep = self.config.sweep(now_ns, Some(now_ns), ended_before, self.options.share);
-            let swept = match self.store.sweep(&sweep).await {
+            let swept = match self.step(&sweep).await {
                 Err(error) if self.options.once && failures == TRIES => {
                     return Err(GcError::Store(error));
                 }
@@ -139,6 +139,12 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
             }
             sleep(self.pause(&swept, clock.elapsed().saturating_sub(began))).await;
         }
+    }
+
+    /// One step of the sweep, unless a newer version of aft has changed the format.
+    async fn step(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
+        self.store.watch_format().await?;
+        self.store.sweep(sweep).await
     }
 
     /// Logs a complete sweep. Returns whether it was the last one.

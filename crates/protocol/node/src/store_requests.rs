@@ -9,6 +9,9 @@ use aft_storage::{Storage, StorageError};
 
 /// Sends a request to the store and waits for the result.
 pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreResult {
+    if let Some(newer) = store.newer_format().filter(|_| writes(&request)) {
+        return failed(&request, &newer.into());
+    }
     match request {
         StoreRequest::Commit(batch) => StoreResult::Decided(store.commit(batch).await),
         StoreRequest::SettleAborted(id) => StoreResult::Decided(store.settle_aborted(&id).await),
@@ -36,11 +39,25 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
 
 /// The result of a request whose execution panicked. It is not known whether the store has done anything.
 pub fn panicked(request: &StoreRequest) -> StoreResult {
-    let error = || {
-        StorageError::Unconfirmed(
-            "the request to the store panicked, which is a bug in this program".into(),
-        )
-    };
+    let why = "the request to the store panicked, which is a bug in this program";
+    failed(request, &StorageError::Unconfirmed(why.into()))
+}
+
+/// Whether a request may change the store.
+fn writes(request: &StoreRequest) -> bool {
+    !matches!(
+        request,
+        StoreRequest::Outcome(_)
+            | StoreRequest::Versions(..)
+            | StoreRequest::Keys(..)
+            | StoreRequest::Plain(_)
+            | StoreRequest::LatestVersions(_)
+    )
+}
+
+/// The result of a request that has failed as a whole.
+pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
+    let error = || error.clone();
     match request {
         StoreRequest::Commit(_) | StoreRequest::SettleAborted(_) => {
             StoreResult::Decided(Err(error()))

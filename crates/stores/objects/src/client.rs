@@ -19,6 +19,7 @@ use crate::lanes::{Lanes, Work};
 use crate::service::{
     Answer, Failure, ListedObject, Listing, Object, ObjectService, Page, Profile, Request, Tag,
 };
+use aft_storage::format_watch::FormatWatch;
 use aft_storage::runtime::Runtime;
 use aft_storage::{ClockReading, Share, StorageError, StoreMetric};
 
@@ -37,6 +38,8 @@ pub(crate) struct ObjectClient {
     lanes: Lanes,
     random: Mutex<Rng>,
     counts: Counts,
+    /// While the format is newer, no write is sent. Some reads of the engine repair what they find.
+    pub format: FormatWatch,
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +74,7 @@ impl ObjectClient {
             runtime,
             random: Mutex::new(Rng::with_seed(seed)),
             counts: Counts::default(),
+            format: FormatWatch::default(),
         }
     }
 
@@ -84,6 +88,9 @@ impl ObjectClient {
 
     /// Sends a request, and repeats it until the deadline of the work to which it belongs.
     async fn call(&self, request: Request) -> Result<Answer, StorageError> {
+        if let Some(newer) = self.format.newer().filter(|_| request.is_write()) {
+            return Err(newer.into());
+        }
         let (lane, deadline) = Work::of_request(&*self.runtime);
         let (mut may_be_done, mut last) = (false, None);
         for attempt in 0.. {

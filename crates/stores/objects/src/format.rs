@@ -2,6 +2,9 @@
 //!
 //! The first sidecar on a store creates the object. A store without the object has the format 1.
 
+use std::sync::Arc;
+
+use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::client::ObjectClient;
@@ -10,6 +13,33 @@ use aft_core::refuse_newer;
 use aft_storage::StorageError;
 
 const TITLE: &str = "aft store, format ";
+
+/// Checks the number of a format that the service keeps outside of the objects.
+#[async_trait]
+pub trait FormatSource: std::fmt::Debug + Send + Sync + 'static {
+    /// Fails with [`StorageError::Newer`] if the number has risen since the store was opened.
+    async fn check(&self) -> Result<(), StorageError>;
+}
+
+/// How an open store reads the number of its format again.
+#[derive(Debug, Clone)]
+pub(crate) enum FormatCheck {
+    /// From the object. `format` is the number of this process, and `place` describes the store in the error.
+    Object {
+        format: u64,
+        place: String,
+    },
+    Elsewhere(Arc<dyn FormatSource>),
+}
+
+impl FormatCheck {
+    pub async fn run(&self, objects: &ObjectClient) -> Result<(), StorageError> {
+        match self {
+            Self::Object { format, place } => check(objects, *format, place).await.map(drop),
+            Self::Elsewhere(source) => source.check().await,
+        }
+    }
+}
 
 /// Refuses a store of a newer format. Returns the number of the store's format, if the store has one. `place` describes
 /// the store in the error.

@@ -93,7 +93,7 @@ mod unlogged;
 mod usage;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -101,6 +101,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::client::ObjectClient;
+use crate::format::FormatCheck;
+pub use crate::format::FormatSource;
 use crate::lanes::{Lane, Work};
 use crate::latest_versions::LatestVersions;
 use crate::leftovers::Leftovers;
@@ -111,7 +113,7 @@ use crate::log::writer::LogWriter;
 pub use crate::probe::ProbeError;
 use crate::service::ObjectService;
 use crate::sweep::SweepCursor;
-use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
+use aft_core::{Commit, Key, NewerFormat, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::claims::Claimant;
 use aft_storage::late::LateCommitFence;
 use aft_storage::log_failure::LogReadFailure;
@@ -181,6 +183,7 @@ pub struct ObjectStore {
     /// What the store checks at a commit. If it checks anything, every commit claims its keys.
     guards: GuardSupport,
     log_read_failure: LogReadFailure,
+    format_check: OnceLock<FormatCheck>,
 }
 
 /// The state that all calls share.
@@ -227,7 +230,8 @@ impl ObjectStore {
         };
         let log_read_failure = LogReadFailure::default();
         let guards = GuardSupport::Nothing("this store has no claims on keys");
-        Self { engine: Arc::new(engine), plain: None, guards, log_read_failure }
+        let format_check = OnceLock::new();
+        Self { engine: Arc::new(engine), plain: None, guards, log_read_failure, format_check }
     }
 
     /// Sets what the store checks at a commit: [`GuardSupport::Keys`], or why it checks nothing. All processes that have ever
@@ -239,6 +243,11 @@ impl ObjectStore {
     /// Adds plain values that another program left in the store.
     pub fn with_plain_values(self, plain: Option<Arc<dyn PlainSource>>) -> Self {
         Self { plain, ..self }
+    }
+
+    /// Sets where the store reads the number of its format while it runs, if no object has the number.
+    pub fn with_format_source(self, source: Arc<dyn FormatSource>) -> Self {
+        Self { format_check: FormatCheck::Elsewhere(source).into(), ..self }
     }
 
     /// Refuses a store of a newer format than `format`. `place` describes the store in the error.
@@ -254,6 +263,7 @@ impl ObjectStore {
     /// # Errors
     /// As for [`check_format`](Self::check_format), or the reason why the number cannot be stored.
     pub async fn claim_format(&self, format: u64, place: &str) -> Result<(), StorageError> {
+        self.format_check.get_or_init(|| FormatCheck::Object { format, place: place.to_owned() });
         format::claim(&self.engine.objects, format, place).await
     }
 
@@ -381,6 +391,21 @@ impl Storage for ObjectStore {
 
     async fn maintain(&self) -> Result<(), StorageError> {
         self.run(Lane::Upkeep, None, |engine| async move { engine.maintain().await }).await
+    }
+
+    async fn watch_format(&self) -> Result<(), StorageError> {
+        let Some(check) = self.format_check.get().cloned() else { return Ok(()) };
+        let task = |engine: Arc<Engine>| async move { check.run(&engine.objects).await };
+        let check = self.run(Lane::Upkeep, Some(READ_TIME), task);
+        self.engine.objects.format.look(self.engine.runtime.since_boot(), check).await
+    }
+
+    fn newer_format(&self) -> Option<NewerFormat> {
+        self.engine.objects.format.newer()
+    }
+
+    fn commit_refusal(&self) -> Option<String> {
+        self.newer_format().map(|newer| newer.to_string())
     }
 
     async fn latest_versions(

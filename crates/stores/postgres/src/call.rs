@@ -277,6 +277,8 @@ pub struct Status {
     pub is_read_only: bool,
     /// The server does not wait for its disk (`fsync=off`), so a crash of its machine can destroy the store.
     pub is_volatile: bool,
+    /// The number of the store's format.
+    pub format: u64,
 }
 
 /// Why a call has no answer. The text is the server's message, or that of the client.

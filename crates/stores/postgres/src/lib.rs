@@ -34,7 +34,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 
-use aft_core::{Commit, Key, KeyRange, Outcome, Timestamp, TransactionId, Version, WrittenKey};
+use aft_core::{
+    Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version, WrittenKey,
+    refuse_newer,
+};
+use aft_storage::format_watch::FormatWatch;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope,
@@ -64,6 +68,8 @@ use names::{StoredVersion, TextRange};
 use repeat::{RepeatingServer, mismatch};
 use standbys::Standbys;
 
+/// Number of the format that this code reads and writes.
+pub(crate) const FORMAT: i32 = 2;
 /// Largest commit, in bytes of its keys and values. The server needs several times this memory for a commit.
 const COMMIT_BYTES_MAX: usize = 256 << 20;
 /// Largest number of versions in one call.
@@ -92,6 +98,7 @@ pub struct PostgresStore {
     writer: i64,
     /// The last known state of the server.
     status: Mutex<Status>,
+    format: FormatWatch,
     walk: tokio::sync::Mutex<sweep::Walk>,
     /// See [`Storage::failovers`].
     failovers: AtomicU64,
@@ -112,6 +119,7 @@ impl PostgresStore {
             server,
             writer: options.instance.cast_signed(),
             status: Mutex::default(),
+            format: FormatWatch::default(),
             walk: tokio::sync::Mutex::default(),
             failovers: AtomicU64::new(0),
         }
@@ -369,6 +377,18 @@ impl Storage for PostgresStore {
         Ok(())
     }
 
+    async fn watch_format(&self) -> Result<(), StorageError> {
+        let check = async {
+            let found = self.ask_status().await?.format;
+            Ok(refuse_newer(found, FORMAT.unsigned_abs().into(), || "PostgreSQL".to_owned())?)
+        };
+        self.format.look(self.server.runtime.since_boot(), check).await
+    }
+
+    fn newer_format(&self) -> Option<NewerFormat> {
+        self.format.newer()
+    }
+
     async fn latest_versions(
         &self,
         keys: &[Key],
@@ -406,6 +426,9 @@ impl Storage for PostgresStore {
     }
 
     fn commit_refusal(&self) -> Option<String> {
+        if let Some(newer) = self.newer_format() {
+            return Some(newer.to_string());
+        }
         let status = self.status.lock();
         if status.is_standby {
             return Some("the PostgreSQL server is a standby and takes no writes".to_owned());

@@ -35,8 +35,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
-use aft_core::{Commit, Key, KeyRange, Outcome, TransactionId, Version};
+use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, TransactionId, Version};
 use aft_storage::claims::Claimant;
+use aft_storage::format_watch::FormatWatch;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::original::Newest;
 use aft_storage::runtime::{Runtime, within};
@@ -150,6 +151,7 @@ pub struct RedisStore {
     /// The latest version of each key in the original AFT's data. The store reads the records when it first needs them.
     original: OnceCell<Newest>,
     log_read_failure: LogReadFailure,
+    format: FormatWatch,
     /// See [`Storage::failovers`].
     failovers: AtomicU64,
     /// Whether this process has listed keys. It then keeps the list up to date.
@@ -188,6 +190,7 @@ impl RedisStore {
             walk: Default::default(),
             original: OnceCell::new(),
             log_read_failure: LogReadFailure::default(),
+            format: FormatWatch::default(),
             failovers: AtomicU64::new(0),
             has_listed: AtomicBool::new(false),
         })
@@ -330,7 +333,19 @@ impl Storage for RedisStore {
         Ok(self.index_new_keys().await?)
     }
 
+    async fn watch_format(&self) -> Result<(), StorageError> {
+        let check = open::check_format_again(&self.server, &self.options);
+        self.format.look(self.options.runtime.since_boot(), check).await
+    }
+
+    fn newer_format(&self) -> Option<NewerFormat> {
+        self.format.newer()
+    }
+
     async fn close(&self) {
+        if self.newer_format().is_some() {
+            return;
+        }
         // The next sweep stores the remaining latest versions, so a time limit loses nothing.
         let _ = within(&*self.options.runtime, CLOSE_MAX, self.maintain()).await;
     }
@@ -372,7 +387,7 @@ impl Storage for RedisStore {
     }
 
     fn commit_refusal(&self) -> Option<String> {
-        self.server.refusal()
+        self.newer_format().map(|newer| newer.to_string()).or_else(|| self.server.refusal())
     }
 
     fn log_read_failure(&self) -> Option<String> {

@@ -5,6 +5,7 @@ use super::{
     Command, Fault, FaultKind, Names, Partition, RedisOptions, Script, Server, Servers, Topology,
 };
 use aft_core::{NewerFormat, refuse_newer};
+use aft_storage::StorageError;
 
 /// Number of the format that this code writes. It also reads format 1, which has the same layout but no deleted keys: a
 /// sidecar of that format would read a deleted key as an empty value.
@@ -108,6 +109,15 @@ pub(super) fn claimed(prefix: &str) -> Command {
 /// Refuses a store of a newer format.
 pub(super) fn check_format(found: Option<u64>, servers: &dyn Servers) -> Result<(), NewerFormat> {
     refuse_newer(found.unwrap_or(FORMAT), FORMAT, || format!("Redis at {servers}"))
+}
+
+/// Reads the number of the format, and refuses a newer one.
+pub(super) async fn check_format_again(
+    server: &Server,
+    options: &RedisOptions,
+) -> Result<(), StorageError> {
+    let [format, _] = server.ask::<[Option<u64>; 2]>(claimed(&options.prefix)).await?;
+    Ok(check_format(format, &*options.servers)?)
 }
 
 /// Claims the prefix, unless it is claimed already. Returns the names of this store's data, and whether commits claim

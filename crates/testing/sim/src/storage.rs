@@ -363,20 +363,5 @@ fn failed(request: &StoreRequest, refused: bool) -> StoreResult {
     } else {
         StorageError::Unconfirmed("simulated".to_owned())
     };
-    match request {
-        StoreRequest::Commit(_) | StoreRequest::SettleAborted(_) => {
-            StoreResult::Decided(Err(error))
-        }
-        StoreRequest::Outcome(_) => StoreResult::Outcome(Err(error)),
-        StoreRequest::Versions(..) => StoreResult::Versions(Err(error)),
-        StoreRequest::Keys(..) => StoreResult::Keys(Err(error)),
-        StoreRequest::Plain(_) => StoreResult::Plain(Err(error)),
-        StoreRequest::LatestVersions(_) => StoreResult::LatestVersions(Err(error)),
-        StoreRequest::SetLatestVersions(_) | StoreRequest::Collect(_) => {
-            StoreResult::Done(Err(error))
-        }
-        StoreRequest::Sweep(_) => StoreResult::Swept(Err(error)),
-        StoreRequest::Publish { .. } => StoreResult::Published(Err(error)),
-        StoreRequest::Merge(values) => StoreResult::Merged(vec![Err(error); values.len()]),
-    }
+    aft_node::store_requests::failed(request, &error)
 }

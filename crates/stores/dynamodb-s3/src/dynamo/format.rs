@@ -5,6 +5,7 @@
 //!
 //! While a table of the format 1 is converted (`convert/mod.rs`), the attribute `converting` has the number of the stage.
 
+use async_trait::async_trait;
 use aws_sdk_dynamodb::Client;
 use aws_sdk_dynamodb::error::ProvideErrorMetadata;
 use aws_sdk_dynamodb::types::ReturnConsumedCapacity;
@@ -15,6 +16,7 @@ use super::response::{self, ErrorClass};
 use crate::OpenError;
 use aft_core::refuse_newer;
 use aft_storage::StorageError;
+use aft_store_objects::FormatSource;
 
 /// Number of the format that this store writes and reads.
 const FORMAT: u64 = 2;
@@ -58,7 +60,35 @@ impl Format {
     }
 }
 
+/// The format of a table that is open.
+#[derive(Debug)]
+pub(super) struct OpenFormat {
+    pub connection: ConnectOptions,
+    pub client: Client,
+    /// Whether the commits of this process claim their keys.
+    pub has_claims: bool,
+}
+
+#[async_trait]
+impl FormatSource for OpenFormat {
+    async fn check(&self) -> Result<(), StorageError> {
+        match self.connection.check_format(&self.client).await {
+            // A commit without claims would break the guarantees of all others.
+            Ok(Format::WithClaims) if !self.has_claims => {
+                Ok(refuse_newer(FORMAT_WITH_CLAIMS, FORMAT, || self.connection.place())?)
+            }
+            Ok(_) => Ok(()),
+            Err(OpenError::Newer(newer)) => Err(newer.into()),
+            Err(error) => Err(StorageError::Unconfirmed(error.to_string())),
+        }
+    }
+}
+
 impl ConnectOptions {
+    fn place(&self) -> String {
+        format!("the DynamoDB table {:?}", self.table)
+    }
+
     /// Refuses a table of a newer format. Returns the state of the table.
     pub(super) async fn check_format(&self, client: &Client) -> Result<Format, OpenError> {
         let request = client
@@ -76,8 +106,7 @@ impl ConnectOptions {
             let why = "the item \"format\" does not hold the number of a format";
             OpenError::Damaged(StorageError::Damaged(why.into()))
         })?;
-        let place = || format!("the DynamoDB table {:?}", self.table);
-        refuse_newer(found, FORMAT_WITH_CLAIMS, place)?;
+        refuse_newer(found, FORMAT_WITH_CLAIMS, || self.place())?;
         match found {
             FORMAT_WITH_CLAIMS => return Ok(Format::WithClaims),
             FORMAT => {}

@@ -33,7 +33,7 @@ use futures_util::FutureExt;
 
 pub use self::connect::{ConnectOptions, Credentials};
 use self::convert::Conversion;
-use self::format::Format;
+use self::format::{Format, OpenFormat};
 pub use self::https::https_client;
 use self::original::Original;
 use self::service::Table;
@@ -116,7 +116,9 @@ async fn open_table(options: DynamoOptions, may_write: bool) -> Result<ObjectSto
         Conversion::new(&connection, &client, &store).run().boxed().await?;
     }
     connection.ensure_fence(&client).await?;
-    Ok(store.with_guards(guards_of(format)).with_plain_values(plain))
+    let store = store.with_guards(guards_of(format)).with_plain_values(plain);
+    let format = OpenFormat { connection, client, has_claims: format == Format::WithClaims };
+    Ok(store.with_format_source(Arc::new(format)))
 }
 
 fn guards_of(format: Format) -> GuardSupport {

@@ -4,9 +4,8 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use super::statements::in_schema;
+pub(crate) use crate::FORMAT;
 
-/// Number of the format that this code reads and writes.
-pub(crate) const FORMAT: i32 = 2;
 /// The tables and functions, for the schema `aft`.
 const SQL: &str = include_str!("../schema.sql");
 /// Changes the tables of the format before, for the schema `aft`.

@@ -227,7 +227,8 @@ const USAGE: &str = "
     ) AS of_files";
 const STATUS: &str = "
     SELECT (extract(epoch FROM clock_timestamp()) * 1000000000)::bigint, pg_is_in_recovery(),
-        current_setting('transaction_read_only')::boolean, NOT current_setting('fsync')::boolean";
+        current_setting('transaction_read_only')::boolean, NOT current_setting('fsync')::boolean,
+        coalesce((SELECT format FROM aft.store), 0)::bigint";
 
 /// A parameter of a statement, with its type.
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
@@ -251,6 +252,7 @@ pub(crate) struct Statements {
     forget: String,
     forget_floors: String,
     usage: String,
+    status: String,
 }
 
 /// Puts the name of a schema into a text that names the schema `aft`.
@@ -278,6 +280,7 @@ impl Statements {
             forget: text(FORGET),
             forget_floors: text(FORGET_FLOORS),
             usage: text(USAGE),
+            status: text(STATUS),
         }
     }
 
@@ -363,7 +366,7 @@ impl Statements {
                 floors(&client.query_typed(&self.forget_floors, &parameters).await?)
             }
             Call::Usage => usage(&only(client.query_typed(&self.usage, &[]).await?)?),
-            Call::Status => status(&only(client.query_typed(STATUS, &[]).await?)?),
+            Call::Status => status(&only(client.query_typed(&self.status, &[]).await?)?),
         }
     }
 }
@@ -510,6 +513,7 @@ fn status(row: &Row) -> Result<Reply, Fault> {
         is_standby: row.try_get(1)?,
         is_read_only: row.try_get(2)?,
         is_volatile: row.try_get(3)?,
+        format: number(row, 4)?,
     }))
 }
 

@@ -200,7 +200,10 @@ impl Driver {
     async fn maintain(self, store: Arc<dyn Storage>) {
         loop {
             // An error needs no handling, because maintenance runs again.
-            let _ = store.maintain().await;
+            let _ = store.watch_format().await;
+            if store.newer_format().is_none() {
+                let _ = store.maintain().await;
+            }
             self.runtime.sleep(MAINTAINED_EACH).await;
         }
     }
