@@ -70,6 +70,7 @@ impl RedisStore {
         if matches!(&found, Outcome::Committed(found) if is_this(found)) {
             let written = commit.keys.iter().map(|written| (&written.key, &commit.version));
             latest_versions::add(&mut self.pending.lock(), written);
+            self.keep_up_with(commit.keys.len()).await;
         } else {
             self.delete_versions_of(commit).await;
         }

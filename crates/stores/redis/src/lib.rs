@@ -154,7 +154,7 @@ pub struct RedisStore {
     format: FormatWatch,
     /// See [`Storage::failovers`].
     failovers: AtomicU64,
-    /// Whether this process has listed keys. It then keeps the list up to date.
+    /// Whether this process keeps the list of keys up to date: it has listed keys, or the store is large.
     has_listed: AtomicBool,
 }
 
@@ -329,7 +329,11 @@ impl Storage for RedisStore {
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {
+        let has_committed = !self.pending.lock().is_empty();
         self.raise_pending().await?;
+        if has_committed {
+            self.notice_size().await?;
+        }
         Ok(self.index_new_keys().await?)
     }
 

@@ -5,7 +5,8 @@
 //! versions. So a listing has every key that was committed before, also if an older version of aft made the commit.
 //!
 //! The script adds a limited number of keys, and the store calls it until none is left. After the first listing,
-//! this process adds the keys of new commits about every second, so that later listings find little to do.
+//! this process adds the keys of new commits about every second, so that later listings find little to do. In a large store, it
+//! does so without a listing. A large commit adds its keys before it is acknowledged, because a load would outrun all of this.
 //!
 //! A sweep removes a [forgotten](super::ended) key from the set, if the latest version has not changed. If a new commit of
 //! the key is not in the set yet, the next listing adds the key again.
@@ -22,6 +23,10 @@ use aft_storage::KeyPage;
 /// Largest number of commits and keys that one script call indexes, in about 10 ms. The server serves no other request during a
 /// call.
 pub(super) const INDEXED_AT_ONCE: u64 = 500;
+/// From this number of keys on, a store is too large for the first listing to add all of them.
+const LARGE_STORE_KEYS: u64 = 10_000;
+/// From this number of keys on, a commit waits until they are in the set.
+const LARGE_COMMIT_KEYS: usize = 200;
 /// Number of keys that a listing asks of each partition beyond its share.
 const SPARE_KEYS: usize = 8;
 /// Greater than every byte of a UTF-8 text.
@@ -106,20 +111,64 @@ impl RedisStore {
         }
     }
 
+    /// Keeps the set up to date from now on, if the store is large.
+    pub(super) async fn notice_size(&self) -> Result<()> {
+        if let [only] = self.names.partitions()
+            && !self.has_listed.load(Ordering::Relaxed)
+        {
+            let keys: u64 =
+                self.server.ask(Command::new("HLEN").arg(&only.latest_versions)).await?;
+            self.has_listed.fetch_or(keys >= LARGE_STORE_KEYS, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// After a large commit, adds about twice as many keys as the commit has written.
+    pub(super) async fn keep_up_with(&self, keys: usize) {
+        if keys < LARGE_COMMIT_KEYS {
+            return;
+        }
+        // The commit has taken effect. Maintenance does the rest, and logs its failures.
+        if self.catch_up(1 + 2 * keys as u64 / INDEXED_AT_ONCE).await != Ok(true) {
+            self.has_listed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Adds the keys of new commits, in at most this number of calls. Returns whether none are left.
+    pub(super) async fn catch_up(&self, calls_max: u64) -> Result<bool> {
+        let [only] = self.names.partitions() else { return Ok(true) };
+        for _ in 0..calls_max {
+            if self.try_list(only, [b"-", b"+"], 0).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Calls the script until it has added the keys of all commits. Returns the keys between two bounds, at most `max`.
     async fn list(&self, of: &Partition, bounds: [&[u8]; 2], max: u64) -> Result<Vec<String>> {
+        loop {
+            if let Some(found) = self.try_list(of, bounds, max).await? {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Calls the script once. Returns `None` if keys of new commits are left to add.
+    async fn try_list(
+        &self,
+        of: &Partition,
+        bounds: [&[u8]; 2],
+        max: u64,
+    ) -> Result<Option<Vec<String>>> {
         let Partition { outcomes, log, latest_versions, keys, indexed, .. } = of;
         let versions = self.names.versions();
         let names = [outcomes, log, latest_versions, keys, indexed, &versions];
         let names = names.map(String::as_str);
-        loop {
-            let call = self.server.call(Script::List, &names).number(INDEXED_AT_ONCE);
-            let call = call.args(bounds).number(max);
-            let (is_behind, found) = self.server.ask::<(u64, Vec<String>)>(call).await?;
-            if is_behind == 0 {
-                return Ok(found);
-            }
-        }
+        let call = self.server.call(Script::List, &names).number(INDEXED_AT_ONCE);
+        let call = call.args(bounds).number(max);
+        let (is_behind, found) = self.server.ask::<(u64, Vec<String>)>(call).await?;
+        Ok((is_behind == 0).then_some(found))
     }
 }
 

@@ -29,6 +29,15 @@ const REMEMBERED_MAX: usize = 100_000;
 /// Largest number of outcomes that one script call deletes.
 const FORGOTTEN_AT_ONCE: usize = 100;
 
+/// The sweep handles about this many bytes of outcomes at once. It shares its thread with the requests of clients.
+const BYTES_AT_ONCE: usize = 32 << 10;
+/// Most outcomes that one request reads. Their sizes are not known before.
+const OUTCOMES_AT_ONCE: usize = 256;
+/// Most names of versions that one request lists.
+const VERSIONS_AT_ONCE: usize = 1_000;
+/// Most commit records that the search for orphans holds in memory.
+const RECORDS_AT_ONCE: usize = 32;
+
 /// The progress of a sweep.
 #[derive(Debug, Default)]
 pub(super) struct Walk {
@@ -36,6 +45,8 @@ pub(super) struct Walk {
     /// For keys whose latest version is too young to supersede others: the newest version so far that is old enough.
     newest: Pending,
     ended: EndedKeys,
+    /// Number of outcomes that the next request reads. It follows the sizes of the last ones.
+    outcomes_at_once: usize,
 }
 
 #[derive(Debug, Clone)]
@@ -65,8 +76,9 @@ impl Default for SweepPosition {
 impl Walk {
     /// Continues the sweep, and looks at about [`Sweep::entries_max`] entries.
     pub async fn go_on(&mut self, store: &RedisStore, sweep: &Sweep) -> Result<Swept> {
-        let Self { place, newest, ended } = self;
-        let mut step = Step { store, sweep, newest, ended, swept: Swept::default() };
+        let Self { place, newest, ended, outcomes_at_once } = self;
+        let mut step =
+            Step { store, sweep, newest, ended, outcomes_at_once, swept: Swept::default() };
         while !step.swept.end && step.swept.looked_at < sweep.entries_max.max(1) as u64 {
             // After an error, the next call looks at the same entries again.
             let next = match place.clone() {
@@ -81,12 +93,15 @@ impl Walk {
     }
 }
 
+type VersionsOfId = (TransactionId, Vec<(Key, Version)>);
+
 /// One call of a sweep.
 struct Step<'a> {
     store: &'a RedisStore,
     sweep: &'a Sweep,
     newest: &'a mut Pending,
     ended: &'a mut EndedKeys,
+    outcomes_at_once: &'a mut usize,
     swept: Swept,
 }
 
@@ -100,11 +115,19 @@ impl Step<'_> {
             return Ok(SweepPosition::Versions { scan, then: partition.map(|_| position) });
         };
         let hash = &partition.outcomes;
-        let (cursor, found) =
-            scan_hash(&store.server, hash, position.cursor, sweep.entries_max).await?;
+        let count = (*self.outcomes_at_once).clamp(8, OUTCOMES_AT_ONCE).min(sweep.entries_max);
+        let (cursor, found) = scan_hash(&store.server, hash, position.cursor, count).await?;
+        let bytes: usize = found.iter().map(|(_, stored)| stored.len()).sum();
+        *self.outcomes_at_once = if bytes > 4 * BYTES_AT_ONCE { count / 2 } else { count * 2 };
         self.swept.looked_at += found.len() as u64;
         let (mut commits, mut forgotten) = (Vec::new(), Vec::new());
+        let mut unhandled_bytes = 0;
         for (id, stored) in found {
+            if unhandled_bytes >= BYTES_AT_ONCE {
+                self.commits(&std::mem::take(&mut commits)).await?;
+                unhandled_bytes = 0;
+            }
+            unhandled_bytes += stored.len();
             let read = store.readable(read_outcome(&id, &stored));
             let Some((id, outcome, at)) = read.filter(|(id, ..)| sweep.share.has(id.as_str()))
             else {
@@ -135,6 +158,7 @@ impl Step<'_> {
     /// keys that may leave the store.
     async fn commits(&mut self, commits: &[Arc<Commit>]) -> Result<()> {
         let store = self.store;
+        self.swept.looked_at += commits.iter().map(|c| c.keys.len() as u64 - 1).sum::<u64>();
         let (latest, forgotten) = raise_behind(store, commits).await?;
         let written = commits.iter().flat_map(|c| c.keys.iter().map(|w| (&w.key, &c.version)));
         let superseded = written.filter_map(|(key, v)| self.judge(key, v, latest.get(key)?));
@@ -196,7 +220,8 @@ impl Step<'_> {
     ) -> Result<Option<SweepPosition>> {
         let Self { store, sweep, .. } = *self;
         let pattern = store.names.all_versions();
-        let found = match scan.next(&store.server, &pattern, sweep.entries_max).await {
+        let count = sweep.entries_max.min(VERSIONS_AT_ONCE);
+        let found = match scan.next(&store.server, &pattern, count).await {
             Ok(found) => found.unwrap_or_default(),
             Err(fault) => {
                 let again = KeyScan::start(&store.server).await?;
@@ -212,17 +237,48 @@ impl Step<'_> {
         let found: Vec<_> =
             found.iter().filter_map(|name| store.names.parse_version(name)).collect();
         self.ended.keep(store, &found).await?;
-        let found = found.into_iter();
-        let mut old: BTreeMap<TransactionId, Vec<(Key, Version)>> = BTreeMap::new();
-        for (key, version) in found.filter(|(_, v)| v.timestamp < sweep.orphans_before) {
-            let id = version.writer.transaction_id();
-            if sweep.share.has(id.as_str()) {
-                old.entry(id).or_default().push((key, version));
-            }
+        for some in self.possible_orphans(found).await?.chunks(RECORDS_AT_ONCE) {
+            self.delete_orphans(some).await?;
         }
-        let outcomes = store.outcomes(old.values().flatten().map(|(_, version)| version)).await?;
+        if !scan.masters.is_empty() {
+            return Ok(Some(SweepPosition::Versions { scan, then }));
+        }
+        self.swept.versions += self.ended.forget(store).await?;
+        let has_old_claims = store.claimant.is_some() && sweep.outcomes_before > Timestamp(0);
+        let claims = has_old_claims.then(|| SweepPosition::Claims(HashPosition::default()));
+        Ok(then.map(SweepPosition::Outcomes).or(claims))
+    }
+
+    /// The versions that are old enough to be orphans, by their transaction ids.
+    async fn possible_orphans(&self, mut found: Vec<(Key, Version)>) -> Result<Vec<VersionsOfId>> {
+        let Self { store, sweep, .. } = *self;
+        found.retain(|(_, version)| {
+            let is_ours = sweep.share.has(version.writer.transaction_id().as_str());
+            is_ours && version.timestamp < sweep.orphans_before
+        });
+        // A single server names a latest version only while it has the commit. That saves reading most records.
+        if store.names.partitions().len() == 1 {
+            let keys: Vec<_> = found.iter().map(|(key, _)| key.clone()).collect();
+            let mut latest = store.stored_latest_versions(&keys).await?.into_iter();
+            found.retain(|(_, version)| {
+                !matches!(latest.next(), Some(Ok(Some(latest))) if latest == *version)
+            });
+        }
+        let mut old: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (key, version) in found {
+            old.entry(version.writer.transaction_id()).or_default().push((key, version));
+        }
+        Ok(old.into_iter().collect())
+    }
+
+    /// Deletes those of these versions that no commit names.
+    async fn delete_orphans(&mut self, old: &[VersionsOfId]) -> Result<()> {
+        let Self { store, sweep, .. } = *self;
+        let versions = old.iter().flat_map(|(_, versions)| versions);
+        let versions: Vec<_> = versions.map(|(_, version)| version).collect();
+        let outcomes = store.outcomes(versions.into_iter()).await?;
         let mut orphans = Vec::new();
-        for (id, versions) in &old {
+        for (id, versions) in old {
             // The outcome of an old id may have been forgotten, so the sweep must not store ABORTED now. A commit that
             // still arrives has no effect, because its values are gone.
             let is_old = versions.iter().all(|(_, v)| v.timestamp < sweep.outcomes_before);
@@ -238,13 +294,7 @@ impl Step<'_> {
             orphans.extend(names.map(|(key, version)| store.names.version(key, version)));
         }
         self.swept.orphans += store.delete(orphans).await?;
-        if !scan.masters.is_empty() {
-            return Ok(Some(SweepPosition::Versions { scan, then }));
-        }
-        self.swept.versions += self.ended.forget(store).await?;
-        let has_old_claims = store.claimant.is_some() && sweep.outcomes_before > Timestamp(0);
-        let claims = has_old_claims.then(|| SweepPosition::Claims(HashPosition::default()));
-        Ok(then.map(SweepPosition::Outcomes).or(claims))
+        Ok(())
     }
 
     /// Looks at some claims of a partition.
