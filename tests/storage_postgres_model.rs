@@ -150,6 +150,10 @@ impl Calls {
             0..=4 => Call::Decide(Arc::new(self.decision())),
             5 => Call::Outcomes([self.attempt().0.transaction_id()].into()),
             6 => Call::Versions(self.versions(), self.rng.i64(0..60)),
+            7 if self.rng.bool() => {
+                let wanted = (0..4).map(|_| (self.name(), first + self.rng.i64(0..40)));
+                Call::OlderVersions(wanted.collect())
+            }
             7 => Call::LatestVersions((0..4).map(|_| self.name()).collect()),
             8 | 9 => Call::Log {
                 after: LogMark::default(),
@@ -161,7 +165,7 @@ impl Calls {
                 before: first + self.rng.i64(0..40),
                 versions_max: self.rng.i64(2..20),
             },
-            11 => Call::Collect(self.versions()),
+            11 => Call::Collect(self.versions(), first + self.rng.i64(0..40)),
             12 => Call::Forget {
                 settled_before: first + self.rng.i64(0..50),
                 late_before: first + self.rng.i64(0..8),
@@ -196,6 +200,10 @@ fn comparable(answer: Result<Reply, Failure>) -> Result<Reply, Failure> {
         Reply::Records { mut records, primary } => {
             records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
             Reply::Records { records, primary }
+        }
+        Reply::Older { mut records, primary, collected_up_to } => {
+            records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
+            Reply::Older { records, primary, collected_up_to }
         }
         Reply::Usage(usage) => Reply::Usage(Usage { bytes: 0, ..usage }),
         reply => reply,

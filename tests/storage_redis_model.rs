@@ -113,6 +113,9 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::Expire => (&[outcomes, late], &[&time, &f, &v, &g, &w]),
         Script::Forget => (&[outcomes, log], &[&f, &v, "w", &g, &w, "v"]),
         Script::Touch => (&[&key(a), outcomes], &[&f]),
+        Script::Values => (&[&key(a), &version, log], &[&(c % 40).to_string(), "12"]),
+        Script::AddVersions => (&[outcomes, log, "keys", "indexed", "key"], &["2"]),
+        Script::RemoveVersions => (&["keys", late], &[&time, &f, &g]),
     };
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     (owned(keys), owned(args))

@@ -69,6 +69,7 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
     a_batch_that_does_not_fit_together_is_refused(&on).await;
     if on.store.profile().collects_garbage {
         heads_are_the_newest_commits(&on).await;
+        reads::an_older_version_is_the_newest_before_its_bound(&on).await;
         garbage::what_is_collected_is_gone_and_nothing_else(&on).await;
         garbage::a_sweep_finds_what_was_not_collected(&on).await;
     }

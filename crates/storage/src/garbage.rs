@@ -25,6 +25,13 @@ pub struct Garbage {
     pub newest: Vec<(Key, Arc<Commit>)>,
 }
 
+impl Garbage {
+    /// The greatest timestamp of a version that supersedes this garbage.
+    pub fn superseded_up_to(&self) -> Timestamp {
+        self.newest.iter().map(|(_, by)| by.version.timestamp).max().unwrap_or_default()
+    }
+}
+
 /// The part of one commit that is garbage.
 #[derive(Debug, Clone)]
 pub struct Superseded {

@@ -24,6 +24,7 @@ pub use aft_wire::anna::LatticeType;
 pub use garbage::{Garbage, Share, Superseded, Sweep, Swept, Usage};
 pub use guard::{Floors, GuardSupport, Guards};
 pub use listing::KeyPage;
+pub use lookups::OlderVersion;
 pub use metric::StoreMetric;
 pub use profile::Profile;
 pub use together::{Together, together};
@@ -38,6 +39,7 @@ mod guard;
 pub mod late;
 mod listing;
 pub mod log_failure;
+mod lookups;
 pub mod memory;
 mod metric;
 pub mod original;
@@ -325,6 +327,17 @@ pub trait Storage: Send + Sync + 'static {
         _keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         Err(StorageError::Refused("this store cannot look up the latest version of a key".into()))
+    }
+
+    /// For each key, the newest version with a timestamp before its bound, among all acknowledged commits.
+    ///
+    /// A node asks this if it has evicted a key, and the latest version does not fit what a transaction has read. With the
+    /// default, such a transaction is aborted.
+    async fn older_versions(
+        &self,
+        wanted: &[(Key, Timestamp)],
+    ) -> Result<Vec<OlderVersion>, StorageError> {
+        Ok(vec![OlderVersion::Collected; wanted.len()])
     }
 
     /// Makes sure that [`latest_versions`](Self::latest_versions) returns these commits or newer ones. A store does

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 
 use super::{
     CommitBatch, Floors, Garbage, GuardSupport, Guards, KeyPage, KeyRange, LatticeType, LogPage,
-    LogPosition, LogScope, PlainValue, Profile, Storage, StorageError, Superseded, Sweep, Swept,
-    Usage, codec, late, position, remains, sizes,
+    LogPosition, LogScope, OlderVersion, PlainValue, Profile, Storage, StorageError, Superseded,
+    Sweep, Swept, Usage, codec, late, position, remains, sizes,
 };
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use late::LateCommitFence;
@@ -48,6 +48,8 @@ struct State {
     log: BTreeMap<u64, Arc<Commit>>,
     next_entry: u64,
     entry_of: BTreeMap<Version, u64>,
+    /// See [`OlderVersion::of`].
+    collected_up_to: Timestamp,
     late: LateCommitFence,
     floors: Floors,
     plain: BTreeMap<Key, PlainValue>,
@@ -204,9 +206,22 @@ impl MemoryStore {
         keys.iter().map(|key| state.head(key)).collect()
     }
 
+    /// [`Storage::older_versions`], synchronously.
+    pub fn older_versions_now(&self, wanted: &[(Key, Timestamp)]) -> Vec<OlderVersion> {
+        let state = self.state.lock();
+        let older = |(key, bound): &(Key, Timestamp)| {
+            let mut versions = state.versions.get(key).into_iter().flat_map(BTreeMap::keys);
+            let found = versions.rfind(|version| version.timestamp < *bound);
+            let found = found.and_then(|version| state.log.get(state.entry_of.get(version)?));
+            OlderVersion::of(found.cloned(), *bound, state.collected_up_to)
+        };
+        wanted.iter().map(older).collect()
+    }
+
     /// [`Storage::collect`], synchronously.
     pub fn collect_now(&self, garbage: &Garbage) {
         let state = &mut *self.state.lock();
+        state.collected_up_to = state.collected_up_to.max(garbage.superseded_up_to());
         for gone in &garbage.superseded {
             for key in &gone.keys {
                 state.delete(key, &gone.commit.version);
@@ -228,6 +243,7 @@ impl MemoryStore {
         let mut swept = Swept { end: true, ..Swept::default() };
         for (key, version) in state.swept_versions(sweep) {
             state.delete(&key, &version);
+            state.collected_up_to = state.collected_up_to.max(sweep.superseded_before);
             swept.versions += 1;
         }
         let recorded =
@@ -453,6 +469,13 @@ impl Storage for MemoryStore {
         keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         Ok(self.latest_versions_now(keys))
+    }
+
+    async fn older_versions(
+        &self,
+        wanted: &[(Key, Timestamp)],
+    ) -> Result<Vec<OlderVersion>, StorageError> {
+        Ok(self.older_versions_now(wanted))
     }
 
     async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {

@@ -26,7 +26,7 @@ use aft_storage::{StorageError, clock};
 type Question = Pin<Box<dyn Future<Output = (OpId, StoreResult, usize, Duration)> + Send>>;
 
 /// The kinds of calls, for metrics. [`kind_of`] gives positions in this list.
-const KINDS: [&str; 12] = [
+const KINDS: [&str; 13] = [
     "commit",
     "settle_aborted",
     "outcome",
@@ -39,6 +39,7 @@ const KINDS: [&str; 12] = [
     "collect",
     "sweep",
     "publish",
+    "older_versions",
 ];
 
 /// The kinds of calls for which no client waits, so that only the log can tell of a failure.
@@ -62,6 +63,7 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::Collect(_) => 9,
         StoreRequest::Sweep(_) => 10,
         StoreRequest::Publish { .. } => 11,
+        StoreRequest::OlderVersions(_) => 12,
     }
 }
 

@@ -26,8 +26,10 @@ use super::ordered_keys::OrderedKeys;
 use super::{Commit, Key, KeyRange, Timestamp, Version, WrittenKey};
 
 mod eviction;
+mod records;
 
 pub use eviction::IndexLimits;
+use records::Records;
 
 /// A table with room for fewer keys is not worth shrinking.
 const SHRUNK_KEYS_MIN: usize = 1_024;
@@ -48,6 +50,9 @@ pub struct VersionIndex {
     has_result_gaps: bool,
     /// The keys of results.
     results: BTreeSet<Key>,
+    records: Records,
+    /// Number of keys that eviction owes because their commit records take too much memory.
+    owed_evictions: usize,
     /// The position of the key that eviction examines next.
     hand: usize,
     /// The key of a result that eviction has examined last.
@@ -109,6 +114,8 @@ impl VersionIndex {
             has_gaps: false,
             has_result_gaps: false,
             results: BTreeSet::new(),
+            records: Records::default(),
+            owed_evictions: 0,
             hand: 0,
             result_hand: None,
             ending: BTreeSet::new(),
@@ -157,6 +164,7 @@ impl VersionIndex {
     /// versions that are known here stay.
     pub fn install_latest_version(&mut self, key: &Key, head: Option<&Arc<Commit>>) {
         if let Some(commit) = head {
+            let commit = &self.records.share(commit);
             // An index without gaps knows a commit at all its keys, or at none.
             if !self.has_gaps_at(key) && !self.has_had_all_keys_of(commit) {
                 self.install(commit);

@@ -66,6 +66,8 @@ pub enum StoreRequest {
     Merge(Vec<(Key, LatticeType, Bytes)>),
     /// Look up the latest versions of keys.
     LatestVersions(Vec<Key>),
+    /// Look up the newest version of each key before its bound.
+    OlderVersions(Vec<(Key, Timestamp)>),
     /// Make sure that later look-ups find these commits, or newer ones, as the latest versions.
     SetLatestVersions(Vec<(Key, Arc<Commit>)>),
     /// Delete superseded versions that no transaction needs.

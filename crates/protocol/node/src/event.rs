@@ -7,7 +7,9 @@ use bytes::Bytes;
 
 use super::peer::{Address, PeerMessage, Precedence, SessionToken};
 use aft_core::{AttemptId, Commit, Key, KeyRange, Outcome, Timestamp, TransactionId, Write};
-use aft_storage::{ClockReading, KeyPage, LatticeType, PlainValue, StorageError, Swept};
+use aft_storage::{
+    ClockReading, KeyPage, LatticeType, OlderVersion, PlainValue, StorageError, Swept,
+};
 
 /// The time at which an event is handled. The node has no clock of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -250,6 +252,8 @@ pub enum StoreResult {
     /// Result of [`StoreRequest::LatestVersions`](super::StoreRequest::LatestVersions): one commit for each key, in
     /// order. `None` if the store knows no committed version of the key.
     LatestVersions(Result<Vec<Option<Arc<Commit>>>, StorageError>),
+    /// Result of [`StoreRequest::OlderVersions`](super::StoreRequest::OlderVersions): one answer for each key, in order.
+    OlderVersions(Result<Vec<OlderVersion>, StorageError>),
     /// Result of [`StoreRequest::SetLatestVersions`](super::StoreRequest::SetLatestVersions) and
     /// [`StoreRequest::Collect`](super::StoreRequest::Collect).
     Done(Result<(), StorageError>),
@@ -269,6 +273,7 @@ impl StoreResult {
             Self::Keys(result) => result.as_ref().err(),
             Self::Plain(result) => result.as_ref().err(),
             Self::LatestVersions(result) => result.as_ref().err(),
+            Self::OlderVersions(result) => result.as_ref().err(),
             Self::Done(result) | Self::Published(result) => result.as_ref().err(),
             Self::Swept(result) => result.as_ref().err(),
             Self::Merged(_) => None,

@@ -28,6 +28,9 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         StoreRequest::LatestVersions(keys) => {
             StoreResult::LatestVersions(store.latest_versions(&keys).await)
         }
+        StoreRequest::OlderVersions(wanted) => {
+            StoreResult::OlderVersions(store.older_versions(&wanted).await)
+        }
         StoreRequest::SetLatestVersions(newest) => {
             StoreResult::Done(store.set_latest_versions(&newest).await)
         }
@@ -52,6 +55,7 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::Keys(..)
             | StoreRequest::Plain(_)
             | StoreRequest::LatestVersions(_)
+            | StoreRequest::OlderVersions(_)
     )
 }
 
@@ -70,6 +74,7 @@ pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
             StoreResult::Merged(values.iter().map(|_| Err(error())).collect())
         }
         StoreRequest::LatestVersions(_) => StoreResult::LatestVersions(Err(error())),
+        StoreRequest::OlderVersions(_) => StoreResult::OlderVersions(Err(error())),
         StoreRequest::SetLatestVersions(_) | StoreRequest::Collect(_) => {
             StoreResult::Done(Err(error()))
         }

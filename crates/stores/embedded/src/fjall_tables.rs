@@ -143,6 +143,15 @@ impl Tables for FjallTables {
         self.keyspace(table).prefix(prefix).next_back().map(key_of).transpose()
     }
 
+    fn last_key_between(
+        &self,
+        table: Table,
+        from: &[u8],
+        before: &[u8],
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        self.keyspace(table).range(from..before).next_back().map(key_of).transpose()
+    }
+
     fn moment(&self) -> Option<Moment> {
         let _between_batches = self.writing.lock();
         Some(Box::new(self.db.snapshot()))

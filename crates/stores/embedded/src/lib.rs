@@ -8,6 +8,7 @@
 //!   many concurrent commits share the cost of a sync, and a single commit does not wait for others.
 //! - `engine`, `names`, `outcome_record`: the layout of the data in the engine's tables.
 //! - `memtables`: says when an idle store frees memory.
+//! - `lookups`: finds the latest version of a key, or an older one.
 //! - `sweep`: finds garbage that was not collected.
 //! - `snapshot`: reads the whole store as of one moment, for backups.
 //! - `directory`: makes sure that the directory belongs to one process, and that it holds a store of aft or
@@ -77,6 +78,7 @@ use self::ack_watermark::{ACKNOWLEDGED, AckWatermark};
 use self::engine::{Deletions, Engine, EngineSlot};
 use self::fjall_tables::panic_text;
 use self::local::LocalMachine;
+use self::lookups::Lookups;
 use self::machine::{Machine, Workers};
 use self::scratch::ScratchMachine;
 use self::snapshot::EmbeddedSnapshot;
@@ -88,8 +90,8 @@ use aft_storage::late::{self, LateCommitFence};
 use aft_storage::runtime::{Runtime, TokioRuntime};
 use aft_storage::snapshot::Snapshot;
 use aft_storage::{
-    CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope, Profile, Storage,
-    StorageError, Sweep, Swept, Usage, codec, position,
+    CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope, OlderVersion,
+    Profile, Storage, StorageError, Sweep, Swept, Usage, codec, position,
 };
 
 mod ack_watermark;
@@ -102,6 +104,7 @@ pub mod inspect;
 mod journal;
 mod listing;
 mod local;
+mod lookups;
 pub mod machine;
 mod manifest;
 mod memtables;
@@ -251,6 +254,8 @@ pub struct EmbeddedStore {
     /// Like `forgotten_before`, but including the outcomes that this process has forgotten. In nanoseconds
     /// since the Unix epoch.
     forgets_before: AtomicU64,
+    /// See [`OlderVersion::of`]. Earlier processes may have collected anything, so the time begins at the start of this one.
+    collected_up_to: AtomicU64,
     engine: EngineSlot,
     runtime: Arc<dyn Runtime>,
     /// The writer owns the machine, so the directory is free as soon as the writer has ended.
@@ -343,6 +348,7 @@ impl EmbeddedStore {
             late: LateCommitFence::default(),
             forgotten_before: forgotten.unwrap_or_default(),
             forgets_before: AtomicU64::new(forgotten.unwrap_or_default().0),
+            collected_up_to: AtomicU64::new(runtime.wall_ns()),
             engine,
             runtime,
             machine: weak,
@@ -508,7 +514,31 @@ impl Storage for EmbeddedStore {
         keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         let keys = keys.to_vec();
-        self.read(move |engine| keys.iter().map(|key| engine.head(key)).collect()).await
+        self.read(move |engine| {
+            let mut lookups = Lookups::new(engine);
+            keys.iter().map(|key| lookups.latest(key)).collect()
+        })
+        .await
+    }
+
+    async fn older_versions(
+        &self,
+        wanted: &[(Key, Timestamp)],
+    ) -> Result<Vec<OlderVersion>, StorageError> {
+        let asked = wanted.to_vec();
+        let found = self.read(move |engine| {
+            let mut lookups = Lookups::new(engine);
+            asked.iter().map(|(key, bound)| lookups.older(key, *bound)).collect()
+        });
+        let mut found: Vec<OlderVersion> = found.await?;
+        // Each deletion raises this time first, so it is read last.
+        let collected_up_to = Timestamp(self.collected_up_to.load(Ordering::SeqCst));
+        for (found, (_, bound)) in found.iter_mut().zip(wanted) {
+            if collected_up_to >= *bound {
+                *found = OlderVersion::Collected;
+            }
+        }
+        Ok(found)
     }
 
     async fn keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage, StorageError> {
@@ -517,6 +547,7 @@ impl Storage for EmbeddedStore {
     }
 
     async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {
+        self.collected_up_to.fetch_max(garbage.superseded_up_to().0, Ordering::SeqCst);
         let garbage = garbage.clone();
         let parts = self.read(move |engine| engine.deletions(&garbage)).await?;
         self.delete(parts).await
@@ -527,6 +558,9 @@ impl Storage for EmbeddedStore {
         let (cursor, sweep, now_ns) = (self.sweep.lock().clone(), *sweep, self.runtime.wall_ns());
         let found = self.read(move |engine| sweep::go_on(engine, cursor, &sweep, now_ns)).await?;
         let mut deletions = found.deletions;
+        if !deletions.versions.is_empty() {
+            self.collected_up_to.fetch_max(sweep.superseded_before.0, Ordering::SeqCst);
+        }
         if !deletions.outcomes.is_empty() {
             self.late.raise(&sweep);
             // The clock may have been set back since the last sweep, so the stored time never decreases.

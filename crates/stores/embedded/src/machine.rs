@@ -272,6 +272,21 @@ pub trait Tables: Send + Sync {
     /// As for [`get`](Self::get).
     fn last_key(&self, table: Table, prefix: &[u8]) -> Result<Option<Vec<u8>>, StorageError>;
 
+    /// The last key from `from` on that is less than `before`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`get`](Self::get).
+    fn last_key_between(
+        &self,
+        table: Table,
+        from: &[u8],
+        before: &[u8],
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let is_between = |key: &Result<Vec<u8>, _>| !matches!(key, Ok(key) if &key[..] >= before);
+        self.keys(table, from).take_while(is_between).try_fold(None, |_, key| key.map(Some))
+    }
+
     /// Marks the present contents, between two batches. The engine keeps these contents until the mark is dropped. `None` if
     /// the engine cannot do so.
     fn moment(&self) -> Option<Moment> {

@@ -54,6 +54,8 @@ pub enum Call {
     /// Reads the records of the commits that wrote the latest versions of keys, which are named as stored. The answer
     /// is [`Reply::Records`], in the same order.
     LatestVersions(Arc<[Bytes]>),
+    /// The same for the newest version of each key before a timestamp. The answer is [`Reply::Older`].
+    OlderVersions(Arc<[(Bytes, i64)]>),
     /// Lists the first keys of a range in order. The answer is [`Reply::Found`] with whole keys.
     Keys {
         /// The range.
@@ -80,8 +82,8 @@ pub enum Call {
         versions_max: i64,
     },
     /// Deletes those of these versions that a newer version supersedes, and the log entries of commits without any
-    /// other version. The answer is [`Reply::Deleted`].
-    Collect(Arc<[StoredVersion]>),
+    /// other version. The number is the greatest timestamp of a version that supersedes them. The answer is [`Reply::Deleted`].
+    Collect(Arc<[StoredVersion]>, i64),
     /// Deletes deletions and expired values that are the oldest versions of their keys, and the log entries of commits without
     /// any other version. The answer is [`Reply::Ended`].
     ForgetKeys {
@@ -215,6 +217,15 @@ pub enum Reply {
         records: Vec<Option<StoredRecord>>,
         /// The server, if it has synchronous standbys. The standbys may lack the outcomes.
         primary: Option<Primary>,
+    },
+    /// The commits that wrote older versions.
+    Older {
+        /// The records. `None` in the place of a key without such a version.
+        records: Vec<Option<StoredRecord>>,
+        /// The server, if it has synchronous standbys. The standbys may lack the commits.
+        primary: Option<Primary>,
+        /// No later version has superseded a version that was deleted.
+        collected_up_to: i64,
     },
     /// A part of the commit log.
     Log {

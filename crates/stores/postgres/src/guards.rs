@@ -30,8 +30,10 @@ impl PostgresStore {
         }
         let records = self.latest_records(keys.into()).await?;
         // A damaged record has no commit to report. The conflict remains.
-        let commits =
-            records.into_iter().flatten().filter_map(|stored| codec::decode_commit(stored).ok());
+        let commits = records
+            .into_iter()
+            .flatten()
+            .filter_map(|stored| codec::decode_commit(stored.record).ok());
         let commits: BTreeMap<_, _> =
             commits.map(|commit| (commit.version.clone(), commit)).collect();
         Ok(StorageError::Conflict(commits.into_values().collect()))

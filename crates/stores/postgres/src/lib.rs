@@ -42,7 +42,8 @@ use aft_storage::format_watch::FormatWatch;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope,
-    Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec, remains, sizes,
+    OlderVersion, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec, remains,
+    sizes,
 };
 use aft_wire::TransactionRecord;
 
@@ -54,6 +55,7 @@ mod gather;
 mod groups;
 mod guards;
 pub mod log;
+mod lookups;
 pub mod model;
 pub mod names;
 mod repeat;
@@ -149,27 +151,16 @@ impl PostgresStore {
         }
     }
 
-    /// The records of the commits that wrote the latest versions of keys, which are named as stored.
-    async fn latest_records(&self, keys: Arc<[Bytes]>) -> Result<Vec<Option<Bytes>>, StorageError> {
-        let Reply::Records { records, primary } =
-            self.server.ask(Call::LatestVersions(keys)).await?
-        else {
-            return Err(mismatch());
-        };
-        if let Some(primary) = primary {
-            let entries: Vec<_> =
-                records.iter().flatten().filter_map(|found| found.entry).collect();
-            self.standbys.confirm_commits(primary, entries.into_iter()).await?;
-        }
-        Ok(records.into_iter().map(|found| Some(found?.record)).collect())
-    }
-
     /// Deletes those of these versions that a newer version supersedes. Returns the numbers of deleted versions, and of
-    /// commits that left the log.
-    async fn delete(&self, versions: Vec<StoredVersion>) -> Result<(u64, u64), StorageError> {
+    /// commits that left the log. No newer version than one at `up_to` is the reason.
+    async fn delete(
+        &self,
+        versions: Vec<StoredVersion>,
+        up_to: Timestamp,
+    ) -> Result<(u64, u64), StorageError> {
         let mut deleted = (0, 0);
         for some in versions.chunks(VERSIONS_AT_ONCE) {
-            match self.server.ask(Call::Collect(some.into())).await? {
+            match self.server.ask(Call::Collect(some.into(), sweep::signed(up_to))).await? {
                 Reply::Deleted { versions, records } => {
                     deleted = (deleted.0 + versions, deleted.1 + records);
                 }
@@ -395,12 +386,17 @@ impl Storage for PostgresStore {
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         let mut found = Vec::with_capacity(keys.len());
         for some in keys.chunks(VERSIONS_AT_ONCE) {
-            let records = self.latest_records(some.iter().map(names::key).collect());
-            for stored in records.await? {
-                found.push(stored.map(codec::decode_commit).transpose()?);
-            }
+            let named: Arc<[Bytes]> = some.iter().map(names::key).collect();
+            found.extend(lookups::decode(self.latest_records(named).await?)?);
         }
         Ok(found)
+    }
+
+    async fn older_versions(
+        &self,
+        wanted: &[(Key, Timestamp)],
+    ) -> Result<Vec<OlderVersion>, StorageError> {
+        self.older_commits(wanted).await
     }
 
     async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {
@@ -411,7 +407,7 @@ impl Storage for PostgresStore {
                 if gone.deletes_record { all.collect() } else { gone.keys.iter().collect() };
             keys.into_iter().map(|key| StoredVersion::of(key, &gone.commit.version))
         });
-        self.delete(versions.collect()).await.map(drop)
+        self.delete(versions.collect(), garbage.superseded_up_to()).await.map(drop)
     }
 
     async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {

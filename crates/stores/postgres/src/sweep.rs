@@ -83,7 +83,7 @@ async fn delete_superseded(
         Reply::Superseded { versions, examined, next } => (versions, examined, next),
         _ => return Err(mismatch()),
     };
-    let (versions, records) = store.delete(versions).await?;
+    let (versions, records) = store.delete(versions, sweep.superseded_before).await?;
     swept.looked_at += examined;
     swept.versions += versions;
     swept.records += records;
@@ -152,6 +152,6 @@ async fn forget_floors(
     Ok(next)
 }
 
-fn signed(time: Timestamp) -> i64 {
+pub(crate) fn signed(time: Timestamp) -> i64 {
     i64::try_from(time.0).unwrap_or(i64::MAX)
 }

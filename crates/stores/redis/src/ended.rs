@@ -68,8 +68,10 @@ impl EndedKeys {
 
     /// Deletes the values and the latest versions of all keys. Returns the number of deleted values.
     pub async fn forget(&mut self, store: &RedisStore) -> Result<u64> {
-        let values = self.0.iter().map(|(key, version)| store.names.version(key, version));
-        let deleted = store.delete(values.collect()).await?;
+        let values = self.0.iter().map(|(key, version)| (key.clone(), version.clone()));
+        let values: Vec<_> = values.collect();
+        // No version supersedes these.
+        let deleted = store.delete_versions(&values, Timestamp(0)).await?;
         let mut by_partition: BTreeMap<[&str; 3], Vec<(&Key, &Version)>> = BTreeMap::new();
         for (key, version) in &self.0 {
             let partition = store.names.partition_of_key(key);

@@ -24,9 +24,10 @@ impl RedisStore {
         let is_superseded = |key: &&Key| !lost.contains(key.as_str());
         let versions = garbage.superseded.iter().flat_map(|gone| {
             let keys = gone.keys.iter().filter(is_superseded);
-            keys.map(|key| self.names.version(key, &gone.commit.version))
+            keys.map(|key| (key.clone(), gone.commit.version.clone()))
         });
-        self.delete(versions.collect()).await?;
+        let versions: Vec<_> = versions.collect();
+        self.delete_versions(&versions, garbage.superseded_up_to()).await?;
         // The records go last. If the process dies in between, they still tell which versions exist.
         let records = garbage.superseded.iter();
         let records = records

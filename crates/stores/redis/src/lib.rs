@@ -35,15 +35,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
-use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, TransactionId, Version};
+use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::claims::Claimant;
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::original::Newest;
 use aft_storage::runtime::{Runtime, within};
 use aft_storage::{
-    ClockReading, CommitBatch, Garbage, KeyPage, LogPage, LogPosition, LogScope, PlainValue,
-    Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec,
+    ClockReading, CommitBatch, Garbage, KeyPage, LogPage, LogPosition, LogScope, OlderVersion,
+    PlainValue, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec,
 };
 
 mod claims;
@@ -75,6 +75,7 @@ mod successors;
 mod sweep;
 mod usage;
 mod values;
+mod version_set;
 
 #[cfg(feature = "client")]
 pub use client::{Address, UrlError};
@@ -156,6 +157,8 @@ pub struct RedisStore {
     failovers: AtomicU64,
     /// Whether this process keeps the list of keys up to date: it has listed keys, or the store is large.
     has_listed: AtomicBool,
+    /// The same for the set of all versions.
+    keeps_versions: AtomicBool,
 }
 
 impl RedisStore {
@@ -193,6 +196,7 @@ impl RedisStore {
             format: FormatWatch::default(),
             failovers: AtomicU64::new(0),
             has_listed: AtomicBool::new(false),
+            keeps_versions: AtomicBool::new(false),
         })
     }
 
@@ -334,7 +338,11 @@ impl Storage for RedisStore {
         if has_committed {
             self.notice_size().await?;
         }
-        Ok(self.index_new_keys().await?)
+        self.index_new_keys().await?;
+        if self.keeps_versions.load(Ordering::Relaxed) {
+            self.add_versions(u64::MAX).await?;
+        }
+        Ok(())
     }
 
     async fn watch_format(&self) -> Result<(), StorageError> {
@@ -361,7 +369,16 @@ impl Storage for RedisStore {
         Ok(self.latest_commits(keys).await?)
     }
 
+    async fn older_versions(
+        &self,
+        wanted: &[(Key, Timestamp)],
+    ) -> Result<Vec<OlderVersion>, StorageError> {
+        Ok(self.older_commits(wanted).await?)
+    }
+
     async fn set_latest_versions(&self, newest: &[(Key, Arc<Commit>)]) -> Result<(), StorageError> {
+        // The node evicts keys, so it may ask for their older versions.
+        self.keeps_versions.store(true, Ordering::Relaxed);
         Ok(self.raise(&versions_of(newest)).await.map(drop)?)
     }
 

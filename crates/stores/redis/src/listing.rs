@@ -114,13 +114,21 @@ impl RedisStore {
     /// Keeps the set up to date from now on, if the store is large.
     pub(super) async fn notice_size(&self) -> Result<()> {
         if let [only] = self.names.partitions()
-            && !self.has_listed.load(Ordering::Relaxed)
+            && !self.keeps_versions.load(Ordering::Relaxed)
         {
             let keys: u64 =
                 self.server.ask(Command::new("HLEN").arg(&only.latest_versions)).await?;
-            self.has_listed.fetch_or(keys >= LARGE_STORE_KEYS, Ordering::Relaxed);
+            if keys >= LARGE_STORE_KEYS {
+                self.keep_both_sets();
+            }
         }
         Ok(())
+    }
+
+    /// Lets maintenance keep this set and the [set of versions](super::version_set) up to date.
+    pub(super) fn keep_both_sets(&self) {
+        self.has_listed.store(true, Ordering::Relaxed);
+        self.keeps_versions.store(true, Ordering::Relaxed);
     }
 
     /// After a large commit, adds about twice as many keys as the commit has written.
@@ -130,16 +138,17 @@ impl RedisStore {
         }
         // The commit has taken effect. Maintenance does the rest, and logs its failures.
         if self.catch_up(1 + 2 * keys as u64 / INDEXED_AT_ONCE).await != Ok(true) {
-            self.has_listed.store(true, Ordering::Relaxed);
+            self.keep_both_sets();
         }
     }
 
-    /// Adds the keys of new commits, in at most this number of calls. Returns whether none are left.
+    /// Adds the keys of new commits, in at most this number of calls, and the same for their versions. Returns whether none
+    /// are left.
     pub(super) async fn catch_up(&self, calls_max: u64) -> Result<bool> {
         let [only] = self.names.partitions() else { return Ok(true) };
         for _ in 0..calls_max {
             if self.try_list(only, [b"-", b"+"], 0).await?.is_some() {
-                return Ok(true);
+                return self.add_versions(calls_max).await;
             }
         }
         Ok(false)

@@ -13,6 +13,9 @@
 //! | `<prefix>{<tag>}:keys` | sorted set | all user keys, each with the score 0, see `listing`. In a cluster only with claims |
 //! | `<prefix>{<tag>}:indexed` | string | the number of the last log entry whose keys are in `keys` |
 //! | `<prefix>{<tag>}:indexed-partly` | string | how far the keys of the next log entry are in `keys`, while a large commit is indexed |
+//! | `<prefix>{<tag>}:versions` | sorted set | all versions by key, see `version_set`. Only on one server, when a node needs it |
+//! | `<prefix>{<tag>}:versions-indexed` | string | as `indexed`, for `versions`; with `versions-indexed-partly` |
+//! | `<prefix>{<tag>}:collected` | string | no later version (20 digits) has superseded a version that was deleted. Only on one server |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
 //! | `<prefix>{<tag>}:claims` | hash | for each user key, its `KeyClaims`. Only in a cluster with isolation levels |
 //!
@@ -39,6 +42,9 @@ pub(super) struct Partition {
     pub late: String,
     pub keys: String,
     pub indexed: String,
+    pub version_set: String,
+    pub versions_indexed: String,
+    pub collected: String,
     pub floors: String,
     pub claims: String,
 }
@@ -63,6 +69,9 @@ impl Names {
                 late: name("late"),
                 keys: name("keys"),
                 indexed: name("indexed"),
+                version_set: name("versions"),
+                versions_indexed: name("versions-indexed"),
+                collected: name("collected"),
                 floors: name("floors"),
                 claims: name("claims"),
             }

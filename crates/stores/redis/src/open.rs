@@ -188,6 +188,7 @@ async fn check_types(
             indexed,
             floors,
             claims,
+            ..
         } = partition;
         types.extend([
             (outcomes, "hash"),

@@ -32,11 +32,15 @@ pub enum Script {
     Touch,
     /// Measures values, and reads small ones.
     Values,
+    /// Adds the versions of new commits to the set of all versions.
+    AddVersions,
+    /// Removes versions from that set before they are deleted.
+    RemoveVersions,
 }
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 15] = [
         Self::Commit,
         Self::Guarded,
         Self::Claim,
@@ -50,6 +54,8 @@ impl Script {
         Self::Forget,
         Self::Touch,
         Self::Values,
+        Self::AddVersions,
+        Self::RemoveVersions,
     ];
 
     /// The script in Lua. Functions that several scripts use are in front of it.
@@ -104,6 +110,14 @@ impl Script {
             Self::Forget => include_str!("lua/forget.lua"),
             Self::Touch => include_str!("lua/touch.lua"),
             Self::Values => include_str!("lua/values.lua"),
+            Self::AddVersions => concat!(
+                include_str!("lua/raise.lua"),
+                include_str!("lua/names.lua"),
+                include_str!("lua/record.lua"),
+                include_str!("lua/index.lua"),
+                include_str!("lua/add_versions.lua")
+            ),
+            Self::RemoveVersions => include_str!("lua/remove_versions.lua"),
         }
     }
 }

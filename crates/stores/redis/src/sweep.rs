@@ -59,6 +59,8 @@ enum SweepPosition {
     },
     /// The walk through the claims of a cluster.
     Claims(HashPosition),
+    /// The walk through the set of all versions on a single server, behind this member.
+    Members(Bytes),
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -85,6 +87,11 @@ impl Walk {
                 SweepPosition::Outcomes(position) => Some(step.outcomes(position).await?),
                 SweepPosition::Versions { scan, then } => step.versions(scan, then).await?,
                 SweepPosition::Claims(position) => step.claims(position).await?,
+                SweepPosition::Members(after) => {
+                    let (examined, next) = store.sweep_members(sweep, &after).await?;
+                    step.swept.looked_at += examined;
+                    next.map(SweepPosition::Members)
+                }
             };
             step.swept.end = next.is_none();
             *place = next.unwrap_or_default();
@@ -163,8 +170,10 @@ impl Step<'_> {
         let written = commits.iter().flat_map(|c| c.keys.iter().map(|w| (&w.key, &c.version)));
         let superseded = written.filter_map(|(key, v)| self.judge(key, v, latest.get(key)?));
         let superseded = store.confirm(superseded.collect()).await?;
-        let names = superseded.iter().map(|gone| store.names.version(&gone.key, &gone.version));
-        self.swept.versions += store.delete(names.collect()).await?;
+        let versions: Vec<_> =
+            superseded.iter().map(|gone| (gone.key.clone(), gone.version.clone())).collect();
+        self.swept.versions +=
+            store.delete_versions(&versions, self.sweep.superseded_before).await?;
         let gone: BTreeSet<_> = superseded.iter().map(|gone| (&gone.key, &gone.version)).collect();
         // Older values of a key that the original AFT wrote would come back without the deletion.
         let keeps_keys = store.options.original;
@@ -246,7 +255,8 @@ impl Step<'_> {
         self.swept.versions += self.ended.forget(store).await?;
         let has_old_claims = store.claimant.is_some() && sweep.outcomes_before > Timestamp(0);
         let claims = has_old_claims.then(|| SweepPosition::Claims(HashPosition::default()));
-        Ok(then.map(SweepPosition::Outcomes).or(claims))
+        let members = (sweep.share.part == 0).then(|| SweepPosition::Members(Bytes::new()));
+        Ok(then.map(SweepPosition::Outcomes).or(claims).or(members))
     }
 
     /// The versions that are old enough to be orphans, by their transaction ids.

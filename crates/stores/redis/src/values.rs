@@ -40,7 +40,7 @@ impl RedisStore {
         decode(wanted, self.stored_values(&self.names_of(wanted)).await?)
     }
 
-    fn names_of(&self, wanted: &[(Key, Version)]) -> Vec<String> {
+    pub(super) fn names_of(&self, wanted: &[(Key, Version)]) -> Vec<String> {
         wanted.iter().map(|(key, version)| self.names.version(key, version)).collect()
     }
 

@@ -126,6 +126,12 @@ fn of_result(result: &StoreResult) -> &'static str {
         StoreResult::Keys(Err(_)) => "result: keys not told",
         StoreResult::Plain(Ok(_)) => "result: plain",
         StoreResult::LatestVersions(Ok(_)) => "result: heads",
+        StoreResult::OlderVersions(Ok(found)) => match found.first() {
+            Some(aft_storage::OlderVersion::Committed(_)) => "result: older version",
+            Some(aft_storage::OlderVersion::Never) => "result: no older version",
+            _ => "result: older version collected",
+        },
+        StoreResult::OlderVersions(Err(_)) => "result: older versions not told",
         StoreResult::Done(Ok(())) => "result: done",
         StoreResult::Swept(Ok(_)) => "result: swept",
         StoreResult::Merged(_) => "result: merged",
@@ -164,6 +170,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         StoreRequest::Plain(_) => "ask: plain",
         StoreRequest::Merge(_) => "ask: merge",
         StoreRequest::LatestVersions(_) => "ask: heads",
+        StoreRequest::OlderVersions(_) => "ask: older versions",
         StoreRequest::SetLatestVersions(_) => "ask: set heads",
         StoreRequest::Collect(garbage)
             if garbage.superseded.iter().any(|gone| gone.deletes_record) =>

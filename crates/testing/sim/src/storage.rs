@@ -172,6 +172,9 @@ impl World<'_> {
             StoreRequest::LatestVersions(keys) => {
                 StoreResult::LatestVersions(self.latest_versions(&keys))
             }
+            StoreRequest::OlderVersions(wanted) => {
+                StoreResult::OlderVersions(Ok(self.store.older_versions_now(&wanted)))
+            }
             StoreRequest::SetLatestVersions(_) => StoreResult::Done(Ok(())),
             StoreRequest::Collect(garbage) => {
                 let can_lose = self.history.failed_over > 0;

@@ -9,6 +9,11 @@ use crate::{Commit, Key, Version};
 /// Number of keys that eviction examines for each key that it may evict.
 const LOOKS_PER_EVICTION: usize = 16;
 
+/// The records from look-ups may name this many keys even if the index is small.
+const RECORD_KEYS_MIN: usize = 200_000;
+/// If the records name too many keys, this part of the index is evicted.
+const EVICTED_PART: usize = 4;
+
 /// How much the index may hold.
 #[derive(Debug, Clone, Copy)]
 pub struct IndexLimits {
@@ -39,7 +44,12 @@ impl VersionIndex {
         let surplus_results = surplus.max(results.saturating_sub(limits.results));
         let mut found = self.select_results(surplus_results.min(max));
         // Other keys leave only if they alone exceed the limit.
-        let others = surplus.saturating_sub(results).min(max - found.len());
+        let others = surplus.saturating_sub(results);
+        if self.records.count_exceeds(limits.keys.saturating_mul(2).max(RECORD_KEYS_MIN)) {
+            self.owed_evictions = self.keys.len().div_ceil(EVICTED_PART);
+        }
+        let others = others.max(self.owed_evictions).min(max - found.len());
+        self.owed_evictions = self.owed_evictions.saturating_sub(others);
         found.extend(self.select_any(others));
         found
     }

@@ -8,6 +8,7 @@ use foldhash::fast::FixedState;
 use super::foreign_hashes;
 use super::forgotten_keys::ForgottenSearch;
 use super::get::Get;
+use super::older_versions::OlderChoice;
 use crate::attempts::{Attempt, READS_MAX};
 use crate::effect::{ReadValue, ValueSource};
 use crate::peer::Origin;
@@ -43,6 +44,8 @@ impl Chosen {
 pub(super) enum ChooseError {
     /// The latest versions of these keys must be looked up in the store first.
     LookUpLatestVersions(Vec<Key>),
+    /// The newest version of each key before its bound must be looked up first.
+    LookUpOlder(Vec<(Key, Timestamp)>),
     /// The plain values of these keys must be looked up first.
     LookUp(Vec<Key>),
     /// The store must tell first whether these keys have left it.
@@ -66,6 +69,8 @@ struct Findings {
     /// A get may read all keys of a large commit. Each commit is checked only once.
     looked_at: Set<Version>,
     forgotten: ForgottenSearch,
+    /// Keys whose older versions must be looked up, each with its bound.
+    older: Vec<(Key, Timestamp)>,
     /// Keys whose plain value must be looked up.
     look_up: Vec<Key>,
 }
@@ -76,6 +81,7 @@ impl Findings {
             suspects: Vec::new(),
             looked_at: Set::with_hasher(hasher.clone()),
             forgotten: ForgottenSearch::new(hasher),
+            older: Vec::new(),
             look_up: Vec::new(),
         }
     }
@@ -166,6 +172,9 @@ impl Chooser<'_> {
         if !unproven.is_empty() {
             return Err(ChooseError::ProveForgotten(unproven));
         }
+        if !findings.older.is_empty() {
+            return Err(ChooseError::LookUpOlder(findings.older));
+        }
         if findings.look_up.is_empty() {
             Ok(chosen)
         } else {
@@ -229,6 +238,15 @@ impl Chooser<'_> {
                 return Ok(None);
             }
             findings.suspects.extend(self.suspect(known, &choice, &mut findings.looked_at));
+        }
+        if matches!(choice, Choice::NoConsistentVersion) {
+            match self.choose_older(get, key, known, reads) {
+                OlderChoice::Chosen(older) => choice = older,
+                OlderChoice::AskBefore(bound) => {
+                    findings.older.push((key.clone(), bound));
+                    return Ok(None);
+                }
+            }
         }
         match choice {
             Choice::Committed(commit) if get.txn.as_ref() == Some(&commit.version.writer) => {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use super::Reads;
 use super::choice::{ChooseError, Chooser, Chosen};
+use super::older_versions::OlderSearch;
 use super::scan::Scan;
 use super::store_results::ReadContinuation;
 use crate::attempts::{BranchRead, READ_BYTES_MAX};
@@ -50,6 +51,8 @@ pub(crate) struct Get {
     pub(super) latest_versions: Map<Key, Option<Arc<Commit>>>,
     /// Commits that the store may have lost. The node asks the store about them after the choice.
     pub(super) suspects: Vec<Arc<Commit>>,
+    /// What the store has told this get about versions below those in the index.
+    pub(super) older: Map<Key, OlderSearch>,
     /// Values that were fetched before the choice.
     pub(super) fetched: Map<Key, (Version, Bytes)>,
     /// What the store has told this get: whether a key was deleted after a version, and has left the store.
@@ -82,6 +85,7 @@ impl Get {
             plain_hashes: BTreeMap::new(),
             latest_versions: Map::with_hasher(hasher.clone()),
             suspects: Vec::new(),
+            older: Map::with_hasher(hasher.clone()),
             fetched: Map::with_hasher(hasher.clone()),
             forgotten: Map::with_hasher(hasher.clone()),
             tries: 0,
@@ -264,6 +268,7 @@ impl Reads {
             Err(ChooseError::LookUpLatestVersions(keys)) => {
                 self.look_up_latest_versions(turn, txns, get, keys)
             }
+            Err(ChooseError::LookUpOlder(wanted)) => self.look_up_older_versions(turn, get, wanted),
             Err(ChooseError::LookUp(keys)) => {
                 let within = Some(self.config.time_left(turn.now, get.asked_at));
                 self.store_ops.send(

@@ -9,6 +9,7 @@ mod foreign_hashes;
 mod forgotten_keys;
 mod get;
 mod merge;
+mod older_versions;
 mod scan;
 mod store_results;
 

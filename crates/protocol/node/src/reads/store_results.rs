@@ -21,6 +21,8 @@ use aft_core::{AttemptId, Commit, Key};
 pub(crate) enum ReadContinuation {
     /// Find the latest versions of keys for a get.
     LatestVersions { get: Get },
+    /// Find older versions of keys for a get.
+    OlderVersions { get: Get },
     /// Read the keys that the store lists.
     Keys { get: Get },
     /// Find foreign values for a get.
@@ -45,6 +47,7 @@ impl ReadContinuation {
     pub(super) fn attempt(&self) -> Option<&AttemptId> {
         match self {
             Self::LatestVersions { get }
+            | Self::OlderVersions { get }
             | Self::Keys { get }
             | Self::Plain { get }
             | Self::Candidates { get, .. } => get.txn.as_ref(),
@@ -69,6 +72,7 @@ impl ReadContinuation {
     pub(super) fn request_id(&self) -> Option<RequestId> {
         match self {
             Self::LatestVersions { get }
+            | Self::OlderVersions { get }
             | Self::Keys { get }
             | Self::Plain { get }
             | Self::Candidates { get, .. } => Some(get.request_id),
@@ -99,6 +103,11 @@ impl Reads {
                 StoreRequest::LatestVersions(asked),
                 StoreResult::LatestVersions(Ok(found)),
             ) => self.latest_versions_found(turn, txns, get, asked, found),
+            (
+                ReadContinuation::OlderVersions { get },
+                StoreRequest::OlderVersions(asked),
+                StoreResult::OlderVersions(Ok(found)),
+            ) => self.older_versions_found(turn, txns, get, asked, found),
             (ReadContinuation::Keys { get }, _, StoreResult::Keys(Ok(page))) => {
                 self.keys_listed(turn, txns, get, page)
             }

@@ -82,7 +82,7 @@ impl Sessions {
     pub async fn place(&self, call: &Call) -> Option<OwnedSemaphorePermit> {
         let share = match call {
             Call::Decide(_) | Call::DecideGroup(_) | Call::Confirm => &self.commits,
-            Call::Collect(_)
+            Call::Collect(..)
             | Call::Superseded { .. }
             | Call::ForgetKeys { .. }
             | Call::Forget { .. }

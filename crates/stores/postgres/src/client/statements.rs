@@ -3,6 +3,8 @@
 //! Every statement is sent without a name and with the types of its parameters. So a call takes one round trip, and
 //! leaves nothing behind in the session. Poolers may therefore serve each call by another session.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, SimpleQueryMessage};
@@ -102,8 +104,9 @@ const VERSIONS: &str = "
     ) AS measured
     WHERE bytes <= $4
     ORDER BY place";
+/// Of the keys of one commit, only the first has the record.
 const LATEST_VERSIONS: &str = concat!(
-    "SELECT record || write_set, entry, ",
+    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
     primary_with_standbys!(),
     "
     FROM unnest($1) WITH ORDINALITY AS wanted (key, place)
@@ -111,6 +114,21 @@ const LATEST_VERSIONS: &str = concat!(
         SELECT attempt FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
     ) AS latest ON true
     LEFT JOIN aft.outcomes ON id = split_part(latest.attempt, '.', 1) COLLATE \"C\"
+    ORDER BY place"
+);
+/// The last column is the time of [`COLLECT`]. A sweep deletes that time like any floor, when it is before `late_before`.
+const OLDER_VERSIONS: &str = concat!(
+    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+    primary_with_standbys!(),
+    ", greatest(
+        (SELECT floor FROM aft.floors WHERE key = '' ORDER BY floor DESC LIMIT 1), (SELECT late_before FROM aft.store), 0
+    )
+    FROM unnest($1, $2) WITH ORDINALITY AS wanted (key, bound, place)
+    LEFT JOIN LATERAL (
+        SELECT attempt FROM aft.versions WHERE key = wanted.key AND timestamp < wanted.bound
+        ORDER BY timestamp DESC, attempt DESC LIMIT 1
+    ) AS older ON true
+    LEFT JOIN aft.outcomes ON id = split_part(older.attempt, '.', 1) COLLATE \"C\"
     ORDER BY place"
 );
 const KEYS: &str = "SELECT whole_key FROM aft.list_keys($1, $2, $3)";
@@ -162,7 +180,17 @@ const SUPERSEDED: &str = "
     ) AS examined
     WHERE is_superseded OR place = count
     ORDER BY place";
-const COLLECT: &str = "SELECT * FROM aft.collect($1, $2, $3)";
+/// Also stores the greatest timestamp of a version that has superseded a deleted one. That is the floor of the empty key, which no
+/// commit can write. So the tables stay as older versions of aft know them.
+const COLLECT: &str = "
+    WITH raised AS (
+        INSERT INTO aft.floors (key, floor) SELECT ''::bytea, $4
+        WHERE NOT EXISTS (SELECT FROM aft.floors WHERE key = '' AND floor >= $4) ON CONFLICT DO NOTHING
+    ), replaced AS (
+        DELETE FROM aft.floors
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.floors WHERE key = '' AND floor < $4 FOR UPDATE SKIP LOCKED))
+    )
+    SELECT * FROM aft.collect($1, $2, $3)";
 /// The part also ends with the commit of its 2,000th version, and then counts as full. Commits that another process has locked are
 /// left to the next sweep. A lost deletion is repeated by a sweep, so the reply need not wait for the disk.
 const FORGET_KEYS: &str = "
@@ -244,6 +272,7 @@ pub(crate) struct Statements {
     outcomes: String,
     versions: String,
     latest_versions: String,
+    older_versions: String,
     keys: String,
     log: String,
     superseded: String,
@@ -272,6 +301,7 @@ impl Statements {
             outcomes: text(OUTCOMES),
             versions: text(VERSIONS),
             latest_versions: text(LATEST_VERSIONS),
+            older_versions: text(OLDER_VERSIONS),
             keys: text(KEYS),
             log: text(LOG),
             superseded: text(SUPERSEDED),
@@ -303,13 +333,16 @@ impl Statements {
                 outcomes(&ids, &rows)
             }
             Call::Versions(wanted, bytes_max) => {
-                found(&version_query(client, &self.versions, wanted, Some(bytes_max)).await?)
+                found(&version_query(client, &self.versions, wanted, bytes_max).await?)
             }
             Call::LatestVersions(keys) => {
                 let keys = slices(keys);
                 let parameters: [Parameter<'_>; 1] = [(&keys, Type::BYTEA_ARRAY)];
-                records(&client.query_typed(&self.latest_versions, &parameters).await?)
+                let rows = client.query_typed(&self.latest_versions, &parameters).await?;
+                let (records, primary) = records(&rows)?;
+                Ok(Reply::Records { records, primary })
             }
+            Call::OlderVersions(wanted) => older(client, &self.older_versions, wanted).await,
             Call::Keys { range, keys_max } => {
                 let parameters: [Parameter<'_>; 3] = [
                     (&&range.start[..], Type::BYTEA),
@@ -341,8 +374,8 @@ impl Statements {
                 ];
                 superseded(&client.query_typed(&self.superseded, &parameters).await?, *versions_max)
             }
-            Call::Collect(versions) => {
-                let row = only(version_query(client, &self.collect, versions, None).await?)?;
+            Call::Collect(versions, up_to) => {
+                let row = only(version_query(client, &self.collect, versions, up_to).await?)?;
                 Ok(Reply::Deleted { versions: number(&row, 0)?, records: number(&row, 1)? })
             }
             Call::ForgetKeys { after, ended_before, commits_max } => {
@@ -390,24 +423,22 @@ fn slices(of: &[Bytes]) -> Vec<&[u8]> {
     of.iter().map(|bytes| &bytes[..]).collect()
 }
 
-/// Runs a statement about versions, whose parameters are their keys, timestamps and attempts, and perhaps a number.
+/// Runs a statement about versions, whose parameters are their keys, timestamps and attempts, and a number.
 async fn version_query(
     client: &Client,
     statement: &str,
     versions: &[StoredVersion],
-    number: Option<&i64>,
+    number: &i64,
 ) -> Result<Vec<Row>, Fault> {
     let keys: Vec<&[u8]> = versions.iter().map(|version| &version.key[..]).collect();
     let timestamps: Vec<i64> = versions.iter().map(|version| version.timestamp).collect();
     let attempts: Vec<&str> = versions.iter().map(|version| version.attempt.as_str()).collect();
-    let mut parameters: Vec<Parameter<'_>> = vec![
+    let parameters: [Parameter<'_>; 4] = [
         (&keys, Type::BYTEA_ARRAY),
         (&timestamps, Type::INT8_ARRAY),
         (&attempts, Type::TEXT_ARRAY),
+        (number, Type::INT8),
     ];
-    if let Some(number) = number {
-        parameters.push((number, Type::INT8));
-    }
     Ok(client.query_typed(statement, &parameters).await?)
 }
 
@@ -424,14 +455,29 @@ fn confirmed(messages: &[SimpleQueryMessage]) -> Result<Reply, Fault> {
     Ok(Reply::Confirmed(Primary(started)))
 }
 
-fn records(rows: &[Row]) -> Result<Reply, Fault> {
+async fn older(client: &Client, statement: &str, wanted: &[(Bytes, i64)]) -> Result<Reply, Fault> {
+    let keys: Vec<&[u8]> = wanted.iter().map(|(key, _)| &key[..]).collect();
+    let bounds: Vec<i64> = wanted.iter().map(|(_, bound)| *bound).collect();
+    let parameters: [Parameter<'_>; 2] = [(&keys, Type::BYTEA_ARRAY), (&bounds, Type::INT8_ARRAY)];
+    let rows = client.query_typed(statement, &parameters).await?;
+    let collected_up_to = rows.first().map_or(Ok(0), |row| row.try_get(3))?;
+    let (records, primary) = records(&rows)?;
+    Ok(Reply::Older { records, primary, collected_up_to })
+}
+
+/// The record for each row. Rows with the same log entry share the record of the first one.
+fn records(rows: &[Row]) -> Result<(Vec<Option<StoredRecord>>, Option<Primary>), Fault> {
     let (mut records, mut primary) = (Vec::with_capacity(rows.len()), None);
+    let mut of_entry = HashMap::new();
     for row in rows {
-        let entry = row.try_get(1)?;
-        records.push(bytes(row, 0)?.map(|record| StoredRecord { record, entry }));
+        let entry: Option<i64> = row.try_get(1)?;
+        of_entry.extend(bytes(row, 0)?.map(|record| (entry, record)));
+        records.push(
+            of_entry.get(&entry).map(|record| StoredRecord { record: record.clone(), entry }),
+        );
         primary = row.try_get::<_, Option<i64>>(2)?.map(Primary);
     }
-    Ok(Reply::Records { records, primary })
+    Ok((records, primary))
 }
 
 /// The outcomes in the order of `ids`.

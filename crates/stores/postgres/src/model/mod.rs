@@ -37,6 +37,7 @@ pub struct Tables {
     /// The greatest number of a transaction that is on the disk.
     last_written: i64,
     late_before: i64,
+    collected_up_to: i64,
     primary: Primary,
     has_standby: bool,
 }
@@ -87,6 +88,7 @@ impl Tables {
             running,
             last_written: 0,
             late_before: 0,
+            collected_up_to: 0,
             primary: Primary(1),
             has_standby: false,
         }
@@ -140,6 +142,7 @@ impl Tables {
                 });
                 self.records(writers)
             }
+            Call::OlderVersions(wanted) => self.older(wanted),
             Call::Keys { range, keys_max } => {
                 let keys = self.keys_in(range).into_iter().take(*keys_max as usize);
                 Reply::Found(keys.map(|(whole_key, _)| Some(whole_key)).collect())
@@ -148,7 +151,10 @@ impl Tables {
             Call::Superseded { from, before, versions_max } => {
                 self.superseded(from.as_ref(), *before, *versions_max as usize)
             }
-            Call::Collect(versions) => self.collect(versions),
+            Call::Collect(versions, up_to) => {
+                self.collected_up_to = self.collected_up_to.max(*up_to);
+                self.collect(versions)
+            }
             Call::ForgetKeys { after, ended_before, commits_max } => {
                 self.forget_keys(after.as_ref(), *ended_before, *commits_max as usize)
             }
@@ -186,6 +192,20 @@ impl Tables {
         });
         let primary = self.has_standby.then_some(self.primary);
         Reply::Records { records: records.collect(), primary }
+    }
+
+    fn older(&self, wanted: &[(Bytes, i64)]) -> Reply {
+        let writers = wanted.iter().map(|(key, bound)| {
+            let (_, attempt) = self.versions.get(key)?.keys().rfind(|(at, _)| at < bound)?;
+            Some(attempt.transaction_id())
+        });
+        let collected_up_to = self.collected_up_to.max(self.late_before);
+        match self.records(writers) {
+            Reply::Records { records, primary } => {
+                Reply::Older { records, primary, collected_up_to }
+            }
+            other => other,
+        }
     }
 
     /// Judges all commits by the state before the group, as the server does.

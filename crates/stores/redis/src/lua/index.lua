@@ -14,24 +14,17 @@ local function next_key(outcome, at)
     end
 end
 
--- Indexes the keys of a stored outcome from the position `at` on, while `room` lasts. Returns the remaining room, and the
--- position at which to continue if keys may be left.
---
--- A key without a latest version is only added if its value exists: a sweep may have forgotten the key.
-local function index_commit(heads, keys, versions, outcome, at, room)
+-- Visits the keys of a stored outcome from the position `at` on, while `room` lasts. Returns the remaining room, and the
+-- position at which to continue if keys may be left. `visitor` gets the version, and returns the function for each key.
+local function walk_commit(outcome, at, room, visitor)
     local head = read_commit(outcome, true)
+    local visit = head and visitor(head)
     while head do
         local key, behind = next_key(outcome, at)
         if not key then
             break
         end
-        local old = redis.call('HGET', heads, key)
-        if old or redis.call('EXISTS', version_name(versions, key, head)) == 1 then
-            if not old or old < string.sub(head, 1, 20) or is_older_writer(old, head) then
-                redis.call('HSET', heads, key, head)
-            end
-            redis.call('ZADD', keys, 0, key)
-        end
+        visit(key)
         at, room = behind, room - 1 - #key / 1024
         if room <= 0 then
             return room, at
@@ -40,12 +33,12 @@ local function index_commit(heads, keys, versions, outcome, at, room)
     return room
 end
 
--- Adds the keys of new commits to the sorted set of all keys, and raises their latest versions. Returns whether more may
--- be left.
+-- Visits the keys of the commits behind the log entry whose number is in `indexed`, and moves that number on. Returns
+-- whether more may be left.
 --
 -- The work is limited to `most` steps. Each commit and each key is a step, and large ones count as several. If the
 -- steps end within a commit, the next call continues there.
-local function index_log(outcomes, log, heads, keys, indexed, versions, most)
+local function walk_log(outcomes, log, indexed, most, visitor)
     local partial = indexed .. '-partly'
     local behind, stopped = unpack(redis.call('MGET', indexed, partial))
     -- Above 2^53, a score cannot hold every integer. No commit gets such a number.
@@ -63,7 +56,7 @@ local function index_log(outcomes, log, heads, keys, indexed, versions, most)
         if stopped and string.sub(stopped, 1, #entry) == entry then
             at = tonumber(string.sub(stopped, #entry + 1)) or at
         end
-        room, at = index_commit(heads, keys, versions, outcome, at, room - 1 - #outcome / 65536)
+        room, at = walk_commit(outcome, at, room - 1 - #outcome / 65536, visitor)
         if at then
             redis.call('SET', partial, entry .. at)
             break
@@ -77,6 +70,24 @@ local function index_log(outcomes, log, heads, keys, indexed, versions, most)
         redis.call('SET', indexed, done)
     end
     return room <= 0
+end
+
+-- Adds the keys of new commits to the sorted set of all keys, and raises their latest versions. Returns whether more may
+-- be left.
+--
+-- A key without a latest version is only added if its value exists: a sweep may have forgotten the key.
+local function index_log(outcomes, log, heads, keys, indexed, versions, most)
+    return walk_log(outcomes, log, indexed, most, function(head)
+        return function(key)
+            local old = redis.call('HGET', heads, key)
+            if old or redis.call('EXISTS', version_name(versions, key, head)) == 1 then
+                if not old or old < string.sub(head, 1, 20) or is_older_writer(old, head) then
+                    redis.call('HSET', heads, key, head)
+                end
+                redis.call('ZADD', keys, 0, key)
+            end
+        end
+    end)
 end
 
 -- Indexes the commit with the log entry `number`, right behind all others. So the next script need not read its outcome.

@@ -101,7 +101,7 @@ impl Servers {
             }
         }
         let is_deletion =
-            matches!(call, Call::Collect(_) | Call::ForgetKeys { .. } | Call::Forget { .. });
+            matches!(call, Call::Collect(..) | Call::ForgetKeys { .. } | Call::Forget { .. });
         if is_deletion && self.lag.is_some() {
             // The judge must find the versions of a commit when the standby gets the commit.
             return Err(Failure::NotDone("a lock is not available".to_owned()));

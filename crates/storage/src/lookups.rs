@@ -1,0 +1,32 @@
+//! What a store tells a node whose version index is only a cache.
+
+use std::sync::Arc;
+
+use super::LogPosition;
+use aft_core::{Commit, Timestamp};
+
+/// The newest version of a key before a bound.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OlderVersion {
+    /// This commit wrote the version.
+    Committed(Arc<Commit>),
+    /// The key had no version before the bound, or it was deleted and has been forgotten.
+    Never,
+    /// The store may have deleted the version, or cannot find older versions at all.
+    Collected,
+}
+
+impl OlderVersion {
+    /// The answer of a store in which `found` is the newest version before `bound`. No version after `collected_up_to` has
+    /// superseded a version that the store has deleted.
+    ///
+    /// Suppose that a deleted version lay between `found` and the bound. The store has no version there, so one at the bound or
+    /// later has superseded it.
+    pub fn of(found: Option<Arc<Commit>>, bound: Timestamp, collected_up_to: Timestamp) -> Self {
+        match found {
+            _ if collected_up_to >= bound => Self::Collected,
+            Some(commit) => Self::Committed(commit),
+            None => Self::Never,
+        }
+    }
+}

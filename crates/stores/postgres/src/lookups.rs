@@ -1,0 +1,80 @@
+//! Finds versions for a node whose version index is only a cache.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use aft_core::{Commit, Key, Timestamp};
+use aft_storage::{OlderVersion, StorageError, codec};
+
+use crate::call::{Call, Primary, Reply, StoredRecord};
+use crate::repeat::mismatch;
+use crate::sweep::signed;
+use crate::{PostgresStore, VERSIONS_AT_ONCE, names};
+
+impl PostgresStore {
+    /// The records of the commits that wrote the latest versions of keys, which are named as stored.
+    pub(crate) async fn latest_records(
+        &self,
+        keys: Arc<[Bytes]>,
+    ) -> Result<Vec<Option<StoredRecord>>, StorageError> {
+        match self.server.ask(Call::LatestVersions(keys)).await? {
+            Reply::Records { records, primary } => self.confirmed(records, primary).await,
+            _ => Err(mismatch()),
+        }
+    }
+
+    /// See [`Storage::older_versions`](aft_storage::Storage::older_versions).
+    pub(crate) async fn older_commits(
+        &self,
+        wanted: &[(Key, Timestamp)],
+    ) -> Result<Vec<OlderVersion>, StorageError> {
+        let mut all = Vec::with_capacity(wanted.len());
+        for some in wanted.chunks(VERSIONS_AT_ONCE) {
+            let named = some.iter().map(|(key, bound)| (names::key(key), signed(*bound)));
+            let call = Call::OlderVersions(named.collect());
+            let Reply::Older { records, primary, collected_up_to } = self.server.ask(call).await?
+            else {
+                return Err(mismatch());
+            };
+            let collected_up_to = Timestamp(collected_up_to.cast_unsigned());
+            let found = decode(self.confirmed(records, primary).await?)?.into_iter().zip(some);
+            all.extend(
+                found.map(|(found, (_, bound))| OlderVersion::of(found, *bound, collected_up_to)),
+            );
+        }
+        Ok(all)
+    }
+
+    /// Returns records when the standbys have them.
+    async fn confirmed(
+        &self,
+        records: Vec<Option<StoredRecord>>,
+        primary: Option<Primary>,
+    ) -> Result<Vec<Option<StoredRecord>>, StorageError> {
+        if let Some(primary) = primary {
+            let entries: Vec<_> =
+                records.iter().flatten().filter_map(|found| found.entry).collect();
+            self.standbys.confirm_commits(primary, entries.into_iter()).await?;
+        }
+        Ok(records)
+    }
+}
+
+/// Decodes records. Keys of one commit share it.
+pub(crate) fn decode(
+    records: Vec<Option<StoredRecord>>,
+) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
+    let mut of_entry: BTreeMap<i64, Arc<Commit>> = BTreeMap::new();
+    let mut decode =
+        |StoredRecord { record, entry }: StoredRecord| -> Result<Arc<Commit>, StorageError> {
+            if let Some(known) = entry.and_then(|entry| of_entry.get(&entry)) {
+                return Ok(known.clone());
+            }
+            let commit = codec::decode_commit(record)?;
+            of_entry.extend(entry.map(|entry| (entry, commit.clone())));
+            Ok(commit)
+        };
+    records.into_iter().map(|found| found.map(&mut decode).transpose()).collect()
+}
