@@ -24,7 +24,7 @@ pub use aft_wire::anna::LatticeType;
 pub use garbage::{Garbage, Share, Superseded, Sweep, Swept, Usage};
 pub use guard::{Floors, GuardSupport, Guards};
 pub use listing::KeyPage;
-pub use lookups::OlderVersion;
+pub use lookups::{LogEnd, OlderVersion};
 pub use metric::StoreMetric;
 pub use profile::Profile;
 pub use together::{Together, together};
@@ -276,6 +276,13 @@ pub trait Storage: Send + Sync + 'static {
         position: &LogPosition,
         scope: LogScope,
     ) -> Result<LogPage, StorageError>;
+
+    /// The present end of the log. From now on, [`latest_versions`](Self::latest_versions) and
+    /// [`older_versions`](Self::older_versions) cover every commit before it. `None` if the store cannot promise that, or not yet:
+    /// the node then reads the whole log.
+    async fn log_end(&self) -> Result<Option<LogEnd>, StorageError> {
+        Ok(None)
+    }
 
     /// How often [`commits_since`](Self::commits_since) has found that the server was restarted or replaced. Such a server
     /// may lack acknowledged commits. When the number changes, the node reads the whole log again.

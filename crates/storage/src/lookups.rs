@@ -30,3 +30,12 @@ impl OlderVersion {
         }
     }
 }
+
+/// The end of the commit log, for a node that starts without reading the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogEnd {
+    /// The position from which the node follows the log.
+    pub position: LogPosition,
+    /// The greatest timestamp of a commit. `None` only on a shared store, where the clock bound limits timestamps.
+    pub newest: Option<Timestamp>,
+}

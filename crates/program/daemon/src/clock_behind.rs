@@ -12,6 +12,7 @@ use std::time::Duration;
 use aft_config::Config;
 use aft_core::{Commit, Timestamp};
 use aft_node::Now;
+use aft_storage::LogEnd;
 use aft_store_open::StorageKind;
 
 /// This node's newest commit is too far ahead of this machine's clock.
@@ -48,6 +49,11 @@ impl NewestOwnCommit {
         if self.replica.as_ref().is_none_or(|replica| *replica == commit.replica) {
             self.timestamp = self.timestamp.max(commit.version.timestamp);
         }
+    }
+
+    /// Notes the newest commit of a log that was not read. Only the store of a single node knows it.
+    pub(super) fn note_end(&mut self, end: &LogEnd) {
+        self.timestamp = self.timestamp.max(end.newest.unwrap_or_default());
     }
 
     /// Fails if the commit is too far ahead of this machine's clock and the operator has not accepted this.

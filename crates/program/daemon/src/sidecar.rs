@@ -29,7 +29,7 @@ use aft_ops::store_health::{self, MonitoredStore};
 use aft_ops::systemd;
 use aft_ops::traces;
 use aft_storage::clock::wall_ns;
-use aft_storage::{LogPosition, LogScope, Storage, StorageError};
+use aft_storage::{LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError};
 use aft_store_open::{self as stores, StorageKind, StoreError};
 use aft_tools::transfer::handout;
 use aft_transport::{OutboxLimits, Sockets, TooFewDescriptors, TransportError, check_descriptors};
@@ -49,6 +49,9 @@ const CLIENT_TXN_MIN: usize = 1_000;
 const LOG_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Pause between two reads of a commit log that cannot be read.
 const LOG_PAUSE: Duration = Duration::from_millis(200);
+
+/// The start reads a log with at most this many written keys. The node then knows every key, and need not look any up.
+const LOADED_KEYS_MAX: usize = 20_000;
 
 /// Why a sidecar did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +152,15 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let clock = Clock::start();
     let loading = signals.unless_terminated(async {
         let whose = store.profile().is_shared.then(|| config.node_address().into());
-        let loaded = load(&*store, &mut node, clock, whose, history.as_mut()).await?;
+        // A history needs all commits, and a node that collects nothing looks nothing up.
+        let may_skip = config.garbage.collect_garbage && history.is_none();
+        let (first, is_long) = first_pages(&*store, clock).await?;
+        // After an error, the node reads the whole log, and reports what it finds.
+        let end = if may_skip && is_long { store.log_end().await.ok().flatten() } else { None };
+        let loaded = match end {
+            Some(end) => skip(&mut node, clock, whose, end),
+            None => load(&*store, &mut node, clock, whose, first, history.as_mut()).await?,
+        };
         loaded.newest.check(config, clock.now())?;
         if store.profile().is_shared {
             // The first maintenance runs before the node serves, so that the node notices all that the store forgets
@@ -386,30 +397,39 @@ fn new_node(config: &Config, store: &dyn Storage) -> Result<Node, SidecarError> 
 
 /// The result of reading the commit log at the start.
 struct LoadedLog {
-    /// Number of commits in the log.
+    /// Number of commits that the node has loaded.
     commits: usize,
     /// The end of the log, where later reads continue.
     position: LogPosition,
     newest: NewestOwnCommit,
 }
 
-/// Reads the store's whole log into the node. `whose` is the address that marks this node's own commits. `None`: all
-/// commits are the node's own.
-async fn load(
+/// Reads the log until it ends or has proven to be long. Returns the pages, and whether the log is long.
+async fn first_pages(
     store: &dyn Storage,
-    node: &mut Node,
     clock: Clock,
-    whose: Option<Arc<str>>,
-    mut history: Option<&mut HistoryWriter>,
-) -> Result<LoadedLog, SidecarError> {
-    let mut position = LogPosition::default();
-    let (mut commits, mut damaged) = (0, 0);
-    let mut failed_since = None;
-    let mut newest = NewestOwnCommit::new(whose);
-    let now = clock.now();
+) -> Result<(Vec<LogPage>, bool), SidecarError> {
+    let (mut pages, mut position, mut keys) = (Vec::new(), LogPosition::default(), 0);
     loop {
-        let page = match store.commits_since(&position, LogScope::All).await {
-            Ok(page) => page,
+        let page = read_page(store, &position, clock).await?;
+        keys += page.commits.iter().map(|commit| commit.keys.len()).sum::<usize>();
+        position = page.next.clone();
+        let is_end = page.end;
+        pages.push(page);
+        if is_end || keys > LOADED_KEYS_MAX {
+            return Ok((pages, keys > LOADED_KEYS_MAX));
+        }
+    }
+}
+
+async fn read_page(
+    store: &dyn Storage,
+    position: &LogPosition,
+    clock: Clock,
+) -> Result<LogPage, SidecarError> {
+    let mut failed_since = None;
+    loop {
+        match store.commits_since(position, LogScope::All).await {
             // A busy store may refuse requests for a while.
             Err(error @ (StorageError::Unconfirmed(_) | StorageError::Refused(_)))
                 if clock.elapsed()
@@ -421,11 +441,40 @@ async fn load(
                     "reading the commit log again: {error}"
                 );
                 tokio::time::sleep(LOG_PAUSE).await;
-                continue;
             }
-            Err(error) => return Err(SidecarError::Log(error)),
+            page => return page.map_err(SidecarError::Log),
+        }
+    }
+}
+
+/// Lets the node start at the end of the log.
+fn skip(node: &mut Node, clock: Clock, whose: Option<Arc<str>>, end: LogEnd) -> LoadedLog {
+    node.skip_log(clock.now(), &end);
+    let mut newest = NewestOwnCommit::new(whose);
+    newest.note_end(&end);
+    LoadedLog { commits: 0, position: end.position, newest }
+}
+
+/// Reads the store's whole log into the node. `whose` is the address that marks this node's own commits. `None`: all
+/// commits are the node's own. `first` are the pages that were read already.
+async fn load(
+    store: &dyn Storage,
+    node: &mut Node,
+    clock: Clock,
+    whose: Option<Arc<str>>,
+    first: Vec<LogPage>,
+    mut history: Option<&mut HistoryWriter>,
+) -> Result<LoadedLog, SidecarError> {
+    let mut first = first.into_iter();
+    let mut position = LogPosition::default();
+    let (mut commits, mut damaged) = (0, 0);
+    let mut newest = NewestOwnCommit::new(whose);
+    let now = clock.now();
+    loop {
+        let page = match first.next() {
+            Some(page) => page,
+            None => read_page(store, &position, clock).await?,
         };
-        failed_since = None;
         for commit in &page.commits {
             node.load(now, commit);
             newest.note(commit);

@@ -355,6 +355,13 @@ impl VersionIndex {
         self.mark_known_incomplete();
     }
 
+    /// Notes that the store has commits that were never installed, none of them after `newest`.
+    pub fn note_unread_log(&mut self, newest: Timestamp) {
+        self.mark_all_incomplete();
+        self.newest = self.newest.max(newest);
+        self.has_known_endings = true;
+    }
+
     /// Notes that each key of this index may have been deleted. The store has no keys that the index lacks.
     pub fn mark_known_incomplete(&mut self) {
         for known in self.keys.values_mut() {

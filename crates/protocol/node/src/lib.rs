@@ -53,7 +53,7 @@ use foldhash::fast::FixedState;
 
 use aft_core::timers::Timers;
 use aft_core::{Commit, Consistency, Key, Timestamp};
-use aft_storage::ClockReading;
+use aft_storage::{ClockReading, LogEnd};
 
 use balancing::Balancing;
 use dispatch::Parts;
@@ -187,6 +187,12 @@ impl Node {
     /// call this for every commit in the store's log.
     pub fn load(&mut self, now: Now, commit: &Arc<Commit>) {
         self.parts.transactions.replication.load(now, commit);
+    }
+
+    /// Starts at the end of the store's log, in place of [`load`](Self::load). The node then looks up each key that it needs. Only
+    /// for a node that collects garbage.
+    pub fn skip_log(&mut self, now: Now, end: &LogEnd) {
+        self.parts.transactions.replication.skip_log(now, end.newest);
     }
 
     /// Notes when the last sweep of the store has ended. Only for use before the first event.

@@ -7,6 +7,7 @@
 //! | `log`      | the entry's number from 0, 8 bytes big endian   | the commit's `TransactionRecord` |
 //! | `state`    | `batch` and the store's id                      | a [`BatchHeader`]              |
 //! | `state`    | `forgotten`                                     | see [`Engine::forgotten_before`]; 8 bytes big endian |
+//! | `state`    | `newest`                                        | see [`Newest`]; twice 8 bytes big endian |
 //! | `state`    | `guarded`                                       | see [`Engine::guarded_up_to`]; 8 bytes big endian |
 //!
 //! When a commit is collected, the store deletes its log entry and keeps its outcome unchanged. The last log
@@ -32,6 +33,8 @@ use aft_storage::{Garbage, KeyPage, LogPage, StorageError, Superseded, position}
 const FORGOTTEN: &[u8] = b"forgotten";
 /// Key in `state` of the greatest timestamp of a guarded commit.
 const GUARDED: &[u8] = b"guarded";
+/// Key in `state` of the greatest timestamp of a commit.
+const NEWEST: &[u8] = b"newest";
 /// Number of deletions at which a part is full. Commits in the same batch wait for the deletions.
 const DELETIONS_AT_ONCE: usize = 128;
 const PAGE_COMMITS_MAX: usize = 1024;
@@ -66,6 +69,14 @@ impl EngineSlot {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
+}
+
+/// The greatest timestamp in a beginning of the log. Older versions of aft append to the log, and do not raise the timestamp.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Newest {
+    pub timestamp: Timestamp,
+    /// The number of the first log entry that the timestamp does not cover.
+    pub next_entry: u64,
 }
 
 /// The open tables of a store.
@@ -262,6 +273,26 @@ impl Engine {
         self.stored_time(GUARDED)
     }
 
+    /// The greatest timestamp of a commit, as far as it is stored.
+    pub fn stored_newest(&self) -> Result<Newest, StorageError> {
+        let stored = self.tables.get(Table::State, NEWEST)?.unwrap_or_default();
+        let ([timestamp, next_entry], []) = stored.as_chunks::<8>() else {
+            return Ok(Newest::default());
+        };
+        let timestamp = Timestamp(u64::from_be_bytes(*timestamp));
+        Ok(Newest { timestamp, next_entry: u64::from_be_bytes(*next_entry) })
+    }
+
+    /// Extends `newest` to the whole log.
+    pub fn newest_from(&self, mut newest: Newest) -> Result<Newest, StorageError> {
+        for entry in self.log_entries(newest.next_entry) {
+            let (number, commit) = entry?;
+            newest.timestamp = newest.timestamp.max(commit.version.timestamp);
+            newest.next_entry = number + 1;
+        }
+        Ok(newest)
+    }
+
     fn stored_time(&self, name: &[u8]) -> Result<Timestamp, StorageError> {
         let stored = self.tables.get(Table::State, name)?;
         let time = stored.as_deref().and_then(|stored| stored.first_chunk().copied());
@@ -390,6 +421,8 @@ pub(super) struct Deletions {
     /// The time that is stored together with the deletion of `outcomes`: outcomes of ids that were made
     /// before it may have been forgotten.
     pub forgotten_before: Timestamp,
+    /// What a read of the log has found, for a writer that does not know the greatest timestamp.
+    pub newest: Option<Newest>,
 }
 
 impl Deletions {
@@ -478,6 +511,12 @@ impl Batch<'_> {
     /// Stores the greatest timestamp of a guarded commit.
     pub fn guarded_up_to(&mut self, newest: Timestamp) {
         self.0.insert(Table::State, GUARDED, &newest.0.to_be_bytes());
+    }
+
+    /// Stores the greatest timestamp of a commit.
+    pub fn newest(&mut self, newest: Newest) {
+        let stored = [newest.timestamp.0.to_be_bytes(), newest.next_entry.to_be_bytes()].concat();
+        self.0.insert(Table::State, NEWEST, &stored);
     }
 
     /// Writes the batch. Returns when it is on the disk.

@@ -90,8 +90,8 @@ use aft_storage::late::{self, LateCommitFence};
 use aft_storage::runtime::{Runtime, TokioRuntime};
 use aft_storage::snapshot::Snapshot;
 use aft_storage::{
-    CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope, OlderVersion,
-    Profile, Storage, StorageError, Sweep, Swept, Usage, codec, position,
+    CommitBatch, Garbage, GuardSupport, KeyPage, LogEnd, LogPage, LogPosition, LogScope,
+    OlderVersion, Profile, Storage, StorageError, Sweep, Swept, Usage, codec, position,
 };
 
 mod ack_watermark;
@@ -496,6 +496,19 @@ impl Storage for EmbeddedStore {
     ) -> Result<LogPage, StorageError> {
         let from = position::decode(position)?;
         self.read(move |engine| engine.log_page(from)).await
+    }
+
+    async fn log_end(&self) -> Result<Option<LogEnd>, StorageError> {
+        let stored = self.read(Engine::stored_newest).await?;
+        let newest = self.read(move |engine| engine.newest_from(stored)).await?;
+        if newest != stored {
+            // An older version of aft has written the log. If the disk is full, the next start reads that part again.
+            let found = Deletions { newest: Some(newest), ..Deletions::default() };
+            let _ = self.write(WriteRequest::Delete(found), 0).await;
+        }
+        self.collected_up_to.fetch_max(newest.timestamp.0, Ordering::SeqCst);
+        let position = position::encode(newest.next_entry);
+        Ok(Some(LogEnd { position, newest: Some(newest.timestamp) }))
     }
 
     fn commit_refusal(&self) -> Option<String> {

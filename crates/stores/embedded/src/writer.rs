@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 
 use super::ack_watermark::{ACKNOWLEDGED, AckWatermark};
 use super::directory::at;
-use super::engine::{Deletions, Engine, EngineSlot};
+use super::engine::{Deletions, Engine, EngineSlot, Newest};
 use super::fjall_tables::panic_text;
 use super::guards::GuardCheck;
 use super::journal::{self, BatchHeader};
@@ -171,6 +171,8 @@ pub struct Writer {
     floors: Floors,
     /// The greatest timestamp of a guarded commit. The store has it, too: after a restart it is the floor of all keys.
     guarded_up_to: Timestamp,
+    /// The greatest timestamp of a commit, as it is stored. It may not cover the whole log.
+    newest: Newest,
     /// The files that were safely on the disk when the engine was opened. If the engine has failed since,
     /// every changed or new file is in doubt.
     synced: Synced,
@@ -209,6 +211,7 @@ impl Writer {
             last: BatchHeader::default(),
             floors: Floors::default(),
             guarded_up_to: Timestamp::default(),
+            newest: Newest::default(),
             synced: Synced::new(),
             suspect: files.exists(&unsynced).map_err(at(&unsynced))?,
             failures: 0,
@@ -271,6 +274,8 @@ impl Writer {
             self.floors.raise_all(guarded_up_to);
             self.guarded_up_to = guarded_up_to;
         }
+        // If the timestamp cannot be read, a start finds it in the log.
+        self.newest = engine.stored_newest().unwrap_or_default();
         self.last = last;
         self.engine.fill(engine);
         Ok(())
@@ -532,10 +537,30 @@ impl Writer {
         if guarded_up_to > self.guarded_up_to {
             batch.guarded_up_to(guarded_up_to);
         }
+        let newest = self.newest_after(new, deletions);
+        if newest != self.newest {
+            batch.newest(newest);
+        }
         batch.write()?;
-        self.last = header;
+        (self.last, self.newest) = (header, newest);
         self.ack_watermark.advance(header.batch);
         Ok(())
+    }
+
+    /// The greatest timestamp with the commits of a batch. It stays as it is while it does not cover the earlier log.
+    fn newest_after(&self, new: &[(&Proposal, Outcome)], deletions: &[&Deletions]) -> Newest {
+        let found = deletions.iter().filter_map(|deletions| deletions.newest);
+        let mut known = found.chain([self.newest]);
+        let Some(mut newest) = known.find(|known| known.next_entry == self.last.next_entry) else {
+            return self.newest;
+        };
+        for (proposal, _) in new.iter().filter(|(proposal, _)| proposal.writes_keys()) {
+            if let Proposal::Commit(batch) = proposal {
+                newest.timestamp = newest.timestamp.max(batch.commit.version.timestamp);
+                newest.next_entry += 1;
+            }
+        }
+        newest
     }
 }
 

@@ -41,9 +41,9 @@ use aft_core::{
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
-    ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogPage, LogPosition, LogScope,
-    OlderVersion, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec, remains,
-    sizes,
+    ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogEnd, LogPage, LogPosition,
+    LogScope, OlderVersion, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage,
+    codec, remains, sizes,
 };
 use aft_wire::TransactionRecord;
 
@@ -349,6 +349,12 @@ impl Storage for PostgresStore {
         scope: LogScope,
     ) -> Result<LogPage, StorageError> {
         self.read_log(LogMark::decode(position)?, scope).await
+    }
+
+    async fn log_end(&self) -> Result<Option<LogEnd>, StorageError> {
+        let behind_all = LogMark { end: i64::MAX, ..LogMark::default() };
+        let empty = self.read_log(behind_all, LogScope::All).await?;
+        Ok(Some(LogEnd { position: empty.next, newest: None }))
     }
 
     fn failovers(&self) -> u64 {

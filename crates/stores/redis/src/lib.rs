@@ -42,8 +42,9 @@ use aft_storage::log_failure::LogReadFailure;
 use aft_storage::original::Newest;
 use aft_storage::runtime::{Runtime, within};
 use aft_storage::{
-    ClockReading, CommitBatch, Garbage, KeyPage, LogPage, LogPosition, LogScope, OlderVersion,
-    PlainValue, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage, codec,
+    ClockReading, CommitBatch, Garbage, KeyPage, LogEnd, LogPage, LogPosition, LogScope,
+    OlderVersion, PlainValue, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage,
+    codec,
 };
 
 mod claims;
@@ -326,6 +327,10 @@ impl Storage for RedisStore {
         let page = self.page(position, scope).await.map_err(StorageError::from);
         self.log_read_failure.note(self.options.runtime.since_boot(), &page);
         page
+    }
+
+    async fn log_end(&self) -> Result<Option<LogEnd>, StorageError> {
+        Ok(self.end_of_log().await?)
     }
 
     fn failovers(&self) -> u64 {

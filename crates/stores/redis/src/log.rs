@@ -16,11 +16,15 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Fault, FaultKind, Info, Partition, RedisStore, Result, Script, info, outcomes};
-use aft_storage::{LogPage, LogPosition, LogScope, codec};
+use super::{
+    Command, Fault, FaultKind, Info, Partition, RedisStore, Result, Script, info, outcomes,
+};
+use aft_storage::{LogEnd, LogPage, LogPosition, LogScope, codec};
 
 /// Largest number of entries in one page. The partitions share it.
 const ENTRIES_MAX: usize = 1024;
+/// A start waits for this many calls that index new commits. With more to index, the node reads the whole log.
+const CATCH_UPS_MAX: u64 = 100;
 /// Size in bytes of the records after which a partition's part of a page ends.
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -51,6 +55,18 @@ impl RedisStore {
             }
         }
         Ok(LogPage { commits, next: LogPosition(next.freeze()), end, damaged })
+    }
+
+    /// See [`Storage::log_end`](aft_storage::Storage::log_end). A cluster has no script that could index its log.
+    pub(super) async fn end_of_log(&self) -> Result<Option<LogEnd>> {
+        let Some(only) = self.only_partition() else { return Ok(None) };
+        let history = self.history().await?;
+        let last = Command::new("MGET").arg(&only.sequence);
+        let [last] = self.server.ask::<[Option<u64>; 1]>(last).await?;
+        self.keep_both_sets();
+        let position = [history.to_be_bytes(), last.unwrap_or_default().to_be_bytes()].concat();
+        let end = LogEnd { position: LogPosition(position.into()), newest: None };
+        Ok(self.catch_up(CATCH_UPS_MAX).await?.then_some(end))
     }
 
     /// For each partition, the number of the last entry before `position`. `history` is the present history.

@@ -20,7 +20,7 @@ use aft_node::{
     Address, AttemptEnd, Branch, ClientReply, Effect, Event, Node, NodeConfig, Now, PeerMessage,
     RequestId,
 };
-use aft_storage::{GuardSupport, LogPage, LogPosition, Storage};
+use aft_storage::{GuardSupport, LogEnd, LogPage, LogPosition, Storage};
 
 /// Largest number of nodes in a run.
 pub const SITES_MAX: usize = 9;
@@ -163,7 +163,33 @@ impl World<'_> {
             return self.start_process(number);
         }
         let (commits, is_damaged) = self.log_at_start(number);
+        if self.skips_log(number) {
+            let newest = commits.iter().map(|commit| commit.version.timestamp).max();
+            let newest = (!self.follows_log()).then(|| newest.unwrap_or_default());
+            let end = LogEnd { position: self.sites[number].position.clone(), newest };
+            return self.start_node_at(number, &end, None);
+        }
         self.start_node(number, &commits, is_damaged, None);
+    }
+
+    /// Whether the present incarnation starts at the end of the log, with an empty cache.
+    pub(super) fn skips_log(&self, number: usize) -> bool {
+        self.options.garbage && self.incarnation(number) % 5 >= 3
+    }
+
+    /// Starts the node of the present incarnation at the end of the log.
+    pub(super) fn start_node_at(
+        &mut self,
+        number: usize,
+        end: &LogEnd,
+        store: Option<&dyn Storage>,
+    ) {
+        self.report.counts.note("node: starts at the end of the log");
+        self.start_node(number, &[], false, store);
+        let now = self.now(number);
+        if let Some(node) = &mut self.sites[number].node {
+            node.skip_log(now, end);
+        }
     }
 
     /// Starts the node of the present incarnation. `commits` are the commits in the log. `is_damaged` says whether a part of

@@ -46,6 +46,12 @@ impl Absent {
         }
     }
 
+    /// Drops all keys, and keeps later ones for this time.
+    pub(crate) fn keep_for(&mut self, keep: Duration) {
+        self.until.clear();
+        self.keep = keep;
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.until.is_empty()
     }

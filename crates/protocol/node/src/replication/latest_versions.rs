@@ -24,7 +24,7 @@ pub(crate) struct LatestVersions {
     /// Number of keys that this node has looked up since it started.
     looked_up: u64,
     /// Keys that had no version in the store a moment ago.
-    absent: Absent,
+    pub(super) absent: Absent,
     /// Versions that the store had confirmed and has lost since, by key. An entry stays until the store returns the
     /// key's current latest version.
     lost: Map<Key, BTreeSet<Version>>,
@@ -197,6 +197,7 @@ impl Replication {
     pub(crate) fn distrust_log(&mut self) {
         if self.config.collects {
             self.index.mark_all_incomplete();
+            self.latest_versions.absent.keep_for(self.config.absent_ttl);
         }
     }
 

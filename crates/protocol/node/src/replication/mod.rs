@@ -13,6 +13,7 @@ mod retention;
 mod seen_commits;
 mod timestamps;
 mod unconfirmed_commits;
+mod unread_log;
 mod values;
 
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use aft_core::{Commit, Timestamp};
 use aft_node::{Event, OpId, StoreRequest, store_requests};
 use aft_storage::runtime::Runtime;
-use aft_storage::{ClockReading, LogPage, LogPosition, LogScope, Storage, StorageError};
+use aft_storage::{ClockReading, LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError};
 use parking_lot::Mutex;
 
 use super::{Incarnation, SimulatedStore};
@@ -42,6 +42,8 @@ pub(super) struct OpenStore {
     pub(super) is_damaged: bool,
     /// The end of the log.
     position: LogPosition,
+    /// Set if the node starts at the end of the log. `commits` are then only for the judge.
+    pub(super) skipped_to: Option<LogEnd>,
     clock: Option<ClockReading>,
     /// When the last sweep has ended, if the store keeps this time.
     pub(super) last_sweep: Option<Timestamp>,
@@ -55,12 +57,14 @@ pub(super) struct Driver {
     messages: Arc<Mutex<Vec<Message>>>,
     /// With [`Flaw::Secretive`], the node is not told about unreadable log entries.
     hides_damage: bool,
+    /// Whether the node starts at the end of the log, if the store allows that.
+    pub(super) skips_log: bool,
 }
 
 impl Driver {
     pub(super) fn new(runtime: Arc<dyn Runtime>, flaw: Option<Flaw>) -> Self {
         let hides_damage = flaw == Some(Flaw::Secretive);
-        Self { runtime, messages: Arc::default(), hides_damage }
+        Self { runtime, messages: Arc::default(), hides_damage, skips_log: false }
     }
 
     pub(super) fn take_messages(&self) -> Vec<Message> {
@@ -100,6 +104,8 @@ impl Driver {
                 break;
             }
         }
+        let skipped_to = if self.skips_log { store.log_end().await.ok().flatten() } else { None };
+        let position = skipped_to.as_ref().map_or(position, |end| end.position.clone());
         let mut clock = None;
         if store.profile().is_shared {
             // An error needs no handling, because maintenance runs again.
@@ -107,7 +113,7 @@ impl Driver {
             clock = store.clock().await;
         }
         let last_sweep = store.last_sweep().await.unwrap_or(Some(Timestamp(0)));
-        Ok(OpenStore { store, commits, is_damaged, position, clock, last_sweep })
+        Ok(OpenStore { store, commits, is_damaged, position, skipped_to, clock, last_sweep })
     }
 
     /// Takes a step of the start, and repeats it while it fails for a reason that may pass.

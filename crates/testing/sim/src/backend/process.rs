@@ -96,6 +96,7 @@ impl World<'_> {
         let (now, incarnation) = (self.now(site), self.incarnation(site));
         let wire = Wire::new(self.service_clock.clone());
         let mut process = Process::new(wire, Tasks::new(now), self.options.flaw);
+        process.driver.skips_log = self.skips_log(site);
         process.open(service, self.address(site).to_string(), incarnation.to_string());
         self.sites[site].process = Some(process);
         if self.rng.f64() < self.faults.crash * START_WEIGHT {
@@ -143,7 +144,11 @@ impl World<'_> {
                 let ids =
                     opened.commits.iter().map(|commit| commit.version.writer.transaction_id());
                 ids.collect::<Vec<_>>().iter().for_each(|id| self.look_for_commit(id));
-                self.start_node(site, &opened.commits, opened.is_damaged, Some(&*opened.store));
+                let store = Some(&*opened.store);
+                match &opened.skipped_to {
+                    Some(end) => self.start_node_at(site, end, store),
+                    None => self.start_node(site, &opened.commits, opened.is_damaged, store),
+                }
                 let now = self.now(site);
                 let hoards = self.options.flaw == Some(Flaw::Hoarding);
                 let last_sweep = opened.last_sweep.filter(|_| !hoards);
