@@ -78,6 +78,21 @@ def test_redis(place: Path, launch: Callable[..., Daemon]) -> None:
         redis.kill()
 
 
+def test_a_running_sidecar_stops_writing_to_a_newer_format(place: Path, launch: Callable[..., Daemon]) -> None:
+    redis = Redis(place).start()
+    try:
+        daemon = launch("--storage", "redis", "--redis-url", redis.url).wait_until_ready()
+        with Raw(daemon.ipc) as raw:
+            raw.put({"k": b"1"})
+            redis.cli("HSET", "aft:format", "format", "3")
+            daemon.wait_for_log("was written by a newer aft")
+            assert "newer aft" in str(raw.put_response({"k": b"2"}))
+            assert raw.get("k") == {"k": b"1"}
+        assert "newer aft" in str(daemon.readiness())
+    finally:
+        redis.kill()
+
+
 def test_postgresql(launch: Callable[..., Daemon]) -> None:
     postgres = Postgres().start()
     options = ["--storage", "postgres", "--postgres-url", postgres.url]
