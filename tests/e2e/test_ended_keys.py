@@ -12,10 +12,21 @@ from test_deleted_keys import store
 
 __all__ = ["store"]
 
-SWEEPS_SOON = ("--txn-timeout", "1s", "--txn-lifetime", "1s", "--clock-bound", "1s", "--sweep-each", "0.2s")
+SWEEPS_SOON = (
+    "--txn-timeout",
+    "1s",
+    "--txn-lifetime",
+    "1s",
+    "--clock-bound",
+    "1s",
+    "--sweep-each",
+    "0.2s",
+)
 
 
-def test_an_ended_key_leaves_while_its_commit_stays(start: Callable[..., Daemon], store: list[str]) -> None:
+def test_an_ended_key_leaves_while_its_commit_stays(
+    start: Callable[..., Daemon], store: list[str]
+) -> None:
     daemon = start(*store, *SWEEPS_SOON)
 
     def order(txn: aft.Transaction) -> None:

@@ -78,7 +78,9 @@ def test_redis(place: Path, launch: Callable[..., Daemon]) -> None:
         redis.kill()
 
 
-def test_a_running_sidecar_stops_writing_to_a_newer_format(place: Path, launch: Callable[..., Daemon]) -> None:
+def test_a_running_sidecar_stops_writing_to_a_newer_format(
+    place: Path, launch: Callable[..., Daemon]
+) -> None:
     redis = Redis(place).start()
     try:
         daemon = launch("--storage", "redis", "--redis-url", redis.url).wait_until_ready()
