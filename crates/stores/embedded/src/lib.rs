@@ -300,6 +300,7 @@ impl EmbeddedStore {
             workers: RwLock::new(Some(Arc::new(workers))),
             ended: Mutex::default(),
             sweep: Mutex::default(),
+            collected_up_to: AtomicU64::new(TokioRuntime.wall_ns()),
             late: LateCommitFence::default(),
             forgotten_before,
             forgets_before: AtomicU64::new(forgotten_before.0),
