@@ -201,11 +201,11 @@ async fn a_bulk_load_is_indexed_in_small_steps() {
     let store = open(options(&server.url())).await;
     let scripts = || calls(&server, "evalsha");
     let mut all = Vec::new();
-    // The first guarded commit indexes the log before it is sent, and the second one learns from the server that it must.
+    // A large commit indexes its own keys, so a guarded commit finds them.
     for round in 0..2 {
         let keys: Vec<_> = (0..3_000).map(|number| format!("bulk/{round}/{number:04}")).collect();
-        commit(&store, &of_keys(&format!("bulk{round}.x"), &keys, 10)).await;
         let before = scripts();
+        commit(&store, &of_keys(&format!("bulk{round}.x"), &keys, 10)).await;
         let unaware = guarded(batch(&format!("unaware{round}"), 1, 20), &[&keys[2_999]], vec![]);
         let answer = store.commit(unaware).await;
         assert!(matches!(answer, Err(StorageError::Conflict(_))), "{answer:?}");
@@ -320,6 +320,6 @@ async fn a_guarded_commit_and_its_collection_take_few_commands() {
     store.collect(&earlier).await.expect("a collection");
     let before = calls(&server, "evalsha");
     store.collect(&Garbage { superseded, newest }).await.expect("a collection");
-    assert_eq!(calls(&server, "evalsha") - before, 2, "latest versions, and records");
+    assert_eq!(calls(&server, "evalsha") - before, 3, "latest versions, their set, and records");
     assert_eq!(store.usage().await.expect("usage").log_entries, 2);
 }
