@@ -1,6 +1,7 @@
 /** What carries requests to a sidecar: the socket, or `fetch`. The form of the address decides. */
 
 import { existsSync } from "node:fs";
+import { homedir } from "node:os";
 import { invalid, lost, tooOld } from "./errors.js";
 import { type Reply, type Request, TransactRequest, TransactResponse } from "./messages.js";
 import type { ClientOptions } from "./options.js";
@@ -28,6 +29,8 @@ export function transportFor(options: ClientOptions): Transport {
   if (/^unix:\/\/\//i.test(text)) return new SocketTransport(decodeURIComponent(text.slice("unix://".length)));
   if (/^[a-z][a-z\d+.-]*:\/\//i.test(text)) return new FetchTransport(text, options);
   if (existsSync(address)) return new SocketTransport(address);
+  // No shell has replaced the ~ of an env file. The sidecar reads the path in the same way.
+  if (/^~(\/.*)?$/.test(address)) return new SocketTransport(homedir() + address.slice(1));
   if (HOST_AND_PORT.test(text)) return new FetchTransport(`http://${text.replace(/^:/, "127.0.0.1:")}`, options);
   if (!/[\r\n]$/.test(address)) return new SocketTransport(address);
   throw invalid("address", `${JSON.stringify(address)} ends with a carriage return or a line feed`);

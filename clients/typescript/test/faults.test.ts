@@ -4,6 +4,8 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import fs, { existsSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
+import { homedir } from "node:os";
+import { relative } from "node:path";
 import { test } from "node:test";
 import { AccessError, Client, OutcomeUnknownError, type Transaction } from "../src/index.js";
 import { TransactRequest } from "../src/messages.js";
@@ -105,7 +107,9 @@ test("a sidecar without the batched request is refused by name", async (context)
 test("all forms of an address reach the sidecar, and others are refused", async (context) => {
   const sidecar = await new Sidecar(context).start();
   const { host, port } = new URL(sidecar.url("http"));
-  const forms = [sidecar.directory, `unix://${sidecar.directory}`, `HTTP://${host}/`, `${host}\r`, `:${port}`];
+  const { directory } = sidecar;
+  const atHome = `~/${relative(homedir(), directory)}`;
+  const forms = [directory, atHome, `unix://${directory}`, `HTTP://${host}/`, `${host}\r`, `:${port}`];
   for (const [at, address] of forms.entries()) assert.equal((await new Client(address).increment("n")).value, at + 1);
   assert.throws(() => new Client(`grpc://${host}`), /no gRPC/);
   assert.throws(
