@@ -32,7 +32,7 @@ pub(crate) struct Http {
     idle: Arc<PerRuntime<Connection>>,
 }
 
-impl Closing for Connection {
+impl Closing for SendRequest<Full<Bytes>> {
     fn is_closed(&self) -> bool {
         SendRequest::is_closed(self)
     }

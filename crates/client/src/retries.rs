@@ -32,12 +32,6 @@ impl From<Error> for Refusal {
     }
 }
 
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Self {
-        refusal.error
-    }
-}
-
 /// The tries of one call.
 pub(crate) struct Retries {
     /// The work, as its next try names it.

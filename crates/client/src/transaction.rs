@@ -125,7 +125,8 @@ impl Client {
     /// Begins a transaction, or finds the commit of its id.
     pub async fn begin_or_find(&self, options: &Options) -> Result<Begun, Error> {
         let once = Once::from(options.clone());
-        Ok(match self.begin_in(Mode::Stepwise, &once, once.name()?).await? {
+        let beginning = self.begin_in(Mode::Stepwise, &once, once.name()?).await;
+        Ok(match beginning.map_err(|refusal| refusal.error)? {
             Beginning::Running(transaction) => Begun::Running(transaction),
             Beginning::Replay(reply) => Begun::Committed(SessionToken::of(&reply.token)),
         })
