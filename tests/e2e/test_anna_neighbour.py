@@ -53,3 +53,23 @@ def test_the_next_incarnation_takes_the_answers_for_the_last_one(
             daemon.kill()
     # Another program may have had the port once.
     assert len(addresses) < 3
+
+
+def test_commits_on_the_same_keys_leave_hardly_a_name(
+    cluster_of: Callable[..., Cluster], prefix: str
+) -> None:
+    nodes = cluster_of(2)
+
+    def write_and_read(numbers: range) -> float:
+        """Gives the number of names for which the nodes have asked Anna."""
+        for number in numbers:
+            writer, reader = nodes[number % 2].client, nodes[1 - number % 2].client
+            with writer.transaction() as txn:
+                txn.put(f"{prefix}{number % 10}", b"%d" % number)
+            with reader.transaction(after=txn.token) as later:
+                assert later.get(f"{prefix}{number % 10}") == b"%d" % number
+        return sum(node.daemon.counter(r"aft_store_addresses_cached") for node in nodes)
+
+    before = write_and_read(range(100))
+    assert before > 0
+    assert write_and_read(range(100, 500)) - before < 200, "two names for each commit would be 1,200"

@@ -59,7 +59,9 @@ def test_another_node_publishes_the_commit_of_a_dead_one(
     cluster_of: Callable[..., Cluster], server: Server, store: Reader, prefix: str
 ) -> None:
     dying, _ = cluster_of(2)
-    dying.raw.write({prefix + "first": b"v"})
+    # These commits look up the few names that all commits share.
+    for _ in range(150):
+        dying.raw.write({prefix + "first": b"v"})
     attempt = dying.raw.start().id
     dying.raw.put({prefix: b"v"}, attempt)
     # The names of the commit have been looked up by then, and the plain key has not.

@@ -246,7 +246,8 @@ def test_with_any_what_was_not_told_dies_with_its_server(
             with Raw(pair.sidecars["one"].ipc) as raw:
                 keys = [f"{prefix}{durability}-{number}" for number in range(20)]
                 for key in keys:
-                    raw.write({key: b"v"})
+                    # Under a caller's id, each commit is an object of its own.
+                    raw.write({key: b"v"}, key)
             replicas.one.kill()
             pair.restart("two")
             with Raw(pair.sidecars["two"].ipc) as raw:

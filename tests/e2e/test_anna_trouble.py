@@ -113,6 +113,12 @@ class Asked(threading.Thread):
             self.seconds = time.monotonic() - begun
 
 
+def write_out_of_memory(daemon: Daemon, raw: Raw, values: dict[str, bytes]) -> None:
+    """Commit more than 16 KiB. That closes a part of the log, which then leaves the memory."""
+    raw.write(values)
+    until(lambda: not daemon.status()["node"]["store_operations"])
+
+
 def tag_of(answer: object) -> aft.TransactionTag:
     assert isinstance(answer, aft.TransactionTag)
     return answer
@@ -136,7 +142,7 @@ def test_everybody_is_answered_in_time_while_the_store_is_away(
     daemon = start(*storage(server, "--port-offset", offset, "--cache-bytes-max", "5000"))
     cached, cold = prefix + "cached", prefix + "cold"
     with Raw(daemon.ipc) as raw:
-        raw.write({cold: b"v" * 10_000})
+        write_out_of_memory(daemon, raw, {cold: b"v" * 20_000})
         raw.write({cached: b"c"})
         doomed, reading = raw.start().id, raw.start().id
         tids = [raw.start().id, raw.start(prefix + "id").id]
@@ -196,7 +202,7 @@ def test_everybody_is_answered_in_time_while_the_store_is_away(
             assert raw.get(prefix + tid) == {prefix + tid: b"v" if after == COMMITTED else None}
         assert until(lambda: raw.commit(prefix + "unused").status) == ABORTED
         until(lambda: raw.start(prefix + "other").id)
-        assert raw.get(cold) == {cold: b"v" * 10_000}
+        assert raw.get(cold) == {cold: b"v" * 20_000}
         assert raw.get(prefix + "unknown", reading) == {prefix + "unknown": None}
         assert raw.commit(fresh.id).status == COMMITTED
 
@@ -251,7 +257,7 @@ def test_what_cannot_be_published_now_is_published_later(
             """
             server.misbehave()
             keys.append(f"{prefix}{len(keys)}")
-            tid = raw.start().id
+            tid = raw.start(keys[-1]).id
             raw.put({keys[-1]: b"v"}, tid)
             server.misbehave(no_servers=True)
             return raw.commit(tid).status == COMMITTED
@@ -279,7 +285,7 @@ def test_a_store_that_comes_back_empty(
     daemon = start(*options)
     lost, beside, after = prefix + "lost", prefix + "beside", prefix + "after"
     with Raw(daemon.ipc) as raw:
-        raw.write({lost: b"v" * 1000, beside: b"w" * 1000})
+        write_out_of_memory(daemon, raw, {lost: b"v" * 10_000, beside: b"w" * 10_000})
         tid = raw.start().id
         raw.put({after: b"1"}, tid)
         forgetful.kill()

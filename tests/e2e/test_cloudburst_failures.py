@@ -56,6 +56,11 @@ def test_a_commit_without_a_reply_is_answered_once(prefix: str, tmp_path: Path) 
         call = dag.call({"a": [["count", prefix], *gate(tmp_path)]})
         cloudburst.submit_directly(call)
         until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        (name,) = (
+            one.decode() for one in cloudburst.store.elements("aft~nodes") if home.encode() in one
+        )
+        (incarnation,) = cloudburst.store.elements(f"aft~n~{name}")
+        bucket = f"aft~l~{name}~{incarnation.decode()}~0"
         # The commit lands in one round trip, and is confirmed after the next one.
         server.misbehave(delay_ms=[300, 300])
         (tmp_path / "open").touch()
@@ -63,7 +68,7 @@ def test_a_commit_without_a_reply_is_answered_once(prefix: str, tmp_path: Path) 
             lambda: [one["attempt"] for one in json.loads(node.daemon.admin("/transactions"))],
             PATIENCE_S,
         )
-        until(lambda: cloudburst.store.lww("aft~o~" + attempt.partition(".")[0]), PATIENCE_S)
+        until(lambda: attempt.encode() in cloudburst.store.get(bucket).payload, PATIENCE_S)
         node.daemon.kill()
         server.misbehave()
         assert cloudburst.response()["ip"] == home

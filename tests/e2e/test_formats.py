@@ -131,9 +131,9 @@ def test_anna(place: Path, launch: Callable[..., Daemon]) -> None:
         # The timestamp is the number, so the greatest number stays.
         found = reader.lww("aft~format")
         assert found
-        assert found.timestamp == 1
-        reader.put_lww("aft~format", 2, b"1")
-        check.refuses(found=2, reads=1)
+        assert found.timestamp == 2
+        reader.put_lww("aft~format", 3, b"1")
+        check.refuses(found=3, reads=2)
         inspected = run("inspect", *storage(server))
         assert inspected.returncode != 0
         assert "upgrade this aft" in inspected.stderr

@@ -145,12 +145,16 @@ class Expiry(_message.Message):
     def __init__(self, position: _Optional[int] = ..., atNs: _Optional[int] = ...) -> None: ...
 
 class Grave(_message.Message):
-    __slots__ = ["id", "timestamp"]
+    __slots__ = ["committedNs", "id", "replica", "timestamp"]
+    COMMITTEDNS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
+    committedNs: int
     id: str
+    replica: str
     timestamp: int
-    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., committedNs: _Optional[int] = ..., replica: _Optional[str] = ...) -> None: ...
 
 class GraveBucket(_message.Message):
     __slots__ = ["closed", "graves"]
@@ -241,18 +245,20 @@ class LogBucket(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., closed: bool = ...) -> None: ...
 
 class LogEntry(_message.Message):
-    __slots__ = ["id", "keys", "record", "state", "timestamp"]
+    __slots__ = ["id", "keys", "outcome", "record", "state", "timestamp"]
     ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
     RECORD_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
     id: str
     keys: int
+    outcome: bytes
     record: TransactionRecord
     state: LogState
     timestamp: int
-    def __init__(self, state: _Optional[_Union[LogState, str]] = ..., id: _Optional[str] = ..., record: _Optional[_Union[TransactionRecord, _Mapping]] = ..., timestamp: _Optional[int] = ..., keys: _Optional[int] = ...) -> None: ...
+    def __init__(self, state: _Optional[_Union[LogState, str]] = ..., id: _Optional[str] = ..., record: _Optional[_Union[TransactionRecord, _Mapping]] = ..., timestamp: _Optional[int] = ..., keys: _Optional[int] = ..., outcome: _Optional[bytes] = ...) -> None: ...
 
 class LogSegment(_message.Message):
     __slots__ = ["low", "name", "records", "replaces", "settled", "void"]
@@ -354,6 +360,20 @@ class ReadVersion(_message.Message):
     namedTimestamp: int
     namedWriter: str
     def __init__(self, key: _Optional[str] = ..., commit: _Optional[int] = ..., foreignTimestamp: _Optional[int] = ..., foreignHash: _Optional[int] = ..., namedTimestamp: _Optional[int] = ..., namedWriter: _Optional[str] = ..., namedKeys: _Optional[int] = ...) -> None: ...
+
+class Ring(_message.Message):
+    __slots__ = ["size", "start"]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    size: int
+    start: int
+    def __init__(self, start: _Optional[int] = ..., size: _Optional[int] = ...) -> None: ...
+
+class Rings(_message.Message):
+    __slots__ = ["rings"]
+    RINGS_FIELD_NUMBER: _ClassVar[int]
+    rings: _containers.RepeatedCompositeFieldContainer[Ring]
+    def __init__(self, rings: _Optional[_Iterable[_Union[Ring, _Mapping]]] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
     __slots__ = ["branch", "limit", "prefix", "startAfter", "tid", "traceparent", "values"]

@@ -41,6 +41,13 @@ fn checked_nonce(random: u32) -> String {
     format!("{random:08x}{check:08x}")
 }
 
+/// Replaces the last 16 bits of a UUID by bits that follow from the others. Stored data rely on this function.
+fn with_check_bits(uuid: Uuid) -> Uuid {
+    let rest = uuid.as_u128() >> 16;
+    let check = rest.wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835) >> 112;
+    Uuid::from_u128((rest << 16) | check)
+}
+
 /// Why a text is not a valid transaction id or attempt id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdError {
@@ -77,6 +84,19 @@ pub struct TransactionId(Arc<str>);
 pub struct AttemptId(Arc<str>);
 
 impl TransactionId {
+    /// Generates an id as a sidecar does: a UUID of version 7 that ends in 16 check bits.
+    pub fn generate(wall_ns: u64, random: [u8; 10]) -> Self {
+        let uuid = uuid::Builder::from_unix_timestamp_millis(wall_ns / 1_000_000, &random);
+        Self(with_check_bits(uuid.into_uuid()).to_string().into())
+    }
+
+    /// Whether the id has the form of [`generate`](Self::generate). A store may keep such ids in another way than the ids
+    /// of callers. It must still give each id one outcome, because a caller's id may have this form, too.
+    pub fn is_generated(&self) -> bool {
+        let has_check_bits = |uuid: Uuid| uuid == with_check_bits(uuid);
+        Uuid::try_parse(self.as_str()).is_ok_and(has_check_bits) && self.created_ns().is_some()
+    }
+
     /// Creates the id that a client chose: any text of 1 to [`ID_BYTES_MAX`] bytes.
     pub fn of(id: &str) -> Result<Self, IdError> {
         match id.len() {
@@ -288,9 +308,7 @@ impl IdSource {
     pub fn first_attempt(&mut self, wall_ns: u64) -> AttemptId {
         let mut random = [0; 10];
         self.random.fill(&mut random);
-        let id =
-            uuid::Builder::from_unix_timestamp_millis(wall_ns / 1_000_000, &random).into_uuid();
-        AttemptId(format!("{id}.{FIRST}").into())
+        AttemptId::first(&TransactionId::generate(wall_ns, random))
     }
 
     /// Creates a new attempt at an id that a client has chosen.
@@ -317,6 +335,16 @@ mod tests {
         assert_eq!(TransactionId::parse(attempt.as_str()), Ok(base));
         let first = IdSource::new(1).first_attempt(5);
         assert_ne!(first.as_str(), first.transaction_id().as_str());
+    }
+
+    #[test]
+    fn generated_ids_differ_from_other_uuids() {
+        let generated = TransactionId::generate(5_000_000, [7; 10]);
+        assert!(generated.is_generated());
+        assert_eq!(generated.created_ns(), Some(5_000_000));
+        for other in ["0193f2a4-5b6c-7d8e-9f01-23456789abcd", "order-17"] {
+            assert!(!TransactionId::of(other).expect("valid").is_generated(), "{other}");
+        }
     }
 
     #[test]

@@ -15,7 +15,6 @@ use crate::losses::Losses;
 use crate::outbox::Topics;
 use crate::turns::Turns;
 use crate::{Caller, Config};
-use aft_api::ids::uuid7;
 use aft_api::v1::Failure;
 use aft_core::timers::Timers;
 use aft_core::{AttemptId, Key, KeyRange, Map};
@@ -73,7 +72,7 @@ impl State {
     pub(crate) fn new_id(&mut self) -> String {
         let mut random = [0; 10];
         self.random.fill(&mut random);
-        uuid7(self.now.wall_ns / 1_000_000, random)
+        aft_core::TransactionId::generate(self.now.wall_ns, random).to_string()
     }
 }
 

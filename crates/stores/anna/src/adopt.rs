@@ -61,20 +61,21 @@ impl<K: KeyValue> AnnaStore<K> {
     async fn adopt_log(&self, log: &LogName, sweep: &Sweep) -> Result<(), StorageError> {
         let extent = read::extent(&*self.kv, log).await?;
         let (mut next, mut expected) = (extent.first, extent.first);
-        while let Some(buckets) = read::next_buckets(&*self.kv, log, &extent, &mut next).await? {
-            for (number, bucket) in buckets {
+        while let Some(buckets) = read::next_buckets(&*self.kv, &extent, &mut next).await? {
+            for (number, read) in buckets {
                 // The owner may still write a missing bucket, unless the store has lost the bucket.
                 let is_next = number == expected || number == extent.resumed_at;
-                if !is_next || !is_over(&bucket, sweep) {
+                if !is_next || !is_over(&read.bucket, sweep) {
                     return Ok(());
                 }
-                let mut contents = DeadLogContents::default();
-                self.resolve_bucket(bucket, &mut contents).await?;
+                let mut contents =
+                    DeadLogContents { is_adopted: true, ..DeadLogContents::default() };
+                self.resolve_bucket(read, &mut contents).await?;
                 self.copy_live_commits(&contents, u64::MAX).await?;
                 expected = number + 1;
                 write_max(&*self.kv, &log.first(), expected).await?;
-                let before = left_before(expected).map(|number| log.bucket(number));
-                delete(&*self.kv, contents.objects_to_delete.into_iter().chain(before)).await?;
+                delete(&*self.kv, contents.objects_to_delete).await?;
+                extent.chain.delete(&*self.kv, left_before(expected)).await?;
             }
         }
         Ok(())

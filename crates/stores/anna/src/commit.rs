@@ -1,5 +1,7 @@
 //! Commits, and decides outcomes without writes.
 
+use std::sync::Arc;
+
 use aft_core::{Commit, Outcome, Timestamp, TransactionId};
 use aft_storage::{CommitBatch, StorageError, codec};
 use aft_wire::LogState;
@@ -14,8 +16,8 @@ use super::kv::KeyValue;
 use super::log::FlushPoint;
 use super::pack::{self, DecodedOutcome};
 use super::paxos::{self, ConsensusState, ProposeError};
-use super::publish;
 use super::tombstones::tombstone;
+use super::{held, publish};
 
 /// Maximum number of concurrent writes of out-of-line values for one commit.
 const LARGE_VALUES_AT_ONCE: usize = 8;
@@ -64,10 +66,18 @@ impl<K: KeyValue> AnnaStore<K> {
         if let Some(KnownOutcome::Decided(outcome)) = self.ids.known(id) {
             return Ok(Some(outcome));
         }
-        match self.proposer.consensus_state(id).await? {
+        match self.proposer.state_of(id).await? {
             ConsensusState::Decided(stored) => self.record_decided(id, stored).await.map(Some),
+            ConsensusState::Held { outcome, is_published } => {
+                let found = DecodedOutcome::decode(id, outcome)?;
+                if let Some(commit) = found.commit().filter(|_| !is_published) {
+                    self.publish_stored(commit, |_| true).await?;
+                }
+                self.ids.note(id, KnownOutcome::Decided(found.outcome.clone()));
+                Ok(Some(found.outcome))
+            }
             ConsensusState::Contested => Err(paxos::contested(id)),
-            ConsensusState::Open => Ok(None),
+            ConsensusState::Open | ConsensusState::Forgotten => Ok(None),
         }
     }
 
@@ -116,12 +126,19 @@ impl<K: KeyValue> AnnaStore<K> {
         let id = writer.transaction_id();
         let was_sent = self.ids.known(&id).is_some();
         let pack = pack::pack(batch);
+        let own = Bytes::from(pack.outcome.encode_to_vec());
+        let is_held = match was_sent {
+            true => self.log.holder(writer).is_some(),
+            false => pack.out_of_line.is_empty() && self.may_hold(batch),
+        };
+        if is_held {
+            return self.propose_in_log(commit, own, was_sent).await;
+        }
         let flush_point = self.log.append(commit, LogState::Open);
         if let Err(error) = self.put_out_of_line_values(flush_point, commit, pack.out_of_line).await
         {
             return Err(self.not_sent(commit, was_sent, error));
         }
-        let own = Bytes::from(pack.outcome.encode_to_vec());
         let decide = async {
             let sending = || self.ids.note(&id, KnownOutcome::Sent);
             match batch.fast_ballot && !was_sent {
@@ -148,6 +165,47 @@ impl<K: KeyValue> AnnaStore<K> {
             // The outcome is decided. Only the log entry has to be written again.
             (Ok(_), Err(error)) => Err(StorageError::Unconfirmed(error.to_string())),
         }
+    }
+
+    /// Whether the log may hold the first proposal of a commit.
+    fn may_hold(&self, batch: &CommitBatch) -> bool {
+        let version = &batch.commit.version;
+        let id = version.writer.transaction_id();
+        let has_fast_ballot = batch.fast_ballot && held::may_be_held(&version.writer);
+        has_fast_ballot && self.upgrade.lock().admits(&id, version.timestamp)
+    }
+
+    /// Proposes a commit at the fast ballot, in its log entry. The caller holds the lock of the id.
+    async fn propose_in_log(
+        &self,
+        commit: &Arc<Commit>,
+        own: Bytes,
+        was_sent: bool,
+    ) -> Result<Outcome, StorageError> {
+        let writer = &commit.version.writer;
+        let id = writer.transaction_id();
+        let unconfirmed = |error: StorageError| StorageError::Unconfirmed(error.to_string());
+        // A reader may decide the entry as soon as any write has it, so each search must find this log before.
+        if let Err(error) = self.ensure_registered().await {
+            return Err(self.not_sent(commit, was_sent, error));
+        }
+        let flush_point = self.log.append_holding(commit, LogState::Open, own.clone());
+        self.ids.note(&id, KnownOutcome::Sent);
+        if let Err(error) = self.log.flush(&*self.kv, flush_point).await {
+            return Err(match !was_sent && self.log.withdraw(writer, flush_point) {
+                true => self.not_sent(commit, was_sent, error),
+                false => unconfirmed(error),
+            });
+        }
+        let decided = self.proposer.end_fast_ballot(&self.log.name, &id, &own).await;
+        match decided.map_err(unconfirmed)? {
+            None => {}
+            Some(stored) if stored == own => self.log.let_go(commit),
+            Some(stored) => return self.record_decided(&id, stored).await.map_err(unconfirmed),
+        }
+        let outcome = Outcome::Committed(commit.clone());
+        self.ids.note(&id, KnownOutcome::Decided(outcome.clone()));
+        Ok(outcome)
     }
 
     /// Writes the out-of-line values of a commit.

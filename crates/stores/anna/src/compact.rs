@@ -1,16 +1,20 @@
 //! Deletes collected versions, and removes old buckets of this incarnation's log when few of their entries are live.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::ids::KnownOutcome;
 use super::kv::KeyValue;
 use super::log::BUCKETS_AT_ONCE;
 use super::objects::{delete, lww, write_max};
 use super::pack::{CompactedOutcome, DecodedOutcome};
-use super::tombstones::tombstone;
-use super::{AnnaStore, latest_versions, names, read, together};
-use aft_core::{Commit, Outcome};
+use super::tombstones::{remains_of, tombstone};
+use super::{AnnaStore, held, latest_versions, names, read, together};
+use aft_core::{AttemptId, Commit, Outcome, Version};
 use aft_storage::{Garbage, StorageError, Superseded, remains};
+use aft_wire::LogEntry;
 
 /// Maximum number of outcomes that are written concurrently.
 const WRITES_AT_ONCE: usize = 64;
@@ -38,7 +42,16 @@ impl<K: KeyValue> AnnaStore<K> {
     /// versions never name a deleted version.
     pub(super) async fn delete(&self, garbage: &Garbage) -> Result<Deleted, StorageError> {
         latest_versions::set(&*self.kv, &garbage.newest).await?;
-        let going = together(garbage.superseded.iter().map(|gone| self.look_at(gone))).await?;
+        let (held, in_own_log) = self.delete_held(&garbage.superseded).await?;
+        let mut apart = Vec::new();
+        for gone in
+            garbage.superseded.iter().filter(|gone| !in_own_log.contains(&gone.commit.version))
+        {
+            if self.may_have_own_object(&gone.commit.version.writer) {
+                apart.push(self.look_at(gone));
+            }
+        }
+        let going = together(apart).await?;
         let left = || going.iter().filter_map(|one| Some((one, one.left.as_ref()?)));
         let buried = left().filter(|(_, left)| left.is_remains);
         self.tombstones.note(buried.map(|(one, _)| {
@@ -56,9 +69,86 @@ impl<K: KeyValue> AnnaStore<K> {
                 .note(&writer.transaction_id(), KnownOutcome::Decided(remains::of(&one.commit)));
         }
         Ok(Deleted {
-            versions: left().map(|(_, left)| left.versions as u64).sum(),
-            records: left().filter(|(_, left)| left.is_remains).count() as u64,
+            versions: held.versions + left().map(|(_, left)| left.versions as u64).sum::<u64>(),
+            records: held.records + left().filter(|(_, left)| left.is_remains).count() as u64,
         })
+    }
+
+    /// Whether to look for the outcome of a commit under its own name. The look would leave that name in Anna. If the log
+    /// of another node has the commit, the sweep of that node finds it.
+    fn may_have_own_object(&self, writer: &AttemptId) -> bool {
+        !held::may_be_held(writer)
+            || self.log.has(writer)
+            || self.proposer.catalog.has_seen(&writer.transaction_id(), false)
+    }
+
+    /// Deletes the superseded versions that this incarnation's log holds. Also returns the commits that it holds.
+    async fn delete_held(
+        &self,
+        superseded: &[Superseded],
+    ) -> Result<(Deleted, BTreeSet<Version>), StorageError> {
+        let mut deleted = Deleted::default();
+        let is_held = |gone: &Superseded| self.log.holder(&gone.commit.version.writer).is_some();
+        if !superseded.iter().any(is_held) {
+            return Ok((deleted, BTreeSet::new()));
+        }
+        // No entry moves meanwhile.
+        let _turn = self.compacting.lock().await;
+        let mut buckets: BTreeMap<u64, Vec<&Superseded>> = BTreeMap::new();
+        for gone in superseded {
+            if let Some(number) = self.log.holder(&gone.commit.version.writer) {
+                buckets.entry(number).or_default().push(gone);
+            }
+        }
+        let mut reductions = Vec::new();
+        for (number, going) in &buckets {
+            reductions.push(self.reduce_bucket(*number, going));
+        }
+        for one in aft_storage::together(WRITES_AT_ONCE, reductions).await? {
+            deleted.versions += one.versions;
+            deleted.records += one.records;
+        }
+        Ok((deleted, buckets.values().flatten().map(|gone| gone.commit.version.clone()).collect()))
+    }
+
+    async fn reduce_bucket(
+        &self,
+        number: u64,
+        going: &[&Superseded],
+    ) -> Result<Deleted, StorageError> {
+        let mut deleted = Deleted::default();
+        loop {
+            let reduced = self.log.reduce(number, |entry| self.reduced(entry, going, &mut deleted));
+            if let Some(flush_point) = reduced {
+                self.log.flush(&*self.kv, flush_point).await?;
+                return Ok(deleted);
+            }
+            let Some(read) = read::bucket(&*self.kv, &self.log.chain.view(), number).await? else {
+                going.iter().for_each(|gone| self.log.forget(&gone.commit.version.writer, number));
+                return Ok(deleted);
+            };
+            self.log.restore(number, read.generation, read.bucket.entries);
+        }
+    }
+
+    /// What is left of the outcome in an entry, and whether that is only its remains. `None` if nothing changes.
+    fn reduced(
+        &self,
+        entry: &LogEntry,
+        going: &[&Superseded],
+        deleted: &mut Deleted,
+    ) -> Option<(Bytes, bool)> {
+        let gone = going.iter().find(|gone| gone.commit.version.writer.as_str() == entry.id)?;
+        let id = gone.commit.version.writer.transaction_id();
+        // Log scans and reads report a damaged entry.
+        let found = DecodedOutcome::decode(&id, entry.outcome.clone()).ok()?;
+        let left = found.without(&gone.keys, gone.deletes_record)?;
+        deleted.versions += left.versions as u64;
+        deleted.records += u64::from(left.is_remains);
+        if left.is_remains {
+            self.ids.note(&id, KnownOutcome::Decided(remains::of(&gone.commit)));
+        }
+        Some((left.outcome, left.is_remains))
     }
 
     async fn look_at(&self, gone: &Superseded) -> Result<Going, StorageError> {
@@ -102,28 +192,33 @@ impl<K: KeyValue> AnnaStore<K> {
             let log = &self.log.name;
             together(numbers.iter().map(|number| self.log.flush_closed(&*self.kv, *number)))
                 .await?;
+            let chain = self.log.chain.view();
             let stored = numbers.iter().map(async |number| {
                 if self.log.in_memory(*number).is_some() {
                     return Ok(None);
                 }
-                let bucket = read::bucket(&*self.kv, log, *number).await?;
-                Ok(Some(bucket.unwrap_or_default().entries))
+                let bucket = read::bucket(&*self.kv, &chain, *number).await?;
+                Ok(Some(bucket.map(|read| read.bucket.entries).unwrap_or_default()))
             });
             let stored = together(stored).await?;
             let mut void = Vec::new();
+            let mut collected = Vec::new();
             for (number, stored) in numbers.iter().zip(stored) {
                 // The bucket has been evicted from memory in the meantime. A later compaction retries it.
-                let Some(some) = self.log.copy(*number, stored) else { return Ok(()) };
-                void.extend(some);
+                let Some(left) = self.log.copy(*number, stored) else { return Ok(()) };
+                void.extend(left.void);
+                collected.extend(left.collected);
             }
             // The copies must be durable before their originals are deleted.
             self.log.flush_all(&*self.kv).await?;
+            self.tombstones.note(collected.iter().map(remains_of).collect::<Result<Vec<_>, _>>()?);
+            self.tombstones.flush(&*self.kv).await?;
             for entry in &void {
                 delete(&*self.kv, self.orphans(entry).await?).await?;
             }
             // Readers must learn the new start of the log before any bucket is missing.
             write_max(&*self.kv, &log.first(), first).await?;
-            delete(&*self.kv, numbers.iter().map(|number| log.bucket(*number))).await?;
+            chain.delete(&*self.kv, numbers.clone()).await?;
             self.log.truncate_before(first);
         }
     }

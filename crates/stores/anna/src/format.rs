@@ -12,7 +12,7 @@ use aft_core::refuse_newer;
 use aft_storage::StorageError;
 
 /// Number of the format that this store writes and reads.
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
 
 /// Refuses a store of a newer format.
 ///

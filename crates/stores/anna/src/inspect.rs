@@ -4,23 +4,34 @@ use aft_core::{Commit, Key, Outcome, TransactionId};
 use aft_storage::codec;
 use aft_storage::outcome_object::ValueLocation;
 use aft_wire::lattice::Lattice;
+use aft_wire::{GraveBucket, LogBucket, LogState, NodeLogs};
 use bytes::Bytes;
+use prost::Message;
 
-use super::names;
-use super::objects::lww;
+use super::chain::Chain;
+use super::log::READ_AHEAD;
+use super::names::{self, ChainName, LogName};
+use super::objects::{lww, string_set};
 use super::pack::DecodedOutcome;
 use super::plain::{self, PlainObject};
+use super::tombstones;
+
+/// Returns an object as it is stored.
+type Find<'a> = &'a dyn Fn(&str) -> Option<Lattice>;
 
 /// Returns the outcome of a transaction id, if it is decided. `find` returns an object as it is stored.
 pub fn stored_outcome(
     id: &TransactionId,
     find: impl Fn(&str) -> Option<Lattice>,
 ) -> Option<Outcome> {
-    let (accepted_at, stored) = lww(find(&names::outcome(id))).ok()??;
-    let promised = lww(find(&names::promise(id))).ok()?.map_or(0, |(ballot, _)| ballot);
-    let is_decided = promised < accepted_at;
-    let found = is_decided.then(|| DecodedOutcome::decode(id, stored).ok())?;
-    found.map(|found| found.outcome)
+    let promised = number(&find, &names::promise(id));
+    let own_object = lww(find(&names::outcome(id))).ok()?;
+    let decided = own_object.filter(|(accepted_at, _)| promised < *accepted_at);
+    let stored = decided.map(|(_, stored)| stored).or_else(|| {
+        let is_decided = |held: &HeldOutcome| !held.is_open || promised == 0 && !held.is_sealed;
+        held_outcomes(id, &find).into_iter().find(is_decided).map(|held| held.outcome)
+    })?;
+    DecodedOutcome::decode(id, stored).ok().map(|found| found.outcome)
 }
 
 /// Returns the stored values of a commit, in the order of its write set. `find` returns an object as it is stored.
@@ -29,9 +40,12 @@ pub fn stored_values(
     find: impl Fn(&str) -> Option<Lattice>,
 ) -> Vec<Option<Bytes>> {
     let id = commit.version.writer.transaction_id();
-    let stored = lww(find(&names::outcome(&id))).ok().flatten();
-    let found = stored.and_then(|(_, stored)| DecodedOutcome::decode(&id, stored).ok());
-    let value = |key: &Key| match found.as_ref()?.location(key) {
+    let own_object = lww(find(&names::outcome(&id))).ok().flatten().map(|(_, stored)| stored);
+    let held = held_outcomes(&id, &find).into_iter().map(|held| held.outcome);
+    let stored = own_object.into_iter().chain(held);
+    let found = stored.filter_map(|stored| DecodedOutcome::decode(&id, stored).ok());
+    let found: Vec<_> = found.filter(|found| found.is_of(&commit.version)).collect();
+    let value = |found: &DecodedOutcome, key: &Key| match found.location(key) {
         ValueLocation::Inline(value) => Some(value),
         ValueLocation::Missing => None,
         ValueLocation::OutOfLine(name) => {
@@ -39,7 +53,18 @@ pub fn stored_values(
             codec::decode_version(key, &commit.version, stored).ok()
         }
     };
-    commit.keys.iter().map(|written| value(&written.key)).collect()
+    let keys = commit.keys.iter();
+    keys.map(|written| found.iter().find_map(|found| value(found, &written.key))).collect()
+}
+
+/// Returns the transaction ids that a write of this object may have decided.
+pub fn ids_in(name: &str, object: &Lattice) -> Vec<TransactionId> {
+    let (true, Lattice::Lww { value, .. }) = (names::is_log_bucket(name), object) else {
+        return names::outcome_id(name).into_iter().collect();
+    };
+    let entries = LogBucket::decode(value.clone()).unwrap_or_default().entries;
+    let holding = entries.iter().filter(|entry| !entry.outcome.is_empty());
+    holding.filter_map(|entry| TransactionId::parse(&entry.id).ok()).collect()
 }
 
 /// Returns the committed value in an object, if the object is a plain value that a sidecar has published.
@@ -49,4 +74,75 @@ pub fn published_value(name: &str, object: &Lattice) -> Option<Bytes> {
         PlainObject::Value(found) if found.published => Some(found.value),
         PlainObject::Value(_) | PlainObject::ByOriginal(..) => None,
     }
+}
+
+struct HeldOutcome {
+    outcome: Bytes,
+    is_open: bool,
+    is_sealed: bool,
+}
+
+/// All outcomes of an id that logs and tombstones hold.
+fn held_outcomes(id: &TransactionId, find: Find<'_>) -> Vec<HeldOutcome> {
+    let is_its = |attempt: &str| attempt.starts_with(id.as_str());
+    let logs = if id.is_generated() { logs(find) } else { Vec::new() };
+    let mut held = Vec::new();
+    for log in &logs {
+        let is_sealed = number(find, &log.seal()) > 0;
+        let buckets = buckets::<LogBucket>(find, log.buckets(), &log.first());
+        let entries = buckets.into_iter().flat_map(|bucket| bucket.entries);
+        for entry in entries.filter(|entry| is_its(&entry.id) && !entry.outcome.is_empty()) {
+            let is_open = entry.state() == LogState::Open;
+            held.push(HeldOutcome { outcome: entry.outcome, is_open, is_sealed });
+        }
+    }
+    for log in &logs {
+        let buckets = buckets::<GraveBucket>(find, log.tombstones(), &log.first_tombstones());
+        let graves = buckets.iter().flat_map(|bucket| &bucket.graves);
+        let outcomes = graves.filter(|one| is_its(&one.id) && tombstones::holds_outcome(one));
+        let outcomes = outcomes.map(tombstones::outcome_of);
+        held.extend(outcomes.map(|outcome| HeldOutcome {
+            outcome,
+            is_open: false,
+            is_sealed: false,
+        }));
+    }
+    held
+}
+
+fn logs(find: Find<'_>) -> Vec<LogName> {
+    let mut logs = Vec::new();
+    for node in string_set(find(names::NODES)).unwrap_or_default() {
+        let gone = message::<NodeLogs>(find, &names::node_logs(&node)).gone;
+        let all = string_set(find(&names::incarnations(&node))).unwrap_or_default();
+        let left = all.into_iter().filter(|incarnation| !gone.contains(incarnation));
+        logs.extend(left.map(|incarnation| LogName { node: node.clone(), incarnation }));
+    }
+    logs
+}
+
+/// The buckets of a chain. `first` names the object with the number of its first bucket.
+fn buckets<M: Message + Default>(find: Find<'_>, name: ChainName, first: &str) -> Vec<M> {
+    let rings = message(find, &name.rings());
+    let chain = Chain::new(name, rings);
+    let mut next = number(find, first);
+    let mut end = next + READ_AHEAD;
+    let mut buckets = Vec::new();
+    while next < end {
+        if let Ok(Some(stored)) = chain.decode(next, find(&chain.object_name(next))) {
+            buckets.push(stored.bucket);
+            end = next + 1 + READ_AHEAD;
+        }
+        next += 1;
+    }
+    buckets
+}
+
+fn number(find: Find<'_>, name: &str) -> u64 {
+    lww(find(name)).ok().flatten().map_or(0, |(number, _)| number)
+}
+
+fn message<M: Message + Default>(find: Find<'_>, name: &str) -> M {
+    let stored = lww(find(name)).ok().flatten();
+    stored.and_then(|(_, stored)| M::decode(stored).ok()).unwrap_or_default()
 }

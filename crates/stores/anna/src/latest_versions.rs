@@ -85,7 +85,7 @@ impl<K: KeyValue> AnnaStore<K> {
             if head.commit.is_some() {
                 return Ok(head.commit);
             }
-            let found = self.read_pack_of(&head.version).await?;
+            let found = self.read_packs([&head.version].into()).await?.remove(&head.version);
             let commit = found.and_then(|found| found.commit().cloned());
             if let Some(commit) = commit.filter(|commit| commit.written(key).is_some()) {
                 return Ok(Some(commit));

@@ -8,8 +8,10 @@
 //!   (`log.rs`). The client gets its reply when the commit is decided and the log entry is durable. Values that are too
 //!   large for the object are written before, each under its own name.
 //! - **One outcome per id.** The outcome object and a second object, with promises, form a consensus (`paxos.rs`). It
-//!   includes every process that ever commits or settles the id, dead or alive. The first attempt at an id that this
-//!   sidecar generated needs one write and one read.
+//!   includes every process that ever commits or settles the id, dead or alive.
+//! - **Most commits use no new name**, because Anna keeps each name for ever. The log entry of a first attempt at a generated
+//!   id holds that object (`held.rs`), a search finds it by its id (`catalog.rs`), and buckets take turns with their names
+//!   (`chain.rs`). Sidecars of the format 1 know none of this (`upgrade.rs`).
 //! - **Logs replace listing.** A set names the nodes. A set for each node names its incarnations. The log of each
 //!   incarnation is a chain of numbered buckets (`read.rs`).
 //! - **Deletion** writes an empty value with a greater timestamp. Anna treats an empty value as no value.
@@ -25,11 +27,14 @@
 //! | --- | --- |
 //! | `aft~o~<id>` | the outcome of a transaction id, with the values of its commit (`StoredOutcome`) |
 //! | `aft~b~<id>` | the highest promised ballot (the object's timestamp); lower ballots decide nothing any more |
+//! | `aft~w~<period>~<share>` | a watermark: generated ids of its timestamp or later have no promise |
 //! | `aft~v~<attempt>~<position>` | an out-of-line value (`KeyValuePair`) |
 //! | `aft~h~k~<key>`, `aft~h~x~<hash of a long key>` | the latest version of a key (`StoredHead`) |
-//! | `aft~l~<node>~<incarnation>~<number>` | a bucket of a log (`LogBucket`) |
+//! | `aft~l~<node>~<incarnation>~<index>` | a bucket of a log (`LogBucket`) |
+//! | `aft~r~l~<node>~<incarnation>`, `aft~r~d~…` | which bucket of a log, or of tombstones, has which index (`Rings`) |
+//! | `aft~s~<node>~<incarnation>` | exists if the log is sealed |
 //! | `aft~f~<node>~<incarnation>` | the number of the log's first bucket (the object's timestamp) |
-//! | `aft~d~<node>~<incarnation>~<number>` | a bucket of tombstones (`GraveBucket`) |
+//! | `aft~d~<node>~<incarnation>~<index>` | a bucket of tombstones (`GraveBucket`) |
 //! | `aft~e~<node>~<incarnation>` | the number of the first tombstone bucket (the object's timestamp) |
 //! | `aft~n~<node>` | the incarnations of a node (a set) |
 //! | `aft~g~<node>` | the state of the logs of these incarnations (`NodeLogs`) |
@@ -41,11 +46,14 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod adopt;
+mod catalog;
+mod chain;
 mod commit;
 mod compact;
 mod connection;
 mod foreign;
 mod format;
+mod held;
 mod ids;
 mod inspect;
 mod kv;
@@ -65,6 +73,7 @@ mod recover;
 mod registration;
 mod sweep;
 mod tombstones;
+mod upgrade;
 mod usage;
 mod values;
 
@@ -79,7 +88,7 @@ use parking_lot::Mutex;
 
 pub use connection::Connection;
 pub use format::check_format;
-pub use inspect::{published_value, stored_outcome, stored_values};
+pub use inspect::{ids_in, published_value, stored_outcome, stored_values};
 pub use kv::KeyValue;
 pub use names::{RESERVED, is_head, is_promise, outcome_id};
 pub use plain::{Publication, PublishedForm};
@@ -102,6 +111,7 @@ use publish::Duties;
 use registration::Registration;
 use sweep::SweepCursor;
 use tombstones::TombstoneList;
+use upgrade::Upgrade;
 
 /// Maximum number of concurrent requests to Anna for one request of the node.
 const REQUESTS_AT_ONCE: usize = 256;
@@ -163,8 +173,9 @@ pub struct AnnaStore<K> {
     /// `None` if the store is only read.
     duties: Option<Mutex<Duties>>,
     outage: Mutex<Outage>,
+    upgrade: Mutex<Upgrade>,
     tombstones: TombstoneList,
-    /// Held during a compaction of the log, so that only one runs at a time.
+    /// Held while closed buckets of the log are compacted or reduced.
     compacting: tokio::sync::Mutex<()>,
     sweep_cursor: Mutex<SweepCursor>,
     /// Number of complete scans of all logs so far.
@@ -213,6 +224,7 @@ impl<K: KeyValue> AnnaStore<K> {
             }
             registered => registered?,
         }
+        store.begin_upgrade().await;
         Ok(store)
     }
 
@@ -220,16 +232,18 @@ impl<K: KeyValue> AnnaStore<K> {
     /// store nor close it.
     pub fn open_to_read(kv: Arc<K>, options: AnnaOptions) -> Self {
         let log = LogName { node: options.node.clone(), incarnation: options.incarnation.clone() };
+        let proposer = Proposer::new(kv.clone(), &log);
         Self {
-            proposer: Proposer::new(kv.clone(), &log),
             tombstones: TombstoneList::new(log.clone()),
-            log: Log::new(log, options.bucket_entries),
+            log: Log::new(log, options.bucket_entries, proposer.catalog.clone()),
+            proposer,
             registration: Registration::default(),
             ids: Ids::default(),
             original: Original::default(),
             foreign: Mutex::default(),
             duties: None,
             outage: Mutex::default(),
+            upgrade: Mutex::default(),
             compacting: tokio::sync::Mutex::default(),
             sweep_cursor: Mutex::default(),
             followed: AtomicU64::new(0),
@@ -396,12 +410,17 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     fn prefetch(&self, id: &TransactionId) {
+        if id.is_generated() {
+            // The read would leave the names in Anna, and the commit hardly needs them.
+            return;
+        }
         self.kv.warm_up(&names::outcome(id));
         self.kv.warm_up(&names::promise(id));
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {
         join(self.keep_registered(), self.probe_new_names()).await.0?;
+        self.follow_upgrade().await?;
         self.tombstones.flush(&*self.kv).await
     }
 

@@ -8,7 +8,7 @@
 //! older write that arrives late changes nothing. (An Anna set would allow appends that send only the new element. But
 //! elements can never be removed from an Anna set.)
 //!
-//! An entry enters the log as *open*, at the same time as the outcome is written. The next write of the bucket marks
+//! An entry enters the log as *open*. It *holds* the outcome (`held.rs`), or the outcome is written at the same time. The next write of the bucket marks
 //! the entry with its final state. Only a crash leaves open entries behind. A reader that finds an open entry reads the
 //! outcome.
 //!
@@ -17,6 +17,7 @@
 //! the number of live entries. Readers keep their positions, and a bucket never loses an entry.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -24,11 +25,12 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::catalog::Catalog;
+use super::chain::OwnChain;
 use super::kv::KeyValue;
 use super::names::LogName;
 use aft_core::{AttemptId, Commit, Timestamp};
 use aft_storage::{StorageError, codec};
-use aft_wire::lattice::Lattice;
 use aft_wire::{LogBucket, LogEntry, LogState};
 
 /// Size in bytes at which a bucket is closed. A bucket is also closed when it has `AnnaOptions::bucket_entries`
@@ -57,6 +59,8 @@ pub(super) const BUCKETS_AT_ONCE: usize = 16;
 /// The writer of one incarnation's log.
 pub(super) struct Log {
     pub(super) name: LogName,
+    pub(super) chain: OwnChain,
+    catalog: Arc<Catalog>,
     bucket_entries: usize,
     state: Mutex<State>,
     writers: Semaphore,
@@ -70,9 +74,9 @@ struct State {
     current: u64,
     /// Positions of the entries that may still change, by attempt id.
     positions: HashMap<AttemptId, EntryPosition>,
-    /// Bucket number of each live entry, by the hash of its attempt id. An entry is live until its commit is superseded
+    /// Where each live entry is, by the hash of its attempt id. An entry is live until its commit is superseded
     /// and collected.
-    alive: HashMap<u64, u64>,
+    alive: HashMap<u64, Alive>,
     /// Number of the first bucket of the log.
     first: u64,
     /// Number of entries in each closed bucket, starting with the bucket `first`.
@@ -94,6 +98,26 @@ struct Bucket {
     durable: u64,
     /// Whether the bucket contains copied entries. The originals of these entries are deleted.
     has_copies: bool,
+    /// The generations whose writes are under way.
+    sending: Vec<u64>,
+    /// Newest generation that the store may have, of the writes that have ended.
+    maybe_stored: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Alive {
+    bucket: u64,
+    /// Whether the entry holds its outcome.
+    holds: bool,
+}
+
+/// The entries that a compaction leaves behind.
+#[derive(Default)]
+pub(super) struct LeftBehind {
+    /// The entries that took no effect.
+    pub(super) void: Vec<LogEntry>,
+    /// The entries that hold the outcome of a collected commit.
+    pub(super) collected: Vec<LogEntry>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -105,39 +129,136 @@ struct EntryPosition {
 }
 
 /// Says when an entry is durable: the store must have confirmed this generation of this bucket, or a later one.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FlushPoint {
     bucket: u64,
     generation: u64,
 }
 
 impl Log {
-    pub(super) fn new(name: LogName, bucket_entries: usize) -> Self {
+    pub(super) fn new(name: LogName, bucket_entries: usize, catalog: Arc<Catalog>) -> Self {
         let writers = Semaphore::new(WRITERS);
-        Self { name, bucket_entries, state: Mutex::default(), writers }
+        // The small buckets of tests get small rings.
+        let chain = OwnChain::new(name.buckets(), 2 * bucket_entries as u64);
+        Self { name, chain, catalog, bucket_entries, state: Mutex::default(), writers }
     }
 
     /// Adds a commit to the log in memory. Adding the same commit again changes nothing.
     pub(super) fn append(&self, commit: &Commit, log_state: LogState) -> FlushPoint {
         let state = &mut *self.state.lock();
+        let known = state.flush_point_of(&commit.version.writer);
+        known.unwrap_or_else(|| {
+            state.enter(commit, new_entry(commit, log_state), self.bucket_entries)
+        })
+    }
+
+    /// Like [`Self::append`], for an entry that holds its outcome. It replaces an entry of the commit that holds none.
+    pub(super) fn append_holding(
+        &self,
+        commit: &Commit,
+        log_state: LogState,
+        outcome: Bytes,
+    ) -> FlushPoint {
+        let state = &mut *self.state.lock();
         let writer = &commit.version.writer;
-        if let Some(position) = state.positions.get(writer) {
-            return position.flush_point;
+        let known = state.flush_point_of(writer).filter(|_| state.holder(writer).is_some());
+        let entry = || holding_entry(commit, log_state, outcome);
+        known.unwrap_or_else(|| state.enter(commit, entry(), self.bucket_entries))
+    }
+
+    /// Adds a published commit with its outcome, also if the log seems to hold it. Another node may have adopted that entry.
+    pub(super) fn append_again(&self, commit: &Commit, outcome: Bytes) {
+        let entry = holding_entry(commit, LogState::Published, outcome);
+        self.state.lock().enter(commit, entry, self.bucket_entries);
+    }
+
+    /// Voids an open entry unless a write with this entry may have reached the store. Returns whether it did.
+    pub(super) fn withdraw(&self, writer: &AttemptId, appended: FlushPoint) -> bool {
+        let state = &mut *self.state.lock();
+        let Some(position) = state.positions.get(writer).copied() else { return false };
+        let is_unsent = state.buckets.get(&appended.bucket).is_some_and(|bucket| {
+            let mut sent = bucket.sending.iter().chain([&bucket.maybe_stored]);
+            sent.all(|generation| *generation < appended.generation)
+        });
+        let is_withdrawn = is_unsent && position.flush_point == appended;
+        if is_withdrawn {
+            state.alive.remove(&hash(writer.as_str()));
+            state.mark(writer, position, LogState::Void);
         }
-        if let Some(bucket) = state.alive.get(&hash(writer.as_str())) {
-            // The generation that added the entry is no longer known, but it is not later than the current one.
-            let generation = state.buckets.get(bucket).map_or(0, |bucket| bucket.generation);
-            return FlushPoint { bucket: *bucket, generation };
+        is_withdrawn
+    }
+
+    /// Takes the outcome out of an open entry, because the id's own object has decided this commit.
+    pub(super) fn let_go(&self, commit: &Commit) {
+        let state = &mut *self.state.lock();
+        let writer = &commit.version.writer;
+        let Some(position) = state.positions.get(writer) else { return };
+        let Some(bucket) = state.buckets.get_mut(&position.flush_point.bucket) else { return };
+        let Some(entry) = bucket.entries.get_mut(position.index) else { return };
+        *entry = new_entry(commit, LogState::Committed);
+        bucket.generation += 1;
+        if let Some(alive) = state.alive.get_mut(&hash(writer.as_str())) {
+            alive.holds = false;
         }
-        let is_copy = log_state == LogState::Published;
-        let entry = new_entry(commit, log_state);
-        let (flush_point, index) = state.append(entry, self.bucket_entries, is_copy);
-        if !is_copy {
-            let position = EntryPosition { flush_point, index, unpublished: commit.keys.len() };
-            state.positions.insert(writer.clone(), position);
+    }
+
+    /// The number of the bucket whose live entry holds the outcome of this attempt.
+    pub(super) fn holder(&self, writer: &AttemptId) -> Option<u64> {
+        self.state.lock().holder(writer)
+    }
+
+    /// Whether the log has a live entry of this attempt.
+    pub(super) fn has(&self, writer: &AttemptId) -> bool {
+        self.state.lock().alive.contains_key(&hash(writer.as_str()))
+    }
+
+    /// The outcome of this attempt, if a bucket in memory holds it.
+    pub(super) fn held_in_memory(&self, writer: &AttemptId) -> Option<Bytes> {
+        let state = self.state.lock();
+        let entries = &state.buckets.get(&state.holder(writer)?)?.entries;
+        let is_its = |entry: &&LogEntry| entry.id == writer.as_str() && !entry.outcome.is_empty();
+        entries.iter().rfind(is_its).map(|entry| entry.outcome.clone())
+    }
+
+    /// Takes a closed bucket back into memory, as it is in the store. The caller must hold the lock of compactions.
+    pub(super) fn restore(&self, number: u64, generation: u64, entries: Vec<LogEntry>) {
+        self.state.lock().buckets.entry(number).or_insert_with(|| Bucket {
+            entries,
+            closed_at: Some(generation),
+            generation,
+            durable: generation,
+            maybe_stored: generation,
+            ..Bucket::default()
+        });
+    }
+
+    /// Replaces outcomes that a bucket holds by what `reduce` leaves of them. `reduce` also says whether the entry is dead
+    /// then. Returns `None` if the bucket is not in memory.
+    pub(super) fn reduce(
+        &self,
+        number: u64,
+        mut reduce: impl FnMut(&LogEntry) -> Option<(Bytes, bool)>,
+    ) -> Option<FlushPoint> {
+        let state = &mut *self.state.lock();
+        let bucket = state.buckets.get_mut(&number)?;
+        for entry in bucket.entries.iter_mut().filter(|entry| holds_commit(entry)) {
+            let Some((left, is_dead)) = reduce(entry) else { continue };
+            entry.outcome = left;
+            if is_dead {
+                state.alive.remove(&hash(&entry.id));
+            }
         }
-        state.evict_oldest();
-        flush_point
+        // The write also takes a restored bucket out of memory again.
+        bucket.generation += 1;
+        Some(FlushPoint { bucket: number, generation: bucket.generation })
+    }
+
+    /// Forgets an entry whose bucket another node has adopted, or the store has lost.
+    pub(super) fn forget(&self, writer: &AttemptId, number: u64) {
+        let state = &mut *self.state.lock();
+        if state.holder(writer) == Some(number) {
+            state.alive.remove(&hash(writer.as_str()));
+        }
     }
 
     /// Writes the log until the entry with this flush point is durable.
@@ -160,19 +281,31 @@ impl Log {
         // `acquire` cannot fail, because the semaphore is never closed. After the wait, another task may already have
         // written the entry.
         let _permit = self.writers.acquire().await;
-        let Some((generation, bytes, has_copies)) = self.snapshot(flush_point) else {
+        let Some((generation, bucket, has_copies)) = self.snapshot(flush_point) else {
             return Ok(());
         };
-        let name = self.name.bucket(flush_point.bucket);
-        let object = Lattice::Lww { timestamp: generation, value: bytes };
-        if has_copies {
-            // The originals of the copied entries are deleted. So every live replica must have the copies, or the death
-            // of a single replica could lose them.
-            kv.put_everywhere(&name, object).await?;
-        } else {
-            kv.put(&name, object).await?;
+        let number = flush_point.bucket;
+        let bytes = bucket.encode_to_vec().into();
+        let (written, may_be_stored) = match self.chain.object(kv, number, generation, bytes).await
+        {
+            Ok((name, object)) => {
+                // The originals of copied entries are deleted. So every live replica must have the copies, or the death
+                // of a single replica could lose them.
+                let written = match has_copies {
+                    true => kv.put_everywhere(&name, object).await,
+                    false => kv.put(&name, object).await,
+                };
+                let is_refused = written.as_ref().is_err_and(StorageError::is_refusal);
+                (written, !is_refused)
+            }
+            Err(error) => (Err(error), false),
+        };
+        self.sent(number, generation, may_be_stored);
+        written?;
+        if bucket.closed {
+            self.catalog.observe(&self.chain.view(), number, &bucket);
         }
-        self.confirmed(flush_point.bucket, generation);
+        self.confirmed(number, generation);
         Ok(())
     }
 
@@ -216,9 +349,12 @@ impl Log {
         !state.positions.contains_key(writer) && state.alive.contains_key(&hash(writer.as_str()))
     }
 
-    /// Marks the log entry of a collected commit as dead. Returns whether the log had a live entry of the commit.
-    pub(super) fn mark_dead(&self, writer: &AttemptId) -> bool {
-        self.state.lock().alive.remove(&hash(writer.as_str())).is_some()
+    /// Marks the log entry of a commit as dead whose own object is collected. An entry that holds its outcome stays.
+    pub(super) fn mark_dead(&self, writer: &AttemptId) {
+        let state = &mut *self.state.lock();
+        if state.holder(writer).is_none() {
+            state.alive.remove(&hash(writer.as_str()));
+        }
     }
 
     /// Returns the live entries of a bucket.
@@ -264,18 +400,20 @@ impl Log {
     /// Copies the live entries of a closed bucket to the end of the log, in memory. Repeating the call changes nothing.
     ///
     /// `stored` contains the entries of the bucket in the store. It is only needed if the bucket is not in memory.
-    /// Returns the entries that took no effect, or `None` if the bucket is neither in memory nor in `stored`.
-    pub(super) fn copy(&self, number: u64, stored: Option<Vec<LogEntry>>) -> Option<Vec<LogEntry>> {
+    /// Returns the entries that need more work, or `None` if the bucket is neither in memory nor in `stored`.
+    pub(super) fn copy(&self, number: u64, stored: Option<Vec<LogEntry>>) -> Option<LeftBehind> {
         let state = &mut *self.state.lock();
         let entries = match state.buckets.get(&number) {
             Some(bucket) => bucket.entries.clone(),
             None => stored?,
         };
-        let mut void = Vec::new();
+        let mut left = LeftBehind::default();
         for entry in entries {
             if !state.is_alive(number, &entry) {
                 if entry.state() == LogState::Void {
-                    void.push(entry);
+                    left.void.push(entry);
+                } else if holds_commit(&entry) && !state.holds(&entry.id) {
+                    left.collected.push(entry);
                 }
                 continue;
             }
@@ -285,7 +423,7 @@ impl Log {
                 (position.flush_point, position.index) = (flush_point, index);
             }
         }
-        Some(void)
+        Some(left)
     }
 
     /// Removes the buckets before `first` from memory, because the store has deleted them.
@@ -296,6 +434,7 @@ impl Log {
             state.buckets.remove(&state.first);
             state.first += 1;
         }
+        self.chain.free_before(first);
     }
 
     /// Number of the bucket that receives new entries.
@@ -327,15 +466,28 @@ impl Log {
 
     /// The current generation and contents of a bucket, and whether it has copied entries. `None` if the bucket needs
     /// no write.
-    fn snapshot(&self, flush_point: FlushPoint) -> Option<(u64, Bytes, bool)> {
-        let state = self.state.lock();
-        let bucket = state.buckets.get(&flush_point.bucket)?;
+    fn snapshot(&self, flush_point: FlushPoint) -> Option<(u64, LogBucket, bool)> {
+        let state = &mut *self.state.lock();
+        let bucket = state.buckets.get_mut(&flush_point.bucket)?;
         if bucket.durable >= flush_point.generation {
             return None;
         }
+        bucket.sending.push(bucket.generation);
         let object =
             LogBucket { entries: bucket.entries.clone(), closed: bucket.closed_at.is_some() };
-        Some((bucket.generation, object.encode_to_vec().into(), bucket.has_copies))
+        Some((bucket.generation, object, bucket.has_copies))
+    }
+
+    /// Notes that a write of a bucket has ended.
+    fn sent(&self, number: u64, generation: u64, may_be_stored: bool) {
+        let state = &mut *self.state.lock();
+        let Some(bucket) = state.buckets.get_mut(&number) else { return };
+        if let Some(place) = bucket.sending.iter().position(|one| *one == generation) {
+            bucket.sending.swap_remove(place);
+        }
+        if may_be_stored {
+            bucket.maybe_stored = bucket.maybe_stored.max(generation);
+        }
     }
 
     fn confirmed(&self, number: u64, generation: u64) {
@@ -354,8 +506,42 @@ impl State {
     /// Whether an entry is live. A commit that was refused and then sent again has two entries: a void one, and the one
     /// that counts.
     fn is_alive(&self, number: u64, entry: &LogEntry) -> bool {
-        let is_here = self.alive.get(&hash(&entry.id)) == Some(&number);
+        let is_here = self
+            .alive
+            .get(&hash(&entry.id))
+            .is_some_and(|alive| alive.bucket == number && alive.holds != entry.outcome.is_empty());
         is_here && entry.state() != LogState::Void
+    }
+
+    fn holder(&self, writer: &AttemptId) -> Option<u64> {
+        self.alive.get(&hash(writer.as_str())).filter(|alive| alive.holds).map(|alive| alive.bucket)
+    }
+
+    fn holds(&self, attempt: &str) -> bool {
+        self.alive.get(&hash(attempt)).is_some_and(|alive| alive.holds)
+    }
+
+    /// When the live entry of an attempt is durable, if there is one.
+    fn flush_point_of(&self, writer: &AttemptId) -> Option<FlushPoint> {
+        if let Some(position) = self.positions.get(writer) {
+            return Some(position.flush_point);
+        }
+        let bucket = self.alive.get(&hash(writer.as_str()))?.bucket;
+        // The generation that added the entry is no longer known, but it is not later than the current one.
+        let generation = self.buckets.get(&bucket).map_or(0, |bucket| bucket.generation);
+        Some(FlushPoint { bucket, generation })
+    }
+
+    /// Adds the entry of a commit. A published entry is a copy, and does not change any more.
+    fn enter(&mut self, commit: &Commit, entry: LogEntry, bucket_entries: usize) -> FlushPoint {
+        let is_copy = entry.state() == LogState::Published;
+        let (flush_point, index) = self.append(entry, bucket_entries, is_copy);
+        if !is_copy {
+            let position = EntryPosition { flush_point, index, unpublished: commit.keys.len() };
+            self.positions.insert(commit.version.writer.clone(), position);
+        }
+        self.evict_oldest();
+        flush_point
     }
 
     /// Adds an entry to the current bucket. Returns its flush point and its index in the bucket.
@@ -367,7 +553,8 @@ impl State {
     ) -> (FlushPoint, usize) {
         let number = self.current;
         let bucket = self.buckets.entry(number).or_default();
-        self.alive.insert(hash(&entry.id), number);
+        let alive = Alive { bucket: number, holds: !entry.outcome.is_empty() };
+        self.alive.insert(hash(&entry.id), alive);
         bucket.bytes += entry.encoded_len();
         bucket.entries.push(entry);
         bucket.generation += 1;
@@ -391,7 +578,15 @@ impl State {
             return;
         };
         if let Some(entry) = bucket.entries.get_mut(position.index) {
-            entry.set_state(mark);
+            match mark {
+                // A commit that is repeated after its collection finds only the remains, which this entry holds.
+                LogState::Void if holds_commit(entry) => entry.set_state(LogState::Published),
+                LogState::Void => {
+                    entry.set_state(mark);
+                    entry.outcome = Bytes::new();
+                }
+                _ => entry.set_state(mark),
+            }
             bucket.generation += 1;
         }
     }
@@ -401,7 +596,7 @@ impl State {
     fn evict_oldest(&mut self) {
         while self.buckets.len() > BUCKETS_KEPT_MAX {
             let Some(oldest) = self.buckets.first_entry() else { return };
-            if oldest.get().closed_at.is_none_or(|closed_at| oldest.get().durable < closed_at) {
+            if oldest.get().closed_at.is_none() || oldest.get().durable < oldest.get().generation {
                 return;
             }
             for entry in oldest.remove().entries {
@@ -437,6 +632,22 @@ fn new_entry(commit: &Commit, state: LogState) -> LogEntry {
     }
     let keys = u32::try_from(commit.keys.len()).unwrap_or(u32::MAX);
     LogEntry { timestamp: record.timestamp, keys, ..entry }
+}
+
+fn holding_entry(commit: &Commit, state: LogState, outcome: Bytes) -> LogEntry {
+    LogEntry {
+        state: state.into(),
+        id: commit.version.writer.as_str().to_owned(),
+        record: None,
+        timestamp: commit.version.timestamp.0.cast_signed(),
+        keys: u32::try_from(commit.keys.len()).unwrap_or(u32::MAX),
+        outcome,
+    }
+}
+
+/// Whether an entry holds an outcome that is known to be decided.
+pub(super) fn holds_commit(entry: &LogEntry) -> bool {
+    !entry.outcome.is_empty() && matches!(entry.state(), LogState::Committed | LogState::Published)
 }
 
 /// The commit timestamp of an entry. `None` if the entry contains none.

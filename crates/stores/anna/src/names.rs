@@ -12,7 +12,7 @@
 
 use std::fmt::Write;
 
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use aft_core::{AttemptId, Key, TransactionId};
 
@@ -32,6 +32,10 @@ pub(super) const FOREIGN: &str = "aft~foreign";
 const OUTCOME: &str = "aft~o~";
 const PROMISE: &str = "aft~b~";
 const HEAD: &str = "aft~h~";
+/// Number of watermarks for the ids of one period. A raised watermark costs the older running ids of that share a name.
+const WATERMARKS: u64 = 16;
+/// A period has 2^52 ns, about 52 days. An id from a clock that is years ahead must not raise the watermarks of today.
+const PERIOD_BITS: u32 = 52;
 /// Maximum length of the name of a latest-version object, in bytes. For a longer name, a hash replaces the key.
 const HEAD_BYTES_MAX: usize = 200;
 
@@ -43,6 +47,17 @@ pub(super) fn outcome(id: &TransactionId) -> String {
 /// The highest ballot that was promised for a transaction id.
 pub(super) fn promise(id: &TransactionId) -> String {
     format!("{PROMISE}{id}")
+}
+
+/// The watermark of a generated id: ids that were made at its time or later have no promise.
+pub(super) fn watermark(id: &TransactionId) -> String {
+    let period = id.created_ns().unwrap_or_default() >> PERIOD_BITS;
+    format!("aft~w~{period}~{}", xxh3_64(id.as_str().as_bytes()) % WATERMARKS)
+}
+
+/// Whether this is the name of a bucket of a log.
+pub(super) fn is_log_bucket(name: &str) -> bool {
+    name.starts_with("aft~l~")
 }
 
 /// The transaction id whose outcome has this name. `None` if this is no name of an outcome.
@@ -117,10 +132,34 @@ impl std::fmt::Display for LogName {
     }
 }
 
+/// Names the buckets of a log, or those of its tombstones.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ChainName {
+    kind: char,
+    pub(super) log: LogName,
+}
+
+impl ChainName {
+    /// The object with this index.
+    pub(super) fn bucket(&self, index: u64) -> String {
+        format!("aft~{}~{}~{index}", self.kind, self.log)
+    }
+
+    /// The object that lists the rings (`Rings`).
+    pub(super) fn rings(&self) -> String {
+        format!("aft~r~{}~{}", self.kind, self.log)
+    }
+}
+
 impl LogName {
-    /// A bucket of the log.
-    pub(super) fn bucket(&self, number: u64) -> String {
-        format!("aft~l~{}~{}~{number}", self.node, self.incarnation)
+    /// The buckets of the log.
+    pub(super) fn buckets(&self) -> ChainName {
+        ChainName { kind: 'l', log: self.clone() }
+    }
+
+    /// The object that exists once a successor has begun to take the log over.
+    pub(super) fn seal(&self) -> String {
+        format!("aft~s~{self}")
     }
 
     /// The object that contains the number of the log's first bucket.
@@ -128,9 +167,9 @@ impl LogName {
         format!("aft~f~{}~{}", self.node, self.incarnation)
     }
 
-    /// A bucket of the incarnation's tombstones (`tombstones.rs`).
-    pub(super) fn tombstones(&self, number: u64) -> String {
-        format!("aft~d~{}~{}~{number}", self.node, self.incarnation)
+    /// The buckets of the incarnation's tombstones (`tombstones.rs`).
+    pub(super) fn tombstones(&self) -> ChainName {
+        ChainName { kind: 'd', log: self.clone() }
     }
 
     /// The object that contains the number of the first tombstone bucket.
@@ -155,9 +194,9 @@ mod tests {
         let names = [
             outcome(&writer.transaction_id()),
             out_of_line_value(&writer, u32::MAX),
-            log.bucket(u64::MAX),
+            log.buckets().bucket(u64::MAX),
             node_logs(&log.node),
-            log.tombstones(u64::MAX),
+            log.tombstones().bucket(u64::MAX),
             head(&Key::parse(&"/".repeat(64)).unwrap()),
             head(&Key::parse(&"/".repeat(65)).unwrap()),
             head(&Key::parse(&"k".repeat(1000)).unwrap()),

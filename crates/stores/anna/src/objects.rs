@@ -10,7 +10,7 @@ use aft_wire::lattice::Lattice;
 /// Timestamp of deletions. It is greater than the timestamp of every write, so no later write can restore the object.
 const FOR_GOOD: u64 = u64::MAX >> 1;
 /// Maximum number of objects that are deleted concurrently.
-const DELETED_AT_ONCE: usize = 64;
+pub(super) const DELETED_AT_ONCE: usize = 64;
 
 /// Returns the timestamp and the value of a last-writer-wins object. `None` if the object is missing or deleted.
 pub(super) fn lww(found: Option<Lattice>) -> Result<Option<(u64, Bytes)>, StorageError> {

@@ -1,7 +1,7 @@
 //! Finds out whether Anna still serves new names while one of its nodes is dead.
 //!
 //! Anna asks one storage node for the replication factor of a name before it serves that name for the first time. No other node has
-//! this factor. Every commit needs new names. So commits can fail while all known names, and with them the logs, can still be read.
+//! this factor. New keys, futures and the ids of callers need new names. So commits can fail while all known names, and with them the logs, can still be read.
 
 use futures_util::future::join_all;
 
@@ -41,8 +41,8 @@ impl<K: KeyValue> AnnaStore<K> {
         let unanswered = answers.iter().filter(|answer| answer.is_err()).count();
         self.outage.lock().cause = (unanswered > 0).then(|| {
             format!(
-                "a storage node of Anna is silent, and Anna does not answer for {unanswered} of {NAMES} new names; each commit needs \
-                 new names, so start that node, or remove it from Anna's cluster"
+                "a storage node of Anna is silent, and Anna does not answer for {unanswered} of {NAMES} new names; new keys and \
+                 ids of callers need new names, so start that node, or remove it from Anna's cluster"
             )
         });
     }

@@ -104,9 +104,9 @@ impl DecodedOutcome {
         Some(CompactedOutcome { outcome, worth, apart, versions: gone.len(), is_remains })
     }
 
-    /// Number of existing versions, and the total size in bytes of the values in the outcome object.
-    pub(super) fn measure(&self) -> (usize, usize) {
-        (self.values.len(), self.values.iter().map(|value| value.value.len()).sum())
+    /// Total size in bytes of the values in the outcome object.
+    pub(super) fn bytes(&self) -> usize {
+        self.values.iter().map(|value| value.value.len()).sum()
     }
 
     /// Whether the version of the key at this position of the write set exists.

@@ -24,7 +24,8 @@
 //! proposer that then does not find its own write knows that the id is forgotten.
 //!
 //! Ballot 0 is the fast ballot. It needs no promise, so it takes one write and one read. Only the proposer with
-//! [`CommitBatch::fast_ballot`](super::CommitBatch::fast_ballot) may use it.
+//! [`CommitBatch::fast_ballot`](super::CommitBatch::fast_ballot) may use it. For most generated ids, a log holds that ballot
+//! (`held.rs`).
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use futures_util::future::try_join;
 
+use super::catalog::Catalog;
 use super::kv::KeyValue;
 use super::names::{self, LogName};
 use super::objects::{delete, lww, max_register, read_max};
@@ -52,6 +54,7 @@ const ROUNDS: usize = 4;
 /// Proposes outcomes for one incarnation.
 pub(super) struct Proposer<K> {
     pub(super) kv: Arc<K>,
+    pub(super) catalog: Arc<Catalog>,
     tags: FixedState,
     drawn: AtomicU64,
 }
@@ -68,7 +71,12 @@ pub(super) enum ConsensusState {
     Open,
     /// An outcome was proposed and may be decided. Other proposers are active, or the proposal cannot be repeated now.
     Contested,
+    /// The id's own object has this outcome.
     Decided(Bytes),
+    /// A log or a tombstone holds this outcome.
+    Held { outcome: Bytes, is_published: bool },
+    /// A log still holds a proposal, but the store has forgotten the outcome.
+    Forgotten,
 }
 
 /// The result of one ballot.
@@ -93,10 +101,15 @@ pub(super) struct ProposeError {
 impl<K: KeyValue> Proposer<K> {
     pub(super) fn new(kv: Arc<K>, log: &LogName) -> Self {
         let seed = FixedState::with_seed(0).hash_one(log);
-        Self { kv, tags: FixedState::with_seed(seed), drawn: AtomicU64::new(0) }
+        Self {
+            kv,
+            catalog: Arc::default(),
+            tags: FixedState::with_seed(seed),
+            drawn: AtomicU64::new(0),
+        }
     }
 
-    /// Returns the state of the consensus for an id.
+    /// Returns the state of the consensus in the id's own objects.
     ///
     /// If an accepted outcome is not known to be decided, this function proposes it again, once. If other proposers are
     /// active, it does not disturb them further.
@@ -142,7 +155,10 @@ impl<K: KeyValue> Proposer<K> {
         own: &Bytes,
         sending: impl Fn(),
     ) -> Result<Bytes, ProposeError> {
-        self.propose_above(0, id, own, sending).await
+        match id.is_generated() {
+            true => self.propose_after_search(id, own, sending).await,
+            false => self.propose_above(0, id, own, sending).await,
+        }
     }
 
     /// Like [`Self::propose`], but starts with the fast ballot. Only one proposer per id may call this function, and
@@ -164,7 +180,7 @@ impl<K: KeyValue> Proposer<K> {
         }
     }
 
-    async fn propose_above(
+    pub(super) async fn propose_above(
         &self,
         mut met: u64,
         id: &TransactionId,
@@ -226,12 +242,16 @@ impl<K: KeyValue> Proposer<K> {
         })
     }
 
-    async fn promise(&self, ballot: u64, id: &TransactionId) -> Result<(), StorageError> {
+    pub(super) async fn promise(
+        &self,
+        ballot: u64,
+        id: &TransactionId,
+    ) -> Result<(), StorageError> {
         self.kv.put(&names::promise(id), max_register(ballot)).await
     }
 
     /// Returns the highest promised ballot, or 0 if there is none.
-    async fn promised(&self, id: &TransactionId) -> Result<u64, StorageError> {
+    pub(super) async fn promised(&self, id: &TransactionId) -> Result<u64, StorageError> {
         read_max(&*self.kv, &names::promise(id)).await
     }
 
@@ -273,7 +293,7 @@ impl<K: KeyValue> Proposer<K> {
     ///
     /// Each ballot gets a new tag. Otherwise an abandoned call's write, arriving late, could be mistaken for a later
     /// proposal.
-    fn ballot_above(&self, met: u64) -> Result<u64, StorageError> {
+    pub(super) fn ballot_above(&self, met: u64) -> Result<u64, StorageError> {
         let tag = self.tags.hash_one(self.drawn.fetch_add(1, Ordering::Relaxed));
         let round = (met >> TAG_BITS) + 1;
         let ballot = round << TAG_BITS | tag >> (u64::BITS - TAG_BITS);
@@ -306,6 +326,10 @@ impl Accepted {
 }
 
 impl ProposeError {
+    pub(super) fn unsent(error: StorageError) -> Self {
+        Self { error, was_sent: false, is_forgotten: false }
+    }
+
     fn by_writing(error: StorageError) -> Self {
         Self { was_sent: !error.is_refusal(), error, is_forgotten: false }
     }

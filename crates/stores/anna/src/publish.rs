@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::chain::Chain;
 use super::kv::KeyValue;
 use super::names::LogName;
 use super::{AnnaStore, plain, read, together};
@@ -200,7 +201,9 @@ impl<K: KeyValue> AnnaStore<K> {
         commits: &[Arc<Commit>],
     ) -> Result<(), StorageError> {
         // The node that has deleted the bucket has published its commits, or copied their entries.
-        let Some(bucket) = read::bucket(&*self.kv, log, *number).await? else { return Ok(()) };
+        let chain = Chain::load(&*self.kv, log.buckets()).await?;
+        let Some(read) = read::bucket(&*self.kv, &chain, *number).await? else { return Ok(()) };
+        let bucket = read.bucket;
         for commit in commits {
             let mut own =
                 bucket.entries.iter().filter(|entry| entry.id == commit.version.writer.as_str());

@@ -12,9 +12,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::{join_all, try_join, try_join_all};
 use serde::{Deserialize, Serialize};
 
+use super::catalog::Held;
+use super::chain::Chain;
+use super::held::Source;
 use super::kv::KeyValue;
 use super::log::READ_AHEAD;
 use super::names::{self, LogName};
@@ -59,8 +63,9 @@ struct Seen {
 }
 
 /// The range of a log's buckets in the store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Extent {
+    pub(super) chain: Chain,
     /// Number of the first bucket that compaction has not removed.
     pub(super) first: u64,
     /// If the store has lost buckets: number of the first bucket that was written after the loss. Otherwise 0.
@@ -75,6 +80,13 @@ impl Extent {
     pub(super) fn after_gap(&self, next: u64) -> Option<u64> {
         (self.resumed_at > next).then_some(self.resumed_at)
     }
+}
+
+/// A bucket of a log, as it was read.
+pub(super) struct ReadBucket {
+    pub(super) bucket: LogBucket,
+    pub(super) generation: u64,
+    pub(super) source: Arc<Source>,
 }
 
 /// The part of one bucket that the reader has not received before.
@@ -115,12 +127,13 @@ pub(super) async fn commits_since(
 ) -> Result<Found, StorageError> {
     let mut position: Position = position::decode_json(position)?;
     let logs = logs(&*proposer.kv).await?;
-    let names: Vec<_> = logs.iter().map(|(log, _)| log.to_string()).collect();
+    proposer.catalog.follow(logs.iter());
+    let names: Vec<_> = logs.iter().map(|extent| extent.chain.name.log.to_string()).collect();
     // The live entries of removed logs are in other logs now.
     position.logs.retain(|name, _| names.contains(name));
     let (mut news, mut end) = (News::default(), true);
-    for ((log, extent), name) in logs.iter().zip(names) {
-        if skip == Some(log) {
+    for (extent, name) in logs.iter().zip(names) {
+        if skip == Some(&extent.chain.name.log) {
             continue;
         }
         if news.commits.len() >= PAGE_BUCKETS * 64 {
@@ -130,7 +143,7 @@ pub(super) async fn commits_since(
         let cursor = position.logs.entry(name).or_default();
         cursor.next = cursor.next.max(extent.first);
         cursor.unfinished.retain(|number, _| *number >= extent.first);
-        end &= advance(proposer, log, extent, cursor, &mut news).await?;
+        end &= advance(proposer, extent, cursor, &mut news).await?;
     }
     end = end && self::logs(&*proposer.kv).await? == logs;
     let next = position::encode_json(&position)?;
@@ -141,13 +154,13 @@ pub(super) async fn commits_since(
 }
 
 /// Returns all logs with the ranges of their buckets.
-pub(super) async fn logs(kv: &impl KeyValue) -> Result<Vec<(LogName, Extent)>, StorageError> {
+pub(super) async fn logs(kv: &impl KeyValue) -> Result<Vec<Extent>, StorageError> {
     let nodes = string_set(kv.get_newest(names::NODES).await?)?;
     let of_nodes = try_join_all(nodes.iter().map(|node| logs_of(kv, node))).await?;
-    let extents = of_nodes.iter().flat_map(|(logs, about)| {
-        logs.iter()
-            .map(move |log| async move { Ok((log.clone(), extent_of(kv, log, about).await?)) })
-    });
+    let mut extents = Vec::new();
+    for (logs, about) in &of_nodes {
+        extents.extend(logs.iter().map(|log| extent_of(kv, log, about)));
+    }
     try_join_all(extents).await
 }
 
@@ -163,7 +176,9 @@ async fn extent_of(
     about: &NodeLogs,
 ) -> Result<Extent, StorageError> {
     let resumed_at = about.firsts.get(&log.incarnation).copied().unwrap_or(0);
-    Ok(Extent { first: read_max(kv, &log.first()).await?, resumed_at })
+    let first = log.first();
+    let (chain, first) = try_join(Chain::load(kv, log.buckets()), read_max(kv, &first)).await?;
+    Ok(Extent { chain, first, resumed_at })
 }
 
 /// Returns the logs of one node and the node's `NodeLogs` object.
@@ -191,19 +206,19 @@ pub(super) async fn node_logs(
 /// Continues reading one log. Returns whether the reader has reached the end of the log.
 async fn advance(
     proposer: &Proposer<impl KeyValue>,
-    log: &LogName,
     extent: &Extent,
     cursor: &mut Cursor,
     news: &mut News,
 ) -> Result<bool, StorageError> {
     let (was_next, near) = (cursor.next, cursor.next + READ_AHEAD);
     let numbers = cursor.unfinished.keys().copied().chain(was_next..near).collect();
-    let mut found = read_buckets(proposer, log, cursor, numbers).await?;
+    let log = &extent.chain.name.log;
+    let mut found = read_buckets(proposer, &extent.chain, cursor, numbers).await?;
     let goes_on = found.iter().any(|(number, part)| *number >= was_next && part.is_some());
     if goes_on {
         // Most reads find nothing new, so the buckets further ahead are read only now.
         let far = (near..near + PAGE_BUCKETS as u64).collect();
-        found.extend(read_buckets(proposer, log, cursor, far).await?);
+        found.extend(read_buckets(proposer, &extent.chain, cursor, far).await?);
     }
     let last = found.iter().filter(|(_, part)| part.is_some()).map(|(number, _)| *number).max();
     for (number, part) in found {
@@ -234,13 +249,13 @@ async fn advance(
 /// is `None` for a missing bucket.
 async fn read_buckets(
     proposer: &Proposer<impl KeyValue>,
-    log: &LogName,
+    chain: &Chain,
     cursor: &Cursor,
     numbers: Vec<u64>,
 ) -> Result<Vec<(u64, Option<Part>)>, StorageError> {
     let reads = numbers.iter().map(|number| {
         let seen = cursor.unfinished.get(number).cloned().unwrap_or_default();
-        read_bucket(proposer, log, *number, seen)
+        read_bucket(proposer, chain, *number, seen)
     });
     // Wait for all reads, even after an error, so that no call is abandoned half-way.
     let parts: Result<Vec<_>, _> = join_all(reads).await.into_iter().collect();
@@ -251,11 +266,11 @@ async fn read_buckets(
 /// damaged.
 async fn read_bucket(
     proposer: &Proposer<impl KeyValue>,
-    log: &LogName,
+    chain: &Chain,
     number: u64,
     seen: Seen,
 ) -> Result<Option<Part>, StorageError> {
-    let bucket = match bucket(&*proposer.kv, log, number).await {
+    let bucket = match bucket(&*proposer.kv, chain, number).await {
         Err(StorageError::Damaged(why)) => {
             let damaged = u64::from(seen.damaged == 0);
             if damaged > 0 {
@@ -266,16 +281,18 @@ async fn read_bucket(
         }
         bucket => bucket?,
     };
-    let Some(bucket) = bucket else { return Ok(None) };
+    let Some(ReadBucket { bucket, source, .. }) = bucket else { return Ok(None) };
+    proposer.catalog.observe(chain, number, &bucket);
     let indices = seen.open.iter().copied().chain(seen.entries..bucket.entries.len());
     let entries: Vec<_> =
         indices.filter_map(|index| Some((index, bucket.entries.get(index)?))).collect();
-    let states = join_all(entries.iter().map(|(_, entry)| resolve(proposer, entry))).await;
+    let states =
+        join_all(entries.iter().map(|(_, entry)| resolve(proposer, entry, Some(&source)))).await;
     let mut part = Part::default();
     part.seen.entries = bucket.entries.len();
     for ((index, entry), state) in entries.into_iter().zip(states) {
         match state {
-            Ok(Resolved::Committed(commit)) => {
+            Ok(Resolved::Committed(commit, _)) => {
                 if entry.state() != LogState::Published {
                     part.unpublished.push(commit.clone());
                 }
@@ -290,7 +307,7 @@ async fn read_bucket(
                     tracing::error!(
                         event = "log.entry_damaged",
                         "cannot read an entry in bucket {:?} of the commit log: {why}",
-                        log.bucket(number)
+                        chain.object_name(number)
                     );
                     part.damaged += 1;
                 }
@@ -305,22 +322,28 @@ async fn read_bucket(
 /// Reads one bucket of a log. Returns `None` if the bucket is missing.
 pub(super) async fn bucket(
     kv: &impl KeyValue,
-    log: &LogName,
+    chain: &Chain,
     number: u64,
-) -> Result<Option<LogBucket>, StorageError> {
-    Ok(read_message(kv, &log.bucket(number)).await?.map(|(_, bucket)| bucket))
+) -> Result<Option<ReadBucket>, StorageError> {
+    let Some(stored) = chain.read(kv, number).await? else { return Ok(None) };
+    let source = Source::new(chain.name.log.clone(), chain.object_name(number), stored.object);
+    Ok(Some(ReadBucket {
+        bucket: stored.bucket,
+        generation: stored.generation,
+        source: source.into(),
+    }))
 }
 
 /// Reads the next buckets of a log, each with its number, and advances `next`. Returns `None` at the end of the log.
 pub(super) async fn next_buckets(
     kv: &impl KeyValue,
-    log: &LogName,
     extent: &Extent,
     next: &mut u64,
-) -> Result<Option<Vec<(u64, LogBucket)>>, StorageError> {
+) -> Result<Option<Vec<(u64, ReadBucket)>>, StorageError> {
     loop {
         let numbers = *next..*next + READ_AHEAD;
-        let buckets = together(numbers.clone().map(|number| bucket(kv, log, number))).await?;
+        let buckets =
+            together(numbers.clone().map(|number| bucket(kv, &extent.chain, number))).await?;
         let found = numbers.zip(buckets).filter_map(|(number, bucket)| Some((number, bucket?)));
         let found: Vec<_> = found.collect();
         if !found.is_empty() {
@@ -334,7 +357,8 @@ pub(super) async fn next_buckets(
 
 /// The state of a log entry. If the entry itself does not show its state, the state comes from the outcome.
 pub(super) enum Resolved {
-    Committed(Arc<Commit>),
+    /// The commit took effect. Has the outcome, unless the id's own object has it.
+    Committed(Arc<Commit>, Option<Bytes>),
     Void,
     /// The commit was sent, but its id has no outcome (yet).
     Open,
@@ -342,9 +366,11 @@ pub(super) enum Resolved {
     Contested(TransactionId),
 }
 
+/// Finds the state of an entry. Without its `source`, an open entry that holds its outcome stays open.
 pub(super) async fn resolve(
     proposer: &Proposer<impl KeyValue>,
     entry: &LogEntry,
+    source: Option<&Arc<Source>>,
 ) -> Result<Resolved, StorageError> {
     match (entry.state(), &entry.record) {
         (LogState::Void, _) => return Ok(Resolved::Void),
@@ -357,7 +383,7 @@ pub(super) async fn resolve(
                         "read a damaged entry of the commit log from its outcome instead: {why}"
                     );
                 }
-                commit => return commit.map(Resolved::Committed),
+                commit => return commit.map(|commit| Resolved::Committed(commit, None)),
             }
         }
         _ => {}
@@ -366,15 +392,27 @@ pub(super) async fn resolve(
         StorageError::Damaged(format!("the attempt id {:?} in a log entry: {error}", entry.id))
     })?;
     let id = writer.transaction_id();
-    let stored = match proposer.consensus_state(&id).await? {
+    let is_open = entry.state() == LogState::Open;
+    let state = if entry.outcome.is_empty() {
+        proposer.consensus_state(&id).await?
+    } else if is_open && source.is_none() {
+        ConsensusState::Open
+    } else {
+        let open_in = source.filter(|_| is_open).cloned();
+        let held = Held { outcome: entry.outcome.clone(), state: entry.state(), open_in };
+        proposer.state_of_held(&id, held).await?
+    };
+    let (stored, held) = match state {
+        ConsensusState::Forgotten => return Ok(Resolved::Void),
         ConsensusState::Open => return Ok(Resolved::Open),
         ConsensusState::Contested => return Ok(Resolved::Contested(id)),
-        ConsensusState::Decided(stored) => stored,
+        ConsensusState::Decided(stored) => (stored, None),
+        ConsensusState::Held { outcome, .. } => (outcome.clone(), Some(outcome)),
     };
     let found = DecodedOutcome::decode(&id, stored)?;
     match found.commit() {
         Some(commit) if commit.version.writer == writer && !is_collected(commit, entry) => {
-            Ok(Resolved::Committed(commit.clone()))
+            Ok(Resolved::Committed(commit.clone(), held))
         }
         _ => Ok(Resolved::Void),
     }

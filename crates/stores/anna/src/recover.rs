@@ -6,7 +6,7 @@
 //! - out-of-line values of commits that never took effect.
 //!
 //! In addition, each incarnation leaves its log behind. The new incarnation waits for some time after its start, until
-//! the writes of the earlier ones have most likely arrived. Then it reads the old logs, copies the live entries into
+//! the writes of the earlier ones have most likely arrived. Then it seals and reads the old logs, copies the live entries into
 //! its own log, and deletes the old logs.
 //!
 //! A write that arrives even later is harmless; at worst it leaves garbage. No client has received its outcome. If a
@@ -15,17 +15,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
+use super::chain::Chain;
 use super::compact::left_before;
+use super::held::{self, Source};
 use super::kv::KeyValue;
 use super::names::{self, LogName};
-use super::objects::{delete, lww};
+use super::objects::{delete, lww, read_max};
 use super::pack::{self, DecodedOutcome};
-use super::read::{self, Resolved};
-use super::tombstones::tombstone;
+use super::read::{self, ReadBucket, Resolved};
+use super::tombstones::{self, tombstone};
 use super::{AnnaStore, log, paxos, together};
 use aft_core::{AttemptId, Commit, Key, Version};
 use aft_storage::StorageError;
-use aft_wire::{LogBucket, LogEntry, LogState};
+use aft_wire::{Grave, LogEntry, LogState};
 
 /// Number of commits that are copied before the log is flushed.
 const COPIED_AT_ONCE: usize = 256;
@@ -33,8 +37,14 @@ const COPIED_AT_ONCE: usize = 256;
 /// What the logs of dead incarnations contain.
 #[derive(Default)]
 pub(super) struct DeadLogContents {
-    /// The commits that took effect, with the states of their entries.
-    live: Vec<(Arc<Commit>, LogState)>,
+    /// The commits that took effect, with the states of their entries, and the outcomes that these entries hold.
+    pub(super) live: Vec<(Arc<Commit>, LogState, Option<Bytes>)>,
+    /// The outcomes of collected commits that entries hold.
+    pub(super) remains: Vec<Grave>,
+    /// The buckets of each log.
+    pub(super) buckets: Vec<(Chain, Vec<u64>)>,
+    /// Whether the owner of the log may still be alive.
+    pub(super) is_adopted: bool,
     /// Names of the objects to delete after the takeover.
     pub(super) objects_to_delete: Vec<String>,
 }
@@ -58,6 +68,8 @@ impl<K: KeyValue> AnnaStore<K> {
             match self.scan_dead_log(log).await {
                 Ok(found) => {
                     contents.live.extend(found.live);
+                    contents.remains.extend(found.remains);
+                    contents.buckets.extend(found.buckets);
                     contents.objects_to_delete.extend(found.objects_to_delete);
                 }
                 Err(StorageError::Damaged(why)) => {
@@ -72,6 +84,10 @@ impl<K: KeyValue> AnnaStore<K> {
         }
         dead.retain(|log| !damaged.contains(log));
         self.copy_live_commits(&contents, wall_ns).await?;
+        // Tombstones hold outcomes, and no search looks at those of a log that is gone.
+        for log in &dead {
+            self.take_over_tombstones(log, false).await?;
+        }
         let is_dead = |one: &String| dead.iter().any(|log| log.incarnation == *one);
         self.update_node_logs(|logs| {
             logs.ended.retain(|one| !is_dead(one));
@@ -81,13 +97,13 @@ impl<K: KeyValue> AnnaStore<K> {
             logs.gone.dedup();
         })
         .await?;
-        delete(&*self.kv, contents.objects_to_delete).await?;
-        for log in &dead {
-            self.take_over_tombstones(log, false).await?;
+        for (chain, numbers) in contents.buckets {
+            chain.delete(&*self.kv, numbers).await?;
         }
+        delete(&*self.kv, contents.objects_to_delete).await?;
         self.dead.lock().clear();
-        let late = contents.live.into_iter().filter(|(_, state)| *state == LogState::Open);
-        Ok(late.map(|(commit, _)| commit).collect())
+        let late = contents.live.into_iter().filter(|(_, state, _)| *state == LogState::Open);
+        Ok(late.map(|(commit, ..)| commit).collect())
     }
 
     /// Copies the live commits into this incarnation's log.
@@ -101,61 +117,85 @@ impl<K: KeyValue> AnnaStore<K> {
         // it supersedes.
         let is_ahead = |commit: &Commit| commit.version.timestamp.0 > wall_ns;
         let mut newest: BTreeMap<&Key, &Version> = BTreeMap::new();
-        for (commit, _) in contents.live.iter().filter(|(commit, _)| !is_ahead(commit)) {
+        for (commit, ..) in contents.live.iter().filter(|(commit, ..)| !is_ahead(commit)) {
             for written in &commit.keys {
                 let version = newest.entry(&written.key).or_insert(&commit.version);
                 *version = (*version).max(&commit.version);
             }
         }
-        for (number, (commit, state)) in contents.live.iter().enumerate() {
+        for (number, (commit, state, held)) in contents.live.iter().enumerate() {
             let is_live = |key: &Key| is_ahead(commit) || newest.get(key) == Some(&&commit.version);
             let has_live_key = commit.keys.iter().any(|written| is_live(&written.key));
             // With garbage collection, superseded commits are copied as well: a sweep finds a version only if its
             // commit is in a log.
-            if !has_live_key && !self.options.collects {
+            if !has_live_key && !self.options.collects && held.is_none() {
                 continue;
             }
             if *state != LogState::Published {
                 self.publish_stored(commit, is_live).await?;
             }
-            self.log.append(commit, LogState::Published);
+            match held.clone() {
+                Some(outcome) if contents.is_adopted => self.log.append_again(commit, outcome),
+                Some(outcome) => _ = self.log.append_holding(commit, LogState::Published, outcome),
+                None => _ = self.log.append(commit, LogState::Published),
+            }
             if number % COPIED_AT_ONCE == 0 {
                 self.log.flush_all(&*self.kv).await?;
             }
         }
+        self.tombstones.note(contents.remains.iter().cloned());
+        self.tombstones.flush(&*self.kv).await?;
         self.log.flush_all(&*self.kv).await
     }
 
     async fn scan_dead_log(&self, log: &LogName) -> Result<DeadLogContents, StorageError> {
+        held::seal(&*self.kv, log).await?;
         let mut contents = DeadLogContents::default();
         let extent = read::extent(&*self.kv, log).await?;
         let mut next = extent.first;
-        contents.objects_to_delete.extend(left_before(next).map(|number| log.bucket(number)));
-        if next > 0 {
-            contents.objects_to_delete.push(log.first());
-        }
-        while let Some(buckets) = read::next_buckets(&*self.kv, log, &extent, &mut next).await? {
-            for (number, bucket) in buckets {
-                self.resolve_bucket(bucket, &mut contents).await?;
-                contents.objects_to_delete.push(log.bucket(number));
+        let mut numbers: Vec<_> = left_before(next).collect();
+        while let Some(buckets) = read::next_buckets(&*self.kv, &extent, &mut next).await? {
+            for (number, read) in buckets {
+                self.resolve_bucket(read, &mut contents).await?;
+                numbers.push(number);
             }
         }
+        if read_max(&*self.kv, &log.first()).await? != extent.first {
+            // The buckets that it has deleted may have looked like the end of the log.
+            return Err(StorageError::Unconfirmed(format!(
+                "another node adopts the log {log} now"
+            )));
+        }
+        contents.buckets.push((extent.chain, numbers));
+        let (rings, tombstone_rings) = (log.buckets().rings(), log.tombstones().rings());
+        contents.objects_to_delete.extend([
+            log.first(),
+            rings,
+            log.first_tombstones(),
+            tombstone_rings,
+        ]);
         Ok(contents)
     }
 
     /// Determines the final state of all entries of a bucket.
     pub(super) async fn resolve_bucket(
         &self,
-        bucket: LogBucket,
+        ReadBucket { bucket, source, .. }: ReadBucket,
         contents: &mut DeadLogContents,
     ) -> Result<(), StorageError> {
-        let resolved = together(bucket.entries.iter().map(|e| self.resolve_for_good(e))).await?;
+        let resolved =
+            together(bucket.entries.iter().map(|e| self.resolve_for_good(e, &source))).await?;
         for (entry, resolved) in bucket.entries.iter().zip(resolved) {
             match resolved {
-                Resolved::Committed(commit) => contents.live.push((commit, entry.state())),
+                Resolved::Committed(commit, held) => {
+                    contents.live.push((commit, entry.state(), held))
+                }
                 // The id may have committed, and a client may have received this outcome. So the takeover fails here
                 // and is repeated later.
                 Resolved::Contested(id) => return Err(paxos::contested(&id)),
+                Resolved::Void if log::holds_commit(entry) => {
+                    contents.remains.push(tombstones::remains_of(entry)?);
+                }
                 Resolved::Void | Resolved::Open => {
                     contents.objects_to_delete.extend(self.orphans(entry).await?);
                 }
@@ -168,8 +208,12 @@ impl<K: KeyValue> AnnaStore<K> {
     ///
     /// An open entry is first settled as aborted if the store collects garbage, or if values of the entry would be
     /// deleted. No log would contain an outcome that arrives later, and this outcome must not name deleted values.
-    async fn resolve_for_good(&self, entry: &LogEntry) -> Result<Resolved, StorageError> {
-        let resolved = read::resolve(&self.proposer, entry).await?;
+    async fn resolve_for_good(
+        &self,
+        entry: &LogEntry,
+        source: &Arc<Source>,
+    ) -> Result<Resolved, StorageError> {
+        let resolved = read::resolve(&self.proposer, entry, Some(source)).await?;
         let is_open = matches!(resolved, Resolved::Open);
         if !is_open || (!self.options.collects && self.orphans(entry).await?.is_empty()) {
             return Ok(resolved);
@@ -182,7 +226,7 @@ impl<K: KeyValue> AnnaStore<K> {
             Err(undecided) => return Err(undecided.into()),
         }
         self.tombstones.note(log::timestamp(entry).map(|at| tombstone(&id, at)));
-        read::resolve(&self.proposer, entry).await
+        read::resolve(&self.proposer, entry, Some(source)).await
     }
 
     /// Returns the names of the out-of-line values that an attempt without effect has left behind.

@@ -56,13 +56,15 @@ impl<K: KeyValue> AnnaStore<K> {
     /// The registration uses sets, so that a late write of a predecessor cannot undo it. Every live replica must
     /// acknowledge the registration: otherwise the death of a single replica could make all later commits unreachable.
     pub(super) async fn register(&self) -> Result<(), StorageError> {
+        // First, so that no older sidecar starts on data that it cannot read.
+        format::store_format(&*self.kv).await?;
+        self.log.chain.store_rings(&*self.kv).await?;
         let LogName { node, incarnation } = &self.log.name;
         let own = Lattice::Set(vec![incarnation.clone().into()]);
         self.kv.put_everywhere(&names::incarnations(node), own).await?;
         self.kv.put_everywhere(names::NODES, Lattice::Set(vec![node.clone().into()])).await?;
         self.registration.is_confirmed.store(true, Ordering::Relaxed);
-        // Last, because a missing number means format 1. A greater number must be written before anything else.
-        format::store_format(&*self.kv).await
+        Ok(())
     }
 
     /// Registers this incarnation's log unless the store has confirmed the registration before.
@@ -121,6 +123,7 @@ impl<K: KeyValue> AnnaStore<K> {
     /// find the commits that are written from now on.
     async fn register_again(&self) -> Result<(), StorageError> {
         self.register().await?;
+        self.tombstones.mend(&*self.kv).await?;
         let own = self.log.name.incarnation.clone();
         let first = self.first_kept().await?;
         self.update_node_logs(|logs| {
@@ -138,10 +141,10 @@ impl<K: KeyValue> AnnaStore<K> {
         // Write the pending entries first, so that the search does not take their buckets for lost.
         self.log.flush_all(&*self.kv).await?;
         let least = self.registration.bucket_at_last_maintenance.load(Ordering::Relaxed);
+        let chain = self.log.chain.view();
         loop {
             let mut before = first.saturating_sub(READ_AHEAD).max(least)..first;
-            let reads =
-                before.clone().map(|number| read::bucket(&*self.kv, &self.log.name, number));
+            let reads = before.clone().map(|number| read::bucket(&*self.kv, &chain, number));
             let mut found = together(reads).await?.into_iter();
             match before.find(|_| found.next().flatten().is_some()) {
                 Some(number) => first = number,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::kv::KeyValue;
 use super::pack::DecodedOutcome;
 use super::read::{self, Resolved};
-use super::{AnnaStore, latest_versions, together};
+use super::{AnnaStore, latest_versions, together, tombstones};
 use aft_core::{Commit, Key, Timestamp, TransactionId, Version};
 use aft_storage::{Garbage, StorageError, Superseded, Sweep, Swept, remains};
 use aft_wire::{Grave, LogEntry, LogState};
@@ -112,8 +112,8 @@ impl<K: KeyValue> AnnaStore<K> {
         let entries = match self.log.in_memory(number) {
             Some(entries) => entries,
             None => {
-                let bucket = read::bucket(&*self.kv, &self.log.name, number).await?;
-                bucket.unwrap_or_default().entries
+                let bucket = read::bucket(&*self.kv, &self.log.chain.view(), number).await?;
+                bucket.map(|read| read.bucket.entries).unwrap_or_default()
             }
         };
         swept.looked_at += entries.len() as u64;
@@ -147,8 +147,8 @@ impl<K: KeyValue> AnnaStore<K> {
             // The commit of an open entry is still in progress.
             return Ok(None);
         }
-        match read::resolve(&self.proposer, entry).await? {
-            Resolved::Committed(commit) => Ok(Some(commit)),
+        match read::resolve(&self.proposer, entry, None).await? {
+            Resolved::Committed(commit, _) => Ok(Some(commit)),
             Resolved::Void | Resolved::Open | Resolved::Contested(_) => Ok(None),
         }
     }
@@ -195,6 +195,10 @@ impl<K: KeyValue> AnnaStore<K> {
     /// Forgets the outcome of an id if the outcome has no write set. Returns whether there was such an outcome.
     async fn forget(&self, tombstone: &Grave) -> Result<bool, StorageError> {
         let Ok(id) = TransactionId::parse(&tombstone.id) else { return Ok(false) };
+        if tombstones::holds_outcome(tombstone) {
+            self.ids.forget(&id);
+            return Ok(true);
+        }
         let found: Option<DecodedOutcome> = self.read_pack(&id).await?;
         if found.is_none_or(|found| !remains::is_only(&found.outcome)) {
             return Ok(false);

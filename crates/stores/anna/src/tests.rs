@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 mod contest;
 mod damage;
 mod garbage;
+mod held;
 mod newer_format;
 mod published;
 mod registration;
@@ -155,6 +156,8 @@ async fn several_sidecars_conform() {
 async fn a_small_commit_is_two_writes() {
     let kv = Arc::new(Objects::default());
     let store = open(&kv, "1").await;
+    // The first commit also begins a ring of names.
+    store.commit(batch("first", 4, &[("k", Bytes::new())])).await.unwrap();
     kv.puts.lock().clear();
     let writes: Vec<_> = (0..16).map(|i| (format!("k{i}"), Bytes::from(vec![i; 4096]))).collect();
     let writes: Vec<_> = writes.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();

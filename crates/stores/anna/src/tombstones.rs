@@ -3,59 +3,107 @@
 //! Anna cannot list old objects. So each incarnation keeps a list of these ids, in buckets like those of its log. The
 //! sweep forgets the outcomes when the ids are too old to be retried.
 //!
-//! An id enters the list before its outcome is reduced to its remains. If the collecting node dies between the two
+//! If a log has held the outcome, the tombstone holds the remains: it is written before the entry leaves the log.
+//!
+//! Otherwise an id enters the list before its outcome is reduced to its remains. If the collecting node dies between the two
 //! steps, the outcome of a listed id is still complete. Such an outcome stays, and the id enters the list again when
 //! the commit is collected.
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::AnnaStore;
+use super::chain::{Chain, OwnChain};
 use super::kv::KeyValue;
 use super::names::LogName;
-use super::objects::{delete, read_max, read_message, write_max};
+use super::objects::{read_max, write_max};
+use super::pack::DecodedOutcome;
+use super::together;
 use aft_core::{Timestamp, TransactionId};
-use aft_storage::{StorageError, remains};
-use aft_wire::lattice::Lattice;
-use aft_wire::{Grave, GraveBucket};
+use aft_storage::{StorageError, outcome_object, remains};
+use aft_wire::{Grave, GraveBucket, LogEntry, TransactionRecord, TransactionStatus};
 
 /// Number of tombstones at which a bucket is closed.
 const BUCKET_TOMBSTONES_MAX: usize = 256;
+/// Number of names in the first ring of buckets.
+const FIRST_RING: u64 = 16;
 
 /// The tombstones of one incarnation.
 pub(super) struct TombstoneList {
     name: LogName,
+    pub(super) chain: OwnChain,
     state: Mutex<State>,
     writing: AsyncMutex<()>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Closed buckets: bucket number → lowest timestamp in the bucket.
-    closed: BTreeMap<u64, u64>,
+    /// The closed buckets that have tombstones, by their numbers.
+    closed: BTreeMap<u64, Closed>,
     /// Number of the bucket that receives new tombstones.
     current: u64,
     /// Tombstones that are not yet in a closed bucket.
     open: Vec<Grave>,
     /// Whether `open` contains tombstones that are not written yet.
     is_changed: bool,
-    /// Number of writes so far. It is the last-writer-wins timestamp of the next object.
+    /// Number of writes of the current bucket so far.
     generation: u64,
     /// Number of the first bucket that is not deleted.
     first: u64,
 }
 
+struct Closed {
+    /// Lowest timestamp in the bucket.
+    oldest: u64,
+    /// Number of writes of the bucket so far.
+    generation: u64,
+}
+
 /// Creates the tombstone of an id. `at` is the time when its outcome was recorded.
 pub(super) fn tombstone(id: &TransactionId, at: Timestamp) -> Grave {
-    Grave { id: id.as_str().to_owned(), timestamp: remains::dated(id, at).0.cast_signed() }
+    let timestamp = remains::dated(id, at).0.cast_signed();
+    Grave { id: id.as_str().to_owned(), timestamp, ..Grave::default() }
+}
+
+/// Creates the tombstone that holds the remains of the commit in a log entry.
+pub(super) fn remains_of(entry: &LogEntry) -> Result<Grave, StorageError> {
+    let damaged =
+        || StorageError::Damaged(format!("the log entry of {} holds no commit", entry.id));
+    let id = TransactionId::parse(&entry.id).map_err(|_| damaged())?;
+    let found = DecodedOutcome::decode(&id, entry.outcome.clone())?;
+    let commit = found.commit().ok_or_else(damaged)?;
+    Ok(Grave {
+        id: entry.id.clone(),
+        committed_ns: commit.version.timestamp.0.cast_signed(),
+        replica: commit.replica.to_string(),
+        ..tombstone(&id, commit.version.timestamp)
+    })
+}
+
+/// Whether a tombstone is all that is left of its outcome.
+pub(super) fn holds_outcome(grave: &Grave) -> bool {
+    grave.committed_ns != 0
+}
+
+/// The outcome that a tombstone holds.
+pub(super) fn outcome_of(grave: &Grave) -> Bytes {
+    outcome_object::encode_record(TransactionRecord {
+        id: grave.id.clone(),
+        timestamp: grave.committed_ns,
+        status: TransactionStatus::Committed.into(),
+        replica_id: grave.replica.clone(),
+        ..TransactionRecord::default()
+    })
 }
 
 impl TombstoneList {
     pub(super) fn new(name: LogName) -> Self {
-        Self { name, state: Mutex::default(), writing: AsyncMutex::default() }
+        let chain = OwnChain::new(name.tombstones(), FIRST_RING);
+        Self { name, chain, state: Mutex::default(), writing: AsyncMutex::default() }
     }
 
     /// Adds tombstones, in memory; the next flush writes them. If the process crashes before the flush, the store keeps
@@ -70,14 +118,14 @@ impl TombstoneList {
     /// Writes all tombstones that were added so far.
     pub(super) async fn flush(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
         let _turn = self.writing.lock().await;
-        while let Some((number, timestamp, bucket)) = self.next_write() {
-            self.write(kv, number, timestamp, &bucket).await?;
-            self.written(number, &bucket);
+        while let Some((number, generation, bucket)) = self.next_write() {
+            self.write(kv, number, generation, &bucket).await?;
+            self.written(&bucket);
         }
         Ok(())
     }
 
-    /// Returns the next bucket to write, with its number and its timestamp. `None` if everything is written.
+    /// Returns the next bucket to write, with its number and its generation. `None` if everything is written.
     fn next_write(&self) -> Option<(u64, u64, GraveBucket)> {
         let state = &mut *self.state.lock();
         if !state.is_changed {
@@ -93,10 +141,10 @@ impl TombstoneList {
         ))
     }
 
-    fn written(&self, number: u64, bucket: &GraveBucket) {
+    fn written(&self, bucket: &GraveBucket) {
         let state = &mut *self.state.lock();
         if bucket.closed {
-            state.close(number, &bucket.graves);
+            state.close_current(&bucket.graves);
             state.open.drain(..bucket.graves.len());
             state.is_changed = !state.open.is_empty();
         } else {
@@ -108,11 +156,28 @@ impl TombstoneList {
         &self,
         kv: &impl KeyValue,
         number: u64,
-        timestamp: u64,
+        generation: u64,
         bucket: &GraveBucket,
     ) -> Result<(), StorageError> {
         let value = bucket.encode_to_vec().into();
-        kv.put(&self.name.tombstones(number), Lattice::Lww { timestamp, value }).await
+        let (name, object) = self.chain.object(kv, number, generation, value).await?;
+        // The log entries that have held these outcomes are deleted next.
+        kv.put_everywhere(&name, object).await
+    }
+
+    /// Lets readers find the later buckets after the store has lost data. They take a missing bucket for the end.
+    pub(super) async fn mend(&self, kv: &impl KeyValue) -> Result<(), StorageError> {
+        let _turn = self.writing.lock().await;
+        let closed = {
+            let state = &mut *self.state.lock();
+            state.is_changed = !state.open.is_empty();
+            state.first..state.current
+        };
+        self.chain.store_rings(kv).await?;
+        write_max(kv, &self.name.first_tombstones(), closed.start).await?;
+        // A bucket that the store still has is of a later generation.
+        let empty = GraveBucket { graves: Vec::new(), closed: true };
+        together(closed.map(|number| self.write(kv, number, 0, &empty))).await.map(drop)
     }
 
     /// Returns the numbers of the closed buckets with tombstones from before the time `before`. If the current bucket
@@ -128,9 +193,9 @@ impl TombstoneList {
         let is_old = |tombstone: &Grave| tombstone.timestamp < before.0.cast_signed();
         if !state.is_changed && state.open.iter().any(is_old) {
             let graves = std::mem::take(&mut state.open);
-            state.close(state.current, &graves);
+            state.close_current(&graves);
         }
-        let due = state.closed.iter().filter(|(_, oldest)| **oldest < before.0);
+        let due = state.closed.iter().filter(|(_, closed)| closed.oldest < before.0);
         Ok(due.map(|(number, _)| *number).collect())
     }
 
@@ -139,7 +204,7 @@ impl TombstoneList {
         kv: &impl KeyValue,
         number: u64,
     ) -> Result<Vec<Grave>, StorageError> {
-        Ok(bucket(kv, &self.name, number).await?.unwrap_or_default().graves)
+        Ok(bucket(kv, &self.chain.view(), number).await?.unwrap_or_default().graves)
     }
 
     /// Replaces the contents of a closed bucket by `left`. Deletes the buckets at the start of the list that are empty
@@ -151,18 +216,19 @@ impl TombstoneList {
         left: Vec<Grave>,
     ) -> Result<(), StorageError> {
         let _turn = self.writing.lock().await;
-        let timestamp = {
+        let generation = {
             let state = &mut *self.state.lock();
-            state.generation += 1;
-            state.generation
+            let Some(closed) = state.closed.get_mut(&number) else { return Ok(()) };
+            closed.generation += 1;
+            closed.generation
         };
         let left = GraveBucket { graves: left, closed: true };
-        self.write(kv, number, timestamp, &left).await?;
+        self.write(kv, number, generation, &left).await?;
         let gone = {
             let state = &mut *self.state.lock();
             state.closed.remove(&number);
             if !left.graves.is_empty() {
-                state.close(number, &left.graves);
+                state.close(number, generation, &left.graves);
             }
             let first = state.closed.keys().next().copied().unwrap_or(state.current);
             state.first..first
@@ -171,17 +237,24 @@ impl TombstoneList {
             return Ok(());
         }
         write_max(kv, &self.name.first_tombstones(), gone.end).await?;
-        delete(kv, gone.clone().map(|number| self.name.tombstones(number))).await?;
+        self.chain.view().delete(kv, gone.clone()).await?;
+        self.chain.free_before(gone.end);
         self.state.lock().first = gone.end;
         Ok(())
     }
 }
 
 impl State {
-    fn close(&mut self, number: u64, graves: &[Grave]) {
+    fn close_current(&mut self, graves: &[Grave]) {
+        self.close(self.current, self.generation, graves);
+        self.current += 1;
+        self.generation = 0;
+    }
+
+    fn close(&mut self, number: u64, generation: u64, graves: &[Grave]) {
         let oldest = graves.iter().map(|tombstone| tombstone.timestamp).min().unwrap_or_default();
-        self.closed.insert(number, u64::try_from(oldest).unwrap_or_default());
-        self.current = self.current.max(number + 1);
+        let oldest = u64::try_from(oldest).unwrap_or_default();
+        self.closed.insert(number, Closed { oldest, generation });
     }
 }
 
@@ -195,19 +268,22 @@ impl<K: KeyValue> AnnaStore<K> {
     ) -> Result<(), StorageError> {
         let kv = &*self.kv;
         let mut number = read_max(kv, &log.first_tombstones()).await?;
+        let chain = Chain::load(kv, log.tombstones()).await?;
         // Each bucket was written before the next one was started, so the first missing bucket is the end.
-        while let Some(found) = bucket(kv, log, number).await? {
-            if keeps_last && bucket(kv, log, number + 1).await?.is_none() {
+        while let Some(found) = bucket(kv, &chain, number).await? {
+            // An open bucket may have grown since it was read.
+            if keeps_last && (!found.closed || bucket(kv, &chain, number + 1).await?.is_none()) {
                 return Ok(());
             }
             self.tombstones.note(found.graves);
             self.tombstones.flush(kv).await?;
             number += 1;
             write_max(kv, &log.first_tombstones(), number).await?;
-            delete(kv, [log.tombstones(number - 1)]).await?;
+            chain.delete(kv, [number - 1]).await?;
         }
-        if number > 0 && !keeps_last {
-            delete(kv, [log.first_tombstones()]).await?;
+        if !keeps_last && read_max(kv, &log.first_tombstones()).await? > number {
+            let why = format!("another node adopts the tombstones of {log} now");
+            return Err(StorageError::Unconfirmed(why));
         }
         Ok(())
     }
@@ -216,8 +292,8 @@ impl<K: KeyValue> AnnaStore<K> {
 /// Reads one bucket of tombstones. Returns `None` if the bucket is missing.
 pub(super) async fn bucket(
     kv: &impl KeyValue,
-    name: &LogName,
+    chain: &Chain,
     number: u64,
 ) -> Result<Option<GraveBucket>, StorageError> {
-    Ok(read_message(kv, &name.tombstones(number)).await?.map(|(_, bucket)| bucket))
+    Ok(chain.read(kv, number).await?.map(|stored| stored.bucket))
 }

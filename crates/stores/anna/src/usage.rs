@@ -1,14 +1,16 @@
 //! Counts the contents of the store by reading all logs and the outcomes of their entries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use super::chain::Chain;
+use super::held::Source;
 use super::kv::KeyValue;
-use super::names::LogName;
 use super::objects::read_max;
 use super::pack::DecodedOutcome;
-use super::read::Extent;
+use super::read::{Extent, Resolved};
 use super::{AnnaStore, log, read, together, tombstones};
-use aft_core::{AttemptId, Key, TransactionId, Version};
+use aft_core::{AttemptId, Commit, Key, TransactionId};
 use aft_storage::{StorageError, Usage};
 use aft_wire::{LogEntry, LogState};
 
@@ -16,52 +18,80 @@ use aft_wire::{LogEntry, LogState};
 #[derive(Default)]
 struct Count {
     usage: Usage,
-    seen: BTreeSet<TransactionId>,
-    /// Newest version of each key that was found so far.
-    newest: BTreeMap<Key, Version>,
+    /// The commits that were found. A later entry replaces an earlier one, from which it was copied.
+    commits: BTreeMap<TransactionId, Measured>,
+}
+
+/// What is left of one commit.
+struct Measured {
+    commit: Arc<Commit>,
+    /// The keys whose versions exist.
+    keys: Vec<Key>,
+    bytes: usize,
 }
 
 impl<K: KeyValue> AnnaStore<K> {
     /// Counts the contents of the store. Objects that no log leads to are not counted.
     pub(super) async fn count(&self) -> Result<Usage, StorageError> {
         let mut count = Count::default();
-        for (log, extent) in read::logs(&*self.kv).await? {
-            self.count_log(&log, &extent, &mut count).await?;
+        for extent in read::logs(&*self.kv).await? {
+            self.count_log(&extent, &mut count).await?;
+            let log = &extent.chain.name.log;
+            let chain = Chain::load(&*self.kv, log.tombstones()).await?;
             let mut number = read_max(&*self.kv, &log.first_tombstones()).await?;
-            while let Some(bucket) = tombstones::bucket(&*self.kv, &log, number).await? {
+            while let Some(bucket) = tombstones::bucket(&*self.kv, &chain, number).await? {
                 count.usage.remains += bucket.graves.len() as u64;
                 number += 1;
             }
         }
         let mut usage = count.usage;
-        usage.keys = count.newest.len() as u64;
+        let mut keys = BTreeSet::new();
+        for one in count.commits.values() {
+            let is_remains = one.commit.keys.is_empty();
+            usage.remains += u64::from(is_remains);
+            usage.outcomes += u64::from(!is_remains);
+            usage.versions += one.keys.len() as u64;
+            usage.bytes += one.bytes as u64;
+            keys.extend(&one.keys);
+        }
+        usage.keys = keys.len() as u64;
         usage.superseded = usage.versions.saturating_sub(usage.keys);
         usage.outcomes += usage.remains;
         Ok(usage)
     }
 
-    async fn count_log(
-        &self,
-        log: &LogName,
-        extent: &Extent,
-        count: &mut Count,
-    ) -> Result<(), StorageError> {
+    async fn count_log(&self, extent: &Extent, count: &mut Count) -> Result<(), StorageError> {
         let mut next = extent.first;
-        while let Some(buckets) = read::next_buckets(&*self.kv, log, extent, &mut next).await? {
-            for (_, bucket) in buckets {
-                let found = together(bucket.entries.iter().map(|entry| self.found(entry))).await?;
-                bucket.entries.iter().zip(found).for_each(|(entry, found)| count.add(entry, found));
+        while let Some(buckets) = read::next_buckets(&*self.kv, extent, &mut next).await? {
+            for (_, read) in buckets {
+                let entries = &read.bucket.entries;
+                let found =
+                    together(entries.iter().map(|one| self.found(one, &read.source))).await?;
+                entries.iter().zip(found).for_each(|(entry, found)| count.add(entry, found));
             }
         }
         Ok(())
     }
 
-    async fn found(&self, entry: &LogEntry) -> Result<Option<DecodedOutcome>, StorageError> {
-        match AttemptId::parse(&entry.id) {
-            Ok(writer) if entry.state() != LogState::Void => {
-                self.read_pack(&writer.transaction_id()).await
-            }
-            _ => Ok(None),
+    async fn found(
+        &self,
+        entry: &LogEntry,
+        source: &Arc<Source>,
+    ) -> Result<Option<DecodedOutcome>, StorageError> {
+        let Ok(writer) = AttemptId::parse(&entry.id) else { return Ok(None) };
+        let id = writer.transaction_id();
+        let held = match entry.state() {
+            LogState::Void => return Ok(None),
+            _ if entry.outcome.is_empty() => None,
+            LogState::Open => match read::resolve(&self.proposer, entry, Some(source)).await? {
+                Resolved::Committed(_, held) => held,
+                Resolved::Void | Resolved::Open | Resolved::Contested(_) => return Ok(None),
+            },
+            LogState::Committed | LogState::Published => Some(entry.outcome.clone()),
+        };
+        match held {
+            Some(outcome) => DecodedOutcome::decode(&id, outcome).map(Some),
+            None => self.read_pack(&id).await,
         }
     }
 }
@@ -77,17 +107,12 @@ impl Count {
             return;
         };
         let id = commit.version.writer.transaction_id();
-        if commit.keys.is_empty() || !self.seen.insert(id) {
+        // The remains in an object of their own have a tombstone already.
+        if commit.keys.is_empty() && entry.outcome.is_empty() {
             return;
         }
-        let (versions, bytes) = found.measure();
-        self.usage.outcomes += 1;
-        self.usage.versions += versions as u64;
-        self.usage.bytes += bytes as u64;
-        for (_, written) in commit.keys.iter().enumerate().filter(|(place, _)| found.has(*place)) {
-            let newest = self.newest.entry(written.key.clone());
-            let newest = newest.or_insert_with(|| commit.version.clone());
-            *newest = newest.clone().max(commit.version.clone());
-        }
+        let existing = commit.keys.iter().enumerate().filter(|(place, _)| found.has(*place));
+        let keys = existing.map(|(_, written)| written.key.clone()).collect();
+        self.commits.insert(id, Measured { commit, keys, bytes: found.bytes() });
     }
 }

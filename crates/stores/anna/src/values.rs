@@ -7,10 +7,11 @@ use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{PlainValue, StorageError, codec};
 use bytes::Bytes;
 
+use super::catalog::Search;
 use super::kv::KeyValue;
 use super::objects::lww;
 use super::pack::DecodedOutcome;
-use super::{AnnaStore, names, original, plain, together};
+use super::{AnnaStore, held, names, original, plain, together};
 
 impl<K: KeyValue> AnnaStore<K> {
     /// Reads the outcome object of an id from one replica.
@@ -22,9 +23,70 @@ impl<K: KeyValue> AnnaStore<K> {
         stored.map(|(_, bytes)| DecodedOutcome::decode(id, bytes)).transpose()
     }
 
+    /// Reads the outcomes of the commits that wrote these versions, from logs or from their own objects.
+    pub(super) async fn read_packs(
+        &self,
+        versions: BTreeSet<&Version>,
+    ) -> Result<BTreeMap<Version, DecodedOutcome>, StorageError> {
+        let (catalog, kv) = (&self.proposer.catalog, &*self.kv);
+        let mut found = BTreeMap::new();
+        let mut may_be_held = Vec::new();
+        let mut apart = Vec::new();
+        for version in versions {
+            let id = version.writer.transaction_id();
+            if let Some(outcome) = self.log.held_in_memory(&version.writer) {
+                found.insert(version.clone(), DecodedOutcome::decode(&id, outcome)?);
+                continue;
+            }
+            let is_fast = held::may_be_held(&version.writer);
+            if !is_fast || catalog.has_seen(&id, false) && !catalog.has_seen(&id, true) {
+                apart.push(version);
+            }
+            if is_fast {
+                may_be_held.push(version);
+            }
+        }
+        self.read_own_objects(&apart, &mut found).await?;
+        may_be_held.retain(|version| !found.contains_key(*version));
+        let mut search = Search::of(may_be_held.iter().map(|one| one.writer.transaction_id()));
+        catalog.look(kv, &mut search).await?;
+        catalog.look_at_ends(kv, &mut search).await?;
+        catalog.look_everywhere(kv, &mut search).await?;
+        let mut left = Vec::new();
+        for version in may_be_held {
+            let id = version.writer.transaction_id();
+            match search.get(&id) {
+                Some(held) => {
+                    found.insert(
+                        version.clone(),
+                        DecodedOutcome::decode(&id, held.outcome.clone())?,
+                    );
+                }
+                None => left.push(version),
+            }
+        }
+        self.read_own_objects(&left, &mut found).await?;
+        Ok(found)
+    }
+
+    async fn read_own_objects(
+        &self,
+        versions: &[&Version],
+        found: &mut BTreeMap<Version, DecodedOutcome>,
+    ) -> Result<(), StorageError> {
+        let mut reads = Vec::new();
+        for version in versions {
+            reads.push(self.read_pack_of(version));
+        }
+        for (version, pack) in versions.iter().zip(together(reads).await?) {
+            found.extend(pack.map(|pack| ((*version).clone(), pack)));
+        }
+        Ok(())
+    }
+
     /// Reads the outcome object of the commit that wrote a version. One replica is usually enough, because a decided
     /// outcome does not change. But a replica may still have an earlier proposal that was not decided.
-    pub(super) async fn read_pack_of(
+    async fn read_pack_of(
         &self,
         version: &Version,
     ) -> Result<Option<DecodedOutcome>, StorageError> {
@@ -42,11 +104,9 @@ impl<K: KeyValue> AnnaStore<K> {
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
         let versions: BTreeSet<_> = wanted.iter().map(|(_, version)| version).collect();
-        let found = together(versions.iter().map(|version| self.read_pack_of(version))).await?;
-        let found: BTreeMap<_, _> = versions.into_iter().zip(found).collect();
-        let values = wanted.iter().map(|(key, version)| {
-            self.read_value(key, version, found.get(version).and_then(Option::as_ref))
-        });
+        let found = self.read_packs(versions).await?;
+        let values =
+            wanted.iter().map(|(key, version)| self.read_value(key, version, found.get(version)));
         together(values).await
     }
 

@@ -482,6 +482,9 @@ pub struct LogEntry {
     pub timestamp: i64,
     #[prost(uint32, tag = "5")]
     pub keys: u32,
+    /// The StoredOutcome of a commit that has no object of its own. The record is then missing here.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub outcome: ::prost::bytes::Bytes,
 }
 /// A part of one incarnation's log. The node writes the bucket again for each new entry. In a closed bucket, only the
 /// states of the entries change.
@@ -509,6 +512,21 @@ pub struct NodeLogs {
         ::prost::alloc::string::String,
         u64,
     >,
+}
+/// The names of the buckets of one log, or of one list of tombstones.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Rings {
+    #[prost(message, repeated, tag = "1")]
+    pub rings: ::prost::alloc::vec::Vec<Ring>,
+}
+/// From the bucket `start` on, bucket n has the name of bucket `start + (n - start) % size`. With the size 0, each bucket
+/// has its own name.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ring {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
 }
 /// A part of a log in a store that can list names.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -569,6 +587,12 @@ pub struct Grave {
     /// The time of the commit, or the creation time of the id, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "2")]
     pub timestamp: i64,
+    /// Set if the tombstone is all that is left of the outcome: the timestamp of the commit, and its node. `id` is then the
+    /// attempt id.
+    #[prost(int64, tag = "3")]
+    pub committed_ns: i64,
+    #[prost(string, tag = "4")]
+    pub replica: ::prost::alloc::string::String,
 }
 /// A part of one incarnation's list of tombstones.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -27,7 +27,7 @@
 //!   It looks the addresses up again or asks another replica, and waits longer each time.
 //! - If a storage thread answers that it does not keep the key, the client looks the addresses up again at once.
 //! - Requests to one storage thread that are ready at the same time share one message.
-//! - No thread owes the client so many answers that the client's death could block the thread. Further requests wait.
+//! - The client bounds the open answers of each thread, so that its death blocks no thread. Further requests wait.
 //!
 //! The logic is a state machine without I/O ([`core`]). A [`Driver`] runs the state machine: [`Client::open`] uses a thread
 //! with ZeroMQ sockets, and the simulator uses a simulated network ([`Client::with_driver`]).

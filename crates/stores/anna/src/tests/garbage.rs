@@ -5,9 +5,9 @@ use aft_storage::{Share, Superseded, remains};
 
 /// Small buckets, so that the log starts and deletes many of them.
 const BUCKET_ENTRIES: usize = 4;
-const FAR: u64 = u64::MAX >> 2;
+pub(super) const FAR: u64 = u64::MAX >> 2;
 
-async fn open_small(kv: &Arc<Objects>, incarnation: &str) -> Arc<AnnaStore<Objects>> {
+pub(super) async fn open_small(kv: &Arc<Objects>, incarnation: &str) -> Arc<AnnaStore<Objects>> {
     let small = AnnaOptions { bucket_entries: BUCKET_ENTRIES, ..options("127.0.0.1", incarnation) };
     open_with(kv, small).await
 }
@@ -20,7 +20,7 @@ fn objects(kv: &Objects, prefix: &str) -> Vec<String> {
 }
 
 /// The garbage after `new` has superseded everything that `old` wrote.
-fn garbage(old: &CommitBatch, new: &CommitBatch) -> Garbage {
+pub(super) fn garbage(old: &CommitBatch, new: &CommitBatch) -> Garbage {
     let keys: Vec<_> = old.commit.keys.iter().map(|written| written.key.clone()).collect();
     Garbage {
         newest: keys.iter().map(|key| (key.clone(), new.commit.clone())).collect(),
@@ -28,7 +28,7 @@ fn garbage(old: &CommitBatch, new: &CommitBatch) -> Garbage {
     }
 }
 
-fn sweep(superseded_before: u64, outcomes_before: u64) -> Sweep {
+pub(super) fn sweep(superseded_before: u64, outcomes_before: u64) -> Sweep {
     Sweep {
         superseded_before: Timestamp(superseded_before),
         ended_before: Timestamp(0),
@@ -40,7 +40,7 @@ fn sweep(superseded_before: u64, outcomes_before: u64) -> Sweep {
     }
 }
 
-async fn sweep_twice(store: &AnnaStore<Objects>, sweep: &Sweep) -> Swept {
+pub(super) async fn sweep_twice(store: &AnnaStore<Objects>, sweep: &Sweep) -> Swept {
     let mut all = Swept::default();
     for _ in 0..2 {
         loop {
@@ -73,7 +73,7 @@ async fn overwrite(store: &AnnaStore<Objects>, keys: usize, commits: usize) -> V
     newest
 }
 
-async fn assert_readable(store: &AnnaStore<Objects>, batches: &[CommitBatch]) {
+pub(super) async fn assert_readable(store: &AnnaStore<Objects>, batches: &[CommitBatch]) {
     let log = log(store).await;
     for batch in batches {
         let commit = &batch.commit;

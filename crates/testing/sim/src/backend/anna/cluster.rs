@@ -258,8 +258,8 @@ impl Cluster {
         let is_new = self
             .durable
             .note(key, self.outages.last(), |server| servers[server].machine.stored(key));
-        if is_new {
-            self.news.may_be_decided.extend(aft_store_anna::outcome_id(key));
+        if is_new && let Some(object) = self.durable.get(key) {
+            self.news.may_be_decided.extend(aft_store_anna::ids_in(key, &object));
         }
     }
 

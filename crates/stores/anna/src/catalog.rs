@@ -1,0 +1,359 @@
+//! Finds the commits that are held in logs, by their transaction ids.
+//!
+//! The catalog remembers in which buckets this process has seen each id. That is enough to find a commit. To know that
+//! no log holds an id, a search reads what is new in all logs, and then the tombstones. Entries move from bucket to
+//! bucket, from log to log, and into tombstones. Each move writes the copy, then the new start of the old chain, and
+//! only then deletes. So a search has missed nothing if all starts are the same before and after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{try_join, try_join_all};
+use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::chain::Chain;
+use super::held::Source;
+use super::kv::KeyValue;
+use super::log::READ_AHEAD;
+use super::names::LogName;
+use super::objects::read_max;
+use super::read::{self, Extent, ReadBucket};
+use super::{together, tombstones};
+use aft_core::TransactionId;
+use aft_storage::StorageError;
+use aft_wire::{Grave, GraveBucket, LogBucket, LogState};
+
+/// Most passes of one search. If entries move during each of them, the caller tries again later.
+const PASSES: usize = 5;
+
+/// An outcome that a log or a tombstone holds.
+#[derive(Clone)]
+pub(super) struct Held {
+    pub(super) outcome: Bytes,
+    pub(super) state: LogState,
+    /// The bucket of an open entry. `None` if the outcome is known to be decided.
+    pub(super) open_in: Option<Arc<Source>>,
+}
+
+/// The ids that a caller looks for, and the outcomes that were found.
+#[derive(Default)]
+pub(super) struct Search {
+    missing: BTreeSet<TransactionId>,
+    found: BTreeMap<TransactionId, Held>,
+}
+
+/// What this process has seen of the logs.
+#[derive(Default)]
+pub(super) struct Catalog {
+    logs: Mutex<BTreeMap<LogName, Known>>,
+}
+
+/// What this process has seen of one log.
+struct Known {
+    chain: Chain,
+    /// The hash of an id, the number of a bucket with an entry of this id, and whether the entry holds the outcome.
+    entries: BTreeSet<(u64, u64, bool)>,
+    /// Number of entries after the last removal of those of deleted buckets.
+    entries_pruned: usize,
+    first: u64,
+    /// Number of the first bucket that was not seen closed.
+    next: u64,
+    /// The later buckets that were seen closed.
+    closed: BTreeSet<u64>,
+    /// For each closed bucket of tombstones: when the ids with outcomes in it were made.
+    tombstones: BTreeMap<u64, Option<RangeInclusive<u64>>>,
+}
+
+/// Where the buckets of a log and of its tombstones are at one moment.
+#[derive(PartialEq)]
+struct Survey {
+    extent: Extent,
+    tombstones: Chain,
+    first_tombstones: u64,
+}
+
+impl Search {
+    pub(super) fn of(ids: impl IntoIterator<Item = TransactionId>) -> Self {
+        Self { missing: ids.into_iter().collect(), found: BTreeMap::new() }
+    }
+
+    pub(super) fn get(&self, id: &TransactionId) -> Option<&Held> {
+        self.found.get(id)
+    }
+
+    fn look_in(&mut self, read: &ReadBucket) {
+        for entry in read.bucket.entries.iter().filter(|entry| !entry.outcome.is_empty()) {
+            if let Some(id) = self.take_missing(&entry.id) {
+                let state = entry.state();
+                let open_in = (state == LogState::Open).then(|| read.source.clone());
+                self.found.insert(id, Held { outcome: entry.outcome.clone(), state, open_in });
+            }
+        }
+    }
+
+    fn look_among(&mut self, graves: &[Grave]) {
+        for grave in graves.iter().filter(|grave| tombstones::holds_outcome(grave)) {
+            if let Some(id) = self.take_missing(&grave.id) {
+                let outcome = tombstones::outcome_of(grave);
+                self.found.insert(id, Held { outcome, state: LogState::Published, open_in: None });
+            }
+        }
+    }
+
+    fn take_missing(&mut self, attempt: &str) -> Option<TransactionId> {
+        self.missing.take(&TransactionId::parse(attempt).ok()?)
+    }
+
+    fn may_be_in(&self, made: Option<&RangeInclusive<u64>>) -> bool {
+        let mut times = self.missing.iter().filter_map(TransactionId::created_ns);
+        made.is_some_and(|made| times.any(|at| made.contains(&at)))
+    }
+}
+
+impl Catalog {
+    /// Takes note of the entries of a bucket.
+    pub(super) fn observe(&self, chain: &Chain, number: u64, bucket: &LogBucket) {
+        let logs = &mut *self.logs.lock();
+        let known = Known::of(logs, chain);
+        if number < known.next || known.closed.contains(&number) {
+            return;
+        }
+        let entries = bucket.entries.iter();
+        known.entries.extend(entries.map(|one| (hash(&one.id), number, !one.outcome.is_empty())));
+        if bucket.closed {
+            known.closed.insert(number);
+            known.advance();
+        }
+    }
+
+    /// Takes note of the logs that exist, and forgets what they have deleted.
+    pub(super) fn follow<'a>(&self, extents: impl Iterator<Item = &'a Extent> + Clone) {
+        let logs = &mut *self.logs.lock();
+        logs.retain(|log, _| extents.clone().any(|extent| extent.chain.name.log == *log));
+        for extent in extents {
+            Known::of(logs, &extent.chain).begin_at(extent.first);
+        }
+    }
+
+    /// Whether an entry of the id was seen that is `holding` its outcome, or one that is not.
+    pub(super) fn has_seen(&self, id: &TransactionId, holding: bool) -> bool {
+        let logs = self.logs.lock();
+        logs.values().any(|known| known.places(id).any(|(_, holds)| holds == holding))
+    }
+
+    /// Looks in the buckets in which the ids were seen.
+    pub(super) async fn look(
+        &self,
+        kv: &impl KeyValue,
+        search: &mut Search,
+    ) -> Result<(), StorageError> {
+        let places = self.places(|known| known.holders(search));
+        self.look_in(kv, &places, search).await
+    }
+
+    /// Looks in the newest buckets of all logs. Gossip brings a commit before a log scan does.
+    pub(super) async fn look_at_ends(
+        &self,
+        kv: &impl KeyValue,
+        search: &mut Search,
+    ) -> Result<(), StorageError> {
+        if search.missing.is_empty() {
+            return Ok(());
+        }
+        let places = self.places(|known| {
+            let end = known.closed.last().map_or(known.next, |last| last + 1);
+            BTreeSet::from([end, end + 1])
+        });
+        self.look_in(kv, &places, search).await
+    }
+
+    /// Looks everywhere. An id that is not found was in no confirmed bucket when this call began, or is forgotten.
+    pub(super) async fn look_everywhere(
+        &self,
+        kv: &impl KeyValue,
+        search: &mut Search,
+    ) -> Result<(), StorageError> {
+        if search.missing.is_empty() {
+            return Ok(());
+        }
+        let mut before = survey(kv).await?;
+        for _ in 0..PASSES {
+            self.follow(before.iter().map(|one| &one.extent));
+            for one in &before {
+                self.search_log(kv, &one.extent, search).await?;
+            }
+            for one in &before {
+                self.search_tombstones(kv, one, search).await?;
+            }
+            if search.missing.is_empty() {
+                return Ok(());
+            }
+            let after = survey(kv).await?;
+            if std::mem::replace(&mut before, after) == before {
+                return Ok(());
+            }
+        }
+        let why = "the commit logs have moved during each search for a transaction id";
+        Err(StorageError::Unconfirmed(why.into()))
+    }
+
+    fn places(&self, numbers: impl Fn(&Known) -> BTreeSet<u64>) -> Vec<(Chain, u64)> {
+        let logs = self.logs.lock();
+        let of_log = |known: &Known| -> Vec<_> {
+            numbers(known).into_iter().map(|number| (known.chain.clone(), number)).collect()
+        };
+        logs.values().flat_map(of_log).collect()
+    }
+
+    async fn look_in(
+        &self,
+        kv: &impl KeyValue,
+        places: &[(Chain, u64)],
+        search: &mut Search,
+    ) -> Result<(), StorageError> {
+        let reads = places.iter().map(|(chain, number)| read::bucket(kv, chain, *number));
+        for ((chain, number), read) in places.iter().zip(together(reads).await?) {
+            if let Some(read) = read {
+                self.observe(chain, *number, &read.bucket);
+                search.look_in(&read);
+            }
+        }
+        Ok(())
+    }
+
+    async fn search_log(
+        &self,
+        kv: &impl KeyValue,
+        extent: &Extent,
+        search: &mut Search,
+    ) -> Result<(), StorageError> {
+        // Both come from one moment, so no bucket lies between them.
+        let (holders, mut next) = {
+            let logs = &mut *self.logs.lock();
+            let known = Known::of(logs, &extent.chain);
+            (known.holders(search), known.next.max(extent.first))
+        };
+        let places: Vec<_> = holders.into_iter().map(|at| (extent.chain.clone(), at)).collect();
+        self.look_in(kv, &places, search).await?;
+        while !search.missing.is_empty()
+            && let Some(buckets) = read::next_buckets(kv, extent, &mut next).await?
+        {
+            for (number, read) in buckets {
+                self.observe(&extent.chain, number, &read.bucket);
+                search.look_in(&read);
+            }
+        }
+        Ok(())
+    }
+
+    async fn search_tombstones(
+        &self,
+        kv: &impl KeyValue,
+        survey: &Survey,
+        search: &mut Search,
+    ) -> Result<(), StorageError> {
+        let mut next = survey.first_tombstones;
+        while !search.missing.is_empty() {
+            let numbers = self.tombstones_to_read(survey, next, search);
+            let reads = numbers.iter().map(|at| survey.tombstones.read::<GraveBucket>(kv, *at));
+            let found = together(reads).await?;
+            for (number, stored) in numbers.iter().zip(found) {
+                // Each bucket was written before the next one was started.
+                let Some(stored) = stored else { return Ok(()) };
+                search.look_among(&stored.bucket.graves);
+                self.observe_tombstones(survey, *number, &stored.bucket);
+                next = number + 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// The next buckets of tombstones that may have one of the missing ids.
+    fn tombstones_to_read(&self, survey: &Survey, from: u64, search: &Search) -> Vec<u64> {
+        let logs = &mut *self.logs.lock();
+        let seen = &mut Known::of(logs, &survey.extent.chain).tombstones;
+        *seen = seen.split_off(&survey.first_tombstones);
+        let may_have =
+            |number: &u64| seen.get(number).is_none_or(|made| search.may_be_in(made.as_ref()));
+        (from..).filter(may_have).take(READ_AHEAD as usize).collect()
+    }
+
+    fn observe_tombstones(&self, survey: &Survey, number: u64, bucket: &GraveBucket) {
+        if !bucket.closed {
+            return;
+        }
+        let holding = bucket.graves.iter().filter(|grave| tombstones::holds_outcome(grave));
+        let made: Vec<_> =
+            holding.filter_map(|one| TransactionId::parse(&one.id).ok()?.created_ns()).collect();
+        let range = made.iter().min().zip(made.iter().max()).map(|(min, max)| *min..=*max);
+        Known::of(&mut self.logs.lock(), &survey.extent.chain).tombstones.insert(number, range);
+    }
+}
+
+impl Known {
+    fn of<'a>(logs: &'a mut BTreeMap<LogName, Self>, chain: &Chain) -> &'a mut Self {
+        let known = logs.entry(chain.name.log.clone()).or_insert_with(|| Self {
+            chain: chain.clone(),
+            entries: BTreeSet::new(),
+            entries_pruned: 0,
+            first: 0,
+            next: 0,
+            closed: BTreeSet::new(),
+            tombstones: BTreeMap::new(),
+        });
+        if chain.rings() > known.chain.rings() {
+            known.chain = chain.clone();
+        }
+        known
+    }
+
+    fn begin_at(&mut self, first: u64) {
+        self.first = self.first.max(first);
+        self.next = self.next.max(first);
+        self.closed = self.closed.split_off(&self.next);
+        self.advance();
+        // A pass over all entries is paid for by the entries that were added since the last one.
+        if self.entries.len() > 2 * self.entries_pruned {
+            self.entries.retain(|(_, number, _)| *number >= first);
+            self.entries_pruned = self.entries.len();
+        }
+    }
+
+    fn advance(&mut self) {
+        while self.closed.remove(&self.next) {
+            self.next += 1;
+        }
+    }
+
+    /// The buckets with an entry of the id, and whether that entry holds the outcome.
+    fn places(&self, id: &TransactionId) -> impl Iterator<Item = (u64, bool)> {
+        let hash = hash(id.as_str());
+        let entries = self.entries.range((hash, self.first, false)..=(hash, u64::MAX, true));
+        entries.map(|(_, number, holds)| (*number, *holds))
+    }
+
+    fn holders(&self, search: &Search) -> BTreeSet<u64> {
+        let places = search.missing.iter().flat_map(|id| self.places(id));
+        places.filter_map(|(number, holds)| holds.then_some(number)).collect()
+    }
+}
+
+async fn survey(kv: &impl KeyValue) -> Result<Vec<Survey>, StorageError> {
+    try_join_all(read::logs(kv).await?.into_iter().map(|extent| survey_log(kv, extent))).await
+}
+
+async fn survey_log(kv: &impl KeyValue, extent: Extent) -> Result<Survey, StorageError> {
+    let log = &extent.chain.name.log;
+    let first = log.first_tombstones();
+    let (tombstones, first_tombstones) =
+        try_join(Chain::load(kv, log.tombstones()), read_max(kv, &first)).await?;
+    Ok(Survey { extent, tombstones, first_tombstones })
+}
+
+/// The hash of the transaction id in the text of an attempt id.
+fn hash(attempt: &str) -> u64 {
+    xxh3_64(attempt.split_once('.').map_or(attempt, |(id, _)| id).as_bytes())
+}

@@ -1,0 +1,170 @@
+//! The consensus for the ids that sidecars generate: their fast ballot needs no name of its own in Anna.
+//!
+//! The log entry *holds* the outcome, and is the accepted value of ballot 0. The promises of such ids are rare, so a few
+//! shared objects, the *watermarks*, say which ids can have one. A takeover *seals* a log, and an entry of a sealed log
+//! decides nothing. ALGORITHM.md has the argument in "Outcomes in the log".
+
+use bytes::Bytes;
+use futures_util::future::try_join;
+use tokio::sync::OnceCell;
+
+use super::catalog::{Held, Search};
+use super::kv::KeyValue;
+use super::names::{self, LogName};
+use super::objects::{read_max, write_max};
+use super::paxos::{ConsensusState, ProposeError, Proposer};
+use aft_core::{AttemptId, TransactionId};
+use aft_storage::StorageError;
+use aft_wire::LogState;
+use aft_wire::lattice::Lattice;
+
+/// The bucket in which a reader has found an entry.
+pub(super) struct Source {
+    log: LogName,
+    name: String,
+    object: Lattice,
+    is_sealed: OnceCell<bool>,
+}
+
+impl Source {
+    pub(super) fn new(log: LogName, name: String, object: Lattice) -> Self {
+        Self { log, name, object, is_sealed: OnceCell::new() }
+    }
+
+    /// Makes sure that each later search finds the bucket. Returns whether its log was sealed by then.
+    async fn secure(&self, kv: &impl KeyValue) -> Result<bool, StorageError> {
+        // So far, a single replica may have this generation of the bucket.
+        match kv.put(&self.name, self.object.clone()).await {
+            // The living replicas have it now.
+            Err(StorageError::Unconfirmed(_)) if kv.is_read_only() => {}
+            written => written?,
+        }
+        is_sealed(kv, &self.log).await
+    }
+}
+
+/// Whether a log may hold the commit of this attempt.
+pub(super) fn may_be_held(writer: &AttemptId) -> bool {
+    writer.is_first() && writer.transaction_id().is_generated()
+}
+
+/// Keeps the entries that arrive in a log from now on from deciding anything.
+pub(super) async fn seal(kv: &impl KeyValue, log: &LogName) -> Result<(), StorageError> {
+    write_max(kv, &log.seal(), 1).await
+}
+
+async fn is_sealed(kv: &impl KeyValue, log: &LogName) -> Result<bool, StorageError> {
+    Ok(read_max(kv, &log.seal()).await? > 0)
+}
+
+/// What a watermark must reach before the id may get a promise.
+fn level(id: &TransactionId) -> u64 {
+    id.created_ns().unwrap_or_default().saturating_add(1)
+}
+
+impl<K: KeyValue> Proposer<K> {
+    /// Returns the state of the consensus for an id, wherever its outcome is.
+    pub(super) async fn state_of(
+        &self,
+        id: &TransactionId,
+    ) -> Result<ConsensusState, StorageError> {
+        if !id.is_generated() {
+            return self.consensus_state(id).await;
+        }
+        if self.catalog.has_seen(id, false)
+            && let decided @ ConsensusState::Decided(_) = self.consensus_state(id).await?
+        {
+            return Ok(decided);
+        }
+        match self.find(id).await? {
+            Some(held) => self.state_of_held(id, held).await,
+            None => self.consensus_state(id).await,
+        }
+    }
+
+    /// Returns the state of the consensus for an id whose fast ballot a log holds.
+    pub(super) async fn state_of_held(
+        &self,
+        id: &TransactionId,
+        Held { outcome, state, open_in }: Held,
+    ) -> Result<ConsensusState, StorageError> {
+        let is_published = state == LogState::Published;
+        let Some(source) = open_in else {
+            return Ok(ConsensusState::Held { outcome, is_published });
+        };
+        let is_sealed = *source.is_sealed.get_or_try_init(|| source.secure(&*self.kv)).await?;
+        let promised = self.promised_if_marked(id).await?;
+        if promised == 0 && !is_sealed {
+            return Ok(ConsensusState::Held { outcome, is_published });
+        }
+        if let decided @ ConsensusState::Decided(_) = self.consensus_state(id).await? {
+            return Ok(decided);
+        }
+        match self.propose_above(promised, id, &outcome, || ()).await {
+            Ok(decided) => Ok(ConsensusState::Decided(decided)),
+            Err(failed) if failed.is_forgotten => Ok(ConsensusState::Forgotten),
+            // Returning the error would make every log with such an entry unreadable.
+            Err(_) if self.kv.is_read_only() => Ok(ConsensusState::Contested),
+            Err(failed) => Err(failed.error),
+        }
+    }
+
+    /// Ends the fast ballot of an outcome that the store has confirmed in this incarnation's log. Returns `None` if the
+    /// entry has decided the id, and otherwise the outcome that the id's own object has decided.
+    pub(super) async fn end_fast_ballot(
+        &self,
+        log: &LogName,
+        id: &TransactionId,
+        own: &Bytes,
+    ) -> Result<Option<Bytes>, StorageError> {
+        match try_join(self.promised_if_marked(id), is_sealed(&*self.kv, log)).await? {
+            (0, false) => Ok(None),
+            (promised, _) => match self.propose_above(promised, id, own, || ()).await {
+                Ok(decided) => Ok(Some(decided)),
+                Err(failed) => Err(failed.error),
+            },
+        }
+    }
+
+    /// Like [`Self::propose`], for an id whose fast ballot any log may hold.
+    pub(super) async fn propose_after_search(
+        &self,
+        id: &TransactionId,
+        own: &Bytes,
+        sending: impl Fn(),
+    ) -> Result<Bytes, ProposeError> {
+        let (promised, found) = self.promise_and_find(id).await.map_err(ProposeError::unsent)?;
+        match found {
+            Some(Held { outcome, open_in: None, .. }) => Ok(outcome),
+            Some(Held { outcome, .. }) => self.propose_above(promised, id, &outcome, || ()).await,
+            None => self.propose_above(promised, id, own, sending).await,
+        }
+    }
+
+    /// After the promise, only an entry that the store has confirmed before can be decided. The search finds it.
+    async fn promise_and_find(
+        &self,
+        id: &TransactionId,
+    ) -> Result<(u64, Option<Held>), StorageError> {
+        write_max(&*self.kv, &names::watermark(id), level(id)).await?;
+        let ballot = self.ballot_above(0)?;
+        self.promise(ballot, id).await?;
+        Ok((ballot, self.find(id).await?))
+    }
+
+    /// Returns the highest promised ballot, or 0. A read would leave a name in Anna, so the watermark comes first.
+    async fn promised_if_marked(&self, id: &TransactionId) -> Result<u64, StorageError> {
+        match read_max(&*self.kv, &names::watermark(id)).await? < level(id) {
+            true => Ok(0),
+            false => self.promised(id).await,
+        }
+    }
+
+    async fn find(&self, id: &TransactionId) -> Result<Option<Held>, StorageError> {
+        let mut search = Search::of([id.clone()]);
+        self.catalog.look(&*self.kv, &mut search).await?;
+        self.catalog.look_at_ends(&*self.kv, &mut search).await?;
+        self.catalog.look_everywhere(&*self.kv, &mut search).await?;
+        Ok(search.get(id).cloned())
+    }
+}
