@@ -93,6 +93,16 @@ pub(super) fn check(
     Ok(())
 }
 
+/// Checks copies of the journals as [`check`] does. A copy need not reach the disk, so nothing is written again.
+pub(super) fn check_copies(
+    files: &dyn Files,
+    db: &Path,
+    store: Uuid,
+    acknowledged: u64,
+) -> Result<(), OpenError> {
+    refuse_damage(files, db, &list(files, db)?, store, acknowledged, &mut None)
+}
+
 fn refuse_damage(
     files: &dyn Files,
     db: &Path,

@@ -61,7 +61,7 @@ impl ScratchMachine {
             let acknowledged =
                 AckWatermark::open(files, &root.join(ACKNOWLEDGED), id)?.acknowledged();
             manifest::check(files, &root.join("db"))?;
-            journal::check(files, &root.join("db"), id, acknowledged)?;
+            journal::check_copies(files, &root.join("db"), id, acknowledged)?;
             Engine::open(self, acknowledged).map(|(engine, _)| engine)
         };
         open().map_err(|mut error| {
