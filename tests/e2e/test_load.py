@@ -14,6 +14,7 @@ import pytest
 import redis
 
 from daemon import BINARY, run, until
+from ports import free_offset
 from redis_server import Redis
 
 #: A table without quoting. A cell begins with a quote, and a later one ends with an inch mark.
@@ -170,6 +171,18 @@ def test_a_source_that_comes_again_is_loaded_again(daemon):
     for price in (b"10", b"8", b"10"):
         assert load(daemon, b"key,value\nprice," + price)[0] == 0
         assert stored(daemon) == {"price": price}
+
+
+def test_a_load_knows_of_the_loads_on_other_nodes(start, place):
+    server = Redis(place).start()
+    try:
+        store = ("--storage=redis", "--redis-url", server.url)
+        one, two = (start(*store, "--port-offset", free_offset(), name=name) for name in "ab")
+        for node, price in [(one, b"10"), (two, b"10"), (two, b"8"), (one, b"10")]:
+            assert load(node, b"key,value\nprice," + price)[0] == 0
+            assert command(node, "get", "--fresh", "price")[1] == f"{price.decode()}\n"
+    finally:
+        server.kill()
 
 
 @pytest.mark.parametrize("between", ["another load", "--again"])

@@ -145,7 +145,14 @@ impl<'a> Loader<'a> {
             let latest = transaction.get(&self.latest_key).await?;
             Ok::<_, Error>((transaction.get(&self.bookmark_key).await?, latest))
         };
-        let (Some(json), latest) = self.client.run(&Options::default(), read).await? else {
+        // The last load may have used another node. With an old bookmark, its batches would pass for those of this load.
+        let found = match self.client.fresh().run(&Options::default(), read).await {
+            Err(error) if error.code == ErrorCode::Unsupported => {
+                self.client.run(&Options::default(), read).await
+            }
+            found => found,
+        };
+        let (Some(json), latest) = found? else {
             return Ok((Bookmark::default(), false));
         };
         let bookmark = serde_json::from_slice(&json).map_err(|why| {
