@@ -29,12 +29,14 @@ impl Endings {
 }
 
 impl Engine {
-    /// Deletes the noted commits that no key needs any more, and the older versions of their keys.
+    /// Deletes the noted commits that no key needs any more, and the older versions of their keys. Adds the keys that
+    /// leave to `marked`.
     pub async fn forget_keys(
         &self,
         sweep: &Sweep,
         live_set: &LiveSet,
         endings: Endings,
+        marked: &mut BTreeMap<Key, Timestamp>,
         swept: &mut Swept,
     ) -> Result<(), StorageError> {
         let is_over = |commit: &Commit| {
@@ -57,6 +59,8 @@ impl Engine {
             let keys = commit.keys.iter().filter(|w| !live_set.has_newer(&w.key, commit));
             newest.extend(keys.map(|w| (w.key.clone(), commit.version.timestamp)));
         }
+        self.mark_deletions(&newest).await?;
+        marked.extend(newest.clone());
         let restored = self.damaged_segments.restored_names();
         swept.versions += self.delete_older(&newest).await?;
         if self.damaged_segments.has_others_than(&restored) {

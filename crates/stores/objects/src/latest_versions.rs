@@ -175,7 +175,10 @@ impl Engine {
     }
 
     /// For each key, the newest commit that the logs or the stored latest version name. Its value may be collected.
-    async fn newest_named(&self, keys: &[Key]) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
+    pub async fn newest_named(
+        &self,
+        keys: &[Key],
+    ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         self.catch_up().await?;
         self.restore().await?;
         // Memory must be read first: a version that is stored in the meantime leaves the memory only after it was

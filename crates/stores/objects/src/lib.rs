@@ -71,6 +71,7 @@ mod claims;
 mod client;
 mod collect;
 mod commit;
+mod deletion_marks;
 mod forget;
 mod format;
 pub mod inspect;

@@ -10,6 +10,8 @@
 //! | `n/<log>` | the registration of a log, only with `LogListing::Each` |
 //! | `h/<hash>` | the latest version of the key with this SHA-256, as the commit that wrote it (`TransactionRecord`) |
 //! | `c/<hash>` | the claims on the key with this SHA-256, only in stores with claims (`KeyClaims`) |
+//! | `d/<hash>` | the timestamp of the deletion after which the key with this SHA-256 has left the store, as text |
+//! | `swept` | how far sweeps have completed the commits of dead writers, as text |
 //! | `format` | the number of this format, as text |
 //! | `sweep` | the time and the position of the sweep, as JSON |
 //! | `probe/<incarnation>` | written at each start, to check that the service honours conditions |
@@ -32,6 +34,8 @@ pub(crate) const LOGS: &str = "l/";
 pub(crate) const REGISTRATIONS: &str = "n/";
 pub(crate) const LATEST_VERSIONS: &str = "h/";
 pub(crate) const CLAIMS: &str = "c/";
+pub(crate) const DELETION_MARKS: &str = "d/";
+pub(crate) const SWEPT: &str = "swept";
 
 pub(crate) fn outcome(id: &TransactionId) -> String {
     format!("{OUTCOMES}{}/{id}", spread(id))
@@ -77,6 +81,10 @@ pub(crate) fn latest_version(key: &Key) -> String {
 
 pub(crate) fn claims(key: &Key) -> String {
     of_key(CLAIMS, key)
+}
+
+pub(crate) fn deletion_mark(key: &Key) -> String {
+    of_key(DELETION_MARKS, key)
 }
 
 fn of_key(prefix: &str, key: &Key) -> String {

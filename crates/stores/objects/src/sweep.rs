@@ -24,7 +24,7 @@ use crate::client::together;
 use crate::forget::Endings;
 use crate::log::position::Position;
 use crate::log::segment::{self, Entry, ListedSegment, Removal, Segment};
-use crate::names::{self, CLAIMS, LATEST_VERSIONS, LOGS, OUT_OF_LINE, OUTCOMES};
+use crate::names::{self, CLAIMS, DELETION_MARKS, LATEST_VERSIONS, LOGS, OUT_OF_LINE, OUTCOMES};
 use crate::outcome_record::{EntryRef, OutcomeRecord};
 use crate::resolve::vanished;
 use crate::service::{ListedObject, LogListing, Profile, Tag};
@@ -39,6 +39,8 @@ const PAGES_PER_NOTE: u32 = 16;
 #[derive(Debug, Default)]
 pub(crate) struct SweepCursor {
     share: Option<Share>,
+    /// The keys for which this sweep has written [marks](crate::deletion_marks).
+    marked: BTreeMap<Key, Timestamp>,
     /// What the sweep has learned from the logs, and whether it has read all of them.
     live_set: LiveSet,
     has_live_set: bool,
@@ -56,7 +58,7 @@ pub(crate) struct SweepCursor {
 /// Prefixes of the names that a sweep lists, one after the other.
 pub(crate) fn prefixes(profile: &Profile) -> &'static [&'static str] {
     match profile.log_listing {
-        LogListing::Together => &[LOGS, OUTCOMES, OUT_OF_LINE, LATEST_VERSIONS],
+        LogListing::Together => &[LOGS, OUTCOMES, OUT_OF_LINE, LATEST_VERSIONS, DELETION_MARKS],
         // Such a service reads the whole store for each listing that is not about one log.
         LogListing::Each => &[""],
     }
@@ -70,6 +72,7 @@ pub(crate) enum Kind {
     OutOfLine(Version),
     Claims,
     LatestVersion,
+    DeletionMark,
     Other,
 }
 
@@ -84,6 +87,7 @@ impl Kind {
             }
             _ if name.starts_with(CLAIMS) => Some(Self::Claims),
             _ if name.starts_with(LATEST_VERSIONS) => Some(Self::LatestVersion),
+            _ if name.starts_with(DELETION_MARKS) => Some(Self::DeletionMark),
             _ => None,
         };
         kind.unwrap_or(Self::Other)
@@ -172,6 +176,10 @@ impl Engine {
         }
         let mut swept = Swept::default();
         if !cursor.has_live_set {
+            if cursor.position.stage == 0 && cursor.position.after.is_none() {
+                cursor.position.completes_before =
+                    sweep.outcomes_before.min(sweep.superseded_before).0;
+            }
             self.build_live_set(sweep, cursor, &mut swept).await?;
             return Ok(swept);
         }
@@ -182,12 +190,15 @@ impl Engine {
         cursor.listed.drain(..count);
         if cursor.listed.is_empty() && cursor.is_listed {
             cursor.is_listed = false;
-            cursor.position = SweepPosition { stage: cursor.position.stage + 1, after: None };
+            cursor.position.stage += 1;
+            cursor.position.after = None;
             swept.end = cursor.position.stage >= prefixes(self.objects.profile()).len();
         }
         if swept.end {
-            *cursor = SweepCursor::default();
+            let SweepCursor { position, marked, .. } = std::mem::take(cursor);
             self.note_sweep(sweep.share, None).await?;
+            let before = Timestamp(position.completes_before).min(sweep.outcomes_before);
+            self.note_swept(sweep.share, before, marked).await?;
         } else if cursor.listed.is_empty() && cursor.pages.is_multiple_of(PAGES_PER_NOTE) {
             self.note_sweep(sweep.share, Some(cursor.position.clone())).await?;
         }
@@ -213,7 +224,7 @@ impl Engine {
             self.compact_idle_logs(sweep.share, sweep.orphans_before.0).await?;
             self.registry.sweep(&self.objects, &self.log.name).await?;
             let endings = std::mem::take(&mut cursor.endings);
-            self.forget_keys(sweep, &cursor.live_set, endings, swept).await?;
+            self.forget_keys(sweep, &cursor.live_set, endings, &mut cursor.marked, swept).await?;
             cursor.has_live_set = true;
         }
         Ok(())
@@ -226,7 +237,7 @@ impl Engine {
         cursor: &mut SweepCursor,
     ) -> Result<Vec<ListedObject>, StorageError> {
         if cursor.listed.is_empty() && !cursor.is_listed {
-            let SweepPosition { stage, after } = &mut cursor.position;
+            let SweepPosition { stage, after, .. } = &mut cursor.position;
             let prefix = prefixes(self.objects.profile()).get(*stage).unwrap_or(&"");
             // The service may no longer accept a position of an earlier process. After a failure, the listing begins again.
             let from = if cursor.pages == 0 { after.take() } else { after.clone() };
@@ -255,6 +266,7 @@ impl Engine {
         let (mut segments, mut outcomes) = (Vec::new(), Vec::new());
         let (mut apart, mut claims) = (Vec::new(), Vec::new());
         let mut latest_versions = Vec::new();
+        let mut marks = Vec::new();
         for listed in listed {
             match Kind::of(&listed.name) {
                 Kind::Segment => segments.extend(ListedSegment::of(listed)),
@@ -273,11 +285,13 @@ impl Engine {
                 {
                     latest_versions.push(listed.name);
                 }
+                Kind::DeletionMark if self.is_ours(sweep, &listed.name) => marks.push(listed),
                 _ => {}
             }
         }
         self.sweep_claims(sweep, live_set, claims).await?;
         self.sweep_latest_versions(sweep, latest_versions).await?;
+        self.sweep_marks(marks).await?;
         self.sweep_segments(sweep, live_set, segments, swept).await?;
         self.sweep_outcomes(sweep, live_set, outcomes, swept).await?;
         self.sweep_out_of_line(sweep, apart, swept).await

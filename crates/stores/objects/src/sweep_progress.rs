@@ -39,6 +39,8 @@ pub(crate) struct SweepPosition {
     pub stage: usize,
     /// The position from which to list the next page. `None`: from the first name.
     pub after: Option<String>,
+    /// The sweep completes the commits before this time that are in no log, in nanoseconds since the Unix epoch.
+    pub completes_before: u64,
 }
 
 impl Progress {

@@ -240,10 +240,20 @@ async fn damage_during_a_sweep_brings_no_deleted_key_back() {
     }
 }
 
-/// The writer of the first commit has died, and only its outcome has landed. The sweep finds it after it has forgotten the key.
+/// When a commit that is in no log is found, relative to the later deletion of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Found {
+    WhileTheDeletionIsStored,
+    AfterTheKeyHasLeft,
+    AfterTheKeyWasEvictedAndHasLeft,
+}
+
+/// The writer of the first commit has died, and only its outcome has landed.
 #[tokio::test]
-async fn a_commit_that_was_in_no_log_brings_no_forgotten_key_back() {
-    for profile in [OBJECTS, TABLE] {
+async fn a_commit_that_was_in_no_log_brings_no_deleted_key_back() {
+    use Found::{AfterTheKeyHasLeft, AfterTheKeyWasEvictedAndHasLeft, WhileTheDeletionIsStored};
+    let times = [WhileTheDeletionIsStored, AfterTheKeyHasLeft, AfterTheKeyWasEvictedAndHasLeft];
+    for (profile, found) in times.into_iter().flat_map(|found| [(OBJECTS, found), (TABLE, found)]) {
         let service = Arc::new(MemoryService::new(profile, 1000));
         let open = |incarnation| {
             ObjectStore::new(service.clone(), Arc::new(TokioRuntime), incarnation, "node")
@@ -257,13 +267,40 @@ async fn a_commit_that_was_in_no_log_brings_no_forgotten_key_back() {
         service.apply(&Request::Delete { name: segment(&service).await, tag: None }, 0);
         let (store, deletion) = (open(2), deletion());
         store.commit(deletion.clone()).await.unwrap();
-        store.set_latest_versions(&[(key(), deletion.commit)]).await.unwrap();
-
-        while !store.sweep(&sweep_long_after()).await.unwrap().end {}
-
-        let (reader, keys) = (open(3), [key(), other]);
-        assert_eq!(reader.latest_versions(&keys).await, Ok(vec![None, Some(unlogged.commit)]));
+        if found == AfterTheKeyWasEvictedAndHasLeft {
+            store.set_latest_versions(&[(key(), deletion.commit)]).await.unwrap();
+        }
+        if found == WhileTheDeletionIsStored {
+            store.outcome(&version.writer.transaction_id()).await.unwrap();
+        } else {
+            while !store.sweep(&sweep_long_after()).await.unwrap().end {}
+            assert_eq!(open(3).latest_versions(&[key()]).await, Ok(vec![None]), "{found:?}");
+        }
+        let (reader, keys) = (open(4), [key(), other]);
+        assert_eq!(reader.latest_versions(&keys[1..]).await, Ok(vec![Some(unlogged.commit)]));
         let values = reader.versions(&keys.map(|key| (key, version.clone()))).await;
-        assert_eq!(values, Ok(vec![None, Some(Bytes::from_static(b"stays"))]));
+        assert_eq!(values, Ok(vec![None, Some(Bytes::from_static(b"stays"))]), "{found:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_mark_of_a_deletion_goes_when_all_shares_were_swept() {
+    let service = Arc::new(MemoryService::new(OBJECTS, 1000));
+    let store = ObjectStore::new(service.clone(), Arc::new(TokioRuntime), 1, "node");
+    store.commit(deletion()).await.unwrap();
+    while !store.sweep(&sweep_long_after()).await.unwrap().end {}
+    let later = Timestamp(u64::MAX / 2);
+    for (parts, marks) in [([0, 0, 0], 1), ([1, 0, 1], 0)] {
+        for part in parts {
+            let share = Share { part, of: 2 };
+            let sweep = Sweep {
+                superseded_before: later,
+                outcomes_before: later,
+                share,
+                ..sweep_long_after()
+            };
+            while !store.sweep(&sweep).await.unwrap().end {}
+        }
+        assert_eq!(service.names(names::DELETION_MARKS).len(), marks);
     }
 }

@@ -1,7 +1,7 @@
 //! Appends a commit whose writer died before its log entry landed.
 //!
-//! No collection and no sweep has seen such a commit. Its keys may have been deleted and forgotten in the meantime. A stored
-//! latest version then still names the deletion. The commit loses its values of these keys, as it would have in a log.
+//! No collection and no sweep has seen such a commit. Its keys may have been deleted in the meantime, and nodes or the store may
+//! have forgotten that. The commit loses its values of these keys, as it would have in a log.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::Engine;
 use crate::names;
 use crate::outcome_record::{OutcomeRecord, ValueLocation};
 use crate::service::Tag;
-use aft_core::{Commit, Key, Version};
+use aft_core::{Commit, Key, Timestamp, Version};
 use aft_storage::{StorageError, Superseded};
 
 impl Engine {
@@ -20,13 +20,28 @@ impl Engine {
         tag: Tag,
     ) -> Result<bool, StorageError> {
         let Some(commit) = found.commit() else { return Ok(true) };
-        let mut keys = self.superseded_by_collected(commit).await?;
+        // A sweep writes the mark before it removes the deletion. So in this order, one of the two is found.
+        let mut keys = self.ended_after(commit).await?;
+        keys.extend(self.marked_after(commit).await?);
+        keys.extend(self.superseded_by_collected(commit).await?);
         keys.retain(|key| !matches!(found.value(key), ValueLocation::Missing));
         if keys.is_empty() {
             return self.append_again(found, tag).await;
         }
         let superseded = Superseded { commit: commit.clone(), keys, deletes_record: false };
         self.collect_all(vec![superseded]).await.map(|_| false)
+    }
+
+    /// The keys of a commit whose latest version is newer, and deletes the key or expires. Nodes forget such a version before
+    /// the store does.
+    async fn ended_after(&self, commit: &Commit) -> Result<Vec<Key>, StorageError> {
+        let keys: Vec<_> = commit.keys.iter().map(|written| written.key.clone()).collect();
+        let named = self.newest_named(&keys).await?;
+        let ended = keys.into_iter().zip(named).filter_map(|(key, latest)| {
+            let latest = latest.filter(|latest| latest.version > commit.version)?;
+            (latest.written(&key)?.expires != Timestamp::NEVER).then_some(key)
+        });
+        Ok(ended.collect())
     }
 
     /// The keys of a commit whose stored latest version is newer, and is collected itself. So no read needs an older version.

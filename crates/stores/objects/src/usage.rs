@@ -52,7 +52,7 @@ impl Engine {
                 Kind::Outcome(id) => ids.push(id),
                 Kind::Segment => segments.extend(ListedSegment::of(listed)),
                 Kind::OutOfLine(_) => census.out_of_line += 1,
-                Kind::Claims | Kind::LatestVersion | Kind::Other => {}
+                Kind::Claims | Kind::LatestVersion | Kind::DeletionMark | Kind::Other => {}
             }
         }
         for (_, found) in self.find_outcomes(ids).await? {
