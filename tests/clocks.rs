@@ -162,7 +162,7 @@ fn a_commit_ahead_of_time_is_readable_and_moves_no_clock() {
 
 /// A server loses its most recent changes. One of the lost commits was ahead of time.
 #[test]
-fn what_is_ahead_and_lost_hinders_one_commit_at_most() {
+fn what_is_ahead_and_lost_hinders_no_commit_in_the_new_history() {
     let config = NodeConfig { shares_store: true, collects: true, ..NodeConfig::default() };
     let mut one = One::with(1, config);
     let commit = far_commit(&one, "far", 3600);
@@ -171,6 +171,8 @@ fn what_is_ahead_and_lost_hinders_one_commit_at_most() {
     one.handle(Event::CommitsInLog(vec![commit.clone()]));
     one.store.lose(&commit.version.writer.transaction_id());
     assert!(matches!(one.put("far"), Err(Refusal::AheadOfTime(_))));
+    one.handle(Event::StoreFailedOver);
+    one.handle(Event::LogScanFinished);
     assert_eq!(one.put("far"), Ok(()));
 }
 

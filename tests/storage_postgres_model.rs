@@ -37,6 +37,8 @@ struct Calls {
     rng: Rng,
     first_id: i64,
     has_groups: bool,
+    /// The latest version of each key among the commits that were decided alone.
+    latest: BTreeMap<Bytes, (i64, AttemptId)>,
 }
 
 impl Calls {
@@ -90,12 +92,24 @@ impl Calls {
         }
     }
 
+    fn note_decided(&mut self, commit: &NewCommit) {
+        let version = (commit.timestamp, commit.attempt.clone());
+        for written in &commit.values {
+            let latest = self.latest.entry(written.key.clone()).or_insert_with(|| version.clone());
+            *latest = version.clone().max(latest.clone());
+        }
+    }
+
     fn guards(&mut self) -> StoredGuards {
         let keys = self.keys(3);
         let reads = keys.iter().map(|key| {
-            // Later than most versions, so that some commits take effect.
-            let read = self.attempt();
-            let read = Some((read.1 + 20, read.0)).filter(|_| self.rng.u8(0..4) > 0);
+            let (attempt, timestamp) = self.attempt();
+            let read = match self.rng.u8(0..4) {
+                0 => None,
+                // A version that the server lacks, or an old one.
+                1 => Some((timestamp + 20, attempt)),
+                _ => self.latest.get(&names::key(key)).cloned(),
+            };
             (names::key(key), read)
         });
         let reads = reads.collect();
@@ -241,7 +255,8 @@ async fn the_model_answers_as_the_server() {
     let server = open(&connect_options(&postgres.url())).await.unwrap();
     let mut model = Tables::new(0);
     let (mut of_server, mut of_model) = (Reader::default(), Reader::default());
-    let mut calls = Calls { rng: Rng::with_seed(17), first_id: 0, has_groups: false };
+    let mut calls =
+        Calls { rng: Rng::with_seed(17), first_id: 0, has_groups: false, latest: BTreeMap::new() };
     let mut seen = BTreeMap::<_, usize>::new();
     for number in 0..CALLS + CALLS_WITH_GROUPS {
         let call = calls.next(number);
@@ -254,6 +269,9 @@ async fn the_model_answers_as_the_server() {
         of_model.note(&answer);
         let (expected, answer) = (comparable(expected), comparable(answer));
         assert_eq!(answer, expected, "call {number}: {call:?}");
+        if let (Call::Decide(decision), Ok(Reply::Outcome(None))) = (&call, &answer) {
+            decision.commit.iter().for_each(|commit| calls.note_decided(commit));
+        }
         let kind = match answer {
             Err(Failure::Late) => "late commits",
             Ok(Reply::Log { rows, .. }) if rows.is_empty() => "empty pages",

@@ -1,12 +1,14 @@
 //! Isolation levels and lists of keys in a Redis cluster, whose commits claim their keys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::common::redis::{RedisCluster, RedisServer};
 use crate::storage_redis::{batch, commit, open, options, random};
 use aft_core::{Commit, KeyRange, Timestamp, WrittenKey};
 use aft_storage::{
-    CommitBatch, GuardSupport, Guards, Share, Storage, StorageError, Sweep, conformance,
+    CommitBatch, GuardSupport, Guards, LogPosition, LogScope, Share, Storage, StorageError, Sweep,
+    conformance,
 };
 use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
@@ -92,6 +94,63 @@ async fn a_lost_commit_is_no_conflict_for_ever() {
     }
     let next = open(options(&server.url())).await;
     commit(&next, &relying_on(Some(&kept), batch("next", 1, 8))).await;
+}
+
+/// Deletes all Redis keys of these kinds, and makes the server look like one that has taken over.
+async fn fail_over_without(server: &RedisServer, store: &RedisStore, kinds: &[&str]) {
+    for name in kinds.iter().flat_map(|kind| hashes(server, kind)) {
+        server.cli(&["DEL", &name]);
+    }
+    assert_eq!(server.cli(&["DEBUG", "CHANGE-REPL-ID"]), "OK");
+    store.commits_since(&LogPosition::default(), LogScope::All).await.expect("the log");
+}
+
+/// The master with the outcome fails over, and the master with the latest version does not.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_latest_version_whose_commit_is_lost_gives_way() {
+    let server = RedisServer::start_cluster(&["--enable-debug-command", "yes"]);
+    let store = open(isolated(&server.url())).await;
+    let (kept, lost) = (batch("kept", 1, 5), batch("lost", 2, 6));
+    commit(&store, &kept).await;
+    commit(&store, &lost).await;
+    store.maintain().await.expect("housekeeping");
+    for outcomes in hashes(&server, "outcomes") {
+        server.cli(&["HDEL", &outcomes, "lost"]);
+    }
+    fail_over_without(&server, &store, &[]).await;
+    let refused = store.commit(relying_on(Some(&lost), batch("refused", 1, 7))).await;
+    assert_eq!(refused, Err(StorageError::Conflict(Vec::new())));
+    let keys: Vec<_> = lost.commit.keys.iter().map(|written| written.key.clone()).collect();
+    assert_eq!(store.latest_versions(&keys).await, Ok(vec![Some(kept.commit.clone()), None]));
+    commit(&store, &relying_on(Some(&kept), batch("next", 1, 8))).await;
+}
+
+/// The master with the claims fails over, and the master with the outcome does not.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_whose_claims_are_lost_is_listed_and_guarded() {
+    let server = RedisServer::start_cluster(&["--enable-debug-command", "yes"]);
+    let kept = batch("kept", 1, 5);
+    commit(&*open(isolated(&server.url())).await, &kept).await;
+    let store = open(options(&server.url())).await;
+    fail_over_without(&server, &store, &["claims", "heads", "keys"]).await;
+    let refused = store.commit(relying_on(None, batch("blind", 1, 7))).await;
+    assert_eq!(refused, Err(StorageError::Conflict(vec![kept.commit.clone()])));
+    let listed = store.keys(&KeyRange::default(), 9).await.expect("keys");
+    assert_eq!(listed.keys, [kept.commit.keys[0].key.clone()]);
+    commit(&store, &relying_on(Some(&kept), batch("next", 1, 8))).await;
+}
+
+/// The claim of the first sending is on the master only. The repetition must not go on to the outcome.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_claim_waits_for_replicas() {
+    let server = RedisServer::start_cluster(&[]);
+    let wait_within = Duration::from_millis(10);
+    let store = open(RedisOptions { wait: 1, wait_within, ..isolated(&server.url()) }).await;
+    for _ in 0..2 {
+        let answer = store.commit(batch("waiting", 1, 5)).await;
+        assert!(matches!(answer, Err(StorageError::Unconfirmed(_))), "{answer:?}");
+        assert_eq!(server.cli(&["KEYS", "test:data/*"]), "", "the commit has passed its claim");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

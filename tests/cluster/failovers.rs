@@ -1,10 +1,13 @@
-//! A commit wrote `a` and `b`. The store acknowledges the deletion of `b`, and loses it in a failover.
+//! A commit wrote `a` and `b`. The store acknowledges a later commit, and loses it in a failover.
 
 use std::time::Duration;
 
-use aft_node::{Lifetime, NewValue, NodeConfig};
+use aft_core::Timestamp;
+use aft_node::{ClientReply, Isolation, Lifetime, NewValue, NodeConfig, Refusal};
+use aft_storage::{GuardSupport, Share, Sweep};
 use bytes::Bytes;
 
+use super::guarded::{BOTH, reader};
 use super::harness::{Cluster, decided, some};
 
 /// Long enough for nodes to collect what a commit supersedes.
@@ -13,7 +16,9 @@ const SOON: Duration = Duration::from_secs(8);
 const LONG: Duration = Duration::from_secs(40 * 60);
 
 fn with_a_and_b() -> Cluster {
-    let mut cluster = Cluster::with(2, NodeConfig { collects: true, ..NodeConfig::default() });
+    let guards = GuardSupport::KeysAndRanges;
+    let config = NodeConfig { collects: true, guards, ..NodeConfig::default() };
+    let mut cluster = Cluster::with(2, config);
     cluster.write(0, &[("a", "1"), ("b", "1")]);
     cluster.pass_following(SOON);
     cluster
@@ -76,7 +81,7 @@ fn a_node_that_cannot_read_the_log_forgets_no_deletion() {
 }
 
 #[test]
-fn a_deletion_that_the_old_server_acknowledges_late_is_found_lost() {
+fn a_commit_that_the_old_server_acknowledges_late_is_sent_to_the_new_one() {
     let mut cluster = with_a_and_b();
     let txn = cluster.begin(0);
     assert!(cluster.put_new(0, &txn, "b", NewValue::DELETION));
@@ -91,9 +96,11 @@ fn a_deletion_that_the_old_server_acknowledges_late_is_found_lost() {
         cluster.put_back(commit);
         cluster.release();
     });
-    assert_eq!(decided(&cluster.answer(request)), Some(true));
+    assert!(!cluster.is_answered(request));
     cluster.pass_following(SOON);
-    assert_b_is_back(&mut cluster);
+    assert_eq!(decided(&cluster.answer(request)), Some(true));
+    assert!(cluster.store.outcome_now(&txn.transaction_id()).is_some());
+    assert_eq!([0, 1].map(|node| cluster.read(node, "b")), [None, None]);
 }
 
 #[test]
@@ -109,4 +116,103 @@ fn a_deletion_that_the_store_keeps_stays_and_is_forgotten_in_time() {
             assert_eq!(cluster.status(node).garbage.ended, forgotten);
         }
     }
+}
+
+/// Both nodes cache new values of `b` and `c`.
+fn write_and_read(cluster: &mut Cluster) {
+    cluster.write(0, &[("b", "lost"), ("c", "lost")]);
+    cluster.pass_following(SOON);
+    for (node, name) in [(0, "b"), (0, "c"), (1, "b"), (1, "c")] {
+        assert_eq!(cluster.read(node, name), some("lost"));
+    }
+}
+
+#[test]
+fn nodes_drop_cached_values_and_abort_their_transactions() {
+    let mut cluster = with_a_and_b();
+    cluster.fail_over_after(write_and_read);
+    let running = reader(&mut cluster, 1, &["b"]);
+    cluster.pass_following(Duration::from_secs(1));
+    assert_eq!(cluster.get(1, &running, &["a"]), Err(Refusal::FailedOver));
+    assert_b_is_back(&mut cluster);
+    assert_eq!([0, 1].map(|node| cluster.read(node, "c")), [None, None]);
+}
+
+#[test]
+fn an_id_whose_commit_is_lost_is_open_on_the_node_that_committed_it() {
+    let mut cluster = with_a_and_b();
+    let txn = cluster.begin(0);
+    assert!(cluster.put(0, &txn, "b", "lost"));
+    cluster.fail_over_after(|cluster| assert_eq!(cluster.commit(0, &txn), Some(true)));
+    cluster.pass_following(Duration::from_secs(1));
+    assert!(matches!(cluster.retry(0, &txn.transaction_id()), ClientReply::Started(_)));
+}
+
+#[test]
+fn reads_wait_until_the_log_of_the_new_server_is_read() {
+    let mut cluster = with_a_and_b();
+    cluster.fail_over_after(write_and_read);
+    let found = cluster.begin_reading(1);
+    let txn = cluster.begin(1);
+    let overdue = cluster.send_get(1, &txn, &["b"]);
+    cluster.pass(NodeConfig::default().request_timeout);
+    assert!(matches!(cluster.values(overdue), Err(Refusal::Storage(_))));
+    let waiting = cluster.send_get(1, &txn, &["b"]);
+    assert!(!cluster.is_answered(waiting));
+    cluster.end_reading(1, found);
+    assert_eq!(cluster.values(waiting), Ok(vec![some("1")]));
+}
+
+/// No node has noticed the failover yet.
+#[test]
+fn no_guarded_commit_rests_on_a_lost_version() {
+    for (isolation, name) in BOTH.into_iter().flat_map(|level| [(level, "b"), (level, "c")]) {
+        let mut cluster = with_a_and_b();
+        cluster.lose_after(write_and_read);
+        let txn = reader(&mut cluster, 1, &[name]);
+        assert!(cluster.put(1, &txn, name, "rests on a lost value"));
+        let answer = cluster.commit_at(1, &txn, isolation);
+        let ClientReply::Decided { committed: false, why, .. } = answer else {
+            panic!("{answer:?}")
+        };
+        assert_eq!(why, Some(Refusal::FailedOver));
+        assert_eq!([cluster.read(1, "b"), cluster.read(1, "c")], [some("1"), None]);
+    }
+}
+
+#[test]
+fn no_guarded_commit_rests_on_a_lost_deletion() {
+    let mut cluster = with_a_and_b();
+    cluster.lose_after(|cluster| end_b(cluster, NewValue::DELETION, SOON));
+    let txn = reader(&mut cluster, 1, &["b"]);
+    assert!(cluster.put(1, &txn, "b", "created"));
+    assert_eq!(decided(&cluster.commit_at(1, &txn, Isolation::UpdateAtomic)), Some(false));
+}
+
+/// The store has forgotten one of two deleted keys. The transaction has read both deletions.
+#[test]
+fn a_deletion_that_the_store_has_forgotten_is_no_lost_version() {
+    let mut cluster = with_a_and_b();
+    let mut deleted_at = Vec::new();
+    for name in ["c", "d"] {
+        let txn = cluster.begin(0);
+        assert!(cluster.put_new(0, &txn, name, NewValue::DELETION));
+        assert_eq!(cluster.commit(0, &txn), Some(true));
+        cluster.pass_following(SOON);
+        deleted_at.push(Timestamp(cluster.wall_ns() - 1_000_000_000));
+    }
+    let txn = reader(&mut cluster, 1, &["c", "d"]);
+    let (before, never) = (deleted_at[0], Timestamp(0));
+    let swept = cluster.store.sweep_now(&Sweep {
+        superseded_before: before,
+        ended_before: before,
+        outcomes_before: never,
+        late_before: never,
+        orphans_before: never,
+        share: Share::ALL,
+        entries_max: 100,
+    });
+    assert_eq!(swept.versions, 1);
+    assert!(cluster.put(1, &txn, "a", "2"));
+    assert_eq!(decided(&cluster.commit_at(1, &txn, Isolation::Serializable)), Some(true));
 }

@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(15);
 
 pub struct Cluster {
     nodes: Vec<Option<Node>>,
-    store: Arc<MemoryStore>,
+    pub store: Arc<MemoryStore>,
     elapsed: Duration,
     tickets: u64,
     lives: u64,

@@ -182,60 +182,19 @@ fn lost_commits_of_several_keys_give_way_together() {
     }
 }
 
-/// The commits of one second to a busy key are lost. Reads do not step back through the lost versions one by one.
+/// An operator has deleted the only version of a key, so no node learns of a failover. The key can be read and written again.
 #[test]
-fn many_lost_versions_of_one_key_give_way_together() {
-    let config = NodeConfig { collects: true, cache_bytes_max: 0, ..NodeConfig::default() };
-    let mut cluster = Cluster::with(1, config);
-    cluster.write(0, &[("k", "old")]);
-    let reader = cluster.begin(0);
-    assert!(cluster.get(0, &reader, &["k"]).is_ok());
-    let lost: Vec<_> = (0..200).filter_map(|_| cluster.write(0, &[("k", "lost")])).collect();
-    assert_eq!(lost.len(), 200);
-    lost.iter().for_each(|token| cluster.lose(token));
-    let mut reads = (0..3).map(|_| {
-        let txn = cluster.begin(0);
-        cluster.get(0, &txn, &["k"])
-    });
-    assert_eq!(reads.find(Result::is_ok), Some(Ok(vec![some("old")])));
-}
-
-/// Two commits are lost. A read of k finds out that the newer one is lost. The older one is the only known
-/// version of l then, and does not fit the version of k that was read.
-#[test]
-fn a_lost_version_that_fits_nothing_gives_way() {
-    let config = NodeConfig { collects: true, cache_bytes_max: 0, ..NodeConfig::default() };
-    let mut cluster = Cluster::with(1, config);
-    cluster.write(0, &[("k", "old"), ("l", "old")]);
-    let reader = cluster.begin(0);
-    assert!(cluster.get(0, &reader, &["k"]).is_ok());
-    let lost = [vec![("k", "lost"), ("l", "lost")], vec![("k", "lost too")]];
-    let lost = lost.map(|writes| cluster.write(0, &writes).expect("a token"));
-    lost.iter().for_each(|token| cluster.lose(token));
-    let mut reads = (0..4).map(|_| {
-        let txn = cluster.begin(0);
-        let k = cluster.get(0, &txn, &["k"])?;
-        Ok([k, cluster.get(0, &txn, &["l"])?].concat())
-    });
-    assert_eq!(reads.find(Result::is_ok), Some(Ok::<_, Refusal>(vec![some("old"); 2])));
-}
-
-/// The store has lost the only version of a key. The key does not read as missing, and it can be written again.
-#[test]
-fn a_key_of_which_everything_is_lost_is_refused_until_it_is_written() {
+fn a_key_of_which_everything_is_lost_is_missing() {
     let config = NodeConfig { collects: true, cache_bytes_max: 0, ..NodeConfig::default() };
     let mut cluster = Cluster::with(2, config);
     let lost = cluster.write(0, &[("k", "lost")]).expect("a token");
     // The other node finds the commit in the log.
     cluster.pass_following(SOON);
     cluster.lose(&lost);
-    for node in [0, 1, 0, 1] {
+    for node in [0, 1] {
         let txn = cluster.begin(node);
-        assert_eq!(
-            cluster.get(node, &txn, &["k"]),
-            Err(Refusal::Collected(key("k"))),
-            "node {node}"
-        );
+        assert_eq!(cluster.get(node, &txn, &["k"]), Err(Refusal::Collected(key("k"))));
+        assert_eq!(cluster.read(node, "k"), None, "node {node}");
     }
     cluster.write(0, &[("k", "new")]);
     cluster.settle();
@@ -255,6 +214,7 @@ fn a_lost_version_that_fits_nothing_gives_way_if_it_is_known_at_one_key_only() {
         cluster.pass_following(SOON);
         assert_eq!(cluster.usage().superseded, 0, "the older versions have left the version index");
     });
+    cluster.pass_following(Duration::from_secs(1));
     let mut reads = (0..4).map(|_| {
         let txn = cluster.begin(0);
         let k = cluster.get(0, &txn, &["k"])?;

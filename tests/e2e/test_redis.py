@@ -329,6 +329,22 @@ def test_a_master_that_sentinels_watch(
     assert replica.cli("ZCARD", "aft:{0}:log") == "2"
 
 
+def test_commits_follow_a_planned_failover_while_the_former_master_takes_writes(
+    serve: Callable[..., Redis], start: Callable[..., Daemon]
+) -> None:
+    former, present = serve().start(), serve().start()
+    sentinel = serve(sentinel=True).start()
+    sentinel.cli("SENTINEL", "MONITOR", "mine", "127.0.0.1", str(former.port), "1")
+    with aft.Client(start(*on(sentinel, "--redis-sentinel", "mine")).ipc) as client:
+        client.put("before", b"v")
+        # The sentinel names another master, and no connection to the former one breaks.
+        sentinel.cli("SENTINEL", "REMOVE", "mine")
+        sentinel.cli("SENTINEL", "MONITOR", "mine", "127.0.0.1", str(present.port), "1")
+        until(lambda: client.get("before") is None, 30)
+        client.put("after", b"v")
+    assert [server.cli("ZCARD", "aft:{0}:log") for server in (former, present)] == ["1", "1"]
+
+
 @pytest.mark.parametrize("login", [":hush", "app:hush"])
 def test_sentinels_with_a_password_behind_silent_ones(
     serve: Callable[..., Redis], start: Callable[..., Daemon], login: str

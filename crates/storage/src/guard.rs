@@ -34,17 +34,15 @@ pub enum GuardSupport {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Guards {
     /// The checked keys, in order. Each has the version that the transaction read, or `None` if the transaction found no
-    /// version. The commit takes effect only if this is still the latest version of the key.
-    ///
-    /// If the read version deleted the key, or has expired, the store may have forgotten the key since. This counts as
-    /// unchanged.
+    /// version. The commit takes effect only if exactly this is the latest version of the key. An older one, or none, is a
+    /// conflict, too: the store has lost the version, or has forgotten the key. Such a conflict names no commit.
     pub keys: Vec<(Key, Option<Version>)>,
     /// Ranges that the transaction listed. The commit takes effect only if every key with a value in these ranges is one of
     /// `keys`.
     pub ranges: Vec<KeyRange>,
-    /// The transaction has read versions that the store had not confirmed. So the latest version of each of `keys` must be the
-    /// one that was read: an older one, or none, is a conflict, too. Such a conflict may name no commit, and is not stable,
-    /// since the version may still arrive. Only for a store that [chains commits](crate::Profile::chains_commits).
+    /// The transaction has read a version that is still on its way to the store. So a conflict for the lack of this version is
+    /// not final, and the node sends the same commit again. Only for a store that
+    /// [chains commits](crate::Profile::chains_commits).
     pub is_exact: bool,
 }
 
@@ -57,7 +55,7 @@ impl Guards {
 
     /// Whether the commit must be refused because a version that it has read is not there. `latest` is the key's latest version.
     pub fn lacks(&self, expected: Option<&Version>, latest: Option<&Version>) -> bool {
-        self.is_exact && latest < expected
+        latest < expected
     }
 }
 

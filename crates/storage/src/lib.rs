@@ -78,6 +78,9 @@ pub enum StorageError {
     /// The commit relied on versions that are not the latest ones any more. The commit wrote nothing and will write nothing
     /// later, whether it is sent again or not. Contains the commits that wrote the newer versions, as far as the store knows
     /// them.
+    ///
+    /// Without any commit, the store may only lack a version that was read. If that version arrives, an earlier call that was
+    /// never confirmed may still take effect.
     #[error("other transactions have committed newer versions of keys that this commit relies on")]
     Conflict(Vec<Arc<Commit>>),
     /// The timestamp of the commit is not greater than this one, which a guarded commit has claimed for one of the keys. The
@@ -285,7 +288,8 @@ pub trait Storage: Send + Sync + 'static {
     }
 
     /// How often [`commits_since`](Self::commits_since) has found that the server was restarted or replaced. Such a server
-    /// may lack acknowledged commits. When the number changes, the node reads the whole log again.
+    /// may lack acknowledged commits. When the number changes, the node drops all that it knows of the store, and reads
+    /// the whole log again.
     fn failovers(&self) -> u64 {
         0
     }

@@ -343,10 +343,11 @@ impl State {
         self.floors.check(commit)?;
         let Some(guards) = guards else { return Ok(()) };
         let at = commit.version.timestamp;
-        let (mut newer, mut is_early) = (BTreeMap::new(), false);
+        let (mut newer, mut lacks_version) = (BTreeMap::new(), false);
         for (key, expected) in &guards.keys {
             let head = self.head(key);
-            is_early |= guards.lacks(expected.as_ref(), head.as_ref().map(|head| &head.version));
+            lacks_version |=
+                guards.lacks(expected.as_ref(), head.as_ref().map(|head| &head.version));
             let head = head.filter(|head| Some(&head.version) > expected.as_ref());
             newer.extend(head.map(|head| (head.version.clone(), head)));
         }
@@ -356,7 +357,7 @@ impl State {
                 unseen.filter_map(|key| self.head(key).filter(|head| head.is_news(key, at)));
             newer.extend(heads.map(|head| (head.version.clone(), head)));
         }
-        if newer.is_empty() && !is_early {
+        if newer.is_empty() && !lacks_version {
             Ok(())
         } else {
             Err(StorageError::Conflict(newer.into_values().collect()))

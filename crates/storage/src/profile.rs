@@ -49,8 +49,8 @@ pub struct Profile {
     pub lists_keys: bool,
     /// What the store can check when it decides a commit.
     pub guards: GuardSupport,
-    /// Whether the store checks [exact guards](super::Guards::is_exact), and as a rule decides commits in the order of their
-    /// calls. A node may then send a commit before the one that it relies on is confirmed.
+    /// Whether the store as a rule decides commits in the order of their calls, and takes a commit again that
+    /// [came too early](super::Guards::is_exact). A node may then send a commit before the one that it relies on is confirmed.
     pub chains_commits: bool,
     /// Default pause between two complete sweeps of the store. An operator can set another pause.
     pub sweep_interval: Duration,

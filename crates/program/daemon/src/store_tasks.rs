@@ -63,6 +63,8 @@ async fn follow(
             (position, scope, failovers) =
                 (LogPosition::default(), LogScope::All, store.failovers());
             worker.send(Command::StoreFailedOver);
+            // The node must have dropped its own commits before the log is read. Otherwise it could miss one.
+            begins = true;
             continue;
         }
         let mut is_end = true;

@@ -478,11 +478,6 @@ impl VersionIndex {
         }
     }
 
-    /// The known commits that delete a key or write a value that expires. A commit may occur several times.
-    pub fn commits_that_may_end(&self) -> impl Iterator<Item = &Arc<Commit>> {
-        self.keys.values().flat_map(|known| known.commits.iter()).filter(|commit| commit.may_end())
-    }
-
     /// Whether the index has ever known a key that was deleted, or whose value expires.
     pub fn has_known_endings(&self) -> bool {
         self.has_known_endings

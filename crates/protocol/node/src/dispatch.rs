@@ -2,6 +2,7 @@
 
 use super::balancing::Balancing;
 use super::event::{Event, OpId, StoreResult};
+use super::new_history::HeldRequests;
 use super::peer::PeerMessage;
 use super::reads::{Reads, Scan};
 use super::reclaiming::{Departed, GarbageCollector};
@@ -19,6 +20,7 @@ pub(super) struct Parts {
     pub(super) garbage: GarbageCollector,
     pub(super) departed: Departed,
     pub(super) balancing: Balancing,
+    pub(super) held: HeldRequests,
 }
 
 impl Parts {
@@ -39,6 +41,7 @@ impl Parts {
         transactions.attempts.running.len() == 0
             && transactions.store_ops.len() + reads.store_ops.len() == 0
             && transactions.peer_calls.len() == 0
+            && self.held.is_empty()
     }
 
     /// Handles one event, and the timers that are due.
@@ -61,7 +64,8 @@ impl Parts {
         }
     }
 
-    fn on_event(&mut self, turn: &mut Turn<'_>, event: Event) {
+    pub(super) fn on_event(&mut self, turn: &mut Turn<'_>, event: Event) {
+        let Some(event) = self.hold_while_reloading(turn, event) else { return };
         let Self { transactions, reads, garbage, .. } = self;
         if let Event::Get { txn: Some(txn), .. }
         | Event::Scan { txn: Some(txn), .. }
@@ -84,11 +88,11 @@ impl Parts {
             }
             Event::CommitsInLog(commits) => {
                 garbage.grace_periods.look_for_strangers(turn.now.elapsed, replication, &commits);
-                commits.iter().for_each(|commit| replication.learn_logged(turn, commit));
+                commits.iter().for_each(|commit| replication.learn_confirmed(turn, commit));
             }
             Event::StoreClock(reading) => replication.store_clock(turn.now, reading),
             Event::LogDamaged => replication.distrust_log(),
-            Event::StoreFailedOver => replication.store_failed_over(turn.now.elapsed),
+            Event::StoreFailedOver => self.begin_history(turn),
             Event::LogScanStarted => {
                 replication.log_scan_started(turn.now.elapsed);
                 garbage.grace_periods.log_scan_started(turn.now.elapsed);
@@ -96,6 +100,7 @@ impl Parts {
             Event::LogScanFinished => {
                 transactions.log_scan_finished(turn);
                 garbage.grace_periods.log_scan_finished(&mut transactions.attempts.running.epochs);
+                self.release_held(turn);
             }
             Event::Peer(message) => self.on_peer_message(turn, message),
             Event::ReplyArriving(holder) => transactions.peer_calls.wait_on(turn, &holder),
@@ -116,7 +121,7 @@ impl Parts {
                 reads.scan(turn, transactions, request_id, txn, scan);
             }
             Event::Put { request_id, txn: Some(txn), writes } => {
-                transactions.attempts.put(turn, request_id, &txn, writes);
+                transactions.put(turn, request_id, &txn, writes);
             }
             Event::Put { request_id, txn: None, writes } => {
                 transactions.autocommit_put(turn, request_id, writes);
@@ -184,6 +189,7 @@ impl Parts {
     }
 
     fn on_stored(&mut self, turn: &mut Turn<'_>, op: OpId, result: StoreResult) {
+        let result = self.unless_outdated(op, result);
         let Self { transactions, reads, garbage, .. } = self;
         if reads.store_ops.has(op) {
             reads.stored(turn, transactions, op, result);
@@ -211,6 +217,7 @@ impl Parts {
         match timer {
             // Precedences are looked at after each event.
             Timer::Precedence => {}
+            Timer::Held => self.refuse_overdue(turn),
             Timer::Gossip => transactions.replication.gossip.end_interval(turn),
             Timer::Heartbeat => transactions.replication.gossip.heartbeat(turn),
             Timer::Collect => {

@@ -202,8 +202,8 @@ pub enum Event {
     StoreClock(ClockReading),
     /// The driver could not read an entry of the store's log. The keys that the entry's commit wrote are not known.
     LogDamaged,
-    /// The store's server was restarted or replaced, and may have lost commits. The running log scan starts again at the
-    /// beginning of the log, and includes the commits of this process.
+    /// The store's server was restarted or replaced, and may have lost commits. The node drops what it has cached, and aborts
+    /// its transactions. The driver must then read the whole log again, with the commits of this process.
     StoreFailedOver,
     /// The driver starts to read the store's log for commits of other processes.
     LogScanStarted,

@@ -30,6 +30,7 @@ mod dispatch;
 mod effect;
 mod event;
 mod leak_check;
+mod new_history;
 mod peer;
 mod questions;
 mod read_check;
@@ -113,7 +114,14 @@ impl Node {
         let balancing = Balancing::new(config.clone());
         Self {
             config,
-            parts: Parts { transactions, reads, garbage, departed, balancing },
+            parts: Parts {
+                transactions,
+                reads,
+                garbage,
+                departed,
+                balancing,
+                held: Default::default(),
+            },
             timers: Timers::default(),
             last_op: OpId(0),
             elapsed: Duration::ZERO,

@@ -63,6 +63,11 @@ pub enum Refusal {
         "the version of {key} that this transaction must read is no longer stored; the transaction was aborted, start it again", key = .0.abbreviated()
     )]
     Collected(Key),
+    /// The store has begun a new history, or lacks a version that the transaction has read.
+    #[error(
+        "the store may have lost commits that this transaction has read, as in a failover; the transaction was aborted, start it again"
+    )]
+    FailedOver,
     /// A foreign value has changed between two reads of the same transaction.
     #[error(
         "{key} is written without the sidecar, and has changed since this transaction read it; the transaction was aborted, start it again", key = .0.abbreviated()
@@ -341,6 +346,7 @@ impl Refusal {
             | Self::Lifetime(_)
             | Self::NoConsistentVersion(_)
             | Self::Collected(_)
+            | Self::FailedOver
             | Self::ForeignChanged(_)
             | Self::NotStored(_)
             | Self::Restarted(_)
@@ -416,6 +422,7 @@ impl Refusal {
             Self::Lifetime(_) => "lifetime",
             Self::NoConsistentVersion(_) => "no_fit",
             Self::Collected(_) => "collected",
+            Self::FailedOver => "failed_over",
             Self::ForeignChanged(_) => "foreign_changed",
             Self::NotStored(_) => "not_stored",
             Self::Conflict(_) | Self::LostUpdate(_) => "conflict",

@@ -33,6 +33,8 @@ pub(super) struct StoreOp<C> {
     pub(super) since: Duration,
     /// Timer for the deadline of the client request behind this one, if there is one.
     deadline: Option<TimerId>,
+    /// Whether the next result may belong to a former history of the store.
+    is_outdated: bool,
 }
 
 impl<C> StoreOp<C> {
@@ -105,6 +107,7 @@ impl<C> StoreOps<C> {
             remains_told: None,
             since,
             deadline,
+            is_outdated: false,
         };
         self.open.insert(op, entry);
         op
@@ -126,6 +129,17 @@ impl<C> StoreOps<C> {
         let [chance, ..] = hasher.hash_one((id, op.failures)).to_ne_bytes();
         let pause = op.pause(chance);
         turn.timers.set(turn.now.elapsed + pause, Timer::Again(id));
+    }
+
+    /// Notes that the store has begun a new history, so that a former server may answer the open requests.
+    pub(super) fn outdate(&mut self) {
+        self.open.values_mut().for_each(|op| op.is_outdated = true);
+    }
+
+    /// The request, if this is its first result since [`outdate`](Self::outdate).
+    pub(super) fn take_outdated(&mut self, id: OpId) -> Option<&StoreRequest> {
+        let op = self.open.get_mut(&id)?;
+        std::mem::take(&mut op.is_outdated).then_some(&op.request)
     }
 
     /// Repeats a request after the next log scan, which may change the result.

@@ -20,6 +20,8 @@ pub(super) enum Timer {
     CallDeadline(u64),
     /// End a precedence, or the wait of a commit for one.
     Precedence,
+    /// Answer a request that has waited too long for the log of a new history.
+    Held,
     /// Announce new commits to other nodes.
     Gossip,
     /// Look for garbage.

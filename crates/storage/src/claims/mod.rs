@@ -18,6 +18,7 @@ mod key_claims;
 mod store;
 mod turns;
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -249,7 +250,7 @@ async fn change_claims<S: ClaimStore>(
     loop {
         let admission = admit(store, need, found.claims.clone()).await?;
         let Admission::Granted(next) = &admission else { return Ok(admission) };
-        if *next == found.claims {
+        if *next == found.claims && !store.may_lose_writes() {
             return Ok(admission);
         }
         match store.replace_claims(need.key, next, found.tag).await? {
@@ -265,8 +266,26 @@ async fn admit(
     need: &Need<'_>,
     mut claims: KeyClaims,
 ) -> Result<Admission, StorageError> {
+    let latest_before = claims.latest.clone();
     if need.read.is_some() || claims.claims().len() >= CLAIMS_MAX {
         look_up(store, &mut claims).await?;
+    }
+    if let Some(Some(read)) = need.read {
+        let is_there = match claims.latest.as_ref().cmp(&Some(read)) {
+            Ordering::Greater => true,
+            Ordering::Equal if store.may_lose_writes() && claims.latest == latest_before => {
+                is_committed(store, read).await?
+            }
+            Ordering::Equal => true,
+            // Either the version is lost or has left the store, or only its claim was lost.
+            Ordering::Less => {
+                is_committed(store, read).await? && store.has_value(need.key, read).await?
+            }
+        };
+        if !is_there {
+            return Err(StorageError::Conflict(Vec::new()));
+        }
+        claims.note_committed(read);
     }
     let admission = claims.admit(need);
     let Admission::Overtaken(latest) = &admission else { return Ok(admission) };
@@ -275,6 +294,10 @@ async fn admit(
     }
     claims.latest = need.read.cloned().flatten();
     Ok(claims.admit(need))
+}
+
+async fn is_committed(store: &impl ClaimStore, version: &Version) -> Result<bool, StorageError> {
+    Ok(store.fates(std::slice::from_ref(version)).await? == [Fate::Committed])
 }
 
 /// Looks up what became of all claims on a key. Returns the claims that are not decided.
@@ -329,7 +352,8 @@ async fn newer(
     }
     let newest = store.latest_commit(need.key).await?;
     let is_as_read = newest.as_ref().map(|commit| &commit.version) == read;
-    Ok((!is_as_read).then(|| newest.into_iter().collect()))
+    let newer = newest.filter(|commit| Some(&commit.version) > read);
+    Ok((!is_as_read).then(|| newer.into_iter().collect()))
 }
 
 /// The result for all keys of a commit. A refusal counts more than an unconfirmed claim, because the commit is not decided in

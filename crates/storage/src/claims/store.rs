@@ -48,6 +48,12 @@ pub trait ClaimStore: Sync {
         tag: Option<Self::Tag>,
     ) -> Result<Option<StoredClaims<Self::Tag>>, StorageError>;
 
+    /// Whether a failover can take what a read has shown. Then a claim that is found is stored again, so that the write waits
+    /// for the replicas. And the outcome of a version that was read is looked up, whatever the claims say about it.
+    fn may_lose_writes(&self) -> bool {
+        false
+    }
+
     /// Tells what became of claimed versions, in their order.
     async fn fates(&self, claims: &[Version]) -> Result<Vec<Fate>, StorageError>;
 

@@ -17,6 +17,7 @@ pub(super) async fn run(on: &StoreUnderTest) {
     a_commit_that_relies_on_an_old_version_is_refused(on).await;
     no_commit_gets_below_what_a_guarded_one_has_checked(on).await;
     of_commits_that_rely_on_the_same_version_one_wins(on).await;
+    a_commit_that_relies_on_a_version_which_the_store_lacks_is_refused(on).await;
     if on.store.profile().chains_commits {
         an_exact_guard_needs_the_version_that_was_read(on).await;
     }
@@ -76,6 +77,26 @@ async fn a_commit_that_relies_on_an_old_version_is_refused(on: &StoreUnderTest) 
     on.store.settle_aborted(&aborted.commit.version.writer.transaction_id()).await.expect("settle");
     let aborted = guarded(on, aborted, &old);
     assert_eq!(on.commit(&aborted).await, Outcome::Aborted, "an outcome comes before the guards");
+}
+
+/// A node may have read such a version before a failover.
+async fn a_commit_that_relies_on_a_version_which_the_store_lacks_is_refused(on: &StoreUnderTest) {
+    let at = start_time(on);
+    let kept = on.batch("lacks-1", at, &["lacks/older"]);
+    on.commit(&kept).await;
+    let lost = on.batch("lacks-2", at + 10, &["lacks/none", "lacks/older"]);
+    for (name, read, written) in [
+        ("lacks-3", "lacks/older", "lacks/older"),
+        ("lacks-4", "lacks/older", "lacks/other"),
+        ("lacks-5", "lacks/none", "lacks/none"),
+    ] {
+        let batch = guarded(on, on.batch(name, at + 20, &[written]), &[(read, Some(&lost))]);
+        assert_eq!(on.store.commit(batch.clone()).await, conflict(&[]), "{name}");
+        assert_eq!(on.outcome(&batch.commit.version.writer.transaction_id()).await, None);
+    }
+    let read = [("lacks/none", None), ("lacks/older", Some(&kept))];
+    let again = guarded(on, on.batch("lacks-6", at + 30, &["lacks/older"]), &read);
+    assert_eq!(on.commit(&again).await, committed(&again));
 }
 
 async fn an_exact_guard_needs_the_version_that_was_read(on: &StoreUnderTest) {

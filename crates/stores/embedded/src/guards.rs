@@ -55,12 +55,12 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
         self.new_floors.check(&batch.commit)?;
         let Some(guards) = &batch.guards else { return Ok(()) };
         let (mut newer, records) = (BTreeMap::new(), &mut Records::new());
-        let mut is_early = false;
+        let mut lacks_version = false;
         for (key, expected) in &guards.keys {
             // The commit itself is only read if there is a conflict.
             let stored = self.engine.latest_version(key)?;
             let new = self.heads.get(key).map(|head| &head.version);
-            is_early |= guards.lacks(expected.as_ref(), stored.as_ref().max(new));
+            lacks_version |= guards.lacks(expected.as_ref(), stored.as_ref().max(new));
             if stored.as_ref().max(new) > expected.as_ref() {
                 newer.extend(
                     self.head(key, stored.as_ref(), records)?
@@ -72,7 +72,7 @@ impl<'store, 'batch> GuardCheck<'store, 'batch> {
             let unseen = self.unseen(range, guards, batch.commit.version.timestamp, records)?;
             newer.extend(unseen.into_iter().map(|head| (head.version.clone(), head)));
         }
-        if newer.is_empty() && !is_early {
+        if newer.is_empty() && !lacks_version {
             Ok(())
         } else {
             Err(StorageError::Conflict(newer.into_values().collect()))

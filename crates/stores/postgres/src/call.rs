@@ -172,7 +172,7 @@ pub struct StoredGuards {
     pub reads: Vec<(Bytes, Option<(i64, AttemptId)>)>,
     /// The ranges that the transaction has listed.
     pub ranges: Vec<TextRange>,
-    /// Whether the versions that the transaction has read must have arrived.
+    /// Whether a version that the transaction has read may still be on its way to the server.
     pub is_exact: bool,
 }
 
@@ -354,9 +354,8 @@ impl Decision {
 
     /// For each read key, whether its version must be in the tables, because no earlier commit of the group brings it.
     pub(crate) fn must_exist(&self, earlier: &[Arc<Self>]) -> impl Iterator<Item = bool> {
-        let is_exact = self.guards().is_some_and(|guards| guards.is_exact);
         self.guards().into_iter().flat_map(|guards| &guards.reads).map(move |read| {
-            is_exact && read.1.is_some() && !earlier.iter().any(|other| other.has_written(read))
+            read.1.is_some() && !earlier.iter().any(|other| other.has_written(read))
         })
     }
 

@@ -45,8 +45,15 @@ impl ClaimStore for RedisStore {
         changed.map(|found| decode(key, Some(found).filter(|found| !found.is_empty()))).transpose()
     }
 
+    fn may_lose_writes(&self) -> bool {
+        true
+    }
+
     async fn fates(&self, claims: &[Version]) -> Result<Vec<Fate>, StorageError> {
-        let outcomes = self.outcomes(claims.iter()).await?;
+        let outcomes = match self.options.wait {
+            0 => self.outcomes(claims.iter()).await?,
+            _ => self.replicated_outcomes(claims).await?,
+        };
         Ok(claims.iter().map(|claim| outcomes.fate(claim)).collect())
     }
 

@@ -29,9 +29,9 @@ pub enum FaultKind {
     TooLate,
     /// The commit is not above the floor of a key that it writes. No copy of the request can take effect later.
     Stale,
-    /// The commit relies on a key that has a newer version. No copy of the request can take effect later.
+    /// The commit relies on a key that has another version. If that one is newer, no copy of the request can take effect later.
     Conflict,
-    /// The commit relies on a version that the server does not have. An earlier copy of the request may still take effect.
+    /// The commit relies on a version that is on its way to the server. An earlier copy of the request may still take effect.
     Early,
     /// The script of a guarded commit has decided nothing, because the keys of many commits are not indexed yet.
     Behind,

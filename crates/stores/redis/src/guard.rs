@@ -157,3 +157,12 @@ pub(super) async fn watch(server: Arc<Server>, changed: Arc<Notify>) {
         }
     }
 }
+
+/// Replaces the connections whenever the master moves. After a planned failover, the former master takes writes for seconds, and
+/// loses them afterwards.
+pub(super) async fn follow_master(server: Arc<Server>) {
+    loop {
+        server.options.servers.master_moves().await;
+        server.reconnect();
+    }
+}

@@ -17,6 +17,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::{Command, Fault, FaultKind, RedisStore, Result, Script, names};
 use aft_core::{Commit, Key, Version};
+use aft_storage::claims::Fate;
 
 /// Largest number of latest versions in one script call. The server serves no other request during a call.
 const RAISED_AT_ONCE: usize = 100;
@@ -32,8 +33,7 @@ pub(super) type Pending = BTreeMap<Key, Version>;
 /// The keys whose latest versions were not stored, although the store had no newer ones.
 #[derive(Debug, Default)]
 pub(super) struct NotRaised {
-    /// The server acknowledged the commits of these keys and has lost them. Only a server with one partition can detect
-    /// this.
+    /// The server acknowledged the commits of these keys and has lost them.
     pub lost: BTreeSet<String>,
     /// A sweep has forgotten these keys.
     pub forgotten: BTreeSet<String>,
@@ -66,17 +66,24 @@ impl RedisStore {
         let mut not_raised = NotRaised::default();
         if !is_single {
             not_raised.forgotten = self.forgotten(newest).await?;
+            not_raised.lost = self.lost(newest).await?;
         }
-        let mut by_partition: BTreeMap<&str, Vec<(&Key, &Version)>> = BTreeMap::new();
-        let raised = newest.iter().filter(|(key, _)| !not_raised.forgotten.contains(key.as_str()));
-        for (key, version) in raised {
+        let mut by_partition: BTreeMap<[&str; 2], Vec<(&Key, &Version)>> = BTreeMap::new();
+        let is_left_out =
+            |key: &str| not_raised.forgotten.contains(key) || not_raised.lost.contains(key);
+        for (key, version) in newest.iter().filter(|(key, _)| !is_left_out(key.as_str())) {
             let partition = self.names.partition_of_key(key);
-            by_partition.entry(&partition.latest_versions).or_default().push((key, version));
+            let names = [&partition.latest_versions[..], &partition.keys];
+            by_partition.entry(names).or_default().push((key, version));
         }
-        let calls = by_partition.iter().flat_map(|(hash, raised)| {
+        let calls = by_partition.iter().flat_map(|(names, raised)| {
             raised.chunks(RAISED_AT_ONCE).map(|part| {
-                let keys = [*hash, outcomes, &values];
-                let keys = if is_single { &keys[..] } else { &keys[..1] };
+                let on_one_server = [names[0], outcomes, &values];
+                let keys = match (is_single, &self.claimant) {
+                    (true, _) => &on_one_server[..],
+                    (false, Some(_)) => &names[..],
+                    (false, None) => &names[..1],
+                };
                 part.iter().fold(
                     self.server.call(Script::LatestVersions, keys),
                     |call, (key, version)| {
@@ -104,6 +111,14 @@ impl RedisStore {
             );
         }
         Ok(not_raised)
+    }
+
+    /// The keys whose versions have no outcome, or another one. In a cluster, the script that stores latest versions cannot see
+    /// the outcomes.
+    async fn lost(&self, newest: &Pending) -> Result<BTreeSet<String>> {
+        let outcomes = self.outcomes(newest.values()).await?;
+        let lost = newest.iter().filter(|(_, version)| outcomes.fate(version) != Fate::Committed);
+        Ok(lost.map(|(key, _)| key.as_str().to_owned()).collect())
     }
 
     /// The keys without a latest version whose values do not exist. In a cluster, the script that stores latest versions
@@ -157,6 +172,7 @@ impl RedisStore {
             }
             open = again;
         }
+        self.repair.demand();
         let key = open.first().map(|&place| &keys[place]);
         let why = format!("the latest version of {key:?} has no commit record");
         Err(Fault::new(FaultKind::Damaged, why))

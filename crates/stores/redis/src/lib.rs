@@ -15,6 +15,7 @@
 //! - **The latest version** of each key is stored soon after the commit (see `latest_versions`).
 //! - **Guards** are checked by the script that decides the commit (see `guarded`). A cluster needs `claims` instead.
 //! - **The log** is explained in `log`, the list of all keys in `listing`.
+//! - **After a failover** in a cluster, the latest versions may not fit the commits that are left; see `repair`.
 //! - **An error** that is not known to mean "not done" leaves open whether the commit took effect. The same
 //!   holds for every later reply to that commit; see `fault`. The store deletes the versions of a commit only
 //!   if the id has another outcome.
@@ -68,6 +69,7 @@ mod open;
 mod original;
 mod outcomes;
 mod permissions;
+mod repair;
 mod scan;
 mod scripts;
 mod server;
@@ -143,6 +145,7 @@ pub struct RedisOptions {
 /// A [`Storage`] in Redis or Valkey; see the [module documentation](self).
 pub struct RedisStore {
     _watch: TaskGuard,
+    _follow_master: TaskGuard,
     options: RedisOptions,
     server: Arc<Server>,
     names: Names,
@@ -156,6 +159,7 @@ pub struct RedisStore {
     format: FormatWatch,
     /// See [`Storage::failovers`].
     failovers: AtomicU64,
+    repair: repair::Repair,
     /// Whether this process keeps the list of keys up to date: it has listed keys, or the store is large.
     has_listed: AtomicBool,
     /// The same for the set of all versions.
@@ -186,6 +190,10 @@ impl RedisStore {
         let watch = guard::watch(server.clone(), changed);
         Ok(Self {
             _watch: TaskGuard::spawn(&*options.runtime, watch),
+            _follow_master: TaskGuard::spawn(
+                &*options.runtime,
+                guard::follow_master(server.clone()),
+            ),
             claimant: has_claims.then(|| Claimant::new(options.runtime.clone())),
             options,
             server,
@@ -196,6 +204,7 @@ impl RedisStore {
             log_read_failure: LogReadFailure::default(),
             format: FormatWatch::default(),
             failovers: AtomicU64::new(0),
+            repair: repair::Repair::default(),
             has_listed: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
         })
@@ -226,12 +235,8 @@ impl RedisStore {
         if self.options.wait == 0 {
             return Ok(found);
         }
-        let partition = self.names.partition_of_id(id);
-        // The key starts with the partition's hash tag, so it is on the server that holds the outcome.
-        let touched = format!("{}-told", partition.sequence);
         // The server that waits reads the outcome again: after a failover, it is not the server that gave `stored`.
-        let call = self.server.call(Script::Touch, &[&touched, &partition.outcomes]);
-        let replicated = self.server.write::<Option<Bytes>>(call.arg(id.as_str())).await;
+        let replicated = self.touch(id).await;
         let lost = || Fault::new(FaultKind::Unanswered, "the master no longer has the outcome");
         let found = replicated.and_then(|stored| outcomes::decode(id, &stored.ok_or_else(lost)?));
         found.map_err(|fault| Fault { kind: FaultKind::Unanswered, ..fault })
@@ -289,6 +294,9 @@ impl Storage for RedisStore {
             let id = batch.commit.version.writer.transaction_id();
             return self.find_outcome(&id).await?.ok_or(StorageError::Refused(why));
         }
+        if batch.guards.is_some() {
+            self.repair_if_due().await.map_err(|fault| StorageError::Unconfirmed(fault.why))?;
+        }
         claimant.commit(self, &batch, self.commit_with(&batch, None)).await
     }
 
@@ -340,6 +348,7 @@ impl Storage for RedisStore {
     async fn maintain(&self) -> Result<(), StorageError> {
         let has_committed = !self.pending.lock().is_empty();
         self.raise_pending().await?;
+        self.repair_if_due().await?;
         if has_committed {
             self.notice_size().await?;
         }

@@ -17,7 +17,8 @@ use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Command, Fault, FaultKind, Info, Partition, RedisStore, Result, Script, info, outcomes,
+    Command, Fault, FaultKind, Info, Partition, RedisStore, Result, Script, Topology, info,
+    outcomes,
 };
 use aft_storage::{LogEnd, LogPage, LogPosition, LogScope, codec};
 
@@ -87,6 +88,10 @@ impl RedisStore {
                     event = "log.read_from_start",
                     "Redis was restarted or failed over; reading its commit log from the beginning"
                 );
+                // Other connections may still lead to the former master.
+                if self.server.topology == Topology::One {
+                    self.server.reconnect();
+                }
                 self.failovers.fetch_add(1, Ordering::Relaxed);
                 Ok(start)
             }
@@ -119,7 +124,9 @@ impl RedisStore {
             let ids = infos.iter().map(|(_, info)| info.get(field));
             if let Some(mut ids) = ids.collect::<Option<Vec<_>>>() {
                 ids.sort_unstable();
-                return Ok(xxh3_64(ids.join(" ").as_bytes()));
+                let history = xxh3_64(ids.join(" ").as_bytes());
+                self.repair.note_history(history);
+                return Ok(history);
             }
         }
         let why = "INFO has neither master_replid nor run_id, so a restart of the server cannot be detected";

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
-use super::{Fault, FaultKind, Names, RedisStore, Result};
+use super::{Fault, FaultKind, Names, RedisStore, Result, Script};
 use aft_core::{Commit, Key, Outcome, TransactionId, Version};
 use aft_storage::claims::Fate;
 use aft_storage::codec;
@@ -74,6 +75,24 @@ impl RedisStore {
         let stored = ids.iter().zip(self.server.fields(&wanted).await?);
         let found = stored.filter_map(|(id, stored)| Some((id.clone(), decode(id, &stored?))));
         Ok(Outcomes(found.collect()))
+    }
+
+    /// The same, when enough replicas have these outcomes.
+    pub(super) async fn replicated_outcomes(&self, of: &[Version]) -> Result<Outcomes> {
+        let ids: BTreeSet<_> = of.iter().map(|version| version.writer.transaction_id()).collect();
+        let stored = try_join_all(ids.iter().map(|id| self.touch(id))).await?;
+        let stored = ids.iter().zip(stored);
+        let found = stored.filter_map(|(id, stored)| Some((id.clone(), decode(id, &stored?))));
+        Ok(Outcomes(found.collect()))
+    }
+
+    /// Reads the outcome of an id, and waits until enough replicas have all that its server has.
+    pub(super) async fn touch(&self, id: &TransactionId) -> Result<Option<Bytes>> {
+        let partition = self.names.partition_of_id(id);
+        // The key starts with the partition's hash tag, so it is on the server that holds the outcome.
+        let touched = format!("{}-told", partition.sequence);
+        let call = self.server.call(Script::Touch, &[&touched, &partition.outcomes]);
+        self.server.write(call.arg(id.as_str())).await
     }
 }
 

@@ -52,6 +52,11 @@ pub trait Servers: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// cluster.
     async fn connect(&self, to: Target) -> Result<Arc<dyn Connection>>;
 
+    /// Returns when connections that were made before may lead to a server that is not the master any more, although it answers.
+    async fn master_moves(&self) {
+        std::future::pending().await
+    }
+
     /// Refuses servers whose topology does not fit the configured addresses.
     fn check(&self, _topology: Topology) -> Result<(), OpenError> {
         Ok(())

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 
-use super::{Command, Pending, RedisStore, Result, Script, Topology, names};
+use super::{Command, Pending, RedisStore, Result, Topology};
 use aft_core::{Key, Version};
 
 /// A version of a key, and the newer version of the same key that supersedes it.
@@ -48,7 +48,7 @@ impl RedisStore {
     }
 
     /// Splits versions into those that exist completely and all others.
-    async fn split(&self, versions: Pending) -> Result<(Pending, Pending)> {
+    pub(super) async fn split(&self, versions: Pending) -> Result<(Pending, Pending)> {
         let left = self.left(versions.iter()).await?;
         let (all, others): (Vec<_>, Vec<_>) =
             versions.into_iter().zip(left).partition(|(_, left)| *left == Left::All);
@@ -70,26 +70,12 @@ impl RedisStore {
                 *newest = stays;
             }
         }
-        try_join_all(lost.into_values().map(|stays| self.lower(stays))).await?;
+        let lowered = lost.into_values();
+        let lowered =
+            lowered.map(|stays| self.lower_to(&stays.key, &stays.by, Some(&stays.version)));
+        try_join_all(lowered).await?;
         let confirmed = superseded.into_iter().zip(left).filter(|(_, left)| *left == Left::All);
         Ok(confirmed.map(|(gone, _)| gone).collect())
-    }
-
-    async fn lower(
-        &self,
-        SupersededVersion { key, version, by }: &SupersededVersion,
-    ) -> Result<()> {
-        let hash = &self.names.partition_of_key(key).latest_versions;
-        let [lost, older] = [by, version].map(names::latest_version);
-        let call = self.server.call(Script::Replace, &[hash]).args([key.as_str(), &lost, &older]);
-        if self.server.ask::<u64>(call).await? > 0 {
-            tracing::warn!(
-                event = "store.commits_lost",
-                key = key.as_str(),
-                "the server has lost the latest commit of a key"
-            );
-        }
-        Ok(())
     }
 
     /// Finds out which parts of each version still exist. The result has the order of `versions`.

@@ -41,6 +41,7 @@ impl Attempts {
             as_of,
             isolation: Isolation::default(),
             reads_fresh: false,
+            presumed_forgotten: None,
             chained: None,
             required: Default::default(),
         };

@@ -74,6 +74,11 @@ impl RecentOutcomes {
         self.decided.insert(base, decided, bytes);
     }
 
+    /// Forgets the outcomes that the store has told, because it may have lost them.
+    pub(crate) fn forget_decided(&mut self) {
+        self.decided = Recent::new(self.decided.entries_max, self.decided.map.hasher());
+    }
+
     /// Notes that an attempt committed without writes and that its outcome is not stored.
     pub(crate) fn note_read_only(&mut self, attempt: &AttemptId) {
         self.read_only.insert(attempt.clone(), (), attempt.as_str().len());

@@ -1,6 +1,6 @@
 //! The attempts that run on this node, and the fast-ballot right of each attempt.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -65,6 +65,9 @@ pub(crate) struct Attempt {
     pub(crate) isolation: Isolation,
     /// See [`Demands::reads_fresh`].
     pub(crate) reads_fresh: bool,
+    /// The keys that were read without a value, and that the store may have forgotten since. `None` until the store has
+    /// refused the commit for the lack of a version.
+    pub(crate) presumed_forgotten: Option<BTreeSet<Key>>,
     /// The key whose chain the attempt has joined, and the commit in flight that it follows.
     pub(crate) chained: Option<(Key, Option<Version>)>,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.

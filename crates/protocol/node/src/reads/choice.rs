@@ -64,7 +64,7 @@ pub(super) enum ChooseError {
 
 /// What one choice has found out beside the versions.
 struct Findings {
-    /// Commits that the choice has passed over, and that the store may have lost.
+    /// Commits that the choice has passed over, and that the index knows at only some of their keys.
     suspects: Vec<Arc<Commit>>,
     /// A get may read all keys of a large commit. Each commit is checked only once.
     looked_at: Set<Version>,
@@ -261,9 +261,6 @@ impl Chooser<'_> {
                 let has_value = commit.has_value(key, get.as_of);
                 Ok(Some(if has_value { Chosen::Version(commit) } else { Chosen::Ended(commit) }))
             }
-            Choice::NoCommitted if self.replication.latest_versions.is_emptied(key) => {
-                Err(ChooseError::Abort(Refusal::Collected(key.clone())))
-            }
             Choice::NoCommitted if self.must_look_up(key, get, reads) => {
                 findings.look_up.push(key.clone());
                 Ok(None)
@@ -306,7 +303,7 @@ impl Chooser<'_> {
         self.consistency.choose(key, known, reads)
     }
 
-    /// Returns the commit of the newest known version of a key if the store may have lost this commit. That is so if
+    /// Returns the commit of the newest known version of a key if the index may lack it at another key. That is so if
     /// both are true:
     /// - the read did not choose this version or a newer one;
     /// - another key of the same commit is only known with older versions.

@@ -49,7 +49,7 @@ pub(crate) struct Get {
     /// Keys whose latest version was looked up in the store, each with the newest version known at that time. The index
     /// may have evicted the key since.
     pub(super) latest_versions: Map<Key, Option<Arc<Commit>>>,
-    /// Commits that the store may have lost. The node asks the store about them after the choice.
+    /// Commits that the index knows at only some of their keys. The node asks the store about them after the choice.
     pub(super) suspects: Vec<Arc<Commit>>,
     /// What the store has told this get about versions below those in the index.
     pub(super) older: Map<Key, OlderSearch>,

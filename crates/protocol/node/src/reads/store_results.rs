@@ -126,7 +126,7 @@ impl Reads {
                 _,
                 StoreResult::Outcome(Ok(outcome)),
             ) => {
-                txns.replication.resolve_doubt(&commit, outcome.as_ref());
+                txns.replication.resolve_doubt(turn.now, &commit, outcome.as_ref());
                 self.found_gone(turn, txns, reading, key);
             }
             (ReadContinuation::Forgotten(inquiry), _, StoreResult::LatestVersions(Ok(found))) => {

@@ -32,11 +32,6 @@ impl ForgottenKeys {
         Self { proofs: Map::with_hasher(hasher.clone()), wanted: Vec::new() }
     }
 
-    /// Drops all proofs, because the store may have lost the deletions.
-    pub(super) fn clear(&mut self) {
-        self.proofs.clear();
-    }
-
     pub(super) fn note(&mut self, key: &Key, version: &Version) {
         if self.proofs.len() >= PROOFS_MAX {
             self.proofs.clear();

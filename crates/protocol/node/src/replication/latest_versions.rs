@@ -1,16 +1,15 @@
 //! Latest versions: the node looks up the latest version of a key in the store if it has evicted the key, or may not
 //! know the key's newest commits.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
 
+use super::Replication;
 use super::absent::Absent;
-use super::{Replication, nanos};
 use crate::Turn;
-use aft_core::{Commit, Key, Map, Set, Timestamp, Version};
+use aft_core::{Commit, Key, Map, Timestamp, Version};
 
 /// Most entries of [`LatestVersions::collected`]. Without its entry, a deleted key costs one more aborted transaction.
 const COLLECTED_MAX: usize = 65_536;
@@ -25,33 +24,37 @@ pub(crate) struct LatestVersions {
     looked_up: u64,
     /// Keys that had no version in the store a moment ago.
     pub(super) absent: Absent,
-    /// Versions that the store had confirmed and has lost since, by key. An entry stays until the store returns the
+    /// Versions that the store has deleted, by key. An entry stays until the store returns the
     /// key's current latest version.
-    lost: Map<Key, BTreeSet<Version>>,
-    /// Versions that the store has deleted while it kept their commits, by key. An entry stays until the store returns the
-    /// key's current latest version.
-    collected: Map<Key, Version>,
+    collected: Map<Key, Collected>,
     /// Keys without a value in the store, by version, until the store tells whether it has the commit.
     values_missing: Map<Version, Vec<Key>>,
-    /// Keys whose versions the store has all lost. They are looked up for each read. They cannot be read until a
-    /// new version is written, because a read must not report that they never existed.
-    emptied: Set<Key>,
+}
+
+/// A version whose value the store has deleted.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Collected {
+    version: Version,
+    /// The store has forgotten the outcome, too. Its log may still name the commit.
+    is_forgotten: bool,
 }
 
 impl LatestVersions {
     pub(super) fn new(keep: Duration, hasher: &FixedState) -> Self {
-        let absent = Absent::new(keep, hasher);
-        let lost = Map::with_hasher(hasher.clone());
-        let emptied = Set::with_hasher(hasher.clone());
         Self {
             open: Map::with_hasher(hasher.clone()),
             looked_up: 0,
-            absent,
-            lost,
+            absent: Absent::new(keep, hasher),
             collected: Map::with_hasher(hasher.clone()),
             values_missing: Map::with_hasher(hasher.clone()),
-            emptied,
         }
+    }
+
+    /// Drops what the store has answered. The open lookups stay.
+    pub(super) fn forget_answers(&mut self, keep: Duration, hasher: &FixedState) {
+        self.absent = Absent::new(keep, hasher);
+        self.collected.clear();
+        self.values_missing.clear();
     }
 
     /// Begins a lookup of keys in the store.
@@ -86,11 +89,6 @@ impl LatestVersions {
         self.open.contains_key(key)
     }
 
-    /// Notes that the store has neither this version of a key nor its commit.
-    pub(super) fn note_lost(&mut self, key: &Key, version: &Version) {
-        self.lost.entry(key.clone()).or_default().insert(version.clone());
-    }
-
     /// Notes that the store has no value for this version of a key. The node asks the store about the commit next.
     pub(crate) fn value_missing(&mut self, key: &Key, version: &Version) {
         self.values_missing.entry(version.clone()).or_default().push(key.clone());
@@ -100,12 +98,16 @@ impl LatestVersions {
     /// values.
     pub(super) fn commit_looked_up(&mut self, version: &Version, is_stored: bool) {
         let Some(keys) = self.values_missing.remove(version).filter(|_| is_stored) else { return };
+        keys.into_iter().for_each(|key| self.note_collected(key, version, false));
+    }
+
+    pub(super) fn note_collected(&mut self, key: Key, version: &Version, is_forgotten: bool) {
         if self.collected.len() > COLLECTED_MAX {
             self.collected.clear();
         }
-        for key in keys {
-            let known = self.collected.entry(key).or_insert_with(|| version.clone());
-            *known = version.max(known).clone();
+        let collected = Collected { version: version.clone(), is_forgotten };
+        if self.collected.get(&key) < Some(&collected) {
+            self.collected.insert(key, collected);
         }
     }
 
@@ -114,14 +116,6 @@ impl LatestVersions {
         if !self.absent.is_empty() {
             commit.keys.iter().for_each(|written| self.absent.forget(&written.key));
         }
-        if !self.emptied.is_empty() {
-            commit.keys.iter().for_each(|written| _ = self.emptied.remove(&written.key));
-        }
-    }
-
-    /// Whether the store has lost every version of this key.
-    pub(crate) fn is_emptied(&self, key: &Key) -> bool {
-        self.emptied.contains(key)
     }
 }
 
@@ -129,7 +123,7 @@ impl Replication {
     /// Whether the latest version of a key must be looked up in the store.
     pub(crate) fn lacks_latest_version(&self, now: Duration, key: &Key) -> bool {
         self.config.collects
-            && (self.index.is_partial(key) || self.latest_versions.is_emptied(key))
+            && (self.index.is_partial(key) || self.is_reloading())
             && !self.latest_versions.absent.contains(key, now)
     }
 
@@ -146,30 +140,16 @@ impl Replication {
         key: &Key,
         mut head: Option<&Arc<Commit>>,
     ) {
-        // A server that restarted without its latest writes returns an older version, which is valid from now on, or
-        // none.
-        if let Some(lost) = self.latest_versions.lost.remove(key) {
-            // An old commit has no outcome either if it was collected. Without a newer version, the key was deleted since.
-            let window_start = turn.now.wall_ns.saturating_sub(nanos(self.config.retry_window));
-            let is_old = |version: &Version| version.timestamp.0 < window_start;
-            let is_collected = self.config.forgets_keys() && lost.iter().all(is_old);
-            head = head.filter(|head| !(is_collected && lost.contains(&head.version)));
-            let head = head.map(|head| &head.version);
-            let newer = lost.iter().filter(|lost| head.is_none_or(|head| *lost > head));
-            newer.for_each(|lost| self.index.retract_lost(key, lost));
-            self.doubt_newer(turn, key, head);
-            if head.is_none() && !is_collected && self.index.known(key).versions.is_empty() {
-                self.latest_versions.emptied.insert(key.clone());
-            }
-        }
         // A store with plain keys never forgets a deleted key. If it has no version, it has lost them.
         let collected = self.latest_versions.collected.remove(key);
-        if let Some(collected) = collected.filter(|_| head.is_some() || !self.config.plain_keys) {
+        let collected = collected.filter(|_| head.is_some() || !self.config.plain_keys);
+        if let Some(Collected { version: collected, is_forgotten }) = collected {
             // If the store has no newer version, the key itself was deleted since. The store may still name an older version,
             // which reached its log after the deletion had left it.
             let may_be_forgotten = self.config.forgets_keys()
                 && collected.timestamp < self.config.superseded_before(turn.now.wall_ns);
             head = head.filter(|head| !(may_be_forgotten && head.version < collected));
+            head = head.filter(|head| !(is_forgotten && head.version == collected));
             self.index.forget_up_to(key, &collected);
             if head.is_none() {
                 self.forgotten_keys.note(key, &collected);
@@ -179,12 +159,9 @@ impl Replication {
         }
         self.index.install_latest_version(key, head);
         if let Some(commit) = head {
-            self.latest_versions.emptied.remove(key);
             self.confirm_commit(commit);
-            self.failovers.note_answer(commit);
             self.follow_clock(turn.now, commit.version.timestamp);
-        } else if self.index.known(key).versions.is_empty() && !self.latest_versions.is_emptied(key)
-        {
+        } else if self.index.known(key).versions.is_empty() {
             self.latest_versions.absent.note(key.clone(), turn.now.elapsed);
         } else if self.maybe_deleted(turn.now, key).is_some() {
             // Reads ask again, until one of them has the proof.

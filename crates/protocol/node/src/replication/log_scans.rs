@@ -14,6 +14,15 @@ pub(super) struct LogScans {
     running: Option<Duration>,
     /// Whether a client waits for the next log scan, and the driver does not know that yet.
     is_wanted: bool,
+    /// Whether the store has begun a new history, whose log was not read to its end yet.
+    is_reloading: bool,
+}
+
+impl LogScans {
+    /// The state at the beginning of a new history. The running scan starts again.
+    pub(super) fn reloading(now: Duration) -> Self {
+        Self { completed: None, running: Some(now), is_wanted: true, is_reloading: true }
+    }
 }
 
 impl Replication {
@@ -28,9 +37,14 @@ impl Replication {
                 self.index.mark_known_incomplete();
             }
             self.log_scans.completed = Some(began);
+            self.log_scans.is_reloading = false;
             self.doubt_before(turn, began);
-            self.doubt_suspects(turn, began);
         }
+    }
+
+    /// Whether the version index may lack any commit, because the node reads the log of a new history.
+    pub(crate) fn is_reloading(&self) -> bool {
+        self.log_scans.is_reloading
     }
 
     /// Whether a deletion may have entered the log and left it again since the last completed log scan. Of the two clock

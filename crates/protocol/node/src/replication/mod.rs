@@ -3,9 +3,9 @@
 
 mod absent;
 mod clocks;
-mod failovers;
 mod forgotten_keys;
 mod gossip;
+mod history;
 mod latest_versions;
 mod log_scans;
 mod members;
@@ -29,7 +29,6 @@ use aft_core::{Commit, HybridClock, Key, Timestamp, VersionIndex};
 pub(crate) use crate::event::nanos;
 pub(crate) use absent::Absent;
 use clocks::Clocks;
-use failovers::Failovers;
 use forgotten_keys::ForgottenKeys;
 pub(crate) use forgotten_keys::{CommitStanding, Forgotten, Unproven};
 use gossip::Gossip;
@@ -50,7 +49,6 @@ pub(crate) struct Replication {
     /// See [`keys_forgotten_before`](Self::keys_forgotten_before).
     forgotten_before: Timestamp,
     forgotten_keys: ForgottenKeys,
-    failovers: Failovers,
     clocks: Clocks,
     /// All commits that this node knows: found in the store, or announced by other nodes. Reads see no other commits.
     index: VersionIndex,
@@ -76,13 +74,8 @@ impl Replication {
             expiry_time: Timestamp::default(),
             forgotten_before: Timestamp::default(),
             forgotten_keys: ForgottenKeys::new(hasher),
-            failovers: Failovers::new(hasher),
             clocks: Clocks::default(),
-            index: if config.lists_keys {
-                VersionIndex::new(hasher)
-            } else {
-                VersionIndex::new(hasher).listing_keys()
-            },
+            index: empty_index(&config, hasher),
             values: Values::new(config.cache_bytes_max, hasher),
             latest_versions: LatestVersions::new(config.absent_ttl, hasher),
             unconfirmed_commits: UnconfirmedCommits::new(hasher),
@@ -110,9 +103,6 @@ impl Replication {
 
     /// Puts the latest version of a key back into the version index, if the index has evicted the key.
     pub(crate) fn remember(&mut self, key: &Key, commit: &Arc<Commit>) {
-        if self.index.is_partial(key) {
-            self.failovers.note_answer(commit);
-        }
         self.index.remember(key, commit);
     }
 
@@ -173,4 +163,10 @@ impl Replication {
     pub(crate) fn unconfirmed(&self) -> usize {
         self.unconfirmed_commits.open()
     }
+}
+
+/// An index without keys. It lists its keys itself if the store cannot.
+fn empty_index(config: &NodeConfig, hasher: &FixedState) -> VersionIndex {
+    let index = VersionIndex::new(hasher);
+    if config.lists_keys { index } else { index.listing_keys() }
 }

@@ -21,9 +21,7 @@ impl Replication {
         by: &Arc<Commit>,
         versions_max: usize,
     ) -> Vec<Arc<Commit>> {
-        if self.unconfirmed_commits.get(&by.version).is_some()
-            || self.failovers.suspects(&by.version)
-        {
+        if self.unconfirmed_commits.get(&by.version).is_some() {
             self.index.keep_superseded(key.clone(), by.clone());
             return Vec::new();
         }
@@ -40,15 +38,12 @@ impl Replication {
     /// Drops keys that were deleted or have expired so long ago that no transaction can need their versions. Such a key reads
     /// as if it had never been written. Examines at most `max` keys. Returns the number of dropped keys.
     pub(crate) fn drop_ended(&mut self, now: Now, max: usize) -> u64 {
-        // Only a log scan tells of a failover, in which the store may have lost the deletion.
+        // The part of the log that was not read yet may have older versions of the keys.
         let unread_ns = nanos(self.log_unread_for(now.elapsed));
         let before = Timestamp(self.keys_forgotten_before(now).0.saturating_sub(unread_ns));
-        let failovers = &self.failovers;
         let (unconfirmed, latest_versions) = (&self.unconfirmed_commits, &self.latest_versions);
         let may_go = |key: &Key, version: &Version| {
-            unconfirmed.get(version).is_none()
-                && !failovers.suspects(version)
-                && !latest_versions.is_looked_up(key)
+            unconfirmed.get(version).is_none() && !latest_versions.is_looked_up(key)
         };
         let dropped = self.index.drop_ended(before, max, may_go);
         dropped.iter().for_each(|(key, version)| self.values.remove(key, version));

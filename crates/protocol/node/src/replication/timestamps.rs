@@ -1,11 +1,10 @@
 //! The timestamps of commits.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Replication, nanos};
 use crate::{Now, Refusal};
-use aft_core::{Commit, Key, ReadSet, Timestamp, Write};
+use aft_core::{Key, ReadSet, Timestamp, Write};
 
 impl Replication {
     /// Assigns the timestamp of a commit. The timestamp is greater than that of every version that the transaction
@@ -43,21 +42,6 @@ impl Replication {
                 u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).saturating_add(1),
             ))
         })
-    }
-
-    /// Commits that the transaction read or overwrites, and that are too far ahead for a greater timestamp to be
-    /// allowed.
-    pub(crate) fn ahead_of_time(
-        &self,
-        now: Now,
-        reads: Option<&ReadSet>,
-        keys: &[(Key, Write)],
-    ) -> Vec<Arc<Commit>> {
-        let latest = self.latest(now);
-        let known = keys.iter().filter_map(|(key, _)| self.index.known(key).versions.last());
-        let read = reads.and_then(ReadSet::newest_commit);
-        let ahead = known.chain(read).filter(|commit| commit.version.timestamp.0 >= latest);
-        ahead.cloned().collect()
     }
 
     /// The greatest timestamp that a commit may get. For at least half of the clocks, this node's own included, the

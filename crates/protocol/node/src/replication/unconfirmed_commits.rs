@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 
-use super::Replication;
+use super::{Replication, nanos};
 use crate::event::{OpId, StoreResult};
-use crate::{StoreRequest, Turn};
+use crate::{Now, StoreRequest, Turn};
 use aft_core::{Commit, Key, Map, Outcome, Version};
 
 /// Memory for unconfirmed commits, in bytes. When it is full, the node ignores announced commits and learns them from
@@ -41,7 +41,7 @@ pub(super) struct UnconfirmedCommits {
     bytes: usize,
     /// Commits that arrived before this time are doubted.
     doubted_before: Duration,
-    /// Commits that the store had confirmed and may have lost since. They are doubted as well, the newest first.
+    /// Commits that the store had confirmed, and that are doubted as well, the newest first.
     maybe_lost: BTreeMap<Version, Arc<Commit>>,
 }
 
@@ -130,7 +130,6 @@ impl Replication {
     /// Learns a commit that the store has.
     pub(crate) fn learn_confirmed(&mut self, turn: &mut Turn<'_>, commit: &Arc<Commit>) {
         self.confirm_commit(commit);
-        self.failovers.note_answer(commit);
         self.load(turn.now, commit);
         if commit.replica != self.config.address {
             self.seen_commits.note(&commit.version.writer.transaction_id());
@@ -168,16 +167,15 @@ impl Replication {
         }
     }
 
-    /// Doubts the versions of a key that are newer than the store's latest version. The store has lost one version of
-    /// the key, and may have lost these, too.
-    pub(super) fn doubt_newer(&mut self, turn: &mut Turn<'_>, key: &Key, head: Option<&Version>) {
-        let known = self.index.known(key).versions.iter().rev();
-        let is_newer = |commit: &&Arc<Commit>| head.is_none_or(|head| commit.version > *head);
-        let newer: Vec<_> = known.take_while(is_newer).cloned().collect();
-        self.doubt_again(turn, newer);
+    /// Handles a guard that the store has refused because it lacks one of these versions. The next read of each asks the store,
+    /// and the next log scan tells whether the store has begun a new history.
+    pub(crate) fn doubt_versions(&mut self, turn: &mut Turn<'_>, read: Vec<(Key, Arc<Commit>)>) {
+        read.iter().for_each(|(key, commit)| self.values.remove(key, &commit.version));
+        self.want_log_scan();
+        self.doubt_again(turn, read.into_iter().map(|(_, commit)| commit).collect());
     }
 
-    /// Asks the store about commits that it had confirmed and may have lost.
+    /// Asks the store about commits that it had confirmed.
     pub(crate) fn doubt_again(&mut self, turn: &mut Turn<'_>, commits: Vec<Arc<Commit>>) {
         let commits = commits.into_iter().map(|commit| (commit.version.clone(), commit));
         self.unconfirmed_commits.maybe_lost.extend(commits);
@@ -198,16 +196,20 @@ impl Replication {
             Err(error) => return self.doubts.failed(turn, id, Some(error)),
         };
         let Some(op) = self.doubts.close(turn, id) else { return };
-        self.resolve_doubt(&op.continuation, outcome.as_ref());
+        self.resolve_doubt(turn.now, &op.continuation, outcome.as_ref());
         self.doubt_more(turn);
     }
 
     /// Keeps or removes a doubted commit. `outcome` is the outcome of the commit's transaction id.
-    pub(crate) fn resolve_doubt(&mut self, doubted: &Arc<Commit>, outcome: Option<&Outcome>) {
+    pub(crate) fn resolve_doubt(
+        &mut self,
+        now: Now,
+        doubted: &Arc<Commit>,
+        outcome: Option<&Outcome>,
+    ) {
         let is_stored =
             matches!(outcome, Some(Outcome::Committed(c)) if c.version == doubted.version);
         self.latest_versions.commit_looked_up(&doubted.version, is_stored);
-        let is_suspect = self.failovers.resolve(&doubted.version);
         match outcome {
             Some(Outcome::Committed(stored)) if stored.version == doubted.version => {
                 self.confirm_commit(stored);
@@ -216,13 +218,23 @@ impl Replication {
             _ if self.unconfirmed_commits.get(&doubted.version).is_some() => self.retract(doubted),
             // An earlier result has already removed the commit.
             _ if self.index.find(doubted).is_none() => {}
-            _ if is_suspect => self.retract_suspect(doubted),
-            // The store had confirmed the commit and has lost it since.
-            _ => {
-                for written in &doubted.keys {
-                    self.latest_versions.note_lost(&written.key, &doubted.version);
-                    self.is_gone(&written.key);
-                }
+            _ => self.outcome_is_gone(now, doubted),
+        }
+    }
+
+    /// Handles a commit that the store had confirmed, and whose outcome it does not have any more.
+    fn outcome_is_gone(&mut self, now: Now, commit: &Commit) {
+        let window_start = now.wall_ns.saturating_sub(nanos(self.config.retry_window));
+        let was_collected = self.config.forgets_keys() && commit.version.timestamp.0 < window_start;
+        for key in commit.keys.iter().map(|written| &written.key) {
+            self.is_gone(key);
+            if was_collected {
+                self.latest_versions.note_collected(key.clone(), &commit.version, true);
+            } else {
+                // The commit is lost. As a rule, the next log scan finds a new history. But an operator may have deleted data.
+                self.index.retract_lost(key, &commit.version);
+                self.values.remove(key, &commit.version);
+                self.want_log_scan();
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Chains: updates of one key that go to the store without waiting for each other.
 //!
 //! An attempt that reads nothing else may *follow* the newest update of a key that is in flight: it reads that commit's value. Its
-//! own commit has an [exact guard](aft_storage::Guards::is_exact), so it takes effect only if the one before it has. No client
+//! own commit guards that version, so it takes effect only if the one before it has. No client
 //! learns anything of such a read unless the follower commits. If a commit of the chain is lost, so are all behind it.
 
 use std::collections::VecDeque;
@@ -156,7 +156,7 @@ impl Transactions {
         }
     }
 
-    /// An exact guard is left out as soon as the commit before is confirmed. Only then is a refusal final.
+    /// Only when the commit before is confirmed is a refusal final.
     fn send_follower_again(&mut self, turn: &mut Turn<'_>, id: OpId, is_after_confirmed: bool) {
         let Some(op) = self.store_ops.get_mut(id) else { return };
         // A delayed copy of the request may still take effect.

@@ -156,13 +156,7 @@ impl Transactions {
         }
         let timestamp = match drawn {
             Ok(timestamp) => timestamp,
-            Err(why) => {
-                // The store may have lost the versions that are ahead. The node checks this now, so that the next
-                // attempt can use the versions that are left.
-                let ahead = self.replication.ahead_of_time(turn.now, reads, &draft.writes);
-                self.replication.doubt_again(turn, ahead);
-                return self.commit_not_made(turn, txn, why);
-            }
+            Err(why) => return self.commit_not_made(turn, txn, why),
         };
         let version = Version { timestamp, writer: txn.clone() };
         let batch = self.batch(version, draft.fast_ballot, draft.writes.into_iter());
@@ -180,7 +174,7 @@ impl Transactions {
     /// Keys whose latest version the node must look up in the store before it assigns the timestamp of the commit.
     ///
     /// A look-up is needed only if some commit is as far ahead as the drawn timestamp, or further. That commit may have
-    /// written a key that this node has forgotten. The store may also have lost that commit.
+    /// written a key that this node has forgotten.
     fn keys_to_look_up(
         &self,
         turn: &Turn<'_>,
@@ -216,7 +210,7 @@ impl Transactions {
             // older version.
             let is_first =
                 self.replication.index().is_new(&key) && !self.in_flight_writes.contains_key(&key);
-            let fresh = is_first && !has_seen;
+            let fresh = is_first && !has_seen && !self.replication.is_reloading();
             keys.push(WrittenKey { key, fresh, expires });
             values.push(value);
         }

@@ -43,6 +43,7 @@ impl Attempt {
         let mut keys = Vec::new();
         for (key, pinned) in reads.pins().into_iter().filter(|(key, _)| is_checked(key)) {
             match pinned {
+                _ if self.is_presumed_forgotten(key) => keys.push((key.clone(), None)),
                 Pinned::Committed(commit) => keys.push((key.clone(), Some(commit.version.clone()))),
                 Pinned::Foreign(_) => return Err(Refusal::ForeignNotGuarded(key.clone())),
             }
@@ -68,6 +69,9 @@ impl Attempt {
         commit: &Arc<Commit>,
         forgotten_before: Timestamp,
     ) -> bool {
+        if self.find_not_forgotten(key, commit) {
+            return true;
+        }
         let explains = commit.version.timestamp < forgotten_before
             && !commit.has_value(key, forgotten_before.min(self.as_of))
             && self.reads.is_absent(key);
@@ -110,6 +114,7 @@ impl Transactions {
         let mut guards = attempt.guards(writes)?;
         for (key, expected) in guards.keys.iter_mut().filter(|(_, expected)| expected.is_none()) {
             if let Some(newest) = self.replication.newest_confirmed(key)
+                && !attempt.is_presumed_forgotten(key)
                 && attempt.explain_missing(
                     key,
                     &newest,
@@ -136,8 +141,10 @@ impl Transactions {
     ///
     /// Only for a commit that was never sent: otherwise the newer version may be that of the commit itself.
     fn overtaken(&self, txn: &AttemptId, guards: &Guards) -> Option<Key> {
+        let attempt = self.attempts.get(txn)?;
         let is_old = |(key, expected): &&(Key, Option<aft_core::Version>)| {
             let newest = self.replication.newest_confirmed(key);
+            let newest = newest.filter(|_| !attempt.is_presumed_forgotten(key));
             newest.is_some_and(|newest| {
                 newest.version.writer != *txn && Some(&newest.version) > expected.as_ref()
             })
@@ -146,7 +153,7 @@ impl Transactions {
     }
 
     /// Handles a commit that the store refused because of guards: its own, or those of another commit. No copy of the request
-    /// can take effect later.
+    /// can take effect later, unless the store [lacks a version](super::lacking_versions).
     pub(super) fn guards_failed(&mut self, turn: &mut Turn<'_>, id: OpId, error: StorageError) {
         if self.came_early(turn, id, &error) {
             return;
@@ -162,6 +169,17 @@ impl Transactions {
         self.end_in_flight_writes(turn, &batch.commit, Fate::Lost);
         match error {
             StorageError::Stale(floor) => self.send_again(turn, &attempt, batch, Some(floor)),
+            StorageError::Conflict(commits) if commits.is_empty() => {
+                let guards = batch.guards.as_deref().cloned().unwrap_or_default();
+                match self
+                    .attempts
+                    .get_mut(&attempt)
+                    .is_some_and(|one| one.presume_forgotten(&guards))
+                {
+                    true => self.send_again(turn, &attempt, batch, None),
+                    false => self.version_is_lost(turn, &attempt, &guards),
+                }
+            }
             StorageError::Conflict(commits) => {
                 // The next attempt must read these commits, even if gossip has not told of them yet.
                 commits.iter().for_each(|commit| self.replication.learn_confirmed(turn, commit));

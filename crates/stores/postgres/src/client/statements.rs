@@ -62,7 +62,8 @@ const DECIDE: &str = concat!(
     "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WHERE ",
     waits_for_standbys!()
 );
-/// For a commit with exact guards. A version that has arrived stays until a newer one has, which the function `decide` finds.
+/// For a commit that relies on versions: the server must have them. The function `decide`, which older sidecars share, looks only
+/// for newer ones. A version with a value stays until a newer one has arrived.
 const DECIDE_EXACT: &str = concat!(
     "SELECT CASE WHEN EXISTS (SELECT FROM aft.outcomes WHERE id = $1) OR NOT EXISTS (
         SELECT FROM unnest($12, $13, $14) AS read (key, timestamp, attempt)
@@ -317,7 +318,7 @@ impl Statements {
     /// Runs a call. Reads the server's messages to their end, because the server commits after it has sent the rows.
     pub async fn run(&self, client: &Client, call: &Call) -> Result<Reply, Fault> {
         match call {
-            Call::Decide(decision) if decision.guards().is_some_and(|guards| guards.is_exact) => {
+            Call::Decide(decision) if decision.must_exist(&[]).any(|must| must) => {
                 decide(client, &self.decide_exact, decision).await
             }
             Call::Decide(decision) => decide(client, &self.decide, decision).await,

@@ -12,14 +12,13 @@ use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
 use redis::cluster_read_routing::RandomReplicaStrategy;
 use redis::io::tcp::TcpSettings;
-use redis::sentinel::{SentinelClient, SentinelNodeConnectionInfo, SentinelServerType};
 use redis::{
-    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo,
-    RedisConnectionInfo, RedisResult, TlsMode,
+    AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisResult,
 };
 use tokio::runtime::Handle;
 
 use super::fault_of;
+use super::sentinels::Sentinels;
 use crate::link::time_for;
 use crate::{
     COMMIT_BYTES_MAX, Command, Connection, OpenError, Purpose, Result, Servers, Target, Topology,
@@ -54,8 +53,8 @@ pub enum UrlError {
 pub struct Address {
     /// At least one.
     servers: Vec<ConnectionInfo>,
-    /// The name of the master if `servers` are sentinels, or else `None`.
-    sentinel: Option<String>,
+    /// `None` unless `servers` are sentinels.
+    sentinel: Option<Arc<Sentinels>>,
     /// Runtime that sends large requests, so that they do not block the current runtime. `None` means the current runtime.
     pub background: Option<Handle>,
 }
@@ -79,7 +78,7 @@ impl Address {
         if servers.iter().any(|server| common(server) != first) {
             return Err(UrlError::Differ);
         }
-        let sentinel = (!sentinel.is_empty()).then(|| sentinel.to_owned());
+        let sentinel = (!sentinel.is_empty()).then(|| Arc::new(Sentinels::of(sentinel)));
         Ok(Self { servers, sentinel, background: None })
     }
 
@@ -106,7 +105,7 @@ impl Address {
             attempts.push(Box::pin(async move {
                 tokio::time::sleep(head_start * place).await;
                 match &self.sentinel {
-                    Some(master) => connect_through(server, master, config).await,
+                    Some(sentinels) => sentinels.connect_through(server, config).await,
                     None => {
                         let client = Client::open(server.clone())?;
                         client.get_multiplexed_async_connection_with_config(config).await
@@ -149,6 +148,13 @@ impl Servers for Address {
         connection.await.map_err(|error| fault_of(&error))
     }
 
+    async fn master_moves(&self) {
+        match &self.sentinel {
+            Some(sentinels) => sentinels.master_moves(&self.servers).await,
+            None => std::future::pending().await,
+        }
+    }
+
     fn check(&self, topology: Topology) -> Result<(), OpenError> {
         if topology == Topology::One && self.servers.len() > 1 && self.sentinel.is_none() {
             return Err(OpenError::NotCluster(self.to_string()));
@@ -173,41 +179,6 @@ impl Servers for Address {
     }
 }
 
-/// Connects to the master that one sentinel reports.
-///
-/// User, password and database of the address are those of the master. A sentinel gets them only if it asks for a login,
-/// because a sentinel without a password refuses one. Many sentinels have the master's password, but not its users.
-async fn connect_through(
-    sentinel: &ConnectionInfo,
-    master: &str,
-    config: &AsyncConnectionConfig,
-) -> RedisResult<MultiplexedConnection> {
-    let given = sentinel.redis_settings();
-    let connect = |login: RedisConnectionInfo| async move {
-        let mut node = SentinelNodeConnectionInfo::default()
-            .set_redis_connection_info(given.clone())
-            .set_tcp_settings(tcp_settings());
-        if uses_tls(sentinel) {
-            node = node.set_tls_mode(TlsMode::Secure);
-        }
-        let sentinels = vec![sentinel.clone().set_redis_settings(login)];
-        let mut client =
-            SentinelClient::build(sentinels, master, Some(node), SentinelServerType::Master)?;
-        client.get_async_connection_with_config(config).await
-    };
-    let (password, anonymous) = (given.password(), connect(RedisConnectionInfo::default()).await);
-    let wants_login =
-        anonymous.as_ref().is_err_and(|e| matches!(e.code(), Some("NOAUTH" | "NOPERM")));
-    let Some(password) = password.filter(|_| wants_login) else { return anonymous };
-    let login = RedisConnectionInfo::default().set_password(password);
-    if let Some(user) = given.username()
-        && let Ok(connection) = connect(login.clone().set_username(user)).await
-    {
-        return Ok(connection);
-    }
-    connect(login).await
-}
-
 fn uses_tls(server: &ConnectionInfo) -> bool {
     matches!(server.addr(), ConnectionAddr::TcpTls { .. })
 }
@@ -223,7 +194,7 @@ impl fmt::Display for Address {
         let servers: Vec<_> = self.servers.iter().map(|server| server.addr().to_string()).collect();
         write!(f, "{}", servers.join(","))?;
         match &self.sentinel {
-            Some(master) => write!(f, " (sentinels of {master})"),
+            Some(sentinels) => write!(f, " (sentinels of {})", sentinels.master),
             None => Ok(()),
         }
     }

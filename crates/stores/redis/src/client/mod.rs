@@ -9,6 +9,7 @@ use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, ServerError, Valu
 use crate::{Command, Connection, Fault, FaultKind, Reply, Result, Route};
 
 mod address;
+mod sentinels;
 
 pub use address::{Address, UrlError};
 

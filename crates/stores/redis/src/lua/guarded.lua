@@ -1,5 +1,5 @@
--- Decides a commit, if the keys on which it relies have no newer versions. If its id has an outcome already, returns that
--- outcome.
+-- Decides a commit, if the keys on which it relies have exactly the versions that it has read. If its id has an outcome
+-- already, returns that outcome.
 --
 -- The latest versions must include all commits. So the script first reads the end of the log, as a listing does.
 --
@@ -7,7 +7,7 @@
 -- common beginning of the keys of all versions; then the versions that must exist.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most steps of indexing, most floors, the
 -- log entry up to which the caller has checked the ranges or an empty text, the version of the commit, the number of
--- written keys that follow, the number of checked ranges, 1 if the read versions must exist; then the written keys of a small commit; then the two bounds of
+-- written keys that follow, the number of checked ranges, 1 if a read version may still arrive; then the written keys of a small commit; then the two bounds of
 -- each range in the form of `ZRANGEBYLEX`; then the checked keys, each followed by the version that was read. The version is
 -- empty if none was found.
 local found = redis.call('HGET', KEYS[1], ARGV[1])
@@ -38,6 +38,8 @@ for i, latest in ipairs(get_fields(KEYS[6], checked)) do
             return redis.error_reply('CONFLICT a key has a newer version')
         elseif ARGV[11] == '1' then
             refusal = 'EARLY a version that was read has not arrived'
+        else
+            return redis.error_reply('CONFLICT a version that was read is not there')
         end
     end
 end

@@ -179,6 +179,8 @@ impl Driver {
                 (position, scope, failovers) =
                     (LogPosition::default(), LogScope::All, store.failovers());
                 self.tell(Event::StoreFailedOver);
+                // The node must have dropped its own commits before the log is read. Otherwise it could miss one.
+                begins = true;
                 continue;
             }
             let mut is_end = true;

@@ -57,7 +57,7 @@ impl World<'_> {
     pub(crate) fn spoil_chain(&self, request: &mut StoreRequest) {
         if let (Some(Flaw::LooseChains), StoreRequest::Commit(batch)) = (self.options.flaw, request)
         {
-            batch.guards.iter_mut().for_each(|guards| guards.is_exact = false);
+            batch.guards.take_if(|guards| guards.is_exact);
         }
     }
 

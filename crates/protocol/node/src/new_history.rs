@@ -1,0 +1,122 @@
+//! What the node does when the store begins a new history, after a restart or a failover of its server.
+//!
+//! The new server may lack commits that this node knows and that transactions have read. So the node drops all that it has cached,
+//! and aborts its transactions. Like a node that starts, it then serves no read before it has read the whole log. Requests wait
+//! for that until their deadline.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::attempts::Phase;
+use super::dispatch::Parts;
+use super::{Branch, ClientReply, Event, OpId, Refusal, StoreResult, Timer, Turn, store_requests};
+use aft_storage::StorageError;
+
+/// Requests that wait until the node has read the log, oldest first.
+pub(super) type HeldRequests = VecDeque<HeldRequest>;
+
+#[derive(Debug)]
+pub(super) struct HeldRequest {
+    event: Event,
+    asked_at: Duration,
+    branch: Option<Branch>,
+}
+
+impl Parts {
+    pub(super) fn begin_history(&mut self, turn: &mut Turn<'_>) {
+        let Self { transactions, reads, garbage, .. } = self;
+        // These reads have chosen among the versions of the former history.
+        for id in reads.store_ops.matching(|_| true) {
+            if let Some(op) = reads.store_ops.get_mut(id) {
+                op.last_error = Some(reloading());
+            }
+            reads.give_up(turn, &mut transactions.replication, id);
+        }
+        garbage.store_ops.outdate();
+        transactions.begin_history(turn);
+    }
+
+    /// Replaces a result that the former server may have sent by a failure, so that the request is repeated.
+    pub(super) fn unless_outdated(&mut self, id: OpId, result: StoreResult) -> StoreResult {
+        let Self { transactions, garbage, .. } = self;
+        let outdated = (transactions.store_ops.take_outdated(id))
+            .or_else(|| transactions.replication.doubts.take_outdated(id))
+            .or_else(|| garbage.store_ops.take_outdated(id));
+        let why = "the store's server was restarted or replaced during the request";
+        outdated.map_or(result, |request| {
+            store_requests::failed(request, &StorageError::Unconfirmed(why.to_owned()))
+        })
+    }
+
+    /// Keeps a request that needs the version index while the node reads the log. Returns any other event.
+    pub(super) fn hold_while_reloading(
+        &mut self,
+        turn: &mut Turn<'_>,
+        event: Event,
+    ) -> Option<Event> {
+        if !self.transactions.replication.is_reloading() || !self.needs_index(&event) {
+            return Some(event);
+        }
+        turn.timers.set(turn.asked_at + self.transactions.request_timeout(), Timer::Held);
+        self.held.push_back(HeldRequest { event, asked_at: turn.asked_at, branch: turn.branch });
+        None
+    }
+
+    fn needs_index(&self, event: &Event) -> bool {
+        match event {
+            Event::Get { txn: None, .. }
+            | Event::Scan { txn: None, .. }
+            | Event::Put { txn: None, .. } => true,
+            Event::Get { txn: Some(txn), .. }
+            | Event::Scan { txn: Some(txn), .. }
+            | Event::Put { txn: Some(txn), .. }
+            | Event::Commit { txn, .. } => {
+                let attempt = self.transactions.attempts.get(txn);
+                attempt.is_some_and(|attempt| matches!(attempt.phase, Phase::Running { .. }))
+            }
+            _ => false,
+        }
+    }
+
+    /// Handles the requests that have waited for the log.
+    pub(super) fn release_held(&mut self, turn: &mut Turn<'_>) {
+        self.refuse_overdue(turn);
+        for HeldRequest { event, asked_at, branch } in std::mem::take(&mut self.held) {
+            (turn.asked_at, turn.branch) = (asked_at, branch);
+            self.on_event(turn, event);
+        }
+        (turn.asked_at, turn.branch) = (turn.now.elapsed, None);
+    }
+
+    /// Answers the waiting requests whose time is over.
+    pub(super) fn refuse_overdue(&mut self, turn: &mut Turn<'_>) {
+        let (now, timeout) = (turn.now.elapsed, self.transactions.request_timeout());
+        self.held.retain(|held| {
+            let is_overdue = now >= held.asked_at + timeout;
+            if is_overdue {
+                refuse(turn, &held.event);
+            }
+            !is_overdue
+        });
+    }
+}
+
+fn refuse(turn: &mut Turn<'_>, event: &Event) {
+    let why = Refusal::Storage(reloading());
+    match event {
+        Event::Commit { request_id, txn, .. } => {
+            turn.reply(*request_id, ClientReply::Undecided { id: txn.to_string(), why });
+        }
+        Event::Get { request_id, .. }
+        | Event::Scan { request_id, .. }
+        | Event::Put { request_id, .. } => {
+            turn.reply(*request_id, ClientReply::Refused(why));
+        }
+        _ => {}
+    }
+}
+
+fn reloading() -> StorageError {
+    let why = "its server was restarted or replaced, and this sidecar reads the commit log again";
+    StorageError::Refused(why.to_owned())
+}
