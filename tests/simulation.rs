@@ -121,6 +121,29 @@ fn no_promise_is_broken_on_a_simulated_postgres() {
 }
 
 #[test]
+fn no_promise_is_broken_by_failovers_that_lose_commits() {
+    for store in [StoreKind::Redis, StoreKind::RedisCluster, StoreKind::Postgres] {
+        let options = |seed| Options { store, failovers: true, ..cluster(seed % 2, true) };
+        let total = unbroken_in_any_weather(seeds() / 20, options);
+        assert!(total.counts.of("store: loses a commit") > 0, "{store:?}");
+    }
+}
+
+#[test]
+fn inexact_guards_are_caught_within_100_seeds() {
+    for store in [StoreKind::Memory, StoreKind::Redis, StoreKind::Postgres] {
+        let options = Options { nodes: 2, flaw: Some(Flaw::InexactGuards), ..on(store) };
+        assert_caught_within(100, "guarded commits rest on what survives", &options);
+    }
+}
+
+#[test]
+fn a_node_that_keeps_its_cache_after_a_failover_is_caught() {
+    let options = Options { flaw: Some(Flaw::KeepsHistory), ..Options::default() };
+    assert_caught("nodes agree after a failover", &options);
+}
+
+#[test]
 fn a_swept_deletion_is_not_taken_for_lost_after_a_failover() {
     assert_eq!(aft_sim::run(20_089, &on(StoreKind::Postgres)).violations, []);
 }

@@ -3,11 +3,16 @@
 //!
 //! The store breaks the promises about those commits. All other promises hold: see [`super::judge`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Flaw;
 use super::backend::Restore;
-use super::history::LogicalTime;
+use super::history::{DurableCommit, Floor, LogicalTime, Observation, OperationKind};
+use super::quiesce::SPREADS_WITHIN;
 use super::world::{SimEvent, World};
+use aft_core::Outcome;
+use aft_node::StoreRequest;
 
 /// Largest time span that a failover loses, in milliseconds.
 const LOST_MS_MAX: u64 = 1_500;
@@ -52,15 +57,85 @@ impl World<'_> {
         self.note(0, landed as u64, &"the store fails over");
         self.report.counts.note("store: fails over");
         restore();
-        let lost = self.history.landed.split_off(landed);
-        lost.iter().for_each(|_| self.report.counts.note("store: loses a commit"));
-        self.history.lost.extend(lost);
+        let mut lost = self.history.landed.split_off(landed);
+        if let Some(service) = self.service.clone().filter(|service| service.has_several_masters())
+        {
+            let is_left = |landed: &mut DurableCommit| {
+                let version = &landed.commit.version;
+                let outcome = service.outcome(&version.writer.transaction_id());
+                matches!(outcome, Some(Outcome::Committed(stored)) if stored.version == *version)
+            };
+            self.history.landed.extend(lost.extract_if(.., is_left));
+            self.history.has_lost_parts = true;
+        }
         self.history.failed_over = self.moment();
+        for lost in lost {
+            self.report.counts.note("store: loses a commit");
+            self.history.lost_at.insert(lost.commit.version.clone(), self.history.failed_over);
+            self.history.lost.push(lost);
+        }
         self.doors.failed_over = Some(self.elapsed);
         let landed = std::mem::take(&mut self.history.landed);
         self.newest.clear();
         self.landed.clear();
         self.landed_ids.clear();
         landed.into_iter().for_each(|landed| self.land(landed));
+    }
+
+    /// With the flaw `InexactGuards`, a guard passes if the store has only older versions than the one that was read.
+    pub(super) fn spoil_guards(&self, request: &mut StoreRequest) {
+        let (Some(Flaw::InexactGuards), StoreRequest::Commit(batch)) = (self.options.flaw, request)
+        else {
+            return;
+        };
+        for (key, read) in batch.guards.iter_mut().flat_map(|guards| &mut guards.keys) {
+            if read.as_ref() > self.newest.get(key) {
+                *read = self.newest.get(key).cloned();
+            }
+        }
+    }
+
+    /// After a failover, checks that each node shows what a node shows that has just started.
+    pub(super) fn compare_with_new_node(&mut self) {
+        if self.history.failed_over == 0 {
+            return;
+        }
+        let began = self.elapsed;
+        let sites = self.remaining_sites().into_iter();
+        let shown: Vec<_> = sites.map(|site| (site, self.shown_at(site))).collect();
+        let Some(new) = self.restart_one().and_then(|site| self.shown_at(site)) else { return };
+        // The last writes of a dead node may land at any time.
+        if self.history.landed.iter().any(|landed| landed.at + SPREADS_WITHIN > began) {
+            return;
+        }
+        for (site, old) in shown {
+            let pairs = old.iter().flatten().zip(&new);
+            let differing = pairs.filter(|(old, _)| !self.expires_since(old, began));
+            let mut differing = differing.filter(|(old, new)| old != new);
+            if let Some((old, new)) = differing.next() {
+                let what = format!("node {} shows {old}, and a new one {new}", site + 1);
+                self.broken("nodes agree after a failover", what);
+            }
+        }
+    }
+
+    /// What a node shows of all keys. `None` if it refuses the read, which is judged elsewhere.
+    fn shown_at(&mut self, site: usize) -> Option<Vec<Observation>> {
+        let place = self.probe(site, Floor { promise: "", versions: BTreeMap::new() });
+        self.advance(Duration::from_secs(5));
+        let read = self.history.attempts[place].operations.iter().find(|one| one.done.is_some())?;
+        let OperationKind::Read { observations, .. } = &read.what else { return None };
+        Some(observations.clone())
+    }
+
+    /// Whether the lifetime of an observed value has ended between the time `since` and now.
+    fn expires_since(&self, Observation { key, value }: &Observation, since: Duration) -> bool {
+        let margin = (self.elapsed - since + super::clock::CLOCK_BOUND).as_nanos();
+        let mut writers =
+            self.history.landed.iter().filter(|landed| landed.value_of(key) == *value);
+        writers.any(|landed| {
+            let expires = landed.commit.written(key).map(|written| written.expires.0);
+            expires.is_some_and(|expires| u128::from(expires.abs_diff(self.right_ns())) <= margin)
+        })
     }
 }

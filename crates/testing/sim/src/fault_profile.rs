@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use super::{Options, StoreKind};
+use super::{Flaw, Options, StoreKind};
 
 /// The probability of each fault on each occasion where the fault can happen.
 #[derive(Debug, Default)]
@@ -199,6 +199,11 @@ impl FaultProfile {
     pub(super) fn fit(&mut self, options: &Options) {
         if !options.garbage {
             self.damage = 0.0;
+        }
+        let needs_failovers =
+            matches!(options.flaw, Some(Flaw::InexactGuards | Flaw::KeepsHistory));
+        if options.failovers || needs_failovers {
+            (self.fail_over, self.is_shared) = (self.fail_over.max(0.5), true);
         }
         self.has_manager &= options.store == StoreKind::Memory;
         let tells_time =

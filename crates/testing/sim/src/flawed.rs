@@ -108,15 +108,20 @@ impl World<'_> {
         }
     }
 
-    /// Takes the commits that a node has not heard, but takes for heard, out of what the node reads in the log.
-    pub(super) fn spoil_log(&self, site: usize, mut event: Event) -> Event {
+    /// Takes the commits that a node has not heard, but takes for heard, out of what the node reads in the log. `None`:
+    /// the flaw keeps the whole event from the node.
+    pub(super) fn spoil_log(&self, site: usize, mut event: Event) -> Option<Event> {
+        if self.options.flaw == Some(Flaw::KeepsHistory) && matches!(event, Event::StoreFailedOver)
+        {
+            return None;
+        }
         if self.options.flaw == Some(Flaw::Deaf)
             && let Event::CommitsInLog(commits) = &mut event
         {
             commits
                 .retain(|commit| !self.network.unheard.contains(&(site, commit.version.clone())));
         }
-        event
+        Some(event)
     }
 
     /// Sends all nodes a heartbeat in the name of a dead node.

@@ -192,6 +192,10 @@ pub struct History {
     pub landed: Vec<DurableCommit>,
     /// The commits that the store lost in failovers.
     pub lost: Vec<DurableCommit>,
+    /// When the store lost each of these commits.
+    pub lost_at: BTreeMap<Version, LogicalTime>,
+    /// Whether a failover has taken the last writes of one of several masters, and has left later commits on the others.
+    pub has_lost_parts: bool,
     /// Time of the last failover. 0 if there was none.
     pub failed_over: LogicalTime,
     /// The transaction ids of committed attempts without writes. Such a commit is the one outcome of its id, too.

@@ -11,7 +11,7 @@
 //! These things can happen:
 //! - The store is slow, or fails before or after it has executed a request. It may execute a request long
 //!   after it reported a failure.
-//! - The store loses its most recent changes.
+//! - The store loses its most recent changes, or one master of a cluster does.
 //! - Log entries become unreadable.
 //! - The disk of the embedded store loses what was not synced, fails to sync, is slow or full. A process ends between two
 //!   changes of the disk.
@@ -100,6 +100,9 @@ pub struct Options {
     /// Leave out faults that stop nodes or set clocks wrong. The store and the network still fail
     #[arg(long)]
     pub fair: bool,
+    /// Let the store lose its most recent changes in each run, if it can. Otherwise one run in ten has such failovers
+    #[arg(long, conflicts_with = "fair")]
+    pub failovers: bool,
     /// Build in a fault, to see that the judge finds it
     #[arg(long = "canary", value_enum)]
     pub flaw: Option<Flaw>,
@@ -218,6 +221,10 @@ pub enum Flaw {
     FollowsWithoutStandby,
     /// The store does not check the guards of commits.
     Unguarded,
+    /// A guard asks only whether the key has a newer version, so it passes if the store has lost the version that was read.
+    InexactGuards,
+    /// Nodes are not told that the store has failed over, and keep what they have cached.
+    KeepsHistory,
     /// The store forgets the last key of each listing.
     Cursory,
     /// The store forgets deletions before it has deleted the older values.
@@ -295,6 +302,7 @@ impl Default for Options {
             flaw: None,
             garbage: true,
             fair: false,
+            failovers: false,
             trace: false,
         }
     }

@@ -16,7 +16,7 @@ const QUIESCENCE: Duration = Duration::from_secs(120);
 /// Time within which a backend gives up a call that gets no answer.
 const GIVEN_UP_WITHIN: Duration = Duration::from_secs(12);
 /// Time within which every node knows all commits, by gossip or from the store's log.
-const SPREADS_WITHIN: Duration = FOLLOWED_EACH.saturating_mul(3);
+pub(super) const SPREADS_WITHIN: Duration = FOLLOWED_EACH.saturating_mul(3);
 /// Time within which all garbage is gone. Garbage must first be older than a transaction can run. Then a
 /// sweep finds the versions, and the next sweep finds their records.
 const SWEPT_WITHIN: Duration = Duration::from_secs(160);
@@ -44,6 +44,7 @@ impl World<'_> {
             self.look_for_garbage();
         }
         self.look_after_forgetting(at_rest);
+        self.compare_with_new_node();
         self.look_after_restart();
         if self.rng.u32(0..4) == 0 {
             self.try_again();
@@ -123,10 +124,6 @@ impl World<'_> {
         let lists_all = self.service.as_ref().is_none_or(|service| service.lists_all_commits());
         let follows_all = lists_all && self.follows_log();
         for site in sites {
-            if self.history.failed_over > 0 {
-                // This read lets the node find out that a version is lost.
-                self.look_at(site, Floor { promise: "", versions: BTreeMap::new() });
-            }
             let mut versions: BTreeMap<Key, Version> = BTreeMap::new();
             for landed in &self.history.landed {
                 let commit = &landed.commit;
@@ -341,8 +338,8 @@ impl World<'_> {
         if self.service.is_none() {
             return;
         }
-        // A failover can take the log entry of a commit and leave the rest. A node that finds a damaged log does not rely on
-        // it.
+        // An id that a client was told of may have been lost and committed again. A node that finds a damaged log does not rely
+        // on it.
         let log = self.log_of_next_start();
         let Some(log) = log.filter(|_| self.history.failed_over == 0) else { return };
         let mut newest: BTreeMap<Key, Version> = BTreeMap::new();

@@ -384,7 +384,7 @@ impl World<'_> {
         branch: Option<Branch>,
         event: Event,
     ) {
-        let mut event = self.spoil_log(number, event);
+        let Some(mut event) = self.spoil_log(number, event) else { return };
         let now = self.now(number);
         if let Some((node, door)) = self.sites[number].running_door() {
             door.before(now, node, &mut event);
@@ -466,6 +466,7 @@ impl World<'_> {
             }
             Effect::Store { op, mut request } => {
                 self.spoil_chain(&mut request);
+                self.spoil_guards(&mut request);
                 self.note(number, op.0, &request);
                 self.store_is_asked(number, op, request);
             }

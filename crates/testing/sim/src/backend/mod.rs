@@ -177,6 +177,11 @@ pub(crate) trait SimulatedStore: Send + Sync + 'static {
         None
     }
 
+    /// Whether a failover concerns only one of several masters, so that later commits stay while earlier ones are lost.
+    fn has_several_masters(&self) -> bool {
+        false
+    }
+
     /// What has happened in the service since the last call of this function, other than by a backend's call.
     fn take_news(&self) -> News {
         News::default()

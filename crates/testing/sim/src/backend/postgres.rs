@@ -15,7 +15,7 @@ use aft_store_postgres::names::StoredVersion;
 use aft_store_postgres::{PostgresOptions, PostgresStore};
 
 use super::wire::{Request, Wire, WireFault};
-use super::{Incarnation, News, Opening, SimulatedStore};
+use super::{Incarnation, News, Opening, Restore, SimulatedStore};
 use crate::fault_profile::StoreFault;
 use crate::{Flaw, Options};
 use servers::Servers;
@@ -63,6 +63,12 @@ impl SimulatedStore for Postgres {
         let versions =
             commit.keys.iter().map(|written| StoredVersion::of(&written.key, &commit.version));
         versions.map(|version| servers.durable().value(&version)).collect()
+    }
+
+    fn snapshot(&self) -> Option<Restore> {
+        let (servers, standby) =
+            (self.servers.clone(), self.servers.lock().asynchronous_standby()?);
+        Some(Box::new(move || servers.lock().promote(standby)))
     }
 
     fn take_news(&self) -> News {

@@ -228,14 +228,11 @@ impl World<'_> {
         self.history.attempts.get(attempt_index)?.id.clone()
     }
 
-    /// Reads all keys on a node, and expects to see at least the versions in `floor`. If the store has lost all
-    /// versions of a key, the probe leaves the key out: a node that still knows a lost version cannot read it.
+    /// Reads all keys on a node, and expects to see at least the versions in `floor`.
     pub(crate) fn probe(&mut self, site: usize, floor: Floor) -> usize {
         let attempt_index =
             record(self, None, site, Expectations { floor, reported_commits: Vec::new() });
-        let keys = (0..self.options.keys).map(crate::world::key);
-        let is_there = |key: &Key| self.history.failed_over == 0 || self.newest.contains_key(key);
-        let keys = keys.filter(is_there).collect();
+        let keys = (0..self.options.keys).map(crate::world::key).collect();
         self.ask_get(Actor::Probe(site), site, attempt_index, None, keys);
         attempt_index
     }

@@ -201,10 +201,6 @@ impl Exchange {
         matches!(self.request.end, Some(End::Commit(_)))
     }
 
-    pub(crate) fn hands_on(&self) -> bool {
-        matches!(self.request.end, Some(End::HandOn(_)))
-    }
-
     /// Whether the reply says that only an attempt that begins later can take effect.
     pub(crate) fn settles(&self) -> bool {
         matches!(self.request.end, Some(End::Outcome(asked)) if !asked.keep_open)

@@ -1,6 +1,7 @@
 //! A primary that crashes, and in some runs a synchronous standby that goes away and takes over.
 //!
-//! No fault here may lose an acknowledged commit. So the judge takes a commit as stored only when the standby has it.
+//! With that standby, no fault may lose an acknowledged commit. So the judge takes a commit as stored only when the standby has
+//! it. In the other runs, an asynchronous standby may take over.
 
 use std::ops::Range;
 
@@ -184,7 +185,16 @@ impl Servers {
 
     fn fail_over(&mut self) {
         let Some(lag) = self.lag.take() else { return };
-        self.primary = lag.standby;
+        self.promote(lag.standby);
+    }
+
+    /// The tables of an asynchronous standby that gets nothing from now on. `None` if the standby is synchronous.
+    pub fn asynchronous_standby(&self) -> Option<Tables> {
+        (!self.has_standby).then(|| self.primary.clone())
+    }
+
+    pub fn promote(&mut self, standby: Tables) {
+        self.primary = standby;
         self.primary.promote();
         self.generation += 1;
         self.news.events.push("postgres: the standby is promoted");

@@ -1,15 +1,58 @@
 //! A simulated Redis cluster. One server holds all slots, and refuses commands whose keys may lie in different slots. So the
 //! backend needs a request for each partition, and these requests fail and overtake each other one by one.
+//!
+//! A failover takes the last writes of some partitions: outcomes, log entries, claims and latest versions. It takes no value
+//! that stays needed, because no sidecar could bring that back. So the values lie on masters that do not fail, and nothing is
+//! deleted while a replica lags behind.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use super::Server;
-use aft_store_redis::{Command, Reply, Route};
+use super::keyspace::Keyspace;
+use super::{Server, Service};
+use aft_store_redis::{Command, Reply, Route, Script};
 
 /// Number of partitions of the store. A real cluster has many more, which would only slow the runs down.
 pub(super) const PARTITIONS: usize = 4;
 /// Address of the only master.
 const MASTER: &str = "master:6379";
+
+/// A replica that gets nothing from its master.
+pub(super) struct Lag {
+    _counted: Arc<()>,
+    /// Chooses the partitions of the master.
+    seed: u64,
+}
+
+impl Lag {
+    pub fn begin(service: &Mutex<Service>) -> Self {
+        let service = &mut *service.lock();
+        Self { _counted: service.lags.clone(), seed: service.rng.u64(..) }
+    }
+
+    /// The data after the replica has taken over. `then` is the data at the beginning of the lag.
+    pub fn after_failover(&self, now: Keyspace, then: Keyspace) -> Keyspace {
+        now.with_part_of(then, |key| {
+            let tag = hash_tag(key);
+            let seed =
+                tag.iter().fold(self.seed, |seed, byte| seed.rotate_left(8) ^ u64::from(*byte));
+            tag != key && fastrand::Rng::with_seed(seed).bool()
+        })
+    }
+}
+
+/// Whether a command deletes versions, commit records, outcomes or latest versions.
+pub(super) fn deletes(command: &Command) -> bool {
+    command.words().next() == Some(b"UNLINK".as_slice())
+        || matches!(command.script, Some(Script::Forget | Script::ForgetKeys | Script::Expire))
+}
+
+/// The reply to a command that was not executed, and may be sent again.
+pub(super) fn busy() -> Reply {
+    Reply::Error("TRYAGAIN the slot is moving".to_owned())
+}
 
 /// Makes the server a cluster, and fixes the number of partitions of the store under this prefix.
 pub(super) fn found(server: &mut Server, prefix: &str) {

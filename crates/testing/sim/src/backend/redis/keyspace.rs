@@ -69,6 +69,13 @@ impl Keyspace {
         self.0.get(key)
     }
 
+    /// The same keys, but those of a part are as in `other`.
+    pub fn with_part_of(mut self, other: Self, is_in_part: impl Fn(&[u8]) -> bool) -> Self {
+        self.0.retain(|key, _| !is_in_part(key));
+        self.0.extend(other.0.into_iter().filter(|(key, _)| is_in_part(key)));
+        self
+    }
+
     pub fn set(&mut self, key: &[u8], value: Value) {
         self.0.insert(Bytes::copy_from_slice(key), value);
     }

@@ -48,6 +48,8 @@ struct Service {
     rng: Rng,
     /// The restrictions that requests have met since the last report.
     met: Vec<&'static str>,
+    /// Has one more owner for each replica of the cluster that lags behind.
+    lags: Arc<()>,
 }
 
 impl Service {
@@ -71,7 +73,9 @@ impl Service {
             replies = replies.or_else(|| restriction.replies(commands));
         }
         let replies = replies.unwrap_or_else(|| {
+            let is_lagging = Arc::strong_count(&self.lags) > 1;
             let execute = |command: &Command| match healthy.is_in_cluster {
+                true if is_lagging && cluster::deletes(command) => cluster::busy(),
                 true => cluster::execute(&mut self.server, command),
                 false => self.server.execute(command.words()),
             };
@@ -91,7 +95,7 @@ impl Redis {
             cluster::found(&mut server, PREFIX);
         }
         let (condition, rng) = (Condition::default(), Rng::with_seed(seed));
-        let service = Service { server, condition, rng, met: Vec::new() };
+        let service = Service { server, condition, rng, met: Vec::new(), lags: Arc::default() };
         Self {
             service: Arc::new(Mutex::new(service)),
             stored: StoredData::new(PREFIX, if is_cluster { cluster::PARTITIONS } else { 1 }),
@@ -166,13 +170,22 @@ impl SimulatedStore for Redis {
         live.is_all(&Usage { versions, uncommitted: 0, ..*usage })
     }
 
-    /// A replica that lacks the last writes takes over. Not in a cluster: there, a failover can also take the values of a later
-    /// commit, and the judge has no rule for that.
+    /// A replica that lacks the last writes takes over.
     fn snapshot(&self) -> Option<Restore> {
-        if self.is_cluster {
-            return None;
-        }
-        let (service, keys) = (self.service.clone(), self.service.lock().server.backup());
-        Some(Box::new(move || service.lock().server.restore(keys)))
+        let (service, is_cluster) = (self.service.clone(), self.is_cluster);
+        let keys = self.service.lock().server.backup();
+        let lag = is_cluster.then(|| cluster::Lag::begin(&service));
+        Some(Box::new(move || {
+            let server = &mut service.lock().server;
+            let keys = match &lag {
+                Some(lag) => lag.after_failover(server.backup(), keys),
+                None => keys,
+            };
+            server.restore(keys);
+        }))
+    }
+
+    fn has_several_masters(&self) -> bool {
+        self.is_cluster
     }
 }

@@ -120,13 +120,7 @@ impl Judge<'_> {
         if has_nothing && self.circumstances.had_wild_clock {
             return;
         }
-        // The node that hands on dates the identity, which may then expire without the result.
-        let may_lack_identity =
-            self.circumstances.had_wild_clock && first.exchanges.iter().any(Exchange::hands_on);
         if asked.request.once.is_some() && !self.is_same_work(number, winner) {
-            if may_lack_identity {
-                return;
-            }
             return self.broken(SAME_WORK, format!("try {number} got the replay of {winner}"));
         }
         let is_expected = match first.change {

@@ -14,7 +14,7 @@ mod versions;
 
 use self::versions::{Rank, Source, Versions};
 use super::{Judge, Violation, name};
-use crate::history::{Attempt, Observation, Operation, OperationKind};
+use crate::history::{Attempt, DurableCommit, Observation, Operation, OperationKind};
 use aft_node::Isolation;
 
 pub(crate) use coverage::count_rereads;
@@ -62,11 +62,18 @@ impl<'a> Judge<'a> {
         for attempt in &history.attempts {
             let Some(id) = &attempt.id else { continue };
             let commit = self.commit_of(attempt);
-            if (commit.is_none() && !history.empty.contains(id)) || self.is_excused(attempt) {
+            if commit.is_none() && !history.empty.contains(id) {
                 continue;
             }
             let (name, level) = (name(attempt), level_of(attempt));
             let operations = self.committed_operations(attempt, commit, level);
+            if let Some(commit) = commit {
+                self.rests_on_survivors(attempt, commit, level, &operations);
+            }
+            // One server loses only its last commits, so those that stay are a whole history.
+            if self.is_excused(attempt) && (commit.is_none() || history.has_lost_parts) {
+                continue;
+            }
             if level > Isolation::ReadAtomic {
                 self.branches(attempt, &operations);
             }
@@ -75,6 +82,32 @@ impl<'a> Judge<'a> {
             transactions.push(Transaction { name, level, rank, observations });
         }
         self.violations.extend(violations(&versions, &transactions));
+    }
+
+    /// Checks that a guarded commit which the store has kept relies on no commit that the store has lost.
+    fn rests_on_survivors(
+        &mut self,
+        attempt: &Attempt,
+        landed: &DurableCommit,
+        level: Isolation,
+        operations: &[&'a Operation],
+    ) {
+        let is_commit = |one: &&Operation| matches!(one.what, OperationKind::Commit { .. });
+        let asked = attempt.operations.iter().filter(is_commit).map(|one| one.asked).min();
+        for seen in operations.iter().copied().flat_map(observations) {
+            let is_guarded = level == Isolation::Serializable
+                || (level == Isolation::UpdateAtomic && landed.commit.written(&seen.key).is_some());
+            let value = seen.value.filter(|value| is_guarded && !self.by_value.contains_key(value));
+            let Some((lost, _)) = value.and_then(|value| self.lost_by_value.get(&value)) else {
+                continue;
+            };
+            // The failover of one master can take what a commit on another master has checked before.
+            let lost_at = self.history.lost_at.get(&lost.commit.version).copied();
+            if !self.history.has_lost_parts || lost_at < asked {
+                let what = format!("{} ({level:?}) saw {seen}, which is lost", name(attempt));
+                self.broken("guarded commits rest on what survives", what);
+            }
+        }
     }
 
     fn branches(&mut self, attempt: &'a Attempt, operations: &[&'a Operation]) {

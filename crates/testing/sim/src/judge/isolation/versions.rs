@@ -73,7 +73,12 @@ impl<'a> Versions<'a> {
     ) -> Option<Vec<Source>> {
         let Observation { key, value } = observation;
         let first = match value {
-            None if self.is_lost(key, None) => return None,
+            // A commit that one server has kept cannot rest on a deletion that the server has lost.
+            None if self.is_lost(key, None)
+                && (reader.is_none() || self.history.has_lost_parts) =>
+            {
+                return None;
+            }
             None => None,
             Some(value) if self.history.foreign.contains_key(value) => return Some(vec![None]),
             Some(_) => Some(self.writer(observation)?),
