@@ -77,14 +77,11 @@ impl Conditions {
         Ok(if is_known { Fresh::NotModified } else { Fresh::Wanted })
     }
 
-    /// The check for the versions that the client names, and that are newer than an entry. `None` if there are none.
-    pub(super) fn newer_than(&self, key: &str, entry: &Entry) -> Option<Check> {
+    /// Whether the client names a version that is newer than an entry.
+    pub(super) fn names_newer_than(&self, entry: &Entry) -> bool {
         let known = if entry.value.is_some() { entry.timestamp_ns } else { 0 };
         let named = self.matches.iter().chain(&self.matches_none);
-        let mut versions: Vec<_> = named.flat_map(|tags| tags.versions(true).versions).collect();
-        versions.retain(|version| *version > known);
-        let one_of = (!versions.is_empty()).then_some(Versions { versions, any: false })?;
-        Some(Check { key: key.to_owned(), one_of: Some(one_of), none_of: None })
+        named.flat_map(|tags| tags.versions(true).versions).any(|version| version > known)
     }
 
     /// The step by which the door checks a write.

@@ -1,7 +1,7 @@
 //! Reads, writes and deletes one key. Values are raw bytes.
 
 use aft_api::v1::step::Step;
-use aft_api::v1::{Change, Check, Entry, Get, Put};
+use aft_api::v1::{Change, Entry, Get, Put, TransactRequest};
 use axum::response::{IntoResponse, Response};
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_SECURITY_POLICY, IF_RANGE, X_CONTENT_TYPE_OPTIONS,
@@ -70,13 +70,10 @@ pub(super) async fn get_value(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let range = Wanted::of(&headers)?;
-    let mut entry = read(&caller, Place::default(), &key, None).await?;
-    // The client may know a commit of another node that has not arrived here. A check makes the node ask the store.
-    if let Some(check) = conditions.newer_than(&key, &entry) {
-        entry = match read(&caller, Place::default(), &key, Some(check)).await {
-            Ok(entry) => entry,
-            Err(_) => read(&caller, Place::default(), &key, None).await?,
-        };
+    let mut entry = read(&caller, Place::default(), &key, false).await?;
+    // The client may know a commit of another node that has not arrived here.
+    if conditions.names_newer_than(&entry) {
+        entry = read(&caller, Place::default(), &key, true).await?;
     }
     if entry.value.is_none() {
         return Err(Error::no_value(&key).into());
@@ -170,7 +167,7 @@ async fn get_in_transaction(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let range = Wanted::of(&headers)?;
-    Ok(value_response(&read(&caller, running.place(false), &key, None).await?, range)?)
+    Ok(value_response(&read(&caller, running.place(false), &key, false).await?, range)?)
 }
 
 /// Write a value in a transaction
@@ -210,14 +207,9 @@ async fn delete_in_transaction(
     running.write(&caller, named, vec![change], false).await
 }
 
-async fn read(
-    caller: &Caller,
-    place: Place,
-    key: &str,
-    check: Option<Check>,
-) -> Result<Entry, Error> {
+async fn read(caller: &Caller, place: Place, key: &str, fresh: bool) -> Result<Entry, Error> {
     let get = Step::Get(Get { keys: vec![key.to_owned()], content_types: true, ..Get::default() });
-    let request = place.request(check.map(Step::Check).into_iter().chain([get]));
+    let request = TransactRequest { fresh, ..place.request([get]) };
     Ok(caller.read(request).await?.entries.pop().unwrap_or_default())
 }
 
