@@ -108,12 +108,12 @@ impl Sidecar {
         }
     }
 
-    fn handle(&mut self, mut event: Event) {
+    fn handle(&mut self, event: Event) {
         let (now, mut effects) = (self.now(), Vec::new());
-        self.door.before(now, &self.node, &mut event);
+        self.door.before(&self.node, &event);
         self.node.handle(now, event, &mut effects);
-        for mut effect in effects {
-            self.door.after(&mut effect);
+        for effect in effects {
+            self.door.after(&effect);
             match effect {
                 Effect::Reply { request_id, answer } => self.door.answered(request_id, answer),
                 Effect::Store { op, request } => {

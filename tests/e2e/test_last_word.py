@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import uuid
+
 import aft
 import pytest
 from aft._wire import v1_pb2 as v1
@@ -207,6 +209,19 @@ def test_the_level_travels_with_a_hand_over(peers, steps, fields):
     there = until(continued)
     one.do(add("n", 100))
     assert other.ask(attempt=there.attempt, commit={}).error.code == "CONFLICT"
+
+
+def test_a_result_is_remembered_after_a_hand_over(peers):
+    one, other = peers
+
+    def committed():
+        once = {"id": str(uuid.uuid4()), "remember_ms": 30 * DAY_MS}
+        first = one.do(begin={}, once=once, hand_on={})
+        reply = other.ask(attempt=first.attempt, from_node=first.node, commit=json_result(b"1"))
+        return once["id"] if reply.state == v1.STATE_COMMITTED else None
+
+    result = other.entry(f"_aft.results/{until(committed)}", reserved=True)
+    assert round((result.expires_ms - result.timestamp_ns / 1e6) / DAY_MS) == 30
 
 
 def test_an_id_cannot_come_after_the_beginning(door):

@@ -147,25 +147,6 @@ pub enum ReplyTo {
     Connection(RequestHandle),
 }
 
-/// Identifies a client: by its connection, or by the endpoint of its reply socket.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum ClientId {
-    /// A client of the plain Unix socket, with the number of its connection.
-    Connection(u64),
-    /// A client that receives its replies at this endpoint.
-    Endpoint(Arc<str>),
-}
-
-impl ReplyTo {
-    /// The client that gets the reply.
-    pub fn client(&self) -> ClientId {
-        match self {
-            Self::Endpoint(endpoint) => ClientId::Endpoint(endpoint.as_str().into()),
-            Self::Connection(handle) => ClientId::Connection(handle.connection_id()),
-        }
-    }
-}
-
 impl fmt::Display for ReplyTo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,5 +1,7 @@
 //! The door as its driver sees it.
 
+mod single_steps;
+
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -103,8 +105,8 @@ pub struct Door {
     usage: Map<u64, Usage>,
     /// The memory of all requests. The node counts their writes only when it gets them.
     waiting_bytes: usize,
-    /// Puts of other adapters to which the door has added writes, each with the number of its own writes.
-    extended_puts: Map<RequestId, usize>,
+    /// The single steps that wait for the node.
+    single_steps: Map<RequestId, single_steps::Waiting>,
 }
 
 impl Door {
@@ -133,7 +135,7 @@ impl Door {
             done: VecDeque::new(),
             attempts: Map::with_hasher(hasher.clone()),
             usage: Map::with_hasher(hasher.clone()),
-            extended_puts: Map::with_hasher(hasher.clone()),
+            single_steps: Map::with_hasher(hasher.clone()),
             shared: Arc::new(Shared {
                 config,
                 node: node.config().clone(),
@@ -180,17 +182,15 @@ impl Door {
         call: Call,
         mut plan: Plan,
     ) -> Result<Plan, Failure> {
-        let (config, timeout) = (&self.shared.config, self.shared.node.request_timeout);
+        let timeout = self.shared.node.request_timeout;
         // The client may have given up and gone on. A late write could then overwrite a newer one.
         if now.elapsed >= asked_at + timeout && !plan.steps.is_empty() && !plan.is_repeated() {
             let why =
                 format!("the request has waited for more than {timeout:?}; nothing of it was done");
             return Err(Failure::new(ErrorCode::Overloaded, "late", why));
         }
-        let usage = self.usage.get(&call.connection).copied().unwrap_or_default();
-        if usage.requests >= config.connection_requests_max {
-            return Err(refused(&Refusal::TooManyWaiting { max: config.connection_requests_max }));
-        }
+        self.check_quota(call.connection, plan.leaves_new_attempt())
+            .map_err(|why| refused(&why))?;
         if plan.bytes > 0
             && self.waiting_bytes > 0
             && self.waiting_bytes + plan.bytes > WAITING_BYTES_MAX
@@ -200,16 +200,25 @@ impl Door {
             );
             return Err(Failure::new(ErrorCode::Overloaded, "buffers_full", why));
         }
-        let max = config.connection_transactions_max;
-        if plan.leaves_new_attempt() && usage.transactions >= max {
-            return Err(refused(&Refusal::TooManyOfClient { max }));
-        }
         if let Target::Running { attempt, .. } = &plan.target {
             plan.isolation = plan.isolation.max(node.demands(&attempt.stored).isolation);
             let first = self.attempts.get(&attempt.stored).and_then(|known| known.once.as_ref());
             plan.once = Once::continued(first, plan.once);
         }
         Ok(plan)
+    }
+
+    /// Refuses one more request of a connection that has reached a limit. `begins`: the request would leave a new attempt.
+    fn check_quota(&self, connection: u64, begins: bool) -> Result<(), Refusal> {
+        let config = &self.shared.config;
+        let usage = self.usage.get(&connection).copied().unwrap_or_default();
+        if usage.requests >= config.connection_requests_max {
+            return Err(Refusal::TooManyWaiting { max: config.connection_requests_max });
+        }
+        if begins && usage.transactions >= config.connection_transactions_max {
+            return Err(Refusal::TooManyOfClient { max: config.connection_transactions_max });
+        }
+        Ok(())
     }
 
     /// What earlier requests of the attempt hold against rivals. Only a request that can lose needs to know of
@@ -238,23 +247,16 @@ impl Door {
         self.shared.state.lock().ready.push_back(id);
     }
 
-    /// Looks at an event on its way to the node, and completes it. This is for all events, also those of the door.
-    pub fn before(&mut self, now: Now, node: &Node, event: &mut Event) {
+    /// Looks at an event on its way to the node. This is for all events, also those of the door.
+    pub fn before(&mut self, node: &Node, event: &Event) {
         let state = || self.shared.state.lock();
         match event {
-            Event::Put { request_id, txn, writes } => {
-                let own = writes.len();
-                content_types::end_with_values(now, node, txn.as_ref(), writes);
-                if writes.len() > own && !Self::owns(*request_id) {
-                    self.extended_puts.insert(*request_id, own);
-                }
-            }
             Event::CommitsInLog(commits) => state().note_messages(commits),
             Event::Peer(PeerMessage::Commits(batch)) => state().note_messages(&batch.commits),
             Event::Peer(PeerMessage::RecoveredCommits(found)) => {
                 state().note_messages(&found.commits);
             }
-            Event::LogScanStarted => state().log_scan_started(),
+            Event::LogScanStarted => state().log_scan_started(node),
             Event::LogScanFinished => state().log_scan_finished(),
             Event::Drain => {
                 let mut state = state();
@@ -266,24 +268,15 @@ impl Door {
     }
 
     /// Looks at an effect of the node, before the driver carries it out.
-    pub fn after(&mut self, effect: &mut Effect) {
-        match effect {
-            Effect::Reply { request_id, answer } => {
-                if let Some(own) = self.extended_puts.remove(request_id)
-                    && let ClientReply::Written(results)
-                    | ClientReply::Autocommitted { results, .. } = answer
-                {
-                    results.truncate(own);
-                }
-            }
-            Effect::Ended { attempt, end } => {
-                if let AttemptEnd::Committed(commit) = end {
-                    self.shared.state.lock().note_messages(std::slice::from_ref(commit));
-                }
-                self.forget(attempt);
-            }
-            _ => {}
+    pub fn after(&mut self, effect: &Effect) {
+        let Effect::Ended { attempt, end } = effect else { return };
+        let mut state = self.shared.state.lock();
+        if let AttemptEnd::Committed(commit) = end {
+            state.note_messages(std::slice::from_ref(commit));
         }
+        state.attempt_ended(attempt);
+        drop(state);
+        self.forget(attempt);
     }
 
     /// Whether the reply to a request of the node belongs to the door. The driver keeps its own ids below 2^62.
@@ -343,8 +336,8 @@ impl Door {
 
     /// `None` if the question needs no event, because a limit refuses it.
     fn pose(&mut self, now: Now, node: &mut Node, question: Question) -> Option<Output> {
-        let Question { task, asked_at, branch, event, has_new_id } = question;
-        match &event {
+        let Question { task, asked_at, branch, mut event, has_new_id } = question;
+        match &mut event {
             Event::Start { id: Some(id), .. } if has_new_id => node.hand_out(now, id.clone()),
             // The node would keep the writes that fit.
             Event::Put { txn, writes, .. } if txn.as_ref().is_none_or(|txn| node.runs(txn)) => {
@@ -354,6 +347,7 @@ impl Door {
                     state.ready.push_back(task);
                     return None;
                 }
+                content_types::end_with_values(now, node, txn.as_ref(), writes);
             }
             _ => {}
         }
@@ -433,7 +427,7 @@ impl Door {
         self.tasks.is_empty()
             && self.attempts.is_empty()
             && self.usage.is_empty()
-            && self.extended_puts.is_empty()
+            && self.single_steps.is_empty()
             && state.turns.is_empty()
             && state.answers.is_empty()
             && state.topics.is_empty()

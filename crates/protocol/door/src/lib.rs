@@ -4,8 +4,8 @@
 //! the reply. It owns validation, limits, rights and owners, the successors of ids, stored results, checks, counters, content
 //! types and the outbox. The daemon and the simulator drive it in the same way:
 //!
-//! 1. Hand each request to [`Door::call`].
-//! 2. Pass each event through [`Door::before`] on its way to the node, and each effect through [`Door::after`].
+//! 1. Hand each request to [`Door::call`], or to [`Door::single_step`] if it is one of the older kinds.
+//! 2. Show each event to [`Door::before`] on its way to the node, and each effect to [`Door::after`].
 //! 3. Hand the replies that the door [owns](Door::owns) to [`Door::answered`].
 //! 4. After all of these, and at [`Door::next_deadline`], carry out what [`Door::next`] returns until it returns nothing.
 //!

@@ -1,12 +1,17 @@
 //! Waits for scans of the store's log. A commit is in the log before it is acknowledged. So after a scan that began later
 //! than a request, the node knows each commit that was acknowledged before the request.
+//!
+//! A scan leaves out the node's own commits. The store's answer to one of them may be late, while a retry on another node has
+//! learned of the commit already. So a scan counts only when the commits that were in flight at its beginning have ended.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::task::{State, Task, TaskId};
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
+use aft_core::AttemptId;
+use aft_node::Node;
 
 #[derive(Default)]
 pub(crate) struct LogScans {
@@ -15,19 +20,39 @@ pub(crate) struct LogScans {
     /// The number of the last scan that has finished.
     finished: u64,
     waiting: BTreeSet<TaskId>,
+    /// The node's commits in flight, each with the number of the first scan that began beside it. Only while tasks wait.
+    in_flight: BTreeMap<AttemptId, u64>,
     /// A client waits for the next scan, and the driver does not know that yet.
     pub(crate) is_urgent: bool,
 }
 
 impl LogScans {
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.waiting.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Whether the node knows all commits that were in the store when the scan with this number began.
+    fn has_covered(&self, scan: u64) -> bool {
+        self.finished >= scan && self.in_flight.values().all(|since| *since > scan)
     }
 }
 
 impl State {
-    pub(crate) fn log_scan_started(&mut self) {
-        self.log_scans.started += 1;
+    pub(crate) fn log_scan_started(&mut self, node: &Node) {
+        let scans = &mut self.log_scans;
+        scans.started += 1;
+        if !scans.waiting.is_empty() {
+            for attempt in node.commits_in_flight() {
+                scans.in_flight.entry(attempt.clone()).or_insert(scans.started);
+            }
+        }
+    }
+
+    /// Notes the end of an attempt. If it has committed, its commit is readable now.
+    pub(crate) fn attempt_ended(&mut self, attempt: &AttemptId) {
+        if self.log_scans.in_flight.remove(attempt).is_some() {
+            self.ready.extend(&self.log_scans.waiting);
+        }
     }
 
     pub(crate) fn log_scan_finished(&mut self) {
@@ -39,11 +64,15 @@ impl State {
 impl Task {
     /// Waits for the end of a log scan that has not started yet. Returns whether it came in time.
     pub(crate) async fn read_log(&self, within: Duration) -> bool {
-        let started = self.state().log_scans.started;
+        let next = self.state().log_scans.started + 1;
         self.state().log_scans.waiting.insert(self.id);
         let deadline = self.now().elapsed + within;
-        let is_read = self.wait(deadline, |state| state.log_scans.finished > started).await;
-        self.state().log_scans.waiting.remove(&self.id);
+        let is_read = self.wait(deadline, |state| state.log_scans.has_covered(next)).await;
+        let scans = &mut self.state().log_scans;
+        scans.waiting.remove(&self.id);
+        if scans.waiting.is_empty() {
+            scans.in_flight.clear();
+        }
         is_read
     }
 

@@ -96,7 +96,7 @@ impl Identity {
     }
 
     pub(crate) fn value(&self, task: &Task, once: &Once) -> NewValue {
-        lasting(task, once, self.encode_to_vec())
+        lasting(task, once.remember, self.encode_to_vec())
     }
 
     /// The work in a few words. `None` if nothing is known of it.
@@ -184,13 +184,13 @@ fn hash_change(hash: &mut Sha256, change: &v1::Change) {
     hash.update(change.encode_length_delimited_to_vec());
 }
 
-fn lifetime(task: &Task, once: &Once) -> Duration {
-    LIFETIME_MIN.max(task.shared.node.retry_window * 2).max(once.remember)
+fn lifetime(task: &Task, remember: Duration) -> Duration {
+    LIFETIME_MIN.max(task.shared.node.retry_window * 2).max(remember)
 }
 
-/// A record that lasts as long as the id of `once` protects.
-pub(crate) fn lasting(task: &Task, once: &Once, record: Vec<u8>) -> NewValue {
-    NewValue { value: record.into(), lifetime: Lifetime::For(lifetime(task, once)) }
+/// A record that lasts as long as its id protects.
+pub(crate) fn lasting(task: &Task, remember: Duration, record: Vec<u8>) -> NewValue {
+    NewValue { value: record.into(), lifetime: Lifetime::For(lifetime(task, remember)) }
 }
 
 /// The key of a result as the caller names it.
@@ -265,7 +265,8 @@ pub(crate) async fn write_with(
             results.iter().map(Message::encoded_len).sum::<usize>() > RESULT_BYTES_MAX;
         identity.results = if identity.lacks_results { Vec::new() } else { results.to_vec() };
     }
-    let records = |result: &StoredResult| records(task, plan, attempt, &identity, result);
+    let remember = remembered::time_for(task, plan, attempt, &result).await;
+    let records = |result: &StoredResult| records(task, plan, attempt, &identity, result, remember);
     let stored = match records(&result) {
         Ok(writes) => work.flush(writes).await,
         Err(failure) => Err(failure),
@@ -294,6 +295,7 @@ fn records(
     attempt: &Attempt,
     identity: &Identity,
     result: &StoredResult,
+    remember: Duration,
 ) -> Result<Vec<(Key, NewValue)>, Failure> {
     let (mut writes, name) = (Vec::new(), result_name(&attempt.name));
     if result.format() != ResultFormat::None || !identity.fingerprint.is_empty() {
@@ -301,7 +303,7 @@ fn records(
             check_value(task, &name, result)?;
         }
         let record = encode_result(&identity.fingerprint, result);
-        writes.push((task.caller.stored_key(&name)?, lasting(task, &plan.once, record)));
+        writes.push((task.caller.stored_key(&name)?, lasting(task, remember, record)));
     }
     // The commit of another node would replace the result, and lose the fingerprint in it.
     let is_handed_on = matches!(plan.end, End::HandOn);
@@ -339,7 +341,7 @@ pub(crate) async fn replay(
     let has_expired = |token: &SessionToken| {
         token.at != SessionToken::NOTHING
             && Duration::from_nanos(task.now().wall_ns.saturating_sub(token.at.0))
-                > lifetime(task, &plan.once)
+                > lifetime(task, plan.once.remember)
     };
     let (fingerprint, mut result) = match &record {
         Some(ReadValue { value: Some(record), .. }) => decode_result(record),

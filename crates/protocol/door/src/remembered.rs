@@ -3,20 +3,39 @@
 //! Such work writes one more record, under the id that its caller has given. The record holds the id in use. That id may be
 //! a successor, and a late retry could not derive it: the store has forgotten by then that the first id was aborted.
 
+use std::time::Duration;
+
 use aft_api::reserved::RESULTS;
-use aft_api::v1::Failure;
+use aft_api::v1::{Failure, ResultFormat, StoredResult};
 use aft_core::{Key, TransactionId};
 use aft_node::{NewValue, SessionToken, ValueSource};
 
 use crate::attempt::Attempt;
+use crate::config::REMEMBER_MAX;
 use crate::once;
-use crate::plan::{Once, name_of};
+use crate::plan::{Once, Plan, name_of};
 use crate::task::Task;
 
 /// `None` if the work does not ask to be remembered. No name of an id has a dot.
 fn key_of(task: &Task, once: &Once) -> Result<Option<Key>, Failure> {
     let Some(id) = once.chosen_id().filter(|_| !once.remember.is_zero()) else { return Ok(None) };
     task.caller.stored_key(&format!("{RESULTS}{}.remembered", name_of(id)?)).map(Some)
+}
+
+/// The least time for which a result must stay. After a hand-over, only the node knows what the beginning asked for.
+pub(crate) async fn time_for(
+    task: &Task,
+    plan: &Plan,
+    attempt: &Attempt,
+    result: &StoredResult,
+) -> Duration {
+    let may_have_moved = task.shared.node.has_peers && !plan.is_whole();
+    if !may_have_moved || result.format() == ResultFormat::None {
+        return plan.once.remember;
+    }
+    let txn = attempt.stored.clone();
+    let travelled = task.consult(move |_, node| node.demands(&txn).remember).await;
+    travelled.min(REMEMBER_MAX).max(plan.once.remember)
 }
 
 /// The record that an attempt must write with its result.
@@ -26,7 +45,7 @@ pub(crate) fn record(
     attempt: &Attempt,
 ) -> Result<Option<(Key, NewValue)>, Failure> {
     let name = attempt.name.as_str();
-    Ok(key_of(task, once)?.map(|key| (key, once::lasting(task, once, name.into()))))
+    Ok(key_of(task, once)?.map(|key| (key, once::lasting(task, once.remember, name.into()))))
 }
 
 /// The name under which the work has taken effect, and its commit. A node that lacks a young record finds the outcome.

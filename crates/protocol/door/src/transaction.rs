@@ -441,6 +441,7 @@ impl Request<'_> {
                     demands: Demands {
                         isolation: plan.isolation,
                         reads_fresh: is_new && plan.is_fresh,
+                        remember: plan.once.remember,
                     },
                     turn: None,
                     contest: Contest::default(),

@@ -55,6 +55,8 @@ pub struct Demands {
     pub isolation: Isolation,
     /// The reads must see all commits that were acknowledged before the transaction began.
     pub reads_fresh: bool,
+    /// The least time for which the stored result must stay.
+    pub remember: Duration,
 }
 
 /// A value that a client writes to a key.

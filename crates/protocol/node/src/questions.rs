@@ -65,6 +65,11 @@ impl Node {
         Some(commit.keys.iter().any(|written| written.key == *key))
     }
 
+    /// The running attempts whose commits have been sent to the store, and have no answer yet.
+    pub fn commits_in_flight(&self) -> impl Iterator<Item = &AttemptId> {
+        self.parts.transactions.commits_in_flight().filter(|attempt| self.runs(attempt))
+    }
+
     /// Whether reads on this node see the commit of a session token, or newer versions.
     pub fn can_read(&self, token: &SessionToken) -> bool {
         self.parts.transactions.is_readable(token)

@@ -387,7 +387,7 @@ impl World<'_> {
         let Some(mut event) = self.spoil_log(number, event) else { return };
         let now = self.now(number);
         if let Some((node, door)) = self.sites[number].running_door() {
-            door.before(now, node, &mut event);
+            door.before(node, &event);
             self.spoil_behind_door(number, &mut event);
         }
         let request_id = ticket_of(&event);
@@ -443,9 +443,9 @@ impl World<'_> {
         }
     }
 
-    fn act(&mut self, number: usize, mut effect: Effect) {
+    fn act(&mut self, number: usize, effect: Effect) {
         if let Some(door) = &mut self.sites[number].door {
-            door.after(&mut effect);
+            door.after(&effect);
         }
         self.note_migrations(number, &effect);
         self.report.counts.note(counts::of_effect(&effect));

@@ -6,20 +6,20 @@
 
 mod address;
 mod answer;
-mod clients;
 mod directory;
 mod request;
 mod token;
 mod transact;
 mod tuples;
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use aft_api::TRANSACT_KIND;
 use aft_api::v1::TransactRequest;
-use aft_core::{AttemptId, Map};
+use aft_core::Map;
 use aft_node::{Branch, ClientReply, Event, Now, Refusal, RequestId};
 use aft_storage::GuardSupport;
 use aft_transport::{
@@ -30,7 +30,6 @@ use aft_wire::scan;
 use aft_ops::traces::TraceParent;
 
 pub use address::AddressError;
-use clients::ClientQuotas;
 pub use directory::{DirectoryError, SocketDirectory};
 pub use request::BadRequest;
 pub use request::parse as parse_request;
@@ -107,6 +106,20 @@ fn traceparent(kind: RequestKind, message: Bytes) -> Option<TraceParent> {
     TraceParent::parse(&scan::text(&scan::fields(message), field))
 }
 
+/// The number under which the door counts a client: that of its connection, or a hash of its reply address. It is below 2^63.
+pub fn client_number(reply_to: &ReplyTo) -> u64 {
+    /// Sets hashes apart from the numbers of connections.
+    const ENDPOINT_BIT: u64 = 1 << 62;
+    match reply_to {
+        ReplyTo::Connection(handle) => handle.connection_id(),
+        ReplyTo::Endpoint(endpoint) => {
+            let mut hasher = DefaultHasher::new();
+            endpoint.hash(&mut hasher);
+            hasher.finish() >> 2 | ENDPOINT_BIT
+        }
+    }
+}
+
 /// Limits on the requests of clients.
 #[derive(Debug, Clone)]
 pub struct RequestLimits {
@@ -132,8 +145,12 @@ pub struct RequestLimits {
 // Nearly every message is the large variant, so a box would only add an allocation.
 #[allow(clippy::large_enum_variant)]
 pub enum Incoming {
-    /// A request for the node.
+    /// A single step, for [`aft_door::Door::single_step`].
     Event {
+        /// The id of the event.
+        request_id: RequestId,
+        /// The number of the client, from [`client_number`].
+        client: u64,
         /// When the request arrived.
         at: Duration,
         /// The size of the request, in bytes.
@@ -156,8 +173,6 @@ pub enum Incoming {
     },
     /// A get or put that arrived so long ago that its client has stopped waiting. The request is not served.
     Late(RequestKind),
-    /// A request that was refused because its client has reached a limit. The refusal was sent.
-    Refused(RequestKind),
     /// A request for the limits. The reply was sent.
     Answered,
     /// An invalid request. An error reply was sent if the request has a usable reply address.
@@ -198,7 +213,6 @@ pub struct Frontend {
     address: String,
     limits: RequestLimits,
     waiting: Map<RequestId, (PendingReply, RequestKind, Duration)>,
-    clients: ClientQuotas,
     tickets: u64,
     reads_traceparents: bool,
 }
@@ -219,13 +233,11 @@ impl Frontend {
         for kind in RequestKind::WITH_SOCKET.map(RequestKind::name) {
             sockets.bind_file(&directory.path_of(kind), hard_limit)?;
         }
-        let clients = ClientQuotas::new(limits.client_txn_max);
         Ok(Self {
             directory,
             address,
             limits,
             waiting: Map::default(),
-            clients,
             tickets: 0,
             reads_traceparents: false,
         })
@@ -335,15 +347,12 @@ impl Frontend {
     ) -> Incoming {
         match decoded {
             Decoded::Request(pending, make_event, branch) => {
-                if let Err(why) = self.clients.check_quota(&pending.reply_to, kind) {
-                    self.refuse(sockets, &pending, kind, why, at);
-                    return Incoming::Refused(kind);
-                }
-                self.clients.request_started(&pending.reply_to);
+                let client = client_number(&pending.reply_to);
                 self.tickets += 1;
                 let request_id = RequestId(self.tickets);
                 self.waiting.insert(request_id, (pending, kind, at));
-                Incoming::Event { at, bytes, event: make_event(request_id), branch, trace: None }
+                let event = make_event(request_id);
+                Incoming::Event { request_id, client, at, bytes, event, branch, trace: None }
             }
             Decoded::Bad { why, reply_to } => {
                 if let Some(pending) = reply_to {
@@ -355,15 +364,14 @@ impl Frontend {
         }
     }
 
-    /// Answers a request that is refused before the node sees it.
-    fn refuse(
-        &self,
+    /// Answers a request that the door has refused. Returns the kind of the request.
+    pub fn refuse(
+        &mut self,
         sockets: &mut Sockets,
-        pending: &PendingReply,
-        kind: RequestKind,
+        request_id: RequestId,
         why: Refusal,
-        at: Duration,
-    ) {
+    ) -> Option<RequestKind> {
+        let (pending, kind, at) = self.waiting.remove(&request_id)?;
         let refused = match &pending.context {
             ReplyContext::Start => ClientReply::Undecided { id: String::new(), why },
             ReplyContext::Commit { id } | ReplyContext::Abort { id } => {
@@ -373,13 +381,9 @@ impl Frontend {
                 ClientReply::Refused(why)
             }
         };
-        let parts = answer::encode(pending, refused, &self.address, 0);
+        let parts = answer::encode(&pending, refused, &self.address, 0);
         sockets.reply(&pending.reply_to, parts, self.answered_until(kind, at));
-    }
-
-    /// Tells the frontend that a transaction has ended, so that it no longer counts against its client's limit.
-    pub fn ended(&mut self, attempt: &AttemptId) {
-        self.clients.txn_ended(attempt);
+        Some(kind)
     }
 
     /// Sends the reply to a request, unless it is too late. Returns `None` if the request was already answered.
@@ -391,10 +395,6 @@ impl Frontend {
         now: Now,
     ) -> Option<AnsweredRequest> {
         let (pending, kind, since) = self.waiting.remove(&request_id)?;
-        self.clients.request_finished(&pending.reply_to);
-        if let ClientReply::Started(attempt) = &answer {
-            self.clients.txn_started(&pending.reply_to, attempt);
-        }
         if self.is_late(kind, since, now.elapsed) {
             return Some(AnsweredRequest { kind, since, copied: 0, is_late: true });
         }

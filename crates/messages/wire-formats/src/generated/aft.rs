@@ -354,6 +354,9 @@ pub struct TransactionRecord {
     /// For migrations only: the cause of `error` is that the transaction's id has taken effect.
     #[prost(bool, tag = "38")]
     pub has_committed: bool,
+    /// For migrations only: the least time for which the result of the transaction must stay, in milliseconds.
+    #[prost(uint64, tag = "39")]
+    pub remember_ms: u64,
 }
 /// A range of keys that a transaction listed: the keys that begin with `prefix`, after `startAfter`, up to and including `upTo`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

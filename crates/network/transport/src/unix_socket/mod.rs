@@ -64,7 +64,7 @@ pub struct RequestHandle {
 
 impl RequestHandle {
     /// The id of the client's connection.
-    pub(super) fn connection_id(self) -> u64 {
+    pub fn connection_id(self) -> u64 {
         self.connection_id
     }
 }

@@ -11,10 +11,10 @@ use aft_api::ErrorCode;
 use aft_api::v1::{TransactRequest, TransactResponse};
 use aft_core::Map;
 use aft_door::{CallId, Caller, Output};
-use aft_node::{ClientReply, Event, Now, RequestId};
+use aft_node::{ClientReply, Event, Now, Refusal, RequestId};
 use aft_ops::traces::TraceParent;
-use aft_transport::{ClientId, ReplyTo, RequestHandle};
-use aft_unix_zeromq::{RequestKind, reply_to_transact};
+use aft_transport::{ReplyTo, RequestHandle};
+use aft_unix_zeromq::{RequestKind, client_number, reply_to_transact};
 
 /// Sets the numbers of network connections apart from those of the socket `call`.
 const NETWORK_BIT: u64 = 1 << 63;
@@ -92,7 +92,7 @@ impl Worker {
         handle: RequestHandle,
         request: TransactRequest,
     ) {
-        let ClientId::Connection(connection) = ReplyTo::Connection(handle).client() else { return };
+        let connection = client_number(&ReplyTo::Connection(handle));
         let caller = Caller { connection, ..Caller::default() };
         self.take(now, at, caller, request, Route::Socket(handle));
     }
@@ -117,6 +117,14 @@ impl Worker {
             worker.door.call(now, &worker.node, at, id, caller, request);
             worker.serve_door(now);
         });
+    }
+
+    /// Answers a single step whose client has reached a limit.
+    pub(super) fn refuse_single_step(&mut self, request_id: RequestId, why: Refusal) {
+        self.work.add(work::MESSAGE);
+        if let Some(kind) = self.frontend.refuse(&mut self.sockets, request_id, why) {
+            self.observer.counters.refused(kind);
+        }
     }
 
     /// Carries out the orders of the door, until it waits.

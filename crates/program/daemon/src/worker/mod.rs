@@ -290,7 +290,12 @@ impl Worker {
     fn serve(&mut self, now: Now, incoming: Incoming) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         match incoming {
-            Incoming::Event { at, bytes, event, branch, trace } => {
+            Incoming::Event { request_id, client, at, bytes, event, branch, trace } => {
+                let event = match self.door.single_step(now, &self.node, client, request_id, event)
+                {
+                    Ok(event) => event,
+                    Err(why) => return self.refuse_single_step(request_id, why),
+                };
                 self.observer.requested(now, at, &event, trace);
                 if let Some(history) = &mut self.history {
                     history.requested(&event);
@@ -302,10 +307,6 @@ impl Worker {
             Incoming::Late(kind) => {
                 self.work.add(work::MESSAGE);
                 self.observer.counters.late(kind);
-            }
-            Incoming::Refused(kind) => {
-                self.work.add(work::MESSAGE);
-                self.observer.counters.refused(kind);
             }
             Incoming::Answered => {}
             Incoming::Bad { kind, why } => {
@@ -530,13 +531,13 @@ impl Worker {
     }
 
     /// Hands one event to the node, and carries out its effects.
-    fn step(&mut self, now: Now, asked_at: Duration, branch: Option<Branch>, mut event: Event) {
+    fn step(&mut self, now: Now, asked_at: Duration, branch: Option<Branch>, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
-        self.door.before(now, &self.node, &mut event);
+        self.door.before(&self.node, &event);
         self.work.add(work::of_event(&event));
         self.node.handle_in_branch(now, asked_at, branch, event, &mut effects);
-        for mut effect in effects.drain(..) {
-            self.door.after(&mut effect);
+        for effect in effects.drain(..) {
+            self.door.after(&effect);
             self.work.add(work::of_effect(&effect));
             self.act(now, effect);
         }
@@ -550,6 +551,7 @@ impl Worker {
                 self.answer_door(request_id, answer);
             }
             Effect::Reply { request_id, answer } => {
+                let answer = self.door.single_step_answered(request_id, answer);
                 if let Some(history) = &mut self.history
                     && let Some(address) = self.frontend.reply_address(request_id)
                 {
@@ -576,7 +578,6 @@ impl Worker {
             }
             Effect::Expect(id) => self.store.prefetch(&id),
             Effect::Ended { attempt, end } => {
-                self.frontend.ended(&attempt);
                 if let Some(history) = &mut self.history {
                     history.ended(&attempt, &end);
                 }

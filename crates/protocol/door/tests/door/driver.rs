@@ -8,7 +8,9 @@ use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Isolation, TransactRequest, TransactResponse, step::Step};
 use aft_core::ReadAtomic;
 use aft_door::{CallId, Caller, Config, Door, Output};
-use aft_node::{Effect, Event, Node, NodeConfig, Now, OpId, StoreRequest, store_requests};
+use aft_node::{
+    Effect, Event, Node, NodeConfig, Now, OpId, Refusal, RequestId, StoreRequest, store_requests,
+};
 use aft_storage::Storage;
 use aft_storage::memory::MemoryStore;
 use futures_util::FutureExt;
@@ -26,12 +28,21 @@ pub struct Driver {
 
 impl Driver {
     pub fn new() -> Self {
+        Self::with(false, Config::default())
+    }
+
+    pub fn with(shares_store: bool, door: Config) -> Self {
         let store = Arc::new(MemoryStore::new());
         let (guards, chains_commits) = (store.profile().guards, store.profile().chains_commits);
-        let config =
-            NodeConfig { guards, chains_commits, lists_keys: true, ..NodeConfig::default() };
+        let config = NodeConfig {
+            guards,
+            chains_commits,
+            shares_store,
+            lists_keys: true,
+            ..NodeConfig::default()
+        };
         let node = Node::new(config, Box::new(ReadAtomic), 1);
-        let door = Door::new(Config::default(), &node, 2);
+        let door = Door::new(door, &node, 2);
         let (elapsed, calls, effects, in_flight, responses) = Default::default();
         Self { node, door, store, elapsed, calls, effects, in_flight, responses }
     }
@@ -76,6 +87,23 @@ impl Driver {
         self.serve_door();
     }
 
+    /// A scan of the log that finds nothing.
+    pub fn scan_log(&mut self) {
+        self.handle(Event::LogScanStarted);
+        self.handle(Event::LogScanFinished);
+        self.serve_door();
+    }
+
+    /// Begins a transaction as a client of the original AFT does.
+    pub fn start_single(&mut self, connection: u64) -> Result<(), Refusal> {
+        self.calls += 1;
+        let request_id = RequestId(self.calls);
+        let start = Event::Start { request_id, id: None, after: Vec::new() };
+        let start = self.door.single_step(self.now(), &self.node, connection, request_id, start)?;
+        self.handle(start);
+        Ok(())
+    }
+
     fn serve_door(&mut self) {
         while let Some(output) = self.door.next(self.now(), &mut self.node) {
             match output {
@@ -85,13 +113,18 @@ impl Driver {
         }
     }
 
-    fn handle(&mut self, mut event: Event) {
-        self.door.before(self.now(), &self.node, &mut event);
+    fn handle(&mut self, event: Event) {
+        self.door.before(&self.node, &event);
         self.node.handle(self.now(), event, &mut self.effects);
-        for mut effect in self.effects.drain(..) {
-            self.door.after(&mut effect);
+        for effect in self.effects.drain(..) {
+            self.door.after(&effect);
             match effect {
-                Effect::Reply { request_id, answer } => self.door.answered(request_id, answer),
+                Effect::Reply { request_id, answer } if Door::owns(request_id) => {
+                    self.door.answered(request_id, answer)
+                }
+                Effect::Reply { request_id, answer } => {
+                    drop(self.door.single_step_answered(request_id, answer))
+                }
                 Effect::Store { op, request } => self.in_flight.push((op, request)),
                 _ => {}
             }

@@ -4,3 +4,5 @@ mod advice;
 mod allocations;
 mod contention;
 mod driver;
+mod fresh;
+mod quotas;

@@ -42,6 +42,7 @@ impl Attempts {
             isolation: Isolation::default(),
             reads_fresh: false,
             presumed_forgotten: None,
+            remember: Duration::ZERO,
             chained: None,
             required: Default::default(),
         };

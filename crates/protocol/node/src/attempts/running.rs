@@ -68,6 +68,8 @@ pub(crate) struct Attempt {
     /// The keys that were read without a value, and that the store may have forgotten since. `None` until the store has
     /// refused the commit for the lack of a version.
     pub(crate) presumed_forgotten: Option<BTreeSet<Key>>,
+    /// See [`Demands::remember`].
+    pub(crate) remember: Duration,
     /// The key whose chain the attempt has joined, and the commit in flight that it follows.
     pub(crate) chained: Option<(Key, Option<Version>)>,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.
@@ -76,12 +78,17 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     pub(crate) fn demands(&self) -> Demands {
-        Demands { isolation: self.isolation, reads_fresh: self.reads_fresh }
+        Demands {
+            isolation: self.isolation,
+            reads_fresh: self.reads_fresh,
+            remember: self.remember,
+        }
     }
 
     pub(crate) fn demand(&mut self, more: Demands) {
         self.isolation = self.isolation.max(more.isolation);
         self.reads_fresh |= more.reads_fresh;
+        self.remember = self.remember.max(more.remember);
     }
 
     /// Whether the attempt has written something, on this node or, as far as this node knows, on another one.

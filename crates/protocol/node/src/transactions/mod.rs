@@ -91,6 +91,15 @@ impl Transactions {
         }
     }
 
+    /// The attempts whose commits wait for the store.
+    pub(crate) fn commits_in_flight(&self) -> impl Iterator<Item = &aft_core::AttemptId> {
+        self.store_ops.continuations().filter_map(|continuation| match continuation {
+            StoreContinuation::Commit { attempt }
+            | StoreContinuation::LateCommit { attempt, .. } => Some(attempt),
+            _ => None,
+        })
+    }
+
     /// Handles the end of a log scan. The driver has handed in all commits that the scan found.
     pub(crate) fn log_scan_finished(&mut self, turn: &mut Turn<'_>) {
         self.store_ops.log_scan_finished(turn);

@@ -83,10 +83,9 @@ impl World<'_> {
 
     /// Shows a log scan to the door, and not to its node.
     fn pretend_log_scan(&mut self, site: usize) {
-        let now = self.now(site);
         if let Some((node, door)) = self.sites[site].running_door() {
-            door.before(now, node, &mut Event::LogScanStarted);
-            door.before(now, node, &mut Event::LogScanFinished);
+            door.before(node, &Event::LogScanStarted);
+            door.before(node, &Event::LogScanFinished);
         }
     }
 

@@ -139,6 +139,7 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
     record.as_of_ns = view.as_of.0;
     record.isolation = wire_isolation(view.demands.isolation).into();
     record.reads_fresh = view.demands.reads_fresh;
+    record.remember_ms = u64::try_from(view.demands.remember.as_millis()).unwrap_or(u64::MAX);
 }
 
 pub(in crate::peer) fn decode_migration_reply(message: Bytes) -> Result<PeerMessage, BadMessage> {
@@ -234,7 +235,11 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
         age,
         required: shown,
         as_of: Timestamp(record.as_of_ns),
-        demands: Demands { isolation: isolation(level), reads_fresh: record.reads_fresh },
+        demands: Demands {
+            isolation: isolation(level),
+            reads_fresh: record.reads_fresh,
+            remember: Duration::from_millis(record.remember_ms),
+        },
     })
 }
 

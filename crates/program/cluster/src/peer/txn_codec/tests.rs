@@ -55,7 +55,11 @@ fn view() -> TransactionView {
         age: Duration::from_micros(77),
         required: [None, Some(commit(3))].map(shown).into(),
         as_of: Timestamp(11),
-        demands: aft_node::Demands { isolation: Isolation::Serializable, reads_fresh: true },
+        demands: aft_node::Demands {
+            isolation: Isolation::Serializable,
+            reads_fresh: true,
+            remember: Duration::from_secs(9),
+        },
     }
 }
 
