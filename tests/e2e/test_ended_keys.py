@@ -1,4 +1,4 @@
-"""A key that has ended leaves the store, whatever else its commit has written."""
+"""A key that has ended leaves the store, also if its commit has written other keys."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ def nodes(start, place):
 
 
 def outdated_keys(nodes):
-    """Give keys that have the value b"new", and of which the second node knows b"old"."""
+    """Give keys that have the value b"new". The second node knows their value b"old"."""
     with aft.Client(nodes[0]) as first, aft.Client(nodes[1]) as second:
         for number in itertools.count():
             key = f"k{number}/"

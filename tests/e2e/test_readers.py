@@ -24,7 +24,7 @@ from postgres_server import Postgres
 from redis_server import Redis
 
 IS_ROOT = os.geteuid() == 0
-NOBODY = 65_534
+OTHER_USER = 65_534
 VALUES = {"small": b"1", "large": b"x" * 400_000}
 needs_root = pytest.mark.skipif(not IS_ROOT, reason="needs root, to act for another user")
 
@@ -50,7 +50,7 @@ def owners(directory: Path) -> set[int]:
 
 def give_away(directory: Path) -> None:
     for path in tree(directory):
-        os.chown(path, NOBODY, NOBODY)
+        os.chown(path, OTHER_USER, OTHER_USER)
 
 
 @pytest.fixture
@@ -61,7 +61,9 @@ def ordinary(place: Path) -> Iterator[Callable[..., subprocess.CompletedProcess[
     program = os.open(BINARY, os.O_RDONLY)
 
     def run_ordinary(*arguments: object) -> subprocess.CompletedProcess[bytes]:
-        user: dict[str, Any] = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if IS_ROOT else {}
+        user: dict[str, Any] = (
+            {"user": OTHER_USER, "group": OTHER_USER, "extra_groups": []} if IS_ROOT else {}
+        )
         command = [f"/proc/self/fd/{program}", *map(str, arguments)]
         variables = {"TMPDIR": str(place / "tmp")}
         return subprocess.run(
@@ -182,7 +184,7 @@ def test_root_leaves_all_files_to_the_owner(start: Callable[..., Daemon], place:
     subprocess.run([BINARY, "import", "--data-dir", place / "imported"], input=export, check=True)
     assert run("backup", *store, str(place / "copy")).returncode == 0
     assert run("gc", "--once", *store).returncode == 0
-    assert [owners(place / name) for name in ("data", "imported", "copy")] == [{NOBODY}] * 3
+    assert [owners(place / name) for name in ("data", "imported", "copy")] == [{OTHER_USER}] * 3
 
 
 @needs_root
@@ -196,7 +198,7 @@ def test_a_file_of_root_gets_its_owner_while_the_store_is_open(
     (daemon.data / "link").symlink_to(place / "outside")
     start()
     (daemon.data / "db" / "new").write_text("")
-    until(lambda: owners(daemon.data / "db") == {NOBODY}, 60)
+    until(lambda: owners(daemon.data / "db") == {OTHER_USER}, 60)
     assert (place / "outside").stat().st_uid == 0
 
 

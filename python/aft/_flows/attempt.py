@@ -429,7 +429,7 @@ class Attempt(Operations):
                 yield from self._abort_quietly(error)
             return
         if error is not None:
-            # `run_dag` runs the functions of a DAG again. Nobody repeats any other block.
+            # `run_dag` runs the functions of a DAG again. Other blocks do not run again.
             is_in_dag = self.hands_on or self.branch
             if not (is_in_dag and (yield from self.check_failure(error, aborts=True))):
                 yield from self._abort_quietly(error)

@@ -44,7 +44,7 @@ from aft.results import Result
 from aft.tokens import Token, commits_of, session_of_commit
 
 TURN_TRIES_MAX = 10
-"""Without the sidecar's advice, so many conflicts get no pause: the losers take turns there."""
+"""Without the sidecar's advice, this number of conflicts gets no pause: the losers take turns."""
 
 
 def run(

@@ -49,7 +49,7 @@ pub trait ClaimStore: Sync {
     ) -> Result<Option<StoredClaims<Self::Tag>>, StorageError>;
 
     /// Whether a failover can take what a read has shown. Then a claim that is found is stored again, so that the write waits
-    /// for the replicas. And the outcome of a version that was read is looked up, whatever the claims say about it.
+    /// for the replicas. And the outcome of a version that was read is looked up, even if the claims call it committed.
     fn may_lose_writes(&self) -> bool {
         false
     }

@@ -38,7 +38,7 @@ pub(super) enum OlderChoice {
 const NONE_FITS: OlderChoice = OlderChoice::Chosen(Choice::NoConsistentVersion);
 
 impl Chooser<'_> {
-    /// Chooses below the `known` versions of a key, none of which fits.
+    /// Chooses below the `known` versions of a key. None of these fits.
     pub(super) fn choose_older(
         &self,
         get: &Get,
