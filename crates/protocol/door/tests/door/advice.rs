@@ -21,7 +21,7 @@ fn pauses_after_conflicts(tries: u32) -> Vec<u32> {
         let begun = driver.ask(number, begin(Isolation::UpdateAtomic, get([&key])));
         driver.ask(100, alone(put([&key])));
         let lost = driver.ask(number, TransactRequest { tries, ..commit(&begun, put([&key])) });
-        advice(lost).unwrap().pause_ms
+        advice(lost).expect("advice").pause_ms
     };
     (0..20).map(lose).collect()
 }
