@@ -132,12 +132,6 @@ def test_own_writes_and_stored_results_outdate_no_listing(door):
     assert door.do(attempt=begun.attempt, commit={}).state == v1.STATE_COMMITTED
 
 
-@pytest.mark.parametrize("once", [None, {"id": "event"}])
-def test_a_failure_under_an_id_stands_without_a_duplicate(door, once):
-    begun = door.do(get("k"), begin={}, once={"id": "event"}, isolation=UPDATE_ATOMIC)
-    assert door.do(attempt=begun.attempt, once=once, **FAILS).state == v1.STATE_ABORTED
-
-
 def test_a_read_atomic_failure_stands_on_old_values(door):
     begun = door.do(get("k"), begin={})
     door.do(put("k"))

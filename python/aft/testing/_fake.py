@@ -82,7 +82,7 @@ class FakeAft:
         #: Who has begun each running attempt.
         self._callers: dict[str, Caller] = {}
         self._now_s = 0.0
-        self.requests = dict.fromkeys(KINDS, 0)
+        self.requests: dict[str, int] = dict.fromkeys(KINDS, 0)
         """Number of received requests by kind, such as ``requests["commit"]``."""
         if values:
             self._cluster.versions.commit(dict(values))
