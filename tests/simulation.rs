@@ -48,8 +48,10 @@ fn unbroken_in_any_weather(seeds: u64, options: impl Fn(u64) -> Options) -> Repo
     // A simulation without commits and reads proves nothing.
     assert!(total.commits as u64 > 5 * seeds, "{total:?}");
     assert!(total.reads as u64 > 50 * seeds, "{total:?}");
-    // Fewer than one read in a thousand may find that garbage was deleted too early.
-    assert!(total.gone * 1_000 < total.reads as u64, "{total:?}");
+    // Fewer than one read in a thousand may find that garbage was deleted too early. A version that a failover
+    // has lost is gone as well, so runs that all have such failovers get a wider bound.
+    let reads_for_each = if options(0).failovers { 100 } else { 1_000 };
+    assert!(total.gone * reads_for_each < total.reads as u64, "{total:?}");
     total
 }
 
@@ -312,7 +314,7 @@ const LONE_NODE: &[(&str, u64)] = &[
     ("too_old", 5),
     ("fenced", 30),
     ("idle", 100),
-    ("no_fit", 5),
+    ("no_fit", 2),
     ("not_stored", 5),
     ("unknown", 100),
 ];

@@ -154,8 +154,8 @@ fn a_message_that_is_deleted_before_a_group_has_it_is_caught() {
 }
 
 #[test]
-fn a_removal_that_does_not_wait_for_the_log_is_caught() {
-    assert_flaw_is_caught(Flaw::RemovesWithoutLogScan, "each group gets each message");
+fn a_door_that_does_not_wait_for_the_log_is_caught() {
+    assert_flaw_is_caught(Flaw::RemovesWithoutLogScan, "the store has the last word");
 }
 
 #[test]
