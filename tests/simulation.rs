@@ -128,6 +128,8 @@ fn no_promise_is_broken_by_failovers_that_lose_commits() {
         let options = |seed| Options { store, failovers: true, ..cluster(seed % 2, true) };
         let total = unbroken_in_any_weather(seeds() / 20, options);
         assert!(total.counts.of("store: loses a commit") > 0, "{store:?}");
+        let skips_log = total.counts.of("event: log is skipped") > 0;
+        assert_eq!(skips_log, store != StoreKind::RedisCluster, "{store:?}");
     }
 }
 

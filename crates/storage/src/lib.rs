@@ -24,7 +24,7 @@ pub use aft_wire::anna::LatticeType;
 pub use garbage::{Garbage, Share, Superseded, Sweep, Swept, Usage};
 pub use guard::{Floors, GuardSupport, Guards};
 pub use listing::KeyPage;
-pub use lookups::{LogEnd, OlderVersion};
+pub use lookups::{LogEnd, OlderVersion, end_of_long_log};
 pub use metric::StoreMetric;
 pub use profile::Profile;
 pub use together::{Together, together};
@@ -288,8 +288,8 @@ pub trait Storage: Send + Sync + 'static {
     }
 
     /// How often [`commits_since`](Self::commits_since) has found that the server was restarted or replaced. Such a server
-    /// may lack acknowledged commits. When the number changes, the node drops all that it knows of the store, and reads
-    /// the whole log again.
+    /// may lack acknowledged commits. When the number changes, the node drops all that it knows of the store, and begins
+    /// again as at its start.
     fn failovers(&self) -> u64 {
         0
     }

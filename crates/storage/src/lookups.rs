@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::LogPosition;
+use super::{LogPosition, LogScope, Storage};
 use aft_core::{Commit, Timestamp};
 
 /// The newest version of a key before a bound.
@@ -38,4 +38,22 @@ pub struct LogEnd {
     pub position: LogPosition,
     /// The greatest timestamp of a commit. `None` only on a shared store, where the clock bound limits timestamps.
     pub newest: Option<Timestamp>,
+}
+
+/// The [end](Storage::log_end) of a log whose commits have written more than `keys_max` keys. `None` if the node must read the
+/// log: the log is short, the store cannot skip it, or a request has failed. The read of the log then reports the failure.
+pub async fn end_of_long_log(store: &dyn Storage, keys_max: usize) -> Option<LogEnd> {
+    let mut position = LogPosition::default();
+    let mut keys = 0;
+    loop {
+        let page = store.commits_since(&position, LogScope::All).await.ok()?;
+        keys += page.commits.iter().map(|commit| commit.keys.len()).sum::<usize>();
+        if keys > keys_max {
+            return store.log_end().await.ok()?;
+        }
+        if page.end {
+            return None;
+        }
+        position = page.next;
+    }
 }

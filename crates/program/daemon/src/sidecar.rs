@@ -50,8 +50,8 @@ const LOG_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Pause between two reads of a commit log that cannot be read.
 const LOG_PAUSE: Duration = Duration::from_millis(200);
 
-/// The start reads a log with at most this many written keys. The node then knows every key, and need not look any up.
-const LOADED_KEYS_MAX: usize = 20_000;
+/// A node reads a log with at most this many written keys whole. The node then knows every key, and need not look any up.
+pub(super) const LOADED_KEYS_MAX: usize = 20_000;
 
 /// Why a sidecar did not start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -150,10 +150,10 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let mut history = open_history(config)?;
     let mut node = new_node(config, &*store)?;
     let clock = Clock::start();
+    // A history needs all commits, and a node that collects nothing looks nothing up.
+    let may_skip = config.garbage.collect_garbage && history.is_none();
     let loading = signals.unless_terminated(async {
         let whose = store.profile().is_shared.then(|| config.node_address().into());
-        // A history needs all commits, and a node that collects nothing looks nothing up.
-        let may_skip = config.garbage.collect_garbage && history.is_none();
         let (first, is_long) = first_pages(&*store, clock).await?;
         // After an error, the node reads the whole log, and reports what it finds.
         let end = if may_skip && is_long { store.log_end().await.ok().flatten() } else { None };
@@ -255,7 +255,9 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     }
     if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
-        store_tasks::start(&runtime, &monitored, &handle, log.position, LogPace::new(config), each);
+        let pace = LogPace::new(config);
+        let following = store_tasks::Following { position: log.position, pace, may_skip };
+        store_tasks::start(&runtime, &monitored, &handle, following, each);
     }
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());
     let gateway = gateway.map(|ports| gateway::Running::start(ports, handle.service())).transpose();

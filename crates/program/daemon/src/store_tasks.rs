@@ -12,26 +12,34 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::log_pace::LogPace;
+use super::sidecar::LOADED_KEYS_MAX;
 use super::worker::{Command, Handle};
 use aft_ops::clock::Clock;
 use aft_ops::logging::LogOnChange;
 use aft_ops::store_health::{MonitoredStore, maintain};
-use aft_storage::{LogPosition, LogScope, Storage};
+use aft_storage::{LogPosition, LogScope, Storage, end_of_long_log};
 
 const PLAIN_KEYS_PAUSE: Duration = Duration::from_secs(1);
 const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
 
-/// Starts all tasks. `position` is the position in the log up to which the node has read it. `report_each` is the time
-/// between two reports of the cached keys. `None`: no reports.
+/// How the node follows the commit log.
+pub(super) struct Following {
+    /// The position up to which the node has read the log.
+    pub(super) position: LogPosition,
+    pub(super) pace: LogPace,
+    /// Whether the node may go on at the end of a long log after a failover.
+    pub(super) may_skip: bool,
+}
+
+/// Starts all tasks. `report_each` is the time between two reports of the cached keys. `None`: no reports.
 pub(super) fn start(
     runtime: &tokio::runtime::Runtime,
     store: &MonitoredStore,
     worker: &Handle,
-    position: LogPosition,
-    pace: LogPace,
+    following: Following,
     report_each: Option<Duration>,
 ) {
-    runtime.spawn(follow(store.clone(), worker.clone(), position, pace));
+    runtime.spawn(follow(store.clone(), worker.clone(), following));
     runtime.spawn(maintain(store.clone()));
     runtime.spawn(maintain_plain_keys(store.storage.clone()));
     runtime.spawn(recover_dead_logs(store.storage.clone(), worker.clone()));
@@ -40,12 +48,8 @@ pub(super) fn start(
     }
 }
 
-async fn follow(
-    store: MonitoredStore,
-    worker: Handle,
-    mut position: LogPosition,
-    mut pace: LogPace,
-) {
+async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
+    let Following { mut position, mut pace, may_skip } = following;
     let MonitoredStore { storage: store, health } = store;
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
@@ -60,9 +64,12 @@ async fn follow(
         let page = store.commits_since(&position, scope).await;
         health.note_log(&page);
         if store.failovers() != failovers {
-            (position, scope, failovers) =
-                (LogPosition::default(), LogScope::All, store.failovers());
-            worker.send(Command::StoreFailedOver);
+            // The end comes before the node drops its cache. So a further failover meets a position of an earlier history.
+            let end = if may_skip { end_of_long_log(&*store, LOADED_KEYS_MAX).await } else { None };
+            worker.send(Command::StoreFailedOver { skips_log: end.is_some() });
+            position = end.map(|end| end.position).unwrap_or_default();
+            scope = LogScope::All;
+            failovers = store.failovers();
             // The node must have dropped its own commits before the log is read. Otherwise it could miss one.
             begins = true;
             continue;

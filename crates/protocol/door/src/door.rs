@@ -258,6 +258,8 @@ impl Door {
             }
             Event::LogScanStarted => state().log_scan_started(node),
             Event::LogScanFinished => state().log_scan_finished(),
+            // The skipped commits may have messages.
+            Event::LogSkipped => state().wake_consumers(),
             Event::Drain => {
                 let mut state = state();
                 state.is_draining = true;

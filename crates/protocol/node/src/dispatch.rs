@@ -93,6 +93,7 @@ impl Parts {
             Event::StoreClock(reading) => replication.store_clock(turn.now, reading),
             Event::LogDamaged => replication.distrust_log(),
             Event::StoreFailedOver => self.begin_history(turn),
+            Event::LogSkipped => replication.skip_log(turn.now, None),
             Event::LogScanStarted => {
                 replication.log_scan_started(turn.now.elapsed);
                 garbage.grace_periods.log_scan_started(turn.now.elapsed);

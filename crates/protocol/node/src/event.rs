@@ -205,8 +205,11 @@ pub enum Event {
     /// The driver could not read an entry of the store's log. The keys that the entry's commit wrote are not known.
     LogDamaged,
     /// The store's server was restarted or replaced, and may have lost commits. The node drops what it has cached, and aborts
-    /// its transactions. The driver must then read the whole log again, with the commits of this process.
+    /// its transactions. The driver must then read the log again, with the commits of this process.
     StoreFailedOver,
+    /// Follows [`StoreFailedOver`](Self::StoreFailedOver) if the driver reads the log of the new history only from its end. The
+    /// node then looks up each key that it needs. Only for a node that collects garbage.
+    LogSkipped,
     /// The driver starts to read the store's log for commits of other processes.
     LogScanStarted,
     /// The driver has reached the end of the store's log and has passed on all commits that it found.

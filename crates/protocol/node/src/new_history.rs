@@ -1,8 +1,8 @@
 //! What the node does when the store begins a new history, after a restart or a failover of its server.
 //!
 //! The new server may lack commits that this node knows and that transactions have read. So the node drops all that it has cached,
-//! and aborts its transactions. Like a node that starts, it then serves no read before it has read the whole log. Requests wait
-//! for that until their deadline.
+//! and aborts its transactions. Like a node that starts, it then reads a short log whole, and a long one from its end. Requests
+//! wait for that until their deadline.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -71,6 +71,7 @@ pub(super) fn of_event(event: &Event) -> &'static str {
         Event::Merge { .. } => "event: merge",
         Event::CommitsInLog(_) => "event: learned",
         Event::StoreClock { .. } => "event: the store's clock",
+        Event::LogSkipped => "event: log is skipped",
         Event::StoreFailedOver => "event: store failed over",
         Event::LogDamaged => "event: log is damaged",
         Event::LogScanStarted => "event: log is being read",

@@ -13,6 +13,7 @@ use super::quiesce::SPREADS_WITHIN;
 use super::world::{SimEvent, World};
 use aft_core::Outcome;
 use aft_node::StoreRequest;
+use aft_storage::LogPosition;
 
 /// Largest time span that a failover loses, in milliseconds.
 const LOST_MS_MAX: u64 = 1_500;
@@ -80,6 +81,26 @@ impl World<'_> {
         self.landed.clear();
         self.landed_ids.clear();
         landed.into_iter().for_each(|landed| self.land(landed));
+    }
+
+    /// Whether the store in memory has failed over since a node has read its log. The node then reads the log again.
+    pub(super) fn notice_failover(&mut self, number: usize) -> bool {
+        let site = &mut self.sites[number];
+        let is_news = site.failed_over != self.history.failed_over;
+        if is_news {
+            site.position = LogPosition::default();
+            site.failed_over = self.history.failed_over;
+        }
+        is_news
+    }
+
+    /// Moves a node to the end of the log of the store in memory, if its incarnation skips the log. Returns whether it does.
+    pub(super) fn skip_log(&mut self, number: usize) -> bool {
+        let skips = self.skips_log(number);
+        if skips {
+            self.log_at_start(number);
+        }
+        skips
     }
 
     /// With the flaw `InexactGuards`, a guard passes if the store has only older versions than the one that was read.

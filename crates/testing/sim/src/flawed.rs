@@ -111,7 +111,8 @@ impl World<'_> {
     /// Takes the commits that a node has not heard, but takes for heard, out of what the node reads in the log. `None`:
     /// the flaw keeps the whole event from the node.
     pub(super) fn spoil_log(&self, site: usize, mut event: Event) -> Option<Event> {
-        if self.options.flaw == Some(Flaw::KeepsHistory) && matches!(event, Event::StoreFailedOver)
+        if self.options.flaw == Some(Flaw::KeepsHistory)
+            && matches!(event, Event::StoreFailedOver | Event::LogSkipped)
         {
             return None;
         }

@@ -68,9 +68,9 @@ pub(super) struct Site {
     /// Requests without an answer yet, each with its arrival time and its promised answer time.
     open: BTreeMap<RequestId, (Duration, Duration)>,
     /// Position up to which the node has followed the store's log.
-    position: LogPosition,
+    pub(super) position: LogPosition,
     /// Time of the last failover of the store in memory that the node knows of.
-    failed_over: LogicalTime,
+    pub(super) failed_over: LogicalTime,
     /// The events that wait for a frozen node. `None` while the node runs.
     frozen: Option<Vec<SimEvent>>,
     /// Whether the node has died for ever.
@@ -307,7 +307,7 @@ impl World<'_> {
 
     /// The commits that a node reads from the store in memory before it serves, and whether a part of the log was
     /// unreadable.
-    fn log_at_start(&mut self, number: usize) -> (Vec<Arc<Commit>>, bool) {
+    pub(super) fn log_at_start(&mut self, number: usize) -> (Vec<Arc<Commit>>, bool) {
         let (mut commits, mut position) = (Vec::new(), LogPosition::default());
         let mut is_damaged = false;
         while let Ok((page, has_damage)) = self.readable_log(&position) {
@@ -333,8 +333,9 @@ impl World<'_> {
         }
         self.tell_store_clock(number, incarnation);
         let failed_over = self.notice_failover(number).then_some(Event::StoreFailedOver);
+        let skipped = (failed_over.is_some() && self.skip_log(number)).then_some(Event::LogSkipped);
         let page = self.readable_log(&self.sites[number].position.clone());
-        for event in [Some(Event::LogScanStarted), failed_over].into_iter().flatten() {
+        for event in [Some(Event::LogScanStarted), failed_over, skipped].into_iter().flatten() {
             self.schedule(
                 Duration::ZERO,
                 SimEvent::Arrive { site: number, incarnation: Some(incarnation), event },
@@ -358,16 +359,6 @@ impl World<'_> {
                 SimEvent::Arrive { site: number, incarnation: Some(incarnation), event },
             );
         }
-    }
-
-    /// Whether the store in memory has failed over since a node has read its log. The node then reads the whole log again.
-    fn notice_failover(&mut self, number: usize) -> bool {
-        let site = &mut self.sites[number];
-        let is_news = site.failed_over != self.history.failed_over;
-        if is_news {
-            (site.position, site.failed_over) = (LogPosition::default(), self.history.failed_over);
-        }
-        is_news
     }
 
     pub(super) fn handle(&mut self, number: usize, event: Event) {
@@ -678,6 +669,7 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::StoreClock { .. }
         | Event::LogDamaged
         | Event::StoreFailedOver
+        | Event::LogSkipped
         | Event::LogScanStarted
         | Event::LogScanFinished
         | Event::Members(_)

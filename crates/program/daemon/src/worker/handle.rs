@@ -35,7 +35,10 @@ pub(crate) enum Command {
     /// The store's log has an entry that cannot be read.
     LogDamaged,
     /// The store's server was restarted or replaced.
-    StoreFailedOver,
+    StoreFailedOver {
+        /// Whether the log is read only from its end.
+        skips_log: bool,
+    },
     /// A scan of the store's log for commits of other nodes begins. The scan waits until the worker drops the sender.
     LogScanStarted(oneshot::Sender<()>),
     /// The scan has found these commits of other nodes.

@@ -415,8 +415,11 @@ impl Worker {
                 Command::LogDamaged => {
                     self.handle_event(self.clock.now(), Event::LogDamaged);
                 }
-                Command::StoreFailedOver => {
+                Command::StoreFailedOver { skips_log } => {
                     self.handle_event(self.clock.now(), Event::StoreFailedOver);
+                    if skips_log {
+                        self.handle_event(self.clock.now(), Event::LogSkipped);
+                    }
                 }
                 Command::LogScanStarted(_waits) => {
                     self.handle_event(self.clock.now(), Event::LogScanStarted);

@@ -10,7 +10,7 @@ use super::{
 };
 
 impl Replication {
-    /// Drops all that this node has learned of the store. The driver reads the whole log again, as at the start.
+    /// Drops all that this node has learned of the store. The driver reads the log again, as at the start.
     pub(crate) fn begin_history(&mut self, now: Duration, hasher: &FixedState) {
         self.index = empty_index(&self.config, hasher);
         self.values = Values::new(self.config.cache_bytes_max, hasher);

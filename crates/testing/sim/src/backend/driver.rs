@@ -7,7 +7,9 @@ use std::time::Duration;
 use aft_core::{Commit, Timestamp};
 use aft_node::{Event, OpId, StoreRequest, store_requests};
 use aft_storage::runtime::Runtime;
-use aft_storage::{ClockReading, LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError};
+use aft_storage::{
+    ClockReading, LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError, end_of_long_log,
+};
 use parking_lot::Mutex;
 
 use super::{Incarnation, SimulatedStore};
@@ -57,7 +59,7 @@ pub(super) struct Driver {
     messages: Arc<Mutex<Vec<Message>>>,
     /// With [`Flaw::Secretive`], the node is not told about unreadable log entries.
     hides_damage: bool,
-    /// Whether the node starts at the end of the log, if the store allows that.
+    /// Whether the node begins at the end of the log, at its start and after a failover, if the store allows that.
     pub(super) skips_log: bool,
 }
 
@@ -176,9 +178,14 @@ impl Driver {
             }
             let page = store.commits_since(&position, scope).await;
             if store.failovers() != failovers {
-                (position, scope, failovers) =
-                    (LogPosition::default(), LogScope::All, store.failovers());
+                let end = if self.skips_log { end_of_long_log(&*store, 0).await } else { None };
                 self.tell(Event::StoreFailedOver);
+                if end.is_some() {
+                    self.tell(Event::LogSkipped);
+                }
+                position = end.map(|end| end.position).unwrap_or_default();
+                scope = LogScope::All;
+                failovers = store.failovers();
                 // The node must have dropped its own commits before the log is read. Otherwise it could miss one.
                 begins = true;
                 continue;
