@@ -9,6 +9,7 @@ venv=$target/venv
 logs=$target/logs
 failed=()
 closing=()
+causes=()
 
 # Ctrl-C ends the script, also while a step handles the signal itself.
 trap 'printf "\ninterrupted\n" >&2; exit 130' INT TERM
@@ -63,9 +64,16 @@ await() {
 
 # causes_in LOG: why tests failed, in short. CI services often keep only the end of what a run prints.
 causes_in() {
+    # A step that is a script with steps has ended with its own causes.
+    if grep -aq '^In all: ' "$1"; then
+        sed -n '/^In all: /,$p' "$1" | sed '1d; /^$/d'
+        return
+    fi
     awk '/^failures:$/ { is_failure = 1 } /^test result: / { is_failure = 0 }
         is_failure && / panicked at / { left = 4 } /^(stack backtrace:|note: run with )/ { left = 0 }
-        (left-- > 0 && NF || /^(FAILED|ERROR) /) && shown++ < 40 { print substr($0, 1, 400) }' "$1"
+        (left-- > 0 && NF || /^(FAILED|ERROR) /) && shown++ < 40 { print substr($0, 1, 400) }
+        NF { last[lines++ % 5] = substr($0, 1, 400) }
+        END { for (i = lines - 5; !shown && i < lines; i++) if (i >= 0) print last[i % 5] }' "$1"
 }
 
 # record NAME STATUS SECONDS: notes for `finish` how a step ended.
@@ -74,8 +82,8 @@ record() {
     log=$(log_of "$name")
     if [ "$status" -ne 0 ]; then
         failed+=("$name")
-        closing+=("$name: FAILED, see $log")
-        while IFS= read -r line; do closing+=("    $line"); done < <(causes_in "$log")
+        causes+=("$name: FAILED, see $log")
+        while IFS= read -r line; do causes+=("    $line"); done < <(causes_in "$log")
     fi
     # The lines with which test runners end, but not those of runs without tests.
     while IFS= read -r line; do
@@ -85,10 +93,10 @@ record() {
     closing+=("$name: $took s")
 }
 
-# Prints how the steps ended; fails if one of them did.
+# Prints how the steps ended, with the causes of failures last. Fails if a step did.
 finish() {
     say "$1"
-    printf '%s\n' "${closing[@]}" "In all: $SECONDS s"
+    printf '%s\n' "${closing[@]}" "In all: $SECONDS s" "${causes[@]}"
     if [ ${#failed[@]} -gt 0 ]; then
         printf '\n%s failed: %s\n' "$1" "$(IFS=,; echo "${failed[*]}")"
         return 1

@@ -183,3 +183,32 @@ def test_a_script_ends_with_the_causes_of_its_failed_tests(tmp_path):
         "the store is in use",
         "FAILED tests/test_some.py::test_fails - assert 1 == 2",
     ]
+
+
+def test_the_cause_of_a_failure_in_a_nested_script_comes_last(tmp_path):
+    inner = tmp_path / "inner"
+    setup = f'. "{ROOT}/scripts/setup.sh"'
+    inner.write_text(f"{setup}; step Skips sh -c 'echo no reason; exit 1'; step Rust true; finish Tests")
+    done = subprocess.run(
+        [
+            "bash",
+            "-euo",
+            "pipefail",
+            "-c",
+            f"{setup}; step Tests bash -euo pipefail {inner}; step Site true; finish CI",
+        ],
+        env={**os.environ, "CARGO_TARGET_DIR": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.stdout.split()[-8:] == [
+        "no",
+        "reason",
+        "Tests",
+        "failed:",
+        "Skips",
+        "CI",
+        "failed:",
+        "Tests",
+    ]
