@@ -1,4 +1,4 @@
-//! Writes the Rust code of the gRPC services from `proto/`. With `--check`, it only says whether the code is current.
+//! Writes the Rust code of the gRPC services and of the door's records from `proto/`. With `--check`, it only says whether the code is current.
 
 use std::error::Error;
 use std::fs;
@@ -7,9 +7,10 @@ use std::path::Path;
 use prost::Message;
 
 /// The files that are made, and their places in `crates`.
-const FILES: [(&str, &str); 3] = [
+const FILES: [(&str, &str); 4] = [
     ("_.rs", "ways-in/grpc-http/src/generated/original.rs"),
     ("aft.v1.rs", "messages/client-api/src/generated/aft.v1.rs"),
+    ("aft.records.rs", "protocol/door/src/generated/records.rs"),
     ("descriptors.bin", "ways-in/grpc-http/src/generated/descriptors.bin"),
 ];
 
@@ -17,6 +18,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let is_check = std::env::args().any(|argument| argument == "--check");
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let made = tempfile::tempdir()?;
+    generate_records(&proto, made.path())?;
     generate(&proto, made.path())?;
     for (name, committed) in FILES {
         let text = fs::read(made.path().join(name))?;
@@ -27,6 +29,17 @@ fn main() -> Result<(), Box<dyn Error>> {
             return Err(format!("{committed} is old; write it with: scripts/generate-grpc").into());
         }
     }
+    Ok(())
+}
+
+/// The records are no part of a service, so reflection does not show them.
+fn generate_records(proto: &Path, out_dir: &Path) -> Result<(), Box<dyn Error>> {
+    let descriptors = protox::compile([proto.join("aft/records.proto")], [proto])?;
+    tonic_prost_build::configure()
+        .out_dir(out_dir)
+        .extern_path(".aft.v1", "::aft_api::v1")
+        .bytes(".")
+        .compile_fds(descriptors)?;
     Ok(())
 }
 

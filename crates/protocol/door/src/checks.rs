@@ -6,8 +6,9 @@
 
 use crate::attempt::{Attempt, Found, Verdict};
 use crate::failure::{invalid, mismatch, refused};
-use crate::once::{self, Identity};
+use crate::once;
 use crate::plan::{Commit, Plan};
+use crate::records::Identity;
 use crate::steps::Step;
 use crate::task::Task;
 use aft_api::ErrorCode;

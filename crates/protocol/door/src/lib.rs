@@ -48,6 +48,12 @@ pub mod tokens;
 mod transaction;
 mod turns;
 
+#[allow(clippy::all)]
+mod records {
+    //! The values of reserved keys. `scripts/generate-grpc` makes this code from `proto/aft/records.proto`.
+    include!("generated/records.rs");
+}
+
 pub use caller::{Caller, Rights, Service};
 pub use codec::{decode, encode};
 pub use config::Config;

@@ -18,6 +18,7 @@ use crate::attempt::Attempt;
 use crate::config::RESULT_BYTES_MAX;
 use crate::failure::mismatch;
 use crate::plan::{End, Once, Plan, name_of};
+use crate::records::Identity;
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::{counter, remembered};
@@ -40,32 +41,6 @@ const FORMATS: [(ResultFormat, &[u8]); 7] = [
     (ResultFormat::Pending, b"-!"),
     (ResultFormat::None, b"-"),
 ];
-
-/// What the work under an id was.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Identity {
-    #[prost(string, tag = "1")]
-    operation: String,
-    #[prost(bytes = "bytes", tag = "2")]
-    fingerprint: Bytes,
-    /// The digest of the steps, if one request was the whole work.
-    #[prost(bytes = "bytes", tag = "3")]
-    steps: Bytes,
-    #[prost(string, tag = "4")]
-    summary: String,
-    /// The results of that request's steps. None if they are all empty.
-    #[prost(message, repeated, tag = "5")]
-    results: Vec<StepResult>,
-    /// The results were too large.
-    #[prost(bool, tag = "6")]
-    lacks_results: bool,
-    /// The request has failed a check, and the id is open.
-    #[prost(message, optional, tag = "7")]
-    pub(crate) failure: Option<Failure>,
-    /// The digest of the steps without their lifetimes. Empty if they have none, and in the records of release 0.3.0.
-    #[prost(bytes = "bytes", tag = "8")]
-    steps_without_lifetimes: Bytes,
-}
 
 /// The digests of the steps of a request.
 #[derive(Clone, Default)]

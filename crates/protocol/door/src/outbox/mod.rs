@@ -22,6 +22,7 @@ use std::time::Duration;
 use prost::Message;
 
 use crate::failure::{invalid, too_large};
+use crate::records::Declaration;
 use crate::task::Task;
 use crate::{Caller, plan};
 use aft_api::ids::escaped;
@@ -54,17 +55,6 @@ enum Asked {
 struct Group {
     topic: String,
     name: String,
-}
-
-/// The settings of a declared group.
-#[derive(Clone, PartialEq, Message)]
-struct Declaration {
-    /// 0 for no limit.
-    #[prost(uint32, tag = "1")]
-    deliveries_max: u32,
-    /// Escaped.
-    #[prost(string, tag = "2")]
-    dead_letter_topic: String,
 }
 
 impl Request {
