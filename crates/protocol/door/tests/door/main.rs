@@ -5,4 +5,5 @@ mod allocations;
 mod contention;
 mod driver;
 mod fresh;
+mod outbox;
 mod quotas;
