@@ -6,9 +6,11 @@ mod failure;
 pub mod ids;
 mod owner;
 pub mod reserved;
+mod trace_parent;
 
 pub use codes::ErrorCode;
 pub use owner::Owner;
+pub use trace_parent::TraceParent;
 
 /// The kind of a [`v1::TransactRequest`] on the socket `call`.
 pub const TRANSACT_KIND: u8 = 8;

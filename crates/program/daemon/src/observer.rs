@@ -9,12 +9,13 @@ use fastrand::Rng;
 
 use super::counters::Counters;
 use super::hot_keys::{KeyUse, Reservoir};
+use aft_api::TraceParent;
 use aft_core::{AttemptId, Map};
 use aft_node::{AttemptEnd, Effect, Event, Now, Refusal, StoreRequest};
 use aft_ops::admin::SECONDS;
 use aft_ops::admin::overview::Sample;
 use aft_ops::refusals::{code, refusal};
-use aft_ops::traces::{TraceParent, Tracer};
+use aft_ops::traces::Tracer;
 use aft_unix_zeromq::RequestKind;
 
 /// A commit request is answered within this time.

@@ -27,7 +27,7 @@ use aft_transport::{
 };
 use aft_wire::scan;
 
-use aft_ops::traces::TraceParent;
+use aft_api::TraceParent;
 
 pub use address::AddressError;
 pub use directory::{DirectoryError, SocketDirectory};

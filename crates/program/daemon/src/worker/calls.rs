@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 use super::Worker;
 use crate::work;
 use aft_api::ErrorCode;
+use aft_api::TraceParent;
 use aft_api::v1::{TransactRequest, TransactResponse};
 use aft_core::Map;
 use aft_door::{CallId, Caller, Output};
 use aft_node::{ClientReply, Event, Now, Refusal, RequestId};
-use aft_ops::traces::TraceParent;
 use aft_transport::{ReplyTo, RequestHandle};
 use aft_unix_zeromq::{RequestKind, client_number, reply_to_transact};
 

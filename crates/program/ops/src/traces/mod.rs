@@ -4,7 +4,6 @@
 //! a name, the trace id is a hash of the transaction id, and all nodes find the same trace without a message.
 //!
 //! - This file collects the spans, on the worker's thread.
-//! - `parent`: the W3C header `traceparent`.
 //! - `otlp`: the spans as OTLP's JSON.
 //! - `exporter`: a thread that sends the spans. A full queue drops spans, so the collector never slows a request.
 //! - `settings`, `collector` and `tls`: where the spans go, and how.
@@ -12,13 +11,13 @@
 mod collector;
 mod exporter;
 mod otlp;
-mod parent;
 mod settings;
 mod tls;
 
 use std::time::Duration;
 
 use crate::refusals;
+use aft_api::TraceParent;
 use aft_core::{AttemptId, Map};
 use aft_node::{
     AttemptEnd, ClientReply, Effect, Event, OpId, RequestId, StoreRequest, StoreResult,
@@ -26,7 +25,6 @@ use aft_node::{
 use aft_storage::clock::wall_ns;
 use exporter::Queue;
 pub use exporter::start;
-pub use parent::TraceParent;
 pub use settings::url_at;
 
 /// The most spans of requests in one visit. Further requests are only counted, except for the commit and the abort.

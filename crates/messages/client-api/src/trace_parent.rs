@@ -3,10 +3,12 @@
 /// The span of a client below which the sidecar's spans belong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceParent {
-    pub(super) trace: u128,
-    pub(super) span: u64,
+    /// The id of the trace.
+    pub trace: u128,
+    /// The id of the client's span.
+    pub span: u64,
     /// Whether the client records this trace.
-    pub(super) is_sampled: bool,
+    pub is_sampled: bool,
 }
 
 impl TraceParent {
