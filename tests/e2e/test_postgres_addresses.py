@@ -201,3 +201,34 @@ def test_new_connections_use_renewed_files(hosted: Hosted, launch: Callable[...,
     (hosted.place / "trusted.pem").unlink()
     commit_anew("missing")
     daemon.wait_for_log("tls.files_invalid")
+
+
+@pytest.mark.parametrize("fault", ["key of another certificate", "empty system", "missing root.crt"])
+def test_the_old_files_stay_in_use_during_a_renewal(
+    hosted: Hosted, launch: Callable[..., Daemon], fault: str
+) -> None:
+    place = hosted.place
+    certify(place, "server", "root")
+    hosted.show("server")
+    for name in ("client", "next"):
+        certify_plainly(place, name, "by_certificate", "root")
+    (place / ".postgresql").mkdir()
+    system, own = place / "system.pem", place / ".postgresql" / "root.crt"
+    system.write_bytes((place / "stranger.pem").read_bytes())
+    (system if fault == "empty system" else own).write_bytes((place / "root.pem").read_bytes())
+    url = hosted.url("sslmode=verify-full&sslcert=~/client.pem&sslkey=~/client.key", "by_certificate")
+    variables = {"HOME": str(place), "SSL_CERT_FILE": str(system), "SSL_CERT_DIR": str(own.parent)}
+    daemon = launch("--storage=postgres", "--create", f"--postgres-url={url}", environment=variables)
+    daemon.wait_until_ready()
+    if fault == "empty system":
+        system.write_text("")
+    elif fault == "missing root.crt":
+        own.unlink()
+    else:
+        (place / "next.key").rename(place / "client.key")
+    hosted.server.sql(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'aft'"
+    )
+    daemon.wait_for_log("tls.files_invalid")
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.put("k", b"v")

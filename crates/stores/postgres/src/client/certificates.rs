@@ -13,6 +13,7 @@ use rustls::pki_types::{
     CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
 };
 use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use webpki::RawPublicKeyEntity;
@@ -296,6 +297,15 @@ pub(super) fn hash_for_channel_binding(certificate: &CertificateDer<'_>) -> Opti
         }
         _ => return None,
     })
+}
+
+/// Whether a private key belongs to its certificate. rustls cannot tell this for a certificate of version 1.
+pub(super) fn has_its_key(identity: &CertifiedKey) -> bool {
+    let certified = identity.end_entity_cert().and_then(parse).and_then(|it| public_key(&it));
+    match (certified, identity.key.public_key()) {
+        (Ok(certified), Some(own)) => *certified == *own,
+        _ => identity.keys_match().is_ok(),
+    }
 }
 
 fn parse(certificate: &CertificateDer<'_>) -> Result<Certificate, Error> {

@@ -189,12 +189,33 @@ fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
+/// Whose certificates are accepted, from the least useful choice.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Authorities {
+    /// No authority is known, so all certificates pass or none does.
+    Missing,
+    System,
+    Own,
+}
+
+impl Authorities {
+    fn of(trust: &Trust) -> Self {
+        match trust {
+            Trust::System(store) if !store.is_empty() => Self::System,
+            Trust::Own { .. } => Self::Own,
+            Trust::System(_) | Trust::Any => Self::Missing,
+        }
+    }
+}
+
 /// Makes encrypted connections.
 #[derive(Clone)]
 pub(super) struct MakeTls {
     config: Arc<ClientConfig>,
-    checks_server: bool,
+    authorities: Authorities,
     has_identity: bool,
+    /// Whether the private key is that of the identity's certificate.
+    has_its_key: bool,
 }
 
 impl MakeTls {
@@ -205,7 +226,8 @@ impl MakeTls {
             Mode::Disable => (Trust::Any, None),
             _ => (options.trust()?, options.identity(&provider)?),
         };
-        let (checks_server, has_identity) = (!matches!(trust, Trust::Any), identity.is_some());
+        let (authorities, has_identity) = (Authorities::of(&trust), identity.is_some());
+        let has_its_key = identity.as_ref().is_some_and(certificates::has_its_key);
         let verifier = Verifier { trust, algorithms: provider.signature_verification_algorithms };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&options.versions)
@@ -219,17 +241,23 @@ impl MakeTls {
         config.enable_sni = options.sends_name;
         // A server needs this name for `sslnegotiation=direct`.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(Self { config: Arc::new(config), checks_server, has_identity })
+        Ok(Self { config: Arc::new(config), authorities, has_identity, has_its_key })
     }
 
-    /// Loads the files again. A file that is missing for a moment does not switch a check or the login off.
+    /// Loads the files again. Files that are missing or half replaced for a moment neither weaken a check nor stop the login.
     pub fn renewed(&self, options: &TlsOptions) -> Result<Self, UrlError> {
         let new = Self::new(options)?;
-        if self.checks_server && !new.checks_server {
-            return Err(invalid("sslrootcert", "a file that exists"));
+        if new.authorities < self.authorities {
+            return Err(match self.authorities {
+                Authorities::Own => invalid("sslrootcert", "a file that exists"),
+                _ => invalid("sslrootcert", "set, or SSL_CERT_FILE must have certificates in PEM"),
+            });
         }
         if self.has_identity && !new.has_identity {
             return Err(invalid("sslcert", "a file that exists"));
+        }
+        if self.has_its_key && !new.has_its_key {
+            return Err(invalid("sslkey", "the key of the certificate in sslcert"));
         }
         Ok(new)
     }
