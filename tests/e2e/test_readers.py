@@ -188,6 +188,19 @@ def test_root_leaves_all_files_to_the_owner(start: Callable[..., Daemon], place:
 
 
 @needs_root
+def test_the_owner_reaches_a_backup_of_root_below_new_directories(
+    start: Callable[..., Daemon], place: Path, ordinary: Callable[..., Any]
+) -> None:
+    daemon, copy = fill(start), place / "backups" / "may" / "monday"
+    daemon.kill()
+    give_away(place)
+    subprocess.run([BINARY, "backup", "--data-dir", daemon.data, copy], check=True, umask=0o022)
+    checked = ordinary("check", "--data-dir", copy)
+    assert checked.returncode == 0, checked.stderr
+    assert copy.stat().st_mode & 0o777 == 0o700
+
+
+@needs_root
 def test_a_file_of_root_gets_its_owner_while_the_store_is_open(
     start: Callable[..., Daemon], place: Path
 ) -> None:

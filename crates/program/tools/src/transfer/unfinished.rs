@@ -32,6 +32,8 @@ impl Mark {
     /// Makes the directory and the mark, without a checkpoint or with the given one.
     pub(super) fn set(&self, checkpoint: &str) -> Result<(), TransferError> {
         self.change(|path| {
+            // Only the store is private. Its owner must be able to pass through directories that root makes above it.
+            self.directory.parent().map_or(Ok(()), fs::create_dir_all)?;
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
             // One short write over the old line, so that a crash leaves the old line or the new one.
             let mut file = File::options().create(true).truncate(false).write(true).open(path)?;
