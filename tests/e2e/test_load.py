@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -195,6 +196,31 @@ def test_an_interrupted_load_begins_anew(daemon, place, between):
     options = ["--again"] * (between == "--again")
     assert json.loads(command(daemon, "load", file, "--json", *options)[1])["earlier"] == 0
     assert set(stored(daemon).values()) == {b"loaded"}
+
+
+@pytest.mark.parametrize("is_killed", [True, False])
+def test_a_load_notices_another_one_between_its_batches(daemon, place, is_killed):
+    file = place / "rows.csv"
+    file.write_text("key,value\n" + "".join(f"k{number},loaded\n" for number in range(2000)))
+    arguments = [BINARY, "load", file, "--ipc-dir", daemon.ipc, "--batch=1"]
+    with (
+        aft.Client(daemon.ipc, deadline=60) as client,
+        subprocess.Popen(arguments, stderr=subprocess.PIPE) as loading,
+    ):
+        until(lambda: client.get("k1"), 60)
+        loading.send_signal(signal.SIGSTOP)
+        try:
+            assert load(daemon, b"key,value\nk0,other")[0] == 0
+            later = f"k{len(stored(daemon)) + 2}"
+        finally:
+            loading.send_signal(signal.SIGCONT)
+        if not is_killed:
+            assert b"another load has written" in loading.communicate()[1]
+            return
+        until(lambda: client.get(later), 60)
+        loading.kill()
+    status, _, complaints = command(daemon, "load", file)
+    assert (status, complaints, set(stored(daemon).values())) == (0, "", {b"loaded"})
 
 
 @pytest.mark.parametrize("changed", ["a", "z"])

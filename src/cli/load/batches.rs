@@ -58,6 +58,8 @@ pub(super) struct Loader<'a> {
     bookmark_key: String,
     /// The key whose value is the `bookmark_key` of the load that wrote last.
     latest_key: String,
+    /// The same for the load that began or ended last. It shows a load that ran between two batches of this one.
+    edge_key: String,
     keys_max: u64,
     bytes_max: u64,
 }
@@ -76,6 +78,7 @@ impl<'a> Loader<'a> {
             // Each token may write its own results. No id has a dot in its name.
             bookmark_key: format!("{RESULTS}load.{name:032x}"),
             latest_key: format!("{RESULTS}load.latest"),
+            edge_key: format!("{RESULTS}load.edge"),
             keys_max: keys_max.min(checker.limits.keys),
             bytes_max: BATCH_BYTES_MAX.min(checker.limits.message_bytes / 2),
         }
@@ -127,7 +130,14 @@ impl<'a> Loader<'a> {
         while rows.peek().is_some() {
             bar.set_position(bookmark.rows);
             let written = match self.batch(&mut rows) {
-                Ok(batch) => self.write(&bookmark, batch, rows.peek().is_none()).await,
+                Ok(batch) => {
+                    let is_last = rows.peek().is_none();
+                    if is_last && bookmark.rows > 0 {
+                        bar.finish_and_clear();
+                        self.warn_of_other_loads().await;
+                    }
+                    self.write(&bookmark, batch, is_last).await
+                }
                 Err(error) => Err(error),
             };
             bookmark = written.map_err(|error| {
@@ -139,10 +149,21 @@ impl<'a> Loader<'a> {
         Ok((bookmark.rows - earlier, earlier))
     }
 
-    /// The bookmark of this source, and whether no other load has written after this one.
+    /// Loads of different keys may well run at the same time, so another load is no error.
+    async fn warn_of_other_loads(&self) {
+        if matches!(self.bookmark().await, Ok((_, false))) {
+            output::print_error(
+                "another load has written meanwhile; a key that both sources have may hold either value",
+            );
+        }
+    }
+
+    /// The bookmark of this source, and whether no other load has written since this one began.
     async fn bookmark(&self) -> Result<(Bookmark, bool), Error> {
         let read = async |transaction: Transaction| {
             let latest = transaction.get(&self.latest_key).await?;
+            let edge = transaction.get(&self.edge_key).await?;
+            let latest = latest.filter(|latest| Some(latest) == edge.as_ref());
             Ok::<_, Error>((transaction.get(&self.bookmark_key).await?, latest))
         };
         // The last load may have used another node. With an old bookmark, its batches would pass for those of this load.
@@ -212,8 +233,13 @@ impl<'a> Loader<'a> {
         let changes: Vec<_> = batch.into_iter().map(|row| (row.key, row.change)).collect();
         let name = xxh3_128(json!([self.bookmark_key, bookmark]).to_string().as_bytes());
         let options = Options { id: Some(format!("load-{name:032x}")), ..Options::default() };
+        let is_edge = is_last || bookmark.rows == 0;
         let work = async |transaction: Transaction| {
             transaction.change(changes.clone()).await?;
+            if is_edge {
+                let name = Change::Value(self.bookmark_key.clone().into());
+                transaction.change(vec![(self.edge_key.clone(), name)]).await?;
+            }
             let notes = [
                 (&self.bookmark_key, json!(next).to_string()),
                 (&self.latest_key, self.bookmark_key.clone()),
