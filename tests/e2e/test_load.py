@@ -132,6 +132,13 @@ def test_a_last_row_with_totals_gets_a_warning(daemon):
     assert load(daemon, b"key,n\ntotal,1\nb,2\n")[2] == ""
 
 
+@pytest.mark.parametrize("delimiter", [b",", b";"])
+def test_a_stray_quote_that_may_hide_rows_gets_a_warning(daemon, delimiter):
+    status, _, complaints = load(daemon, INCHES.replace(b"\t", delimiter))
+    assert (status, "line 2 has a cell in quotes" in complaints) == (0, True)
+    assert load(daemon, b'key\tvalue\na\t"1\t2\t3\n4"\n'.replace(b"\t", delimiter))[2] == ""
+
+
 def test_invalid_rows_are_skipped_on_request(daemon):
     status, report, complaints = load(daemon, b"key,value\na,1\n,2\nb\nc,3\n", "--skip-invalid")
     assert (status, report) == (0, {"written": 2, "earlier": 0, "skipped": 2})

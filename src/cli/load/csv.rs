@@ -179,9 +179,16 @@ impl Table {
             && cell.contains(char::from(self.delimiter))
     }
 
+    /// Whether a cell has exactly the delimiters of whole rows. Addresses may look so, too.
+    fn has_shape_of_rows(&self, cell: &str) -> bool {
+        let rows = cell.matches('\n').count();
+        rows > 0
+            && cell.matches(char::from(self.delimiter)).count() == rows * (self.columns.len() - 1)
+    }
+
     fn remark_on(&self, cells: &[String], may_hold_rows: bool) -> Option<&'static str> {
         let is_left_out = |(at, cell): (usize, &String)| at != self.key && !cell.is_empty();
-        if may_hold_rows {
+        if may_hold_rows || cells.iter().any(|cell| self.has_shape_of_rows(cell)) {
             Some("has a cell in quotes that seems to hold further rows")
         } else if cells.get(self.key).is_some_and(|key| is_name(key, &self.columns[self.key])) {
             Some("looks like a header, and counts as a key")
