@@ -259,6 +259,14 @@ def test_a_key_outside_of_the_tokens_rights_is_named_before_the_first_write(star
     assert (run(*arguments, AFT_TOKEN=token).returncode, stored(daemon)) == (0, {"shop/a": b"1"})
 
 
+def test_a_value_beyond_the_limit_of_a_transaction_is_named_before_the_first_write(start):
+    daemon = start("--storage=memory", "--txn-bytes-max=100KiB")
+    status, _, complaints = load(daemon, b"key,value\na,1\nlarge," + b"x" * 200_000, "--batch=1")
+    assert (status, '"large"' in complaints, stored(daemon)) == (1, True, {})
+    assert load(daemon, b"key,value\nlarge," + b"x" * 50_000)[0] == 0
+    assert stored(daemon) == {"large": b"x" * 50_000}
+
+
 def test_an_empty_file_has_no_rows(daemon):
     assert load(daemon, b"\n", "--key-column=id")[:2] == (0, {"written": 0, "earlier": 0, "skipped": 0})
 

@@ -24,6 +24,8 @@ use crate::cli::output;
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 /// What a key adds to a request beside its text and its value, in bytes.
 const ROW_HEAD_BYTES: u64 = 32;
+/// A value up to this size fits into a transaction of any useful sidecar.
+const SMALL_BYTES: u64 = 16 << 10;
 
 /// How far a source is loaded.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -89,17 +91,36 @@ impl<'a> Loader<'a> {
         let mut rows = self.rows(source)?;
         while rows.peek().is_some() {
             let keys = self.batch(&mut rows)?.into_iter().map(|row| (row.key, Change::Delete));
-            let changes: Vec<_> = keys.collect();
-            // An error of the work aborts its transaction. `None` is the error of a rehearsal that has succeeded.
-            let work = async |transaction: Transaction| {
-                transaction.change(changes.clone()).await?;
-                Err::<(), Option<Error>>(None)
-            };
-            if let Err(Some(error)) = self.client.run(&Options::default(), work).await {
-                return Err(error);
-            }
+            self.offer(keys.collect()).await?;
         }
         Ok(())
+    }
+
+    /// Offers a value of the largest size, because `--txn-bytes-max` may be below the limit of a value.
+    pub(super) async fn rehearse_largest(&self) -> Result<(), Error> {
+        let (bytes, key) = &self.checker.largest;
+        if *bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        let value = Change::Value(vec![0_u8; *bytes as usize].into());
+        self.offer(vec![(key.clone(), value)]).await.inspect_err(|_| {
+            output::print_error(format_args!(
+                "the sidecar does not take the key {key:?}, so nothing was written"
+            ));
+        })
+    }
+
+    /// Lets the sidecar judge changes, and commits nothing.
+    async fn offer(&self, changes: Vec<(String, Change)>) -> Result<(), Error> {
+        // An error of the work aborts its transaction. `None` is the error of a rehearsal that has succeeded.
+        let work = async |transaction: Transaction| {
+            transaction.change(changes.clone()).await?;
+            Err::<(), Option<Error>>(None)
+        };
+        match self.client.run(&Options::default(), work).await {
+            Err(Some(error)) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the number of rows that this call has written, and the number that an interrupted run has written.

@@ -113,6 +113,8 @@ struct Checker {
     limits: Limits,
     valid: u64,
     invalid: u64,
+    /// The length of the largest value in a valid row, and the key of that row in the sidecar.
+    largest: (u64, String),
 }
 
 impl Checker {
@@ -138,11 +140,17 @@ impl Checker {
 
     /// Counts a row, which is a key with the length of its value, or a fault. Returns whether the row is valid.
     fn note(&mut self, place: impl FnOnce() -> String, row: Result<(&str, u64), &str>) -> bool {
-        let checked =
-            row.map_err(str::to_owned).and_then(|(key, bytes)| self.stored_key(key, bytes));
-        let Err(why) = checked else {
-            self.valid += 1;
-            return true;
+        let sized = |(key, bytes): (&str, u64)| self.stored_key(key, bytes).map(|key| (bytes, key));
+        let checked = row.map_err(str::to_owned).and_then(sized);
+        let why = match checked {
+            Ok(found) => {
+                self.valid += 1;
+                if found.0 > self.largest.0 {
+                    self.largest = found;
+                }
+                return true;
+            }
+            Err(why) => why,
         };
         self.invalid += 1;
         if self.invalid <= NAMED_MAX {
@@ -167,7 +175,8 @@ pub fn run(args: &LoadArgs) -> ExitCode {
     args.common.run(async |client| {
         let limits = args.common.outlasting(|| client.limits()).await?;
         let mut source = open(args, &limits)?;
-        let mut checker = Checker { prefix: args.add_prefix.clone(), limits, valid: 0, invalid: 0 };
+        let (prefix, largest) = (args.add_prefix.clone(), (0, String::new()));
+        let mut checker = Checker { prefix, limits, valid: 0, invalid: 0, largest };
         source.check(&mut checker)?;
         let Checker { valid, invalid: skipped, .. } = checker;
         if skipped > 0 && !args.skip_invalid {
@@ -182,6 +191,7 @@ pub fn run(args: &LoadArgs) -> ExitCode {
         if std::env::var_os("AFT_TOKEN").is_some_and(|token| !token.is_empty()) {
             loader.rehearse(&mut *source).await?;
         }
+        loader.rehearse_largest().await?;
         let (written, earlier) = loader.load(&mut *source, args.again).await?;
         if args.common.json {
             output::print_line(
