@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -131,6 +132,13 @@ def test_a_last_row_with_totals_gets_a_warning(daemon):
     assert load(daemon, b"key,n\ntotal,1\nb,2\n")[2] == ""
 
 
+@pytest.mark.parametrize("delimiter", [b",", b";"])
+def test_a_stray_quote_that_may_hide_rows_gets_a_warning(daemon, delimiter):
+    status, _, complaints = load(daemon, INCHES.replace(b"\t", delimiter))
+    assert (status, "line 2 has a cell in quotes" in complaints) == (0, True)
+    assert load(daemon, b'key\tvalue\na\t"1\t2\t3\n4"\n'.replace(b"\t", delimiter))[2] == ""
+
+
 def test_invalid_rows_are_skipped_on_request(daemon):
     status, report, complaints = load(daemon, b"key,value\na,1\n,2\nb\nc,3\n", "--skip-invalid")
     assert (status, report) == (0, {"written": 2, "earlier": 0, "skipped": 2})
@@ -197,6 +205,31 @@ def test_an_interrupted_load_begins_anew(daemon, place, between):
     assert set(stored(daemon).values()) == {b"loaded"}
 
 
+@pytest.mark.parametrize("is_killed", [True, False])
+def test_a_load_notices_another_one_between_its_batches(daemon, place, is_killed):
+    file = place / "rows.csv"
+    file.write_text("key,value\n" + "".join(f"k{number},loaded\n" for number in range(2000)))
+    arguments = [BINARY, "load", file, "--ipc-dir", daemon.ipc, "--batch=1"]
+    with (
+        aft.Client(daemon.ipc, deadline=60) as client,
+        subprocess.Popen(arguments, stderr=subprocess.PIPE) as loading,
+    ):
+        until(lambda: client.get("k1"), 60)
+        loading.send_signal(signal.SIGSTOP)
+        try:
+            assert load(daemon, b"key,value\nk0,other")[0] == 0
+            later = f"k{len(stored(daemon)) + 2}"
+        finally:
+            loading.send_signal(signal.SIGCONT)
+        if not is_killed:
+            assert b"another load has written" in loading.communicate()[1]
+            return
+        until(lambda: client.get(later), 60)
+        loading.kill()
+    status, _, complaints = command(daemon, "load", file)
+    assert (status, complaints, set(stored(daemon).values())) == (0, "", {b"loaded"})
+
+
 @pytest.mark.parametrize("changed", ["a", "z"])
 def test_an_interrupted_load_of_redis_goes_on_only_after_unchanged_rows(daemon, place, changed):
     server = Redis(place).start()
@@ -224,6 +257,14 @@ def test_a_key_outside_of_the_tokens_rights_is_named_before_the_first_write(star
     assert (refused.returncode, "bank/b" in refused.stderr, stored(daemon)) == (1, True, {})
     file.write_text("key,value\nshop/a,1\n")
     assert (run(*arguments, AFT_TOKEN=token).returncode, stored(daemon)) == (0, {"shop/a": b"1"})
+
+
+def test_a_value_beyond_the_limit_of_a_transaction_is_named_before_the_first_write(start):
+    daemon = start("--storage=memory", "--txn-bytes-max=100KiB")
+    status, _, complaints = load(daemon, b"key,value\na,1\nlarge," + b"x" * 200_000, "--batch=1")
+    assert (status, '"large"' in complaints, stored(daemon)) == (1, True, {})
+    assert load(daemon, b"key,value\nlarge," + b"x" * 50_000)[0] == 0
+    assert stored(daemon) == {"large": b"x" * 50_000}
 
 
 def test_an_empty_file_has_no_rows(daemon):
