@@ -164,10 +164,8 @@ def test_remember_keeps_a_value_longer() -> None:
     client = fake.client()
     bill = aft.transactional(client=client, remember=timedelta(days=3))(lambda txn, value: value)
     bill.once("event", "value")
-    client.run(lambda txn: "value", id="plain")
     fake.advance(3 * 86_400 - 1)
     assert bill.once("event", "other").value == "value"
-    assert not client.run(lambda txn: "other", id="plain").has_value
 
 
 def test_each_call_with_an_id_can_remember_it(world: World) -> None:

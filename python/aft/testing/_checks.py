@@ -78,8 +78,13 @@ def _check_age(id: str) -> None:  # noqa: A002
     made_ms = created_ms(id)
     # The real clock, as in `new_id`. By an advanced clock, every new id would be too old.
     if made_ms is not None and time.time() - made_ms / 1000 > limits.RETRY_WINDOW:
-        why = f"the transaction id was made more than {limits.RETRY_WINDOW}s ago: give it with scope="
-        raise Refusal("INVALID", "too_old", why)
+        raise too_old()
+
+
+def too_old() -> Refusal:
+    """Make the refusal of an id that tells its age, and may have lost its outcome."""
+    why = f"the transaction id was made more than {limits.RETRY_WINDOW}s ago: give it with scope="
+    return Refusal("INVALID", "too_old", why)
 
 
 def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:

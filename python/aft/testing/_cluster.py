@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import itertools
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -12,6 +13,10 @@ from aft._wire import aft_pb2 as wire
 from aft.ids import name_of_attempt
 from aft.policy import Level
 from aft.results import Outcome
+from aft.testing import _limits as limits
+
+KEPT_MS = 2 * limits.RETRY_WINDOW * 1000
+"""For so long, a sidecar keeps outcomes and results."""
 
 
 @dataclass(frozen=True)
@@ -136,7 +141,7 @@ class Versions:
 
     def forget(self, key: str) -> None:
         """Remove all versions of a key that no transaction reads."""
-        del self._by_key[key]
+        self._by_key.pop(key, None)
 
     def read(self, keys: Collection[str], seen: ReadSet, time_ms: int = 0) -> dict[str, bytes | None]:
         """Read keys, read-atomically with all earlier reads in ``seen``.
@@ -301,6 +306,12 @@ class Cluster:
         self.versions = Versions()
         #: Outcomes by the name of the transaction id.
         self.outcomes: dict[str, Outcome] = {}
+        #: The names in ``outcomes``, each with the time of its end, oldest first.
+        self._ends: collections.deque[tuple[str, int]] = collections.deque()
+        #: The names of the ids that have lost an outcome.
+        self.forgotten: set[str] = set()
+        #: By attempt id: the id that the beginning has named, and for how long that id protects.
+        self.to_remember: dict[str, tuple[str, int]] = {}
         #: Commit tokens by the name of the transaction id.
         self.tokens: dict[str, bytes] = {}
         #: Running attempts by node, then by attempt id.
@@ -312,6 +323,19 @@ class Cluster:
     def now_ms(self) -> int:
         """Give the time in milliseconds since the Unix epoch."""
         return int(self._clock() * 1000)
+
+    def decide(self, name: str, outcome: Outcome) -> Outcome:
+        """Give an id its outcome, unless it has one. Returns the outcome that counts."""
+        if name not in self.outcomes:
+            self._ends.append((name, self.now_ms() + KEPT_MS))
+        return self.outcomes.setdefault(name, outcome)
+
+    def forget_old_outcomes(self) -> None:
+        """Forget outcomes at the earliest time at which a store may do so."""
+        while self._ends and self._ends[0][1] <= self.now_ms():
+            name, _ = self._ends.popleft()
+            del self.outcomes[name]
+            self.forgotten.add(name)
 
     def end(self, attempt: str) -> None:
         """End an attempt on all nodes. Its transaction id stays open."""

@@ -138,7 +138,7 @@ class FakeAft:
             return {key: value for key, value in newest.items() if not is_reserved(key)}
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, so that values expire."""
+        """Let time pass, so that values expire, and the fake forgets old ids."""
         with self._lock:
             self._now_s += seconds
 
@@ -151,6 +151,7 @@ class FakeAft:
     def outcome(self, id: str) -> Outcome | None:  # noqa: A002
         """Give the outcome of an id, or ``None``. Unlike ``Client.resolve``, this decides nothing."""
         with self._lock:
+            self._cluster.forget_old_outcomes()
             return self._cluster.outcomes.get(name_of_id(id))
 
     def restart(self, node: int = 0) -> None:

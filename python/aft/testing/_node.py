@@ -9,12 +9,12 @@ from typing import TypeAlias
 from aft._protocol.flow import Reply, Request
 from aft._wire import v1_pb2 as v1
 from aft.errors import SidecarUnavailable
-from aft.ids import checked_nonce, name_of_attempt, name_of_id, new_id, scoped, successor
+from aft.ids import checked_nonce, created_ms, name_of_attempt, name_of_id, new_id, scoped, successor
 from aft.policy import Level
 from aft.results import Outcome
 from aft.testing import _limits as limits
 from aft.testing import _records as records
-from aft.testing._checks import Refusal, check, check_amount, level_of
+from aft.testing._checks import Refusal, check, check_amount, level_of, too_old
 from aft.testing._cluster import BranchReads, Cluster, Conflict, NoFittingVersion, View
 from aft.testing._outbox import Outbox
 from aft.testing._steps import Work
@@ -40,6 +40,7 @@ class Node:
         """Serve one request."""
         served = _Served(self, request, part)
         reply = served.reply
+        self.cluster.forget_old_outcomes()
         try:
             check(request, self.told)
             served.serve()
@@ -84,6 +85,11 @@ class _Served:
     def _outcome(self) -> Outcome | None:
         return self._cluster.outcomes.get(self._name)
 
+    @property
+    def _is_too_old(self) -> bool:
+        """Whether the id has lost its outcome, and tells its age."""
+        return self._name in self._cluster.forgotten and created_ms(self._name) is not None
+
     def serve(self) -> None:
         request = self._request
         if request.HasField("begin"):
@@ -114,17 +120,22 @@ class _Served:
 
     def _begin(self) -> None:
         node, once = self._node, self._request.once
+        named, remembered = scoped(once.scope, once.id), records.remembered_name(self._cluster, once)
         with self._part("start", ""):
-            self.reply.id = node.id_in_use(once) if once.id else new_id()
+            self.reply.id = named if remembered else node.id_in_use(once) if once.id else new_id()
             nonce = checked_nonce(next(self._cluster.nonces) if once.id else 0)
-            self._attempt = f"{name_of_id(self.reply.id)}.{nonce}"
-            if self._outcome is None:
+            self._attempt = f"{remembered or name_of_id(self.reply.id)}.{nonce}"
+            if not remembered and self._outcome is None:
+                if self._is_too_old:
+                    raise too_old()
                 # Attempts on other nodes are not fenced: the first to commit takes effect.
                 for earlier in node.attempts_at(self.reply.id):
                     self._cluster.end(earlier)
                     node.fenced.add(earlier)
                 node.running[self._attempt] = View(self._cluster.now_ms())
-        if self._outcome is not None:
+                if once.remember_ms:
+                    self._cluster.to_remember[self._attempt] = named, once.remember_ms
+        if remembered or self._outcome is not None:
             self._replay()
             return
         self.reply.attempt, self.reply.node = self._attempt, node.address
@@ -231,12 +242,13 @@ class _Served:
 
     def _store_record(self) -> None:
         """Write what a replay needs, in the attempt that is about to commit."""
-        request = self._request
+        request, once = self._request, self._request.once
         total = self.reply.results[0].total if self.reply.results else ""
-        change = records.change_for(self._name, request, total)
+        asked = self._cluster.to_remember.get(self._attempt)
+        asked = asked or (scoped(once.scope, once.id), once.remember_ms)
         try:
-            if change is not None:
-                self._put([change])
+            if changes := records.changes_for(self._name, request, total, asked):
+                self._put(changes)
         except Refusal as refusal:
             code = refusal.failure.code
             # The attempt has ended, so the commit only asks for the outcome.
@@ -259,7 +271,7 @@ class _Served:
                 self._view()
             if self._outcome is None and cluster.has_attempt(self._name):
                 raise Refusal("OUTCOME_UNKNOWN", "", "an attempt still runs")
-            if cluster.outcomes.setdefault(self._name, Outcome.ABORTED) is Outcome.ABORTED:
+            if cluster.decide(self._name, Outcome.ABORTED) is Outcome.ABORTED:
                 raise Refusal(
                     "ABORTED", "settled_aborted", "the transaction was aborted", state=v1.STATE_ABORTED
                 )
@@ -283,9 +295,12 @@ class _Served:
             raise
         finally:
             cluster.end(self._attempt)
-        cluster.outcomes[self._name] = Outcome.ABORTED if why else Outcome.COMMITTED
+        cluster.decide(self._name, Outcome.ABORTED if why else Outcome.COMMITTED)
         if why:
             raise Refusal("ABORTED", "", why, state=v1.STATE_ABORTED)
+        if (key := records.key_of(self._name)) not in cluster.written_keys[self._name]:
+            # Such a record belongs to an earlier use of a forgotten id.
+            cluster.versions.forget(key)
 
     def _conflict(self, why: str, key: str) -> Refusal:
         self._cluster.end(self._attempt)
@@ -295,7 +310,7 @@ class _Served:
         cluster, was_running = self._cluster, self._attempt in self._node.running
         cluster.end(self._attempt)
         if not was_running and not cluster.has_attempt(self._name):
-            cluster.outcomes.setdefault(self._name, Outcome.ABORTED)
+            cluster.decide(self._name, Outcome.ABORTED)
         if self._outcome is Outcome.COMMITTED:
             self._tell_commit()
         else:
@@ -325,11 +340,13 @@ class _Served:
                 self._tell_commit()
             elif self._cluster.has_attempt(self._name):
                 raise Refusal("OUTCOME_UNKNOWN", "", "an attempt still runs", state=v1.STATE_UNKNOWN)
+            elif self._is_too_old:
+                raise Refusal("OUTCOME_UNKNOWN", "", "the outcome is forgotten", state=v1.STATE_UNKNOWN)
             elif self.reply.id != scoped(once.scope, once.id):
                 # A successor stays open, since a retry of the work would go on under it.
                 self.reply.state = v1.STATE_ABORTED
             elif not keep_open:
-                self._cluster.outcomes[self._name] = Outcome.ABORTED
+                self._cluster.decide(self._name, Outcome.ABORTED)
                 self.reply.state = v1.STATE_ABORTED
 
     @property

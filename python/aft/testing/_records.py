@@ -10,12 +10,9 @@ from aft._protocol.arguments import RESERVED
 from aft._protocol.flow import Request
 from aft._wire import v1_pb2 as v1
 from aft.errors import quoted
-from aft.testing import _limits as limits
+from aft.ids import name_of_id, scoped
 from aft.testing._checks import Refusal
-from aft.testing._cluster import Cluster, Stored
-
-LIFETIME_MS = 2 * limits.RETRY_WINDOW * 1000
-"""For so long, a sidecar keeps outcomes and results."""
+from aft.testing._cluster import KEPT_MS, Cluster, Stored
 
 
 def key_of(name: str) -> str:
@@ -36,8 +33,34 @@ def _work_of(request: Request) -> Request:
     return work
 
 
-def change_for(name: str, request: Request, total: str) -> v1.Change | None:
-    """Give the write of the record for a commit. ``total`` is the sum of an increment."""
+def _remembering_key(id: str) -> str:  # noqa: A002
+    """Give the key that holds the name under which an id has taken effect, which may be a successor."""
+    return key_of(f"{name_of_id(id)}.remembered")
+
+
+def remembered_name(cluster: Cluster, once: v1.Once) -> str | None:
+    """Find the name under which work has taken effect, if the work asks to be remembered."""
+    if not once.remember_ms:
+        return None
+    stored = cluster.versions.latest(_remembering_key(scoped(once.scope, once.id))) or Stored(None)
+    name = stored.at(cluster.now_ms())
+    return None if name is None else name.decode()
+
+
+def changes_for(name: str, request: Request, total: str, asked: tuple[str, int]) -> list[v1.Change]:
+    """Give the writes of the records for a commit. ``total`` is the sum of an increment.
+
+    ``asked`` has the id that the caller has named, and the time for which that id is to be remembered.
+    """
+    id, remember_ms = asked  # noqa: A001
+    values = {key_of(name): _record_of(request, total)}
+    if remember_ms:
+        values[_remembering_key(id)] = name.encode()
+    ttl_ms = max(KEPT_MS, remember_ms)
+    return [v1.Change(key=key, value=value, ttl_ms=ttl_ms) for key, value in values.items() if value]
+
+
+def _record_of(request: Request, total: str) -> bytes | None:
     record = _work_of(request)
     if _is_increment(request):
         record.commit.result.CopyFrom(
@@ -48,8 +71,7 @@ def change_for(name: str, request: Request, total: str) -> v1.Change | None:
     elif not record.once.ByteSize():
         # A missing record stands for a function that has returned nothing.
         return None
-    lifetime_ms = max(LIFETIME_MS, request.once.remember_ms)
-    return v1.Change(key=key_of(name), value=record.SerializeToString(), ttl_ms=lifetime_ms)
+    return record.SerializeToString()
 
 
 def replay(cluster: Cluster, name: str, request: Request) -> v1.StoredResult:
