@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 from typing import Any, Generic, TypeVar, overload
@@ -14,7 +13,7 @@ from aft._flows.attempt import Attempt
 from aft._flows.options import Options
 from aft._flows.settings import Settings
 from aft._functions import calls
-from aft._functions.streams import renewing
+from aft._functions.streams import renewing_partial
 from aft._protocol.arguments import (
     distinct_keys,
 )
@@ -212,9 +211,7 @@ class Runner(Generic[V]):
         )
         if returns is not None:
             options.name_type(returns)
-        if isinstance(function, functools.partial):
-            function = renewing(function, function.args, function.keywords)
-        return self._run(function, options)
+        return self._run(renewing_partial(function, function), options)
 
     @overload
     def run_dag(
@@ -284,7 +281,7 @@ class Runner(Generic[V]):
         )
         options.remember = remember
         options.name_type(returns)
-        run = dags.run_dag(self._settings, self._driver.transport, dag, options)
+        run = dags.run_dag(self._settings, self._driver.transport, renewing_partial(dag, dag), options)
         return self._driver.drive(_telemetry.traced("aft.run_dag", run))
 
     def resolve(

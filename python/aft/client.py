@@ -17,6 +17,7 @@ from aft._flows.options import Options
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
 from aft._functions.calls import given
+from aft._functions.streams import renewing_partial
 from aft._maps import Map
 from aft._protocol.arguments import (
     DELETION,
@@ -303,7 +304,7 @@ class Client(Runner[V]):
 
         with turn(self._driver.transport.address, key, checked_deadline(deadline)) as left_s:
             options.deadline = left_s
-            done = self._run(change, options)
+            done = self._run(renewing_partial(change, function), options)
         if not done.has_value:
             raise AlreadyCommitted(
                 "the update has taken effect, and its value is not stored", done.id, done.token

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import codecs
+import collections
 import csv
 import dataclasses
 import functools
@@ -56,6 +58,22 @@ class Job:
     rows: object
 
 
+class Form(collections.abc.Mapping):
+    """Is no dict, as the forms of Starlette."""
+
+    def __init__(self, **fields):
+        self._fields = fields
+
+    def __getitem__(self, name):
+        raise AssertionError("a look into a mapping may be a request")
+
+    def __iter__(self):
+        raise AssertionError("a look into a mapping may be a request")
+
+    def __len__(self):
+        return len(self._fields)
+
+
 def with_itself(file):
     items = [file]
     items.append(items)
@@ -68,6 +86,11 @@ def with_itself(file):
         lambda file: [*(io.BytesIO() for _ in range(500)), file],
         lambda file: {**dict.fromkeys(range(500)), "file": file},
         lambda file: {"event": [Job(types.SimpleNamespace(files={file}))]},
+        lambda file: Form(file=file),
+        lambda file: collections.UserList([collections.ChainMap({"file": file})]),
+        lambda file: {"file": file}.values(),
+        lambda file: {"file": file}.items(),
+        lambda file: pytest.importorskip("attr").make_class("Job", ["file"], slots=True)(file),
         with_itself,
     ],
 )
@@ -120,6 +143,48 @@ def test_the_arguments_of_a_partial_and_of_a_plan_count_too(fake):
         fake.client().run(functools.partial(lambda rows, txn: list(rows), iter("12")))
     fake.abort_next_commit()
     assert dag.run(lambda file: file.read(), io.StringIO("lamp")).value == "lamp"
+
+
+def test_the_arguments_of_a_partial_count_in_run_dag(fake):
+    client = fake.client()
+
+    def store(rows, id):  # noqa: A002
+        with client.step(id=id) as txn:
+            txn.put("rows", b"%d" % len(list(rows)))
+        return aft.Uncommitted(None, txn.token)
+
+    with pytest.raises(aft.InvalidRequest, match="used up"):
+        client.run_dag(functools.partial(store, iter("12")), id="file")
+    fake.abort_next_commit()
+    client.run_dag(functools.partial(store, io.StringIO("1\n2\n")), id="file")
+    assert fake.values == {"rows": b"2"}
+
+
+def test_the_arguments_of_a_partial_count_in_update(fake):
+    fake.client().update("body", functools.partial(lambda file, old: file.read(), io.BytesIO(b"lamp")))
+    assert fake.values == {"body": b"lamp"}
+
+
+def test_a_decoder_is_rewound_with_what_it_has_read_ahead(fake):
+    @aft.transactional
+    def first_line(txn, lines):
+        txn.put("line", lines.readline().encode())
+
+    lines = codecs.getreader("utf-8")(io.BytesIO(b"1\n2\n3\n"))
+    first_line(lines)
+    assert fake.values == {"line": b"1\n"}
+    fake.abort_next_commit()
+    with pytest.raises(aft.InvalidRequest, match="used up"):
+        first_line(lines)
+
+
+def test_a_seek_that_does_nothing_is_no_rewind(fake):
+    class Body(io.BytesIO):
+        def seek(self, *_):
+            return 0
+
+    with pytest.raises(aft.InvalidRequest, match="used up"):
+        count(Body(b"1\n"))
 
 
 def test_what_a_run_has_not_used_up_is_no_obstacle():

@@ -5,14 +5,16 @@ A second run would find them empty, and commit that under the id of the whole wo
 
 from __future__ import annotations
 
+import codecs
 import collections
+import contextlib
 import functools
 import inspect
 import io
 import itertools
 import operator
 import types
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 from aft.errors import InvalidRequest
@@ -22,7 +24,7 @@ T = TypeVar("T")
 DEPTH_MAX = 8
 """How deep the search goes into the containers and records among the arguments."""
 
-_COLLECTIONS = (list, tuple, set, frozenset, collections.deque)
+_COLLECTIONS = (list, tuple, set, frozenset, collections.deque, type({}.values()), type({}.items()))
 _PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 _ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
 
@@ -31,7 +33,7 @@ def renewing(
     call: Callable[[Any], T], args: tuple[Any, ...], kwargs: Mapping[str, Any]
 ) -> Callable[[Any], T]:
     """Wrap a function of the transaction, so that each run finds the arguments as the first one did."""
-    sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, set()))
+    sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, {}))
     if not sources:
         return call
     marks: list[_Mark] = []
@@ -46,7 +48,14 @@ def renewing(
     return renewed
 
 
-def _sources_in(values: Collection[Any], depth: int, seen: set[int]) -> Iterator[Any]:
+def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[Any], T]:
+    """Do what `renewing` does for the arguments of ``function``, if that is a partial."""
+    if isinstance(function, functools.partial):
+        return renewing(call, function.args, function.keywords)
+    return call
+
+
+def _sources_in(values: Collection[Any], depth: int, seen: dict[int, Any]) -> Iterator[Any]:
     # Each call of the function pays for the search, and most containers hold only plain values.
     if _PLAIN.issuperset(map(type, values)):
         return
@@ -54,7 +63,8 @@ def _sources_in(values: Collection[Any], depth: int, seen: set[int]) -> Iterator
     for value in tuple(values):
         if type(value) in _PLAIN or id(value) in seen:
             continue
-        seen.add(id(value))
+        # The value stays alive, so that no later one gets its id.
+        seen[id(value)] = value
         if (source := _source_of(value)) is not None:
             yield source
         elif depth:
@@ -70,7 +80,15 @@ def _parts_of(value: Any) -> Collection[Any]:
         return cast("Collection[Any]", value)
     if issubclass(kind, types.SimpleNamespace) or hasattr(kind, "model_fields"):
         return tuple(getattr(value, "__dict__", {}).values())
-    return [getattr(value, name, None) for name in getattr(kind, "__dataclass_fields__", ())]
+    if hasattr(kind, "__dataclass_fields__"):
+        return [getattr(value, name, None) for name in kind.__dataclass_fields__]
+    if hasattr(kind, "__attrs_attrs__"):
+        return [getattr(value, field.name, None) for field in kind.__attrs_attrs__]
+    if issubclass(kind, (Mapping, Sequence)):
+        # Its methods may ask a server. The forms of web frameworks keep their items in a dict or a list.
+        attributes = tuple(getattr(value, "__dict__", {}).values())
+        return [one for one in attributes if type(one) in (dict, list)]
+    return ()
 
 
 def _source_of(value: Any) -> Any:
@@ -79,6 +97,8 @@ def _source_of(value: Any) -> Any:
     # A mock claims to be anything.
     if issubclass(kind, _ENDLESS) or kind.__module__ == "unittest.mock":
         return None
+    if issubclass(kind, codecs.StreamReader):
+        return value
     if hasattr(kind, "read") or hasattr(kind, "__getattr__"):
         # The uploads of web frameworks, and temporary files, wrap a stream.
         attributes = getattr(value, "__dict__", {})
@@ -108,8 +128,11 @@ class _Mark:
     def restore(self) -> None:
         """Rewind the source, or raise unless it is untouched."""
         source, position = self._source, self._position
-        if position is not None and (_seek(source, position) or _position_of(source) == position):
-            return
+        if position is not None:
+            with contextlib.suppress(AttributeError, OSError, ValueError):
+                source.seek(position)
+            if _position_of(source) == position:
+                return
         raise InvalidRequest(
             f"the function has to run again, and its first run has used up an argument of the type "
             f"{type(source).__name__!r}. Give a list, bytes, or a file that can seek"
@@ -118,7 +141,11 @@ class _Mark:
 
 def _position_of(source: Any) -> int | None:
     """Give a number that changes when the source is used; ``None`` if nothing tells."""
-    if _is_stream(source):
+    is_decoder = isinstance(source, codecs.StreamReader)
+    # A seek would lose what a decoder has read ahead.
+    if is_decoder and (source.bytebuffer or source.charbuffer or source.linebuffer):
+        return None
+    if is_decoder or _is_stream(source):
         try:
             position = None if inspect.iscoroutinefunction(source.tell) else source.tell()
         except (AttributeError, OSError, ValueError):
@@ -129,11 +156,3 @@ def _position_of(source: Any) -> int | None:
     # The readers of `csv` count their lines, and the iterators of collections know their rest.
     position = getattr(source, "line_num", operator.length_hint(source, -1))
     return position if isinstance(position, int) and position >= 0 else None
-
-
-def _seek(source: Any, position: int) -> bool:
-    try:
-        source.seek(position)
-    except (AttributeError, OSError, ValueError):
-        return False
-    return True

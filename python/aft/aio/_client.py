@@ -16,6 +16,7 @@ from aft._flows.options import Options
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
 from aft._functions.calls import given
+from aft._functions.streams import renewing_partial
 from aft._maps import AsyncMap
 from aft._protocol.arguments import (
     DELETION,
@@ -310,7 +311,7 @@ class AsyncClient(AsyncRunner[V]):
 
         async with turn(self._driver.transport.address, key, checked_deadline(deadline)) as left_s:
             options.deadline = left_s
-            done = await self._run(change, options)
+            done = await self._run(renewing_partial(change, function), options)
         if not done.has_value:
             raise AlreadyCommitted(
                 "the update has taken effect, and its value is not stored", done.id, done.token

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from typing import Any, Generic, TypeVar, overload
@@ -13,7 +12,7 @@ from aft._flows.attempt import Attempt
 from aft._flows.options import Options
 from aft._flows.settings import Settings
 from aft._functions import calls
-from aft._functions.streams import renewing
+from aft._functions.streams import renewing_partial
 from aft._protocol.arguments import (
     distinct_keys,
 )
@@ -213,9 +212,7 @@ class AsyncRunner(Generic[V]):
         )
         if returns is not None:
             options.name_type(returns)
-        if isinstance(function, functools.partial):
-            function = renewing(function, function.args, function.keywords)
-        return await self._run(function, options)
+        return await self._run(renewing_partial(function, function), options)
 
     @overload
     async def run_dag(
@@ -285,7 +282,7 @@ class AsyncRunner(Generic[V]):
         )
         options.remember = remember
         options.name_type(returns)
-        run = dags.run_dag(self._settings, self._driver.transport, dag, options)
+        run = dags.run_dag(self._settings, self._driver.transport, renewing_partial(dag, dag), options)
         return await self._driver.drive(_telemetry.traced("aft.run_dag", run))
 
     async def resolve(
