@@ -59,6 +59,8 @@ def test_a_replay_has_no_value_of_another_type(value, serializer):
         (Order, ORDER),
         (Status, Status.PAID),
         (dict[str, Order | None], {"a": ORDER, "b": None}),
+        (set[tuple[Status, int]], {(Status.PAID, 1)}),
+        (collections.deque[Status], collections.deque([Status.PAID])),
         (Order, {"a": 1}),
     ],
 )
@@ -71,7 +73,14 @@ def test_a_model_comes_back_from_a_sidecar(world):
 
 
 @pytest.mark.parametrize(
-    ("returns", "value"), [(str, Status.PAID), (Bill, ORDER), (list[Order], (ORDER,))]
+    ("returns", "value"),
+    [
+        (str, Status.PAID),
+        (Bill, ORDER),
+        (list[Order], (ORDER,)),
+        (set[tuple[str, int]], {(Status.PAID, 1)}),
+        (collections.deque[str], collections.deque([Status.PAID])),
+    ],
 )
 def test_a_value_that_its_type_would_change_is_not_stored(returns, value):
     assert not replay_of(value, returns=returns).has_value
@@ -96,6 +105,7 @@ def test_the_return_annotation_names_the_type():
 
 
 def test_a_type_that_cannot_work_is_refused_before_the_run():
-    for options in ({"returns": FakeAft}, {"returns": Order, "serializer": "pickle"}):
+    unknown = [{"returns": wrong} for wrong in (FakeAft, "Order", list["Order"])]
+    for options in (*unknown, {"returns": Order, "serializer": "pickle"}):
         with pytest.raises(aft.InvalidRequest, match="returns"):
             FakeAft().client().run(lambda txn: 1 / 0, id="event", **options)

@@ -5,6 +5,7 @@ Only the caller's annotation names classes. Nothing that is stored does.
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import functools
 import importlib
@@ -26,7 +27,10 @@ _NEEDS_PYDANTIC = "typed results need pydantic 2: pip install 'aft-sidecar[typed
 def named(annotation: Any) -> Returns:
     """Check the option ``returns``, before the function runs."""
     try:
-        _adapter_of(annotation)
+        adapter = _adapter_of(annotation)
+        # Since 2.10, pydantic minds a name that it cannot resolve only at the first value.
+        if not getattr(adapter, "pydantic_complete", True):
+            adapter.rebuild()
     except Exception as error:
         raise InvalidRequest(f"returns={annotation!r} cannot be used: {error}") from error
     return lambda: annotation
@@ -75,7 +79,8 @@ def _is_same(one: Any, other: Any) -> bool:
     if type(one) is not type(other):
         return False
     if isinstance(one, (set, frozenset)):
-        return {(type(item), item) for item in one} == {(type(item), item) for item in other}
+        equals = {item: item for item in other}
+        return one == other and all(_is_same(item, equals[item]) for item in one)
     parts, other_parts = _parts_of(one), _parts_of(other)
     if parts is None or other_parts is None:
         return bool(one == other)
@@ -83,7 +88,7 @@ def _is_same(one: Any, other: Any) -> bool:
 
 
 def _parts_of(value: Any) -> list[Any] | None:
-    if isinstance(value, (list, tuple)):
+    if isinstance(value, (list, tuple, collections.deque)):
         return list(value)
     if isinstance(value, dict):
         return list(value.items())
