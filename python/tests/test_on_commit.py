@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import sys
 
 import pytest
 
@@ -96,6 +98,33 @@ def test_an_asyncio_transaction_awaits_its_callbacks(world):
 
     world.awaited(use)
     assert calls == ["awaited", "plain"]
+
+
+def test_a_callback_that_leaves_its_work_undone_is_logged(caplog):
+    async def notify(_order):
+        pass
+
+    FakeAft().client().run(lambda txn: txn.on_commit(lambda: notify(17)))
+    assert "use aft.aio" in caplog.text
+
+
+@pytest.mark.parametrize("is_caller_cancelled", [False, True])
+def test_only_a_cancelled_caller_ends_the_callbacks(is_caller_cancelled):
+    calls = []
+
+    async def notify():
+        mail = asyncio.get_running_loop().create_future()
+        (asyncio.current_task() if is_caller_cancelled else mail).cancel()
+        await mail
+
+    async def work(txn):
+        txn.on_commit(notify)
+        txn.on_commit(lambda: calls.append("next"))
+
+    ends = is_caller_cancelled or sys.version_info < (3, 11)
+    with pytest.raises(asyncio.CancelledError) if ends else contextlib.nullcontext():
+        asyncio.run(FakeAft().async_client().run(work))
+    assert calls == ([] if ends else ["next"])
 
 
 def test_a_callback_that_could_never_run_is_refused():

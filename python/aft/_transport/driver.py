@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import threading
 import time
@@ -14,6 +15,7 @@ from aft._functions.calls import call_function
 from aft._older.kinds import Stepwise
 from aft._protocol.encoding import Encoded, Sendable, parsed
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
+from aft.errors import WrongType
 
 T = TypeVar("T")
 
@@ -98,7 +100,9 @@ class Driver:
         """Call the callbacks of a commit. Their errors are logged: the commit has succeeded."""
         for callback in callbacks:
             try:
-                callback()
+                if inspect.iscoroutine(work := callback()):
+                    work.close()
+                    raise WrongType("the callback returned a coroutine, which has not run: use aft.aio")
             except Exception:
                 _telemetry.report_failed_callback(callback)
 

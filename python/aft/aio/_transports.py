@@ -95,6 +95,11 @@ class AsyncDriver:
                 # A task that the callback has started runs by itself.
                 if inspect.isawaitable(work := callback()) and not asyncio.isfuture(work):
                     await work
+            except asyncio.CancelledError:
+                # The callback may have awaited another task. Python 3.10 does not tell who is cancelled.
+                if getattr(asyncio.current_task(), "cancelling", lambda: True)():
+                    raise
+                _telemetry.report_failed_callback(callback)
             except Exception:
                 _telemetry.report_failed_callback(callback)
 
