@@ -24,7 +24,8 @@ T = TypeVar("T")
 DEPTH_MAX = 8
 """How deep the search goes into the containers and records among the arguments."""
 
-_COLLECTIONS = (list, tuple, set, frozenset, collections.deque, type({}.values()), type({}.items()))
+_VIEWS: tuple[type, ...] = (type({}.values()), type({}.items()))
+_COLLECTIONS = (list, tuple, set, frozenset, collections.deque, *_VIEWS)
 _PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 _ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
 
