@@ -297,6 +297,7 @@ class Runner(Generic[V]):
 
     def _run(self, function: Callable[[Transaction[V]], T], options: Options) -> Result[T]:
         driver, settings = self._driver, self._settings
+        options.has_tasks = driver.has_tasks
         last: Attempt | None = None
 
         def call(attempt: Attempt) -> T:

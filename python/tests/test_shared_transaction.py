@@ -79,3 +79,53 @@ def test_a_call_that_has_not_ended_keeps_the_transaction_from_committing():
             assert has_read.wait(20)
         may_end.set()
     assert fake.values == {}
+
+
+async def in_run(client, work):
+    await client.run(work, id="order")
+
+
+async def in_block(client, work):
+    async with client.transaction(id="order") as txn:
+        await work(txn)
+
+
+async def in_step(client, work):
+    async with client.step(id="order") as txn:
+        await work(txn)
+
+
+@pytest.mark.parametrize("call", [in_run, in_block, in_step])
+def test_nothing_commits_of_a_function_that_returns_before_its_tasks_begin(world, call):
+    async def use(client):
+        for forgotten in (
+            lambda txn: txn.increment("n"),
+            lambda txn: txn.put("n", b"1"),
+            lambda txn: txn.get("n"),
+        ):
+            tasks = []
+
+            async def work(txn, forgotten=forgotten, tasks=tasks):
+                await txn.put("order", b"1")
+                tasks.append(asyncio.gather(forgotten(txn), return_exceptions=True))
+
+            with pytest.raises(aft.InvalidRequest, match="await each call"):
+                await call(client, work)
+            await tasks[0]
+        assert await client.get_many(["order", "n"]) == {"order": None, "n": None}
+        assert not (await client.run(lambda txn: txn.get("n"), id="order")).replayed
+
+    world.awaited(use)
+
+
+@pytest.mark.parametrize("call", [in_run, in_block])
+def test_a_task_that_is_cancelled_at_its_return_aborts(call):
+    fake = FakeAft()
+
+    async def work(txn):
+        await txn.put("order", b"1")
+        asyncio.current_task().cancel()
+
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(call(fake.async_client(), work))
+    assert (fake.values, fake.running) == ({}, [])

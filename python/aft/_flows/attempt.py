@@ -422,6 +422,30 @@ class Attempt(Operations):
             raise
         self.phase = Phase.ABORTED
 
+    def let_tasks_begin(self) -> Flow[None]:
+        """Give the event loop one turn, in which a call of the attempt keeps it from committing.
+
+        A task that the function has not awaited begins only now. Its calls are a part of the work.
+        """
+        if self.phase is not RUNNING:
+            return
+        self.phase = Phase.RETURNED
+        try:
+            yield 0.0
+        finally:
+            if self.phase is Phase.RETURNED:
+                self.phase = RUNNING
+
+    def leave_tasks(self) -> Flow[None]:
+        """Do what `let_tasks_begin` does, at the end of a ``with`` block."""
+        try:
+            yield from self.let_tasks_begin()
+        except GeneratorExit:
+            raise
+        except BaseException as error:
+            yield from self._abort_quietly(error)
+            raise
+
     def leave(self, error: BaseException | None) -> Flow[None]:
         """End a ``with`` block: commit, hand on, or abort if the block has raised ``error``."""
         if self.phase is not RUNNING:

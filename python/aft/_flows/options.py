@@ -80,6 +80,8 @@ class Options:
     fresh: bool | None = None
     remember: float | timedelta | None = None
     returns: typed.Returns | None = None
+    has_tasks: bool = False
+    """Whether the function runs in an event loop."""
 
     def name_type(self, returns: Any) -> None:
         """Take the option ``returns``."""

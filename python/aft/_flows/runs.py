@@ -163,6 +163,8 @@ class _Run:
             block.close(has_failed=True)
             raise
         block.close(has_failed=False)
+        if self._options.has_tasks:
+            yield from attempt.let_tasks_begin()
         return value
 
     def _after_failure(

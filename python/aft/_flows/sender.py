@@ -73,6 +73,7 @@ class Phase(enum.Enum):
     """The state of an attempt, as its client knows it. The values complete "the transaction ..."."""
 
     RUNNING = "is running"
+    RETURNED = "has ended with its function"
     COMMITTED = "has committed"
     ABORTED = "was aborted"
     ENDING = "is committing or aborting, or was interrupted while it did"
@@ -489,12 +490,16 @@ class Sender:
     def _abort_quietly(self, error: BaseException | None) -> Flow[None]:
         # Only the process that began the attempt may end it.
         if self.is_of_this_process:
-            if self.phase is RUNNING:
+            if self.phase in (RUNNING, Phase.RETURNED):
                 self.phase = Phase.ABORTED
             yield from outcomes.abort_quietly(self.name, self.id, error)
 
     def _check_running(self) -> None:
         if self.phase is not RUNNING:
+            if self.phase is Phase.RETURNED:
+                why = "the function has returned before its calls: await each call inside of it"
+                late = self._doubtful_writes[object()] = InvalidRequest(why, self.id)
+                raise late
             raise InvalidRequest(f"the transaction {self.phase.value}; it is over here", self.id)
         if self._pid != NOTED_PID[0]:
             raise InvalidRequest(

@@ -95,6 +95,7 @@ class Driver:
 
     # The function of an `update`, and a signal handler, may use the transaction in the same thread.
     new_lock = staticmethod(threading.RLock)
+    has_tasks = False
 
     def call_back(self, callbacks: Iterable[Callable[[], object]]) -> None:
         """Call the callbacks of a commit. Their errors are logged: the commit has succeeded."""

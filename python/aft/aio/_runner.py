@@ -300,6 +300,7 @@ class AsyncRunner(Generic[V]):
         self, function: Callable[[AsyncTransaction[V]], Awaitable[T]], options: Options
     ) -> Result[T]:
         driver, settings = self._driver, self._settings
+        options.has_tasks = driver.has_tasks
         last: Attempt | None = None
 
         def call(attempt: Attempt) -> Awaitable[T]:

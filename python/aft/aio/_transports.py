@@ -87,6 +87,7 @@ class AsyncDriver:
                 error = raised
 
     new_lock = asyncio.Lock
+    has_tasks = True
 
     async def call_back(self, callbacks: Iterable[Callable[[], object]]) -> None:
         """Await the callbacks of a commit. Their errors are logged: the commit has succeeded."""
