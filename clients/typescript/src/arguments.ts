@@ -53,10 +53,16 @@ export function checkOptions<T extends object>(call: string, options: T, known: 
   return options;
 }
 
-/** Refuses a further argument of a call without options. `map` and `forEach` add an index and an array, which mean nothing. */
+/** Refuses a further argument of a call. `map` and `forEach` add an index and an array, which mean nothing. */
 export function checkNoMore(call: string, given: IArguments, count: number): void {
   if (given[count] === undefined || Array.isArray(given[count + 1])) return;
   throw invalid("options", `${call} takes ${count === 1 ? "one argument" : `${count} arguments`}, and got more`);
+}
+
+/** A call of a generator function does nothing yet. Its empty transaction would commit, and spend the id. */
+export function checkDoesWork<F>(call: string, work: F): F {
+  if (!kindOf(work).endsWith("GeneratorFunction")) return work;
+  throw invalid("generator", `${call} got a generator function: give a function that does its work and returns`);
 }
 
 /** A text is iterable, too, and each of its letters would be a key. */

@@ -1,6 +1,6 @@
 /** The client: runs work until it has taken effect. */
 
-import { OPTIONS, checkNoMore, checkOptions, listOfKeys } from "./arguments.js";
+import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, listOfKeys } from "./arguments.js";
 import { Attempt } from "./attempt.js";
 import type { Reply, Step } from "./messages.js";
 import type { ClientOptions, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions } from "./options.js";
@@ -41,26 +41,34 @@ export class Client {
    * stored value.
    */
   async run<T>(work: Work<T>, options: RunOptions = {}): Promise<Result<T>> {
+    checkNoMore("run", arguments, 2);
+    checkDoesWork("run", work);
     return run(this.#sidecar, work, checkOptions("run", options, OPTIONS.run));
   }
 
   /** Runs one function of a transaction that spans several, without retries. Give the token to the next function. */
   async step<T>(work: Work<T>, options: StepOptions = {}): Promise<{ value: T; token: string }> {
+    checkNoMore("step", arguments, 2);
+    checkDoesWork("step", work);
     return runStep(this.#sidecar, work, checkOptions("step", options, OPTIONS.step));
   }
 
   /** Runs the last function of a transaction that spans several, without retries. The commit stores its value. */
   async join<T>(tokens: string | readonly string[], work: Work<T>, options: JoinOptions = {}): Promise<Result<T>> {
+    checkNoMore("join", arguments, 3);
+    checkDoesWork("join", work);
     return runLast(this.#sidecar, work, { ...checkOptions("join", options, OPTIONS.join), tokens: tokens ?? [] });
   }
 
   /** Reads a key. `undefined` if the key has no value. */
   async get(key: string, options: ReadOptions = {}): Promise<Buffer | undefined> {
+    checkNoMore("get", arguments, 2);
     return (await this.getMany([key], checkOptions("get", options, OPTIONS.read)))[0];
   }
 
   /** Reads keys in one transaction, and returns their values in the same order. */
   async getMany(keys: readonly string[], options: ReadOptions = {}): Promise<(Buffer | undefined)[]> {
+    checkNoMore("getMany", arguments, 2);
     checkOptions("getMany", options, OPTIONS.read);
     const { entries = [] } = await this.#sidecar.take({ get: { keys: listOfKeys(keys) } }, options);
     return entries.map((entry) => entry.value);
@@ -68,6 +76,7 @@ export class Client {
 
   /** Lists keys with their values in one transaction, as `Transaction.scan` does. A failure ends the scan. */
   async *scan(prefix = "", options: ScanOptions & ReadOptions = {}): ReturnType<Transaction["scan"]> {
+    checkNoMore("scan", arguments, 2);
     const { startAfter, limit } = checkOptions("scan", options, OPTIONS.scan);
     const attempt = new Attempt(this.#sidecar, new Call(options), {});
     try {
@@ -79,17 +88,20 @@ export class Client {
 
   /** Writes a key in one round trip. If the id has taken effect with another write, the error is an `IdReusedError`. */
   async put(key: string, value: Value, options: OnceOptions & Lifetime = {}): Promise<Result<void>> {
+    checkNoMore("put", arguments, 3);
     checkOptions("put", options, OPTIONS.put);
     return this.#whole(putStep(key, value, options), options, () => ({ value: undefined }));
   }
 
   async delete(keys: string | readonly string[], options: OnceOptions = {}): Promise<Result<void>> {
+    checkNoMore("delete", arguments, 2);
     checkOptions("delete", options, OPTIONS.delete);
     return this.#whole(deleteStep(keys), options, () => ({ value: undefined }));
   }
 
   /** Adds to the number that a key holds as decimal text, in one round trip. The value of the result is the sum. */
   async increment<N extends Amount = number>(key: string, amount = 1 as N, options: OnceOptions & Lifetime = {}) {
+    checkNoMore("increment", arguments, 3);
     checkOptions("increment", options, OPTIONS.put);
     return this.#whole<Sum<N>>(addStep(key, amount, options), options, ({ results }) => {
       const total = results?.[0]?.total;

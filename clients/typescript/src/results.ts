@@ -32,12 +32,22 @@ export function resultOf<T>(found: Found<T>, id: string, replayed: boolean, afte
   return Object.defineProperty({ hasValue: false, replayed, id, token }, "value", { get }) as Result<T>;
 }
 
+/** Whether JSON keeps the class and all members of an object. A test's sandbox has an `Object` and an `Array` of its own. */
+function isPlain(given: object): boolean {
+  const parent = Object.getPrototypeOf(given);
+  if (Object.getOwnPropertySymbols(given).some((name) => Object.prototype.propertyIsEnumerable.call(given, name)))
+    return false;
+  // `Array.prototype` is an array, and the prototype of a subclass is none.
+  if (Array.isArray(given)) return Array.isArray(parent) && Object.keys(given).length === given.length;
+  return !parent || !Object.getPrototypeOf(parent);
+}
+
 /** Refuses what JSON would change in silence, such as a date, a map or NaN. */
 function exactly(this: Record<string, unknown>, name: string, value: unknown): unknown {
   const given = this[name];
-  const parent = typeof given === "object" && given && !Array.isArray(given) && Object.getPrototypeOf(given);
   const isLost = ["function", "symbol"].includes(typeof given) || (given === undefined && Array.isArray(this));
-  const isChanged = typeof given === "number" ? !Number.isFinite(given) : parent && Object.getPrototypeOf(parent);
+  const isChanged =
+    typeof given === "number" ? !Number.isFinite(given) : typeof given === "object" && given && !isPlain(given);
   if (!isLost && !isChanged && given === value) return value;
   throw new TypeError(`JSON cannot hold ${name ? `the member ${name}` : "the value"}`);
 }

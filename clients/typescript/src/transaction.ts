@@ -1,6 +1,6 @@
 /** A transaction, as its function sees it. */
 
-import { OPTIONS, checkNoMore, checkOptions, listOfKeys } from "./arguments.js";
+import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, listOfKeys } from "./arguments.js";
 import type { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
 import type { Step } from "./messages.js";
@@ -56,6 +56,7 @@ export class Transaction {
   }
 
   async put(key: string, value: Value, lifetime: Lifetime = {}): Promise<void> {
+    this.#attempt.checked(() => checkNoMore("put of a transaction", arguments, 3));
     await this.#write(() => putStep(key, value, checkOptions("put of a transaction", lifetime, OPTIONS.lifetime)));
   }
 
@@ -66,6 +67,7 @@ export class Transaction {
 
   /** Adds to the number that a key holds as decimal text, and returns the sum. The transaction becomes update-atomic. */
   async increment<N extends Amount = number>(key: string, amount = 1 as N, lifetime: Lifetime = {}): Promise<Sum<N>> {
+    this.#attempt.checked(() => checkNoMore("increment of a transaction", arguments, 3));
     this.#attempt.checked(() => checkOptions("increment of a transaction", lifetime, OPTIONS.lifetime));
     const { total } = await this.#attempt.step(this.#attempt.checked(() => addStep(key, amount, lifetime)));
     return this.#attempt.checked(() => {
@@ -86,11 +88,12 @@ export class Transaction {
    * An error of the callback is only a warning. A crash loses the callback, so use `emit` for what must happen.
    */
   onCommit(callback: () => unknown): void {
-    this.#attempt.checked(() => this.#attempt.onCommit(callback));
+    this.#attempt.checked(() => this.#attempt.onCommit(checkDoesWork("onCommit", callback)));
   }
 
   /** Lists the keys that begin with a prefix, with their values, in the order of their bytes. */
   async *scan(prefix = "", options: ScanOptions = {}): AsyncGenerator<[key: string, value: Buffer], void> {
+    checkNoMore("scan of a transaction", arguments, 2);
     checkOptions("scan of a transaction", options, OPTIONS.range);
     let [startAfter, left] = [options.startAfter, whole("limit", options.limit, 0, Infinity) ?? Infinity];
     while (left > 0) {

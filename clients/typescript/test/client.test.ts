@@ -69,6 +69,9 @@ onBoth("a replay has an equal value, or says that it has none", async (client) =
     "x".repeat(2 << 20),
     { toJSON: () => 1 },
     [Symbol()],
+    new (class Orders extends Array {})(),
+    { found: /(?<number>\d+)/.exec("order 17") },
+    { [Symbol.for("kind")]: "order" },
   ].entries()) {
     const result = await replay(value, `other ${at}`);
     assert.deepEqual([result.replayed, result.hasValue], [true, false]);

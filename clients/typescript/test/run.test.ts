@@ -104,6 +104,21 @@ onBoth("nothing commits of a function that returns before its calls", async (cli
   assert.deepEqual(await client.getMany(["n", "order"]), [undefined, undefined]);
 });
 
+onBoth("a generator function is refused, and leaves its id open", async (client) => {
+  const work = async function* (transaction: Transaction) {
+    yield await count(transaction);
+  };
+  const { token } = await client.step(count);
+  const calls = [
+    () => client.run(work, { id: "event" }),
+    () => client.step(work, { id: "event" }),
+    () => client.join(token, work),
+    () => client.run((transaction) => transaction.onCommit(function* () {}), { id: "event" }),
+  ];
+  for (const call of calls) await assert.rejects(call(), { code: "INVALID", reason: "generator" }, String(call));
+  assert.equal((await client.run(count, { id: "event" })).value, 1);
+});
+
 onBoth("only the try that commits calls back, and an error of the callback is a warning", async (client) => {
   let runs = 0;
   const called: unknown[] = [];
@@ -190,6 +205,17 @@ onBoth("each argument is obeyed or refused", async (client, sidecar) => {
     () => loose.run(count, { keys: "n" }),
     () => loose.run(count, { rememberMs: 1000 }),
     () => loose.increment("n", 1, { idempotencyKey: "event" }),
+    () => loose.increment("n", 1, { ttlMs: 60_000 }, { id: "event" }),
+    () => loose.put("n", "1", { ttlMs: 60_000 }, { id: "event" }),
+    () => loose.delete("n", undefined, { id: "event" }),
+    () => loose.run(count, {}, { id: "event" }),
+    () => loose.step(count, {}, { id: "event" }),
+    () => loose.get("n", {}, { fresh: true }),
+    () => loose.getMany(["n"], {}, { fresh: true }),
+    () => loose.scan("", { limit: 1 }, { fresh: true }).next(),
+    inRun((transaction) => transaction.put("n", "1", {}, { ttlMs: 1 })),
+    inRun((transaction) => transaction.increment("n", 1, {}, { ttlMs: 1 })),
+    inRun((transaction) => transaction.scan("", {}, { limit: 1 }).next()),
     () => loose.put("n", "1", { ttl: 60 }),
     () => loose.put("n", "1", { expected: null }),
     () => loose.put("n", "1", new Date()),
