@@ -87,6 +87,7 @@ class AsyncDriver:
                 error = raised
 
     new_lock = asyncio.Lock
+    has_tasks = True
 
     async def call_back(self, callbacks: Iterable[Callable[[], object]]) -> None:
         """Await the callbacks of a commit. Their errors are logged: the commit has succeeded."""
@@ -95,6 +96,11 @@ class AsyncDriver:
                 # A task that the callback has started runs by itself.
                 if inspect.isawaitable(work := callback()) and not asyncio.isfuture(work):
                     await work
+            except asyncio.CancelledError:
+                # The callback may have awaited another task. Python 3.10 does not tell who is cancelled.
+                if getattr(asyncio.current_task(), "cancelling", lambda: True)():
+                    raise
+                _telemetry.report_failed_callback(callback)
             except Exception:
                 _telemetry.report_failed_callback(callback)
 
