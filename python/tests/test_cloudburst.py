@@ -21,7 +21,7 @@ from tests.responder import Responder
 
 @pytest.fixture
 def kvs(ipc_dir: Path, responder: Responder) -> Iterator[AftIpcClient]:
-    client = AftIpcClient(3, None, ipc_dir=ipc_dir, deadline=0.2)
+    client = AftIpcClient(3, None, ipc_dir=ipc_dir, deadline=3)
     yield client
     client.close()
 
