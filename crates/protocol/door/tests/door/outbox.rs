@@ -21,7 +21,7 @@ fn a_handled_message_stays_until_the_log_has_shown_all_groups() {
     let acknowledge = vec![stored[0].rsplit('/').next().unwrap().to_owned()];
     let (topic, group) = ("mail".into(), "mailers".into());
     let receive = v1::Receive { topic, group, acknowledge, ..v1::Receive::default() };
-    assert_eq!(driver.ask(1, alone(Step::Receive(receive))).failure, None);
+    assert_eq!(driver.ask(1, alone(Step::Receive(receive))).error, None);
 
     (0..3_000).for_each(|_| driver.round());
     assert_eq!(stored_messages(&mut driver), stored);
