@@ -238,7 +238,9 @@ def shared(
         redis = Redis(place)
         shutil.copy(stored.FIXTURES / "0.1.0/redis-1.rdb", redis.place / "dump.rdb")
         cleanup.callback(redis.kill)
-        return ["--storage=redis", f"--redis-url={redis.start().url}"], lambda: dump_of(redis)
+        with RedisClient.from_url(redis.start().url) as client:
+            client.execute_command("ACL SETUSER default -@write")
+        return ["--storage=redis", f"--redis-url={redis.url}"], lambda: dump_of(redis)
     if request.param == "postgres":
         postgres = Postgres().start()
         cleanup.callback(postgres.close)

@@ -179,7 +179,7 @@ impl RedisStore {
 
     async fn connect(options: RedisOptions, may_write: bool) -> Result<Self, OpenError> {
         let failed = |fault| OpenError::of(&*options.servers, fault);
-        let (_, topology) = permissions::look(&options).await?;
+        let (_, topology) = permissions::look(&options, may_write).await?;
         let changed = Arc::new(Notify::new());
         let server = Arc::new(Server::open(&options, topology, &changed).await.map_err(failed)?);
         server.check().await.map_err(failed)?;
@@ -253,7 +253,7 @@ impl RedisStore {
 
 /// Asks the servers whether the store could be opened, and changes nothing. Returns what answers.
 pub async fn probe(options: &RedisOptions) -> Result<String, OpenError> {
-    let (connection, topology) = permissions::look(options).await?;
+    let (connection, topology) = permissions::look(options, true).await?;
     // In a cluster, another server may hold the number. Then only the start of a sidecar checks the number.
     let replies = connection.send(&[open::claimed(&options.prefix)]).await;
     let found = replies.ok().and_then(|mut replies| <[_; 2]>::of(replies.pop()?).ok());

@@ -22,10 +22,15 @@ const PROBES: &str = "INFO; TIME; DBSIZE; SCAN 0 MATCH {string} COUNT 1; \
     HSCAN {hash} 0 COUNT 1; HDEL {hash} f; \
     ZADD {set} 1 m; ZRANGEBYSCORE {set} 1 1; ZRANGEBYLEX {set} - +; ZCARD {set}; ZREM {set} m; \
     UNLINK {string} {hash} {set}";
+/// The commands among these that write.
+const WRITES: [&str; 9] =
+    ["MSET", "SET", "INCR", "HSETNX", "HSET", "HDEL", "ZADD", "ZREM", "UNLINK"];
 
-/// Connects to one server, finds out whether it belongs to a cluster, and checks all permissions.
+/// Connects to one server, finds out whether it belongs to a cluster, and checks all permissions. Without `may_write`, checks
+/// only those for reading, and writes nothing.
 pub(super) async fn look(
     options: &RedisOptions,
+    may_write: bool,
 ) -> Result<(Arc<dyn Connection>, Topology), OpenError> {
     let servers = &*options.servers;
     let (mut missing, mut first) = (Vec::new(), None);
@@ -35,6 +40,7 @@ pub(super) async fn look(
         let info = connection.send(&[info::question()]).await?.pop().unwrap_or(Reply::Nil);
         let topology = Info::of(info).map(|info| info.topology());
         let mut probes = probes(options);
+        probes.retain(|probe| may_write || !WRITES.contains(&name_of(probe).as_str()));
         let is_cluster = matches!(topology, Ok(Topology::Cluster));
         probes.extend(servers.own_commands(is_cluster, options.replica_reads));
         for (command, reply) in probes.iter().zip(connection.send(&probes).await?) {

@@ -35,7 +35,7 @@ pub enum UrlError {
     /// An address is not a Redis URL. The value is its position in the list, from 1. The error shows no part of the URL,
     /// because any part may belong to a password.
     #[error(
-        "address {0} of the comma-separated list is not valid; write redis://[user:password@]host[:port][/db], or rediss:// for TLS. In a user or password, write a comma as %2C, @ as %40, : as %3A, / as %2F, ? as %3F, # as %23, % as %25"
+        "address {0} of the comma-separated list is not valid; write redis://[user:password@]host[:port][/db], rediss:// for TLS, or unix:///PATH for a socket. In a user or password, write a comma as %2C, @ as %40, : as %3A, / as %2F, ? as %3F, # as %23, % as %25"
     )]
     Bad(usize),
     /// The list holds no address.
