@@ -91,7 +91,8 @@ impl Caller {
                 request.branch = self.branch;
             }
         }
-        request.fresh |= self.is_fresh && (!request.steps.is_empty() || request.begin.is_some());
+        let arrives = request.begin.is_some() || !request.from_node.is_empty();
+        request.fresh |= self.is_fresh && (arrives || !request.steps.is_empty());
         if request.traceparent.is_empty() {
             request.traceparent.clone_from(&self.traceparent);
         }

@@ -5,7 +5,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aft_api::ErrorCode;
-use aft_api::v1::{Check, Entry, Versions};
+use aft_api::v1::{Check, Versions};
 use axum::extract::FromRequestParts;
 use http::header::{ETAG, HeaderName, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH};
 use http::request::Parts;
@@ -77,11 +77,9 @@ impl Conditions {
         Ok(if is_known { Fresh::NotModified } else { Fresh::Wanted })
     }
 
-    /// Whether the client names a version that is newer than an entry.
-    pub(super) fn names_newer_than(&self, entry: &Entry) -> bool {
-        let known = if entry.value.is_some() { entry.timestamp_ns } else { 0 };
-        let named = self.matches.iter().chain(&self.matches_none);
-        named.flat_map(|tags| tags.versions(true).versions).any(|version| version > known)
+    /// Whether the request has no condition.
+    pub(super) fn is_empty(&self) -> bool {
+        self.matches.is_none() && self.matches_none.is_none() && self.modified_since.is_none()
     }
 
     /// The step by which the door checks a write.

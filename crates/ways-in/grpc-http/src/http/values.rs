@@ -70,11 +70,8 @@ pub(super) async fn get_value(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let range = Wanted::of(&headers)?;
-    let mut entry = read(&caller, Place::default(), &key, false).await?;
-    // The client may know a commit of another node that has not arrived here.
-    if conditions.names_newer_than(&entry) {
-        entry = read(&caller, Place::default(), &key, true).await?;
-    }
+    // Conditions are judged on the store's version, and this node's may be older.
+    let entry = read(&caller, Place::default(), &key, !conditions.is_empty()).await?;
     if entry.value.is_none() {
         return Err(Error::no_value(&key).into());
     }
