@@ -8,9 +8,9 @@ use std::time::Duration;
 use aft_api::reserved::RESULTS;
 use aft_api::v1::{Failure, ResultFormat, StoredResult};
 use aft_core::{Key, TransactionId};
-use aft_node::{NewValue, SessionToken, ValueSource};
+use aft_node::{NewValue, Refusal, SessionToken, ValueSource};
 
-use crate::attempt::Attempt;
+use crate::attempt::{Attempt, Found};
 use crate::config::REMEMBER_MAX;
 use crate::once;
 use crate::plan::{Once, Plan, name_of};
@@ -54,6 +54,28 @@ pub(crate) async fn find(
     once: &Once,
 ) -> Result<Option<(TransactionId, SessionToken)>, Failure> {
     let Some(key) = key_of(task, once)? else { return Ok(None) };
+    let Some((name, token)) = read_record(task, key.clone()).await? else { return Ok(None) };
+    // A read may show a commit that the store's replicas lack. An outcome waits for the replicas.
+    match task.outcome_of(&name, true).await {
+        Ok(Found::Committed(_)) => return Ok(Some((name, token))),
+        Err(failure) if !has_no_outcome(&failure) => return Err(failure),
+        _ => {}
+    }
+    // The store has forgotten the outcome, or a failover has lost the commit.
+    task.refresh().await?;
+    read_record(task, key).await
+}
+
+/// Whether a question for an outcome has failed because the id is too old, or because another attempt of the id runs.
+fn has_no_outcome(failure: &Failure) -> bool {
+    let reasons = [Refusal::TooOld(Duration::ZERO), Refusal::Superseded];
+    reasons.iter().any(|why| failure.reason == why.label())
+}
+
+async fn read_record(
+    task: &Task,
+    key: Key,
+) -> Result<Option<(TransactionId, SessionToken)>, Failure> {
     let read = task.get_one(None, key).await?;
     let (Some(name), ValueSource::Committed(version)) = (read.value, read.source) else {
         return Ok(None);
