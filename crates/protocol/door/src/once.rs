@@ -229,6 +229,8 @@ pub(crate) async fn write_with(
     let mut result = match &plan.end {
         End::Commit(commit) if has_replays && !task.caller.is_read_only() => commit.result.clone(),
         End::HandOn if once.names_work() && !task.caller.is_read_only() => StoredResult::default(),
+        // Another node may continue the attempt without a `hand_on`, and only the writes travel.
+        End::None if may_move_unannounced(task, plan) => StoredResult::default(),
         _ => return work.flush(Vec::new()).await.map(|()| None),
     };
     let mut identity = Identity::new(once);
@@ -264,6 +266,13 @@ pub(crate) async fn write_with(
     Ok(Some(not_stored))
 }
 
+/// Whether this request begins named work under a caller's id, in a cluster.
+fn may_move_unannounced(task: &Task, plan: &Plan) -> bool {
+    let is_named = plan.once.chosen_id().is_some() && plan.once.names_work();
+    let may_move = task.shared.node.has_peers && plan.leaves_new_attempt();
+    is_named && may_move && !task.caller.is_read_only()
+}
+
 fn records(
     task: &Task,
     plan: &Plan,
@@ -281,7 +290,7 @@ fn records(
         writes.push((task.caller.stored_key(&name)?, lasting(task, remember, record)));
     }
     // The commit of another node would replace the result, and lose the fingerprint in it.
-    let is_handed_on = matches!(plan.end, End::HandOn);
+    let is_handed_on = !matches!(plan.end, End::Commit(_));
     if identity.name().is_some()
         || !identity.results.is_empty()
         || identity.lacks_results
