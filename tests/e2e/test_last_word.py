@@ -89,7 +89,18 @@ def test_http_reads_fresh_values_and_judges_conditions_on_them(start, redis_stor
         assert other("GET", "/v1/keys/k", headers={"Aft-Fresh": "true"}).body == b"%d" % number
         etag = one("PUT", "/v1/keys/k", b"newer").headers["etag"]
         assert other("GET", "/v1/keys/k", headers={"If-Match": etag}).body == b"newer"
+        one("PUT", "/v1/keys/k", b"newest")
+        assert other("GET", "/v1/keys/k", headers={"If-None-Match": etag}).body == b"newest"
     assert other("GET", "/v1/keys/k", headers={"Aft-Fresh": "yes"}).code == "INVALID"
+
+
+def test_a_put_keeps_the_lifetime_that_the_store_has(strangers):
+    one, other = strangers
+    for number in ROUNDS:
+        one.do(put("k", ttl_ms=DAY_MS * (number % 2)))
+        expires_ms = one.entry("k").expires_ms
+        other.do(put("k", keep_ttl=True))
+        assert other.entry("k").expires_ms == expires_ms
 
 
 def test_a_single_serializable_read_is_checked(strangers):
@@ -218,8 +229,26 @@ def test_a_result_is_remembered_after_a_hand_over(peers):
     assert round((result.expires_ms - result.timestamp_ns / 1e6) / DAY_MS) == 30
 
 
-def test_an_id_cannot_come_after_the_beginning(door):
-    attempt = door.do(put("k"), begin={}).attempt
+def test_the_identity_of_work_travels_without_a_hand_on(peers):
+    one, other = peers
+
+    def committed():
+        once = {"id": str(uuid.uuid4()), "fingerprint": b"10", "remember_ms": 30 * DAY_MS}
+        first = one.do(put("k"), begin={}, once=once)
+        reply = other.ask(attempt=first.attempt, from_node=first.node, commit={})
+        return once["id"] if reply.state == v1.STATE_COMMITTED else None
+
+    used = until(committed)
+    assert other.refusal(begin={}, once={"id": used, "fingerprint": b"99"}) == (
+        "ID_REUSED",
+        "fingerprint",
+    )
+    assert f"_aft.results/{used}.remembered" in other.reserved_keys("results/")
+
+
+@pytest.mark.parametrize("first", [{}, {"id": "reader-7"}])
+def test_an_id_cannot_come_after_the_beginning(door, first):
+    attempt = door.do(put("k"), begin={}, once=first).attempt
     assert door.refusal(attempt=attempt, once={"id": "late"}, commit={}) == ("INVALID", "late_id")
     assert door.value("k") is None
 
@@ -255,6 +284,24 @@ def test_a_remembered_id_is_a_replay_without_its_outcome(start, door_of):
     new.do(*(put(record.key, record.value) for record in records), reserved=True)
     again = new.do(begin={}, once=once)
     assert (again.replayed, again.result.value) == (True, b"1")
+
+
+def test_a_remembered_id_is_no_replay_before_the_replicas_have_it(place, start, door_of):
+    master = Redis(place, "--repl-diskless-sync-delay", "0").start()
+    replica = Redis(place, "--replicaof", "127.0.0.1", str(master.port)).start()
+    try:
+        until(lambda: "state=online" in master.cli("INFO", "replication"), 60)
+        store = ("--storage", "redis", "--redis-url", master.url, "--redis-wait", "1")
+        one, other = (door_of(start(*store, "--port-offset", free_offset(), name=name)) for name in "ab")
+        once = {"id": "event", "remember_ms": DAY_MS}
+        attempt = one.do(put("k"), begin={}, once=once).attempt
+        replica.kill()
+        one.submit(attempt=attempt, commit=json_result(b"1"))
+        until(lambda: other.value("k"), 60)
+        assert not other.ask(begin={}, once=once).replayed
+    finally:
+        replica.kill()
+        master.kill()
 
 
 @pytest.mark.parametrize("once", [{"remember_ms": 1}, {"id": "event", "remember_ms": 367 * DAY_MS}])

@@ -143,8 +143,7 @@ impl Once {
         let name = attempt.name.as_str();
         let chain = std::iter::successors(Some(id.to_owned()), |id| Some(ids::successor(id)));
         let is_its_id = |id: String| id == name || name_of(&id).is_ok_and(|id| id == attempt.name);
-        // A caller that may only read runs under an id of its own.
-        if name.starts_with(READER) || chain.take(SUCCESSORS_MAX).any(is_its_id) {
+        if chain.take(SUCCESSORS_MAX).any(is_its_id) {
             return Ok(());
         }
         let why = "the attempt has begun under another id, so this id would not protect the work; send the id with the request that begins";
@@ -195,7 +194,10 @@ impl Plan {
         if is_own && (once.id.is_some() || checks_reads || !Step::need_no_attempt(&steps)) {
             target = Target::New(Duration::ZERO);
         }
-        if let Target::Running { attempt, .. } = &target {
+        // A caller that may only read runs under an id of its own.
+        if let Target::Running { attempt, .. } = &target
+            && !caller.is_read_only()
+        {
             once.check_late_id(attempt)?;
         }
         let can_confirm =
@@ -211,6 +213,9 @@ impl Plan {
         {
             return Err(read_only());
         }
+        // At this level, no guard would notice that the kept lifetime is that of an outdated version.
+        let needs_latest =
+            isolation == Isolation::ReadAtomic && steps.iter().any(Step::keeps_lifetime);
         Ok(Self {
             isolation,
             after: session(&request.after)?,
@@ -221,7 +226,7 @@ impl Plan {
             once: Arc::new(once),
             is_caught_up: false,
             wants_id: request.wants_id,
-            is_fresh: request.fresh,
+            is_fresh: request.fresh || needs_latest,
             confirms: request.confirm,
             age: Duration::from_millis(request.age_ms.into()),
         })

@@ -65,11 +65,15 @@ pub(crate) struct Change {
 impl Step {
     /// Whether the node can do these steps as one event without an attempt.
     pub(crate) fn need_no_attempt(steps: &[Self]) -> bool {
-        let is_blind = |step: &Self| match step {
-            Self::Put(changes) => !changes.iter().any(|change| change.keep_ttl),
-            other => matches!(other, Self::Emit { .. }),
+        let is_blind = |step: &Self| {
+            matches!(step, Self::Put(_) | Self::Emit { .. }) && !step.keeps_lifetime()
         };
         matches!(steps, [Self::Get { .. } | Self::Scan(_)]) || steps.iter().all(is_blind)
+    }
+
+    /// Whether this is a put that reads the lifetime of a key.
+    pub(crate) fn keeps_lifetime(&self) -> bool {
+        matches!(self, Self::Put(changes) if changes.iter().any(|change| change.keep_ttl))
     }
 
     pub(crate) fn writes(&self) -> bool {
