@@ -158,7 +158,8 @@ async function runPart<T>(
     const reply = await (isRetryable(attempt.failure?.error) ? attempt.abort() : attempt.confirm(!!(id ?? tokens)));
     if (reply?.replayed && !reply.error) throw replayError(reply, attempt, call);
     // A parallel function may have failed for the same reason, and has then ended the attempt.
-    if (!reply?.error || reply.error.code === "ABORTED" || reply.error.code === "FORBIDDEN") throw error;
+    const isGivenUp = reply?.error?.code === "ABORTED" && reply.error.reason === "client";
+    if (!reply?.error || isGivenUp || reply.error.code === "FORBIDDEN") throw error;
     throw unconfirmed(reply, attempt.once.id, error);
   }
 }

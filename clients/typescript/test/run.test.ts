@@ -83,6 +83,26 @@ onBoth("a function that fails because of its duplicate gets the replay", async (
   assert.deepEqual([value, replayed], [1, true]);
 });
 
+onBoth("the error of a step that a duplicate has replaced does not stand", async (client) => {
+  const replaced = async (transaction: Transaction) => {
+    await transaction.get("stock");
+    await client.step(() => undefined, { id: "event" });
+    throw SOLD_OUT;
+  };
+  const step = client.step(replaced, { id: "event", isolation: "serializable" });
+  await assert.rejects(step, { code: "ABORTED", retryable: true, cause: SOLD_OUT });
+});
+
+onBoth("the error of a step stands if a parallel step has aborted", async (client) => {
+  const { token } = await client.step(count, { isolation: "serializable" });
+  const refuse = () => Promise.reject(SOLD_OUT);
+  const second = async () => {
+    await assert.rejects(client.step(refuse, { tokens: token }), SOLD_OUT);
+    throw SOLD_OUT;
+  };
+  await assert.rejects(client.step(second, { tokens: token }), SOLD_OUT);
+});
+
 onBoth("an unconfirmed error is the cause of a retryable one", async (client, sidecar) => {
   const work = async () => {
     await sidecar.kill();
