@@ -13,18 +13,21 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
-from aft._protocol.arguments import checked_prefix, checked_text
+from aft._flows import maps
+from aft._flows.attempt import Attempt
+from aft._protocol.arguments import checked_key, checked_prefix, checked_text
+from aft._protocol.flow import Flow
 from aft.codecs import BYTES, Codec, V, decoded, encoded
+from aft.policy import Isolation
 
 if TYPE_CHECKING:
     from aft.aio._client import AsyncClient
     from aft.client import Client
-    from aft.transaction import Transaction
 
 T = TypeVar("T")
 
 
-_MISSING: Any = object()
+_MISSING: Any = maps.MISSING
 
 
 class Map(MutableMapping[str, V]):
@@ -91,35 +94,21 @@ class Map(MutableMapping[str, V]):
         return default if value is _MISSING else value
 
     def popitem(self) -> tuple[str, V]:
-        def take_first(txn: Transaction) -> tuple[str, V] | None:
-            for key, data in txn.scan(self._prefix, limit=1, values=True, fresh=self._can_be_fresh):
-                value = decoded(self._codec, key, data)
-                txn.delete(key)
-                return key.removeprefix(self._prefix), value
-            return None
-
-        item = self._guarded(take_first)
+        item = self._guarded(
+            lambda attempt: maps.take_first(attempt, self._prefix, self._codec, self._can_be_fresh)
+        )
         if item is None:
             raise KeyError("the map is empty")
-        return item
+        return item[0].removeprefix(self._prefix), item[1]
 
     def setdefault(self, key: str, default: Any = None) -> Any:
-        whole = self._key(key)
-
-        def write_if_missing(txn: Transaction) -> Any:
-            data = txn.get(whole, fresh=self._can_be_fresh)
-            if data is not None:
-                return decoded(self._codec, whole, data)
-            txn.put(whole, encoded(self._codec, whole, default))
-            return default
-
-        return self._guarded(write_if_missing)
+        whole = checked_key(self._key(key))
+        return self._guarded(
+            lambda attempt: maps.set_default(attempt, whole, default, self._codec, self._can_be_fresh)
+        )
 
     def clear(self) -> None:
-        def delete_all(txn: Transaction) -> None:
-            txn.delete_many(list(txn.scan(self._prefix, fresh=self._can_be_fresh)))
-
-        self._client.run(delete_all, nested="join")
+        self._as_one_call(lambda attempt: maps.clear(attempt, self._prefix, self._can_be_fresh), None)
 
     def _pairs(self) -> Iterator[tuple[str, V]]:
         for key, data in self._client._enclosing_or_self().items(self._prefix):
@@ -127,26 +116,23 @@ class Map(MutableMapping[str, V]):
 
     def _take(self, name: str, decode: Callable[[bytes], Any]) -> Any:
         """Delete a key and give its value; ``_MISSING`` if there is none."""
-        key = self._key(name)
-
-        def take(txn: Transaction) -> Any:
-            data = txn.get(key, fresh=self._can_be_fresh)
-            if data is None:
-                return _MISSING
-            value = decode(data)
-            txn.delete(key)
-            return value
-
-        return self._guarded(take)
+        key = checked_key(self._key(name))
+        return self._guarded(lambda attempt: maps.take(attempt, key, decode, self._can_be_fresh))
 
     @property
     def _can_be_fresh(self) -> bool:
         """A call that may write nothing has no guard, so it must read the store's version."""
         return "fresh" in self._client._driver.transport.features
 
-    def _guarded(self, function: Callable[[Transaction], T]) -> T:
-        isolation = self._client._guarded_isolation()
-        return cast(T, self._client.run(function, isolation=isolation, nested="join").value)
+    def _guarded(self, change: Callable[[Attempt], Flow[T]]) -> T:
+        return self._as_one_call(change, self._client._guarded_isolation())
+
+    def _as_one_call(self, change: Callable[[Attempt], Flow[T]], isolation: Isolation | None) -> T:
+        """Read and write in one turn: other threads may share the enclosing transaction."""
+        done = self._client.run(
+            lambda txn: txn._in_turn(change(txn._attempt)), isolation=isolation, nested="join"
+        )
+        return cast(T, done.value)
 
     def _key(self, name: str) -> str:
         return self._prefix + checked_text(name, "a key")

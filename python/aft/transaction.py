@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks
+from aft._flows import blocks, maps
 from aft._flows.attempt import Attempt
 from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
@@ -114,6 +114,8 @@ class Transaction(Generic[V]):
             return (self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
         request = attempt.plain_read(checked_key(key))
+        if attempt.turns is not None:
+            attempt.turns.note_reads((key,))
         if request is None:
             value: V | None = (self._read((key,)))[key]
         else:
@@ -126,10 +128,13 @@ class Transaction(Generic[V]):
 
     def get_many(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, V | None]:
         """Read several keys in one round trip. ``fresh`` is that of `get`."""
+        attempt, distinct = self._attempt, distinct_keys(keys)
+        if attempt.turns is not None:
+            attempt.turns.note_reads(distinct)
         if fresh and checked_fresh(fresh):
-            self._driver.drive(self._attempt.require("fresh"))
-            return self._driver.drive(self._attempt.get(distinct_keys(keys), self._codec, fresh))
-        return self._read(distinct_keys(keys))
+            self._driver.drive(attempt.require("fresh"))
+            return self._driver.drive(attempt.get(distinct, self._codec, fresh))
+        return self._read(distinct)
 
     def _read(self, keys: Sequence[str]) -> dict[str, Any]:
         attempt = self._attempt
@@ -361,9 +366,9 @@ class Transaction(Generic[V]):
 
     def __delitem__(self, key: str) -> None:
         """Delete a key: ``del txn[key]``. Raises ``KeyError`` if the key has no value."""
-        if key not in self:
+        take = maps.take(self._attempt, checked_key(key), bytes, fresh=False)
+        if self._in_turn(take) is maps.MISSING:
             raise KeyError(key)
-        self.delete(key)
 
     def __contains__(self, key: str) -> bool:
         """Whether a key has a value: ``key in txn``. This reads the key."""
@@ -474,6 +479,9 @@ class TransactionScope(Generic[V]):
             if span is not None:
                 _telemetry.end_span(span, block.attempt.tell_id(), refused)
             raise
+        finally:
+            if block.attempt.dag is not None:
+                block.attempt.tell_dag()
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
         if block.attempt.has_callbacks_due:

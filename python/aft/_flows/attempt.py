@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from contextvars import ContextVar
 from typing import Any, TypeVar
 
 from aft import _telemetry, results
 from aft._flows import outcomes, retries
 from aft._flows.confirmation import as_objection, is_decision, unshielded
+from aft._flows.dag_tries import DagTry
 from aft._flows.operations import Operations
 from aft._flows.sender import COMMITTED, ENDING, RUNNING, Phase, Sender
 from aft._flows.settings import Settings, session_for
+from aft._flows.turns import Turns, nested_calls
 from aft._functions.typed import Returns
 from aft._process import NOTED_PID
 from aft._protocol.encoding import (
@@ -34,6 +35,7 @@ from aft._wire import v1_pb2 as v1
 from aft.errors import (
     AftError,
     AlreadyCommitted,
+    Conflict,
     InvalidRequest,
     OutcomeUnknown,
     RetryableError,
@@ -58,10 +60,6 @@ T = TypeVar("T")
 
 _warned_of: set[str] = set()
 """The types of the values that this process could not store."""
-
-
-_nested_calls: ContextVar[tuple[object, ...]] = ContextVar("aft_nested_calls", default=())
-"""The nested calls in which the present code runs."""
 
 
 def strongest(isolation: Level, tokens: Iterable[Token]) -> Level:
@@ -93,6 +91,10 @@ class Attempt(Operations):
     _callbacks: Sequence[tuple[Callable[[], object], tuple[object, ...]]] = ()
     """The callbacks of `on_commit`, each with the nested calls that have added it."""
     has_callbacks_due = False
+    dag: DagTry | None = None
+    """The try of a `run_dag` in this process, if the block is one of its functions."""
+    patience_s = 0.0
+    """How long nested calls wait for their turn, if that is longer than usual."""
 
     def __init__(
         self, settings: Settings, sidecar: Sidecar, isolation: Level, after: tuple[Token, ...] = ()
@@ -111,6 +113,10 @@ class Attempt(Operations):
         lock: T = locks.get(make) or locks.setdefault(make, make())
         return lock
 
+    def raise_level(self, level: Level) -> None:
+        """Let the attempt commit with at least this level."""
+        self._isolation = max(self._isolation, level)
+
     def note_call(self) -> object:
         """Refuse to commit until `note_return`: a write that waits for its turn belongs to the work."""
         call = object()
@@ -127,7 +133,7 @@ class Attempt(Operations):
         if self.hands_on:
             why = "a callback cannot travel to the function that commits: use emit, or on_commit there"
             raise InvalidRequest(why, self.id or None)
-        vars(self).setdefault("_callbacks", []).append((callback, _nested_calls.get()))
+        vars(self).setdefault("_callbacks", []).append((callback, nested_calls.get()))
 
     def take_callbacks(self) -> list[Callable[[], object]]:
         """Give the callbacks, once, after the commit of this very attempt."""
@@ -189,30 +195,33 @@ class Attempt(Operations):
         self._note_request()
 
     def nest(self, call: Flow[T], isolation: Level, after: tuple[Token, ...]) -> Flow[T]:
-        """Run a nested function as a part of this attempt.
+        """Run a nested function as a part of this attempt, after the earlier ones beside it.
 
         The sidecar cannot take back a part of an attempt. So the attempt does not commit while the
         function runs, or if the function has failed after a write.
         """
-        self._isolation = max(self._isolation, isolation)
-        this, writes_before = object(), self._writes
+        self.raise_level(isolation)
+        turns: Turns = self.turns or vars(self).setdefault("turns", Turns())
+        this, outer_calls, writes_before = turns.line_up(), nested_calls.get(), None
         self._doubtful_calls[this] = None
-        outer_calls = _nested_calls.get()
-        _nested_calls.set((*outer_calls, this))
+        nested_calls.set((*outer_calls, this))
         try:
+            yield from this.wait(self.patience_s)
+            writes_before = self._writes
             if commits := commits_of(after):
                 yield from self._send([Request(after=commits).SerializeToString()])
             self._session = (Token.merge((*self._session, *after)),)
             value = yield from call
         except BaseException as error:
             self._doubtful_calls[this] = error
-            if self._writes == writes_before:
+            if writes_before in (None, self._writes):
                 del self._doubtful_calls[this]
             if self._callbacks:
                 vars(self).setdefault("_failed_calls", set()).add(this)
             raise
         finally:
-            _nested_calls.set(outer_calls)
+            turns.leave(this)
+            nested_calls.set(outer_calls)
         del self._doubtful_calls[this]
         if not self.is_running:
             why = f"the transaction that the nested call has joined {self.phase.value}"
@@ -392,7 +401,11 @@ class Attempt(Operations):
             # The store lacks the level, so the attempt could never have relied on its reads.
             return False
         except AftError as answer:
-            if self._has_reasons or isinstance(answer, AlreadyCommitted):
+            # A parallel function has aborted, after it has confirmed its own failure.
+            if answer.code == "ABORTED" and answer.reason == "client":
+                return True
+            # The sidecar may know of a level that this function does not.
+            if self._has_reasons or isinstance(answer, (AlreadyCommitted, Conflict)):
                 self.objection = as_objection(answer, self.id)
         return True
 
@@ -468,6 +481,11 @@ class Attempt(Operations):
         except BaseException as refused:
             yield from self._abort_quietly(refused)
             raise
+
+    def tell_dag(self) -> None:
+        """Tell `run_dag` how the block has ended."""
+        if self.dag is not None:
+            self.dag.note_end(self.name, self.token if self.phase is Phase.HANDED_ON else None)
 
     def _hand_on(self) -> Flow[None]:
         self._check_running()
@@ -565,6 +583,8 @@ class Attempt(Operations):
         for error in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
             if isinstance(error, AlreadyCommitted) and error.id == self.id:
                 raise error
+        if self.lost_update is not None:
+            raise self.lost_update
         for error in self._doubtful_writes.values():
             why = error.message if isinstance(error, AftError) else error and quoted(error)
             why = why or "the write has not ended"

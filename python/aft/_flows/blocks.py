@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from aft import _telemetry
+from aft._flows import dag_tries
 from aft._flows.attempt import Attempt
 from aft._flows.options import Options, checked_wait
 from aft._flows.settings import Settings
@@ -24,6 +25,8 @@ def begin(
     settings: Settings, sidecar: Sidecar, level: Level, options: Options, hands_on: bool
 ) -> Flow[Attempt]:
     """Begin a transaction now, so that the block does not run if its id has taken effect."""
+    tries = dag_tries.with_id(options.id)
+    level = max([level, *(dag.level for dag in tries)])
     attempt = Attempt(settings, sidecar, level, options.session())
     attempt.traceparent, attempt.once = _telemetry.traceparent(), options.once()
     brought = options.brought()
@@ -35,6 +38,9 @@ def begin(
     yield from options.mend_id(settings, attempt.once)
     wait_s = checked_wait(options.wait)
     yield from attempt.begin(distinct_keys(options.keys), 0.0 if options.id is None else wait_s)
+    if len(tries) == 1 and (hands_on or not tries[0].attempt):
+        attempt.dag = tries[0]
+        attempt.dag.note_beginning(attempt.name)
     return attempt
 
 
@@ -56,6 +62,9 @@ def enter(
     options.once()
     yield from options.check_features(settings, sidecar)
     attempt = yield from join(settings, sidecar, level, tokens)
+    attempt.dag = dag_tries.of_attempt(attempt.name, attempt.id)
+    if attempt.dag is not None:
+        attempt.raise_level(attempt.dag.level)
     if settings.is_fresh(options.fresh):
         attempt.read_fresh_from_now()
     return attempt

@@ -6,12 +6,12 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-from aft._flows import outcomes, retries
+from aft._flows import dag_errors, dag_tries, outcomes, retries
 from aft._flows.blocks import join
+from aft._flows.confirmation import is_decision
 from aft._flows.options import Options
 from aft._flows.retries import count_tries, is_restart, is_retryable, pause_s, require, single_errors
 from aft._flows.runs import replay_of
-from aft._flows.session import of_dags
 from aft._flows.settings import Settings, checked_deadline
 from aft._protocol.flow import Flow
 from aft._protocol.sidecar import Sidecar
@@ -24,6 +24,7 @@ from aft.errors import (
 )
 from aft.ids import SUCCESSORS_MAX, id_of_attempt, new_id, scoped, successor
 from aft.policy import (
+    Level,
     Retry,
 )
 from aft.results import Result, Uncommitted
@@ -51,7 +52,7 @@ def run_dag(
     while True:
         began = settings.clock()
         try:
-            value = yield from _in_session(settings, call, id)
+            value = yield from _try_functions(settings, sidecar, call, id, options, is_unknown)
             if isinstance(value, Uncommitted):
                 _check_is_of(value, id)
                 attempt = yield from join(settings, sidecar, level, value.tokens)
@@ -95,13 +96,29 @@ def run_dag(
         yield from retries.retry_after(settings, retry)
 
 
-def _in_session(settings: Settings, call: Callable[[str], Any], id: str) -> Flow[Any]:  # noqa: A002
-    """Run the functions once. Any client of this process that begins the id reads the session."""
-    of_dags[id] = settings.session
+def _try_functions(
+    settings: Settings,
+    sidecar: Sidecar,
+    call: Callable[[str], Any],
+    id: str,  # noqa: A002
+    options: Options,
+    is_unknown: bool,
+) -> Flow[Any]:
+    """Run the functions once. Their error passes only if its reasons stand."""
+    level = settings.level(options.isolation)
+    # The client's default must not overrule the level of functions that commit by themselves.
+    named = Level.READ_ATOMIC if options.isolation is None else level
+    dag = dag_tries.DagTry(id, settings.session, named)
     try:
-        return (yield lambda: call(id))
-    finally:
-        of_dags.pop(id, None)
+        with dag_tries.running(dag):
+            return (yield lambda: call(id))
+    except Exception as error:
+        is_news = is_retryable(error, begun=False) or _find_already_committed(error, id) is not None
+        # After a try that may have committed, the caller gets `OutcomeUnknown` in place of the error.
+        if is_decision(error, id) and not (is_news or is_unknown):
+            has_id = options.id is not None
+            yield from dag_errors.check_failure(settings, sidecar, dag, level, has_id, error)
+        raise
 
 
 def _give_up_dag(

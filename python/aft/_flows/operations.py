@@ -88,6 +88,7 @@ class Operations(Sender):
             if size >= CHECKED_BYTES_MIN:
                 yield from check_sizes(self._sidecar, given, size, self.settings.deadline_s)
             self._note_overlap(given)
+            self._note_nested_writes(given)
             # The caller may change its own buffers afterwards.
             values = {key: bytes(value) for key, value in given.items()}
             waiting = list(values.items())
@@ -146,12 +147,20 @@ class Operations(Sender):
         yield from self._check_refusal(key, lambda found: found is not None)
         return None
 
-    @contextlib.contextmanager
-    def _change_of(self, key: str) -> Iterator[None]:
+    def _change_of(self, key: str) -> contextlib.AbstractContextManager[None]:
         """Guard a key from its read to its write, against other transactions and other threads."""
-        self._note_overlap((checked_key(key),))
-        outer, self._changing = self._changing, (key, threading.get_ident())
+        checked_key(key)
         self._isolation = max(self._isolation, Level.UPDATE_ATOMIC)
+        return self.undisturbed(key)
+
+    @contextlib.contextmanager
+    def undisturbed(self, key: str, is_prefix: bool = False) -> Iterator[None]:
+        """Let no write of another thread come between a read and a write. The caller has the turn."""
+        self._note_overlap((key,))
+        if self.turns is not None and not is_prefix:
+            # The write rests on the read that follows, and not on an earlier one.
+            self.turns.note_reads((key,))
+        outer, self._changing = self._changing, (key, threading.get_ident(), is_prefix)
         try:
             yield
         finally:
@@ -179,6 +188,7 @@ class Operations(Sender):
             if self._buffer and key in self.written:
                 # In one request with the write, a value that is no number would end the attempt.
                 yield from self._send([], with_buffer=True)
+            self._note_nested_writes((key,))
             result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
             self.written[key] = False
         return int(result.total)

@@ -9,9 +9,9 @@ from datetime import timedelta
 from typing import Any
 
 from aft import results
-from aft._flows import outcomes
+from aft._flows import dag_tries, outcomes
 from aft._flows.retries import require
-from aft._flows.session import IdInSession, of_dags
+from aft._flows.session import IdInSession
 from aft._flows.settings import Settings, checked_deadline
 from aft._functions import typed
 from aft._protocol.arguments import (
@@ -150,8 +150,8 @@ class Options:
         """Give the session of the `run_dag` that has passed the id; ``None`` if none is known here."""
         if isinstance(self.id, IdInSession):
             return self.id.commits
-        session = of_dags.get(self.id or "")
-        return None if session is None else session.commits()
+        tries = dag_tries.with_id(self.id)
+        return tuple(commit for dag in tries for commit in dag.session.commits()) if tries else None
 
 
 def _digest(fingerprint: str | bytes) -> bytes:

@@ -47,11 +47,17 @@ def meant_id(settings: Settings, given: str) -> Flow[str]:
     found = id_if_attempt(given) if "." in given else None
     if found is None or has_check_bits(given):
         return found or str(given)
-    reply: Reply = yield _look_up(found), settings.outcome_s
+    reply = yield from look_up(settings, found, str(given))
+    return found if nonce_of(attempt_of_commit(reply.token)) == nonce_of(given) else str(given)
+
+
+def look_up(settings: Settings, id: str, told_id: str = "") -> Flow[Reply]:  # noqa: A002
+    """Ask whether an id has taken effect, and leave it open. An error names ``told_id``, or the id."""
+    reply: Reply = yield _look_up(id), settings.outcome_s
     # An attempt that still runs is no obstacle, but a store that does not answer is.
     if reply.error.code not in ("", "INVALID", "OUTCOME_UNKNOWN") or reply.error.reason == "undecided":
-        raise error_of(reply, str(given))
-    return found if nonce_of(attempt_of_commit(reply.token)) == nonce_of(given) else str(given)
+        raise error_of(reply, told_id or id)
+    return reply
 
 
 def _look_up(id: str, scope: str = "") -> Request:  # noqa: A002

@@ -73,7 +73,8 @@ def _run_joined(
 
     # Wrong options are errors here, too.
     options.once()
-    if settings.is_fresh(options.fresh) and not outer.is_fresh:
+    # A fresh transaction is as fresh as its beginning. That is enough only for the client's default.
+    if settings.is_fresh(options.fresh) and (options.fresh or not outer.is_fresh):
         yield from outer.require("fresh")
         outer.read_fresh_from_now()
     value = yield from outer.nest(call_once(), settings.level(options.isolation), options.session())
@@ -101,6 +102,8 @@ class _Run:
         self._is_fresh = settings.is_fresh(options.fresh)
         #: The error of the function's last run, if the sidecar has not confirmed it.
         self._unconfirmed: BaseException | None = None
+        #: Whether nested calls have overlapped and lost an update. They then wait for their turns.
+        self._is_patient = False
         #: The last attempt that has begun, and its error.
         self._last: tuple[Attempt, BaseException] | None = None
 
@@ -148,6 +151,8 @@ class _Run:
         attempt.is_fresh, attempt.is_retried = self._is_fresh, True
         if self._failures:
             attempt.note_tries(self._failures)
+        if self._is_patient:
+            attempt.patience_s = self._until - self._settings.clock()
         if self._options.id is not None:
             attempt.returns = self._options.returns
             attempt.stores_result, attempt.serializer = True, self._options.serializer
@@ -188,6 +193,7 @@ class _Run:
             ):
                 return (yield from self._replay(one, attempt.replay, self._failures + has_run))
         self._failures += 1
+        self._is_patient = self._is_patient or attempt.lost_update is not None
         attempt.give_up()
         if attempt.name:
             self._last = None if is_aborted else (attempt, error)

@@ -56,6 +56,8 @@ class Scanner:
             if self._fresh:
                 yield from source.require("fresh")
             page = yield from source.step(step, bool(self._fresh))
+            if source.turns is not None and self._scan.values:
+                source.turns.note_reads(entry.key for entry in page.entries)
         self._scan.start_after = page.next
         if self._left is not None:
             self._left -= len(page.entries)

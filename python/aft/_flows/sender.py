@@ -18,6 +18,7 @@ from typing import Any
 
 from aft._flows import outcomes, retries
 from aft._flows.settings import Settings, session_for
+from aft._flows.turns import Turns
 from aft._process import NOTED_PID, pid
 from aft._protocol.arguments import DELETION, UNLIMITED, Lifetime, checked_key
 from aft._protocol.encoding import (
@@ -126,8 +127,12 @@ class Sender:
     """Whether the attempt sees all commits that were acknowledged before its beginning."""
     _in_each_request = b""
     """Fields that each request of the attempt has."""
-    _changing: tuple[str, int] | None = None
-    """The key of the read-modify-write in progress, and the thread that makes it."""
+    _changing: tuple[str, int, bool] | None = None
+    """The key of the read-modify-write in progress, its thread, and whether the key is a prefix."""
+    turns: Turns | None = None
+    """The nested calls. Most attempts have none."""
+    lost_update: TransactionAborted | None = None
+    """Why the attempt cannot commit, if nested calls have overlapped."""
 
     def __init__(self, settings: Settings, sidecar: Sidecar, isolation: Level) -> None:
         self.settings = settings
@@ -305,6 +310,8 @@ class Sender:
             return False
         if self.phase is not RUNNING or self._pid != NOTED_PID[0]:
             self._check_running()
+        if self.turns is not None:
+            self._note_nested_writes((key,))
         self._writes += 1
         self._written_bytes += size
         self._buffered_bytes += size
@@ -319,10 +326,25 @@ class Sender:
 
     def _note_overlap(self, keys: Collection[str]) -> None:
         """Keep the attempt from committing if a write has come between another call's read and write."""
-        key, thread = self._changing or ("", 0)
-        if key in keys and thread != threading.get_ident():
-            why = f"two threads have changed the key {quoted(key)} of one transaction at once"
-            self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
+        changing = self._changing
+        if changing is None or changing[1] == threading.get_ident():
+            return
+        name, _, is_prefix = changing
+        for key in keys:
+            if key == name or (is_prefix and key.startswith(name)):
+                why = f"two threads have changed the key {quoted(key)} of one transaction at once"
+                self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
+                return
+
+    def _note_nested_writes(self, keys: Collection[str]) -> None:
+        """Keep the attempt from committing if a nested call overwrites what it has not seen."""
+        if self.turns is None:
+            return
+        for key in filter(self.turns.note_write, keys):
+            why = f"two nested calls have changed the key {quoted(key)} of one transaction at once"
+            # With the id, the error would say that the sidecar has ended the attempt.
+            self.lost_update = TransactionAborted(why)
+            self._doubtful_writes[self.turns] = self.lost_update
 
     def buffers_all(self, writes: Mapping[str, Any], codec: Codec[Any]) -> bool:
         """Do what `buffers` does with a few writes. Otherwise the caller gives all of them to `put`."""

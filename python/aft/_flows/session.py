@@ -130,10 +130,6 @@ def _keep_greatest(tokens: dict[Place, bytes]) -> None:
             tokens.pop(place, None)
 
 
-of_dags: dict[str, Session] = {}
-"""For each id that `run_dag` runs in this process, the session that the first function must read."""
-
-
 class IdInSession(str):
     """An id in a pickle of 0.3.0, which brings the session of `run_dag` to the first function."""
 

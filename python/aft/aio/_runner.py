@@ -184,7 +184,8 @@ class AsyncRunner(Generic[V]):
         ``nested`` says what the call does inside a running transaction of the same sidecar:
 
         - ``"join"``: the function runs once, as a part of that transaction, which commits with the
-          stronger isolation of both. A call with an ``id`` is a transaction of its own.
+          stronger isolation of both. Such calls of several tasks or threads take turns. A call with an
+          ``id`` is a transaction of its own.
         - ``"refuse"``: raises ``InvalidRequest``.
         - ``"separate"``: the function runs in a transaction of its own.
 
@@ -270,8 +271,11 @@ class AsyncRunner(Generic[V]):
         as the futures of `concurrent.futures` do.
 
         Either the last function commits, or ``dag`` returns ``Uncommitted(value, tokens)`` and this
-        method commits. Only then, ``isolation`` has an effect, and the value is stored as `run` does.
+        method commits. Only then, ``isolation`` is allowed, and the value is stored as `run` does.
         The other options are those of `run`. The first step needs ``remember``, too.
+
+        An exception of ``dag`` is raised only if its reasons stand, as in `run`. For an exception
+        between steps, this covers the id, and the reads of the steps that have run in this process.
 
         The id takes effect at most once. When a retry has committed, an earlier try can no longer
         commit.

@@ -12,6 +12,8 @@ from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
 from aft._flows import blocks
+
+# blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
 from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
@@ -113,6 +115,8 @@ class AsyncTransaction(Generic[V]):
             return (await self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
         request = attempt.plain_read(checked_key(key))
+        if attempt.turns is not None:
+            attempt.turns.note_reads((key,))
         if request is None:
             value: V | None = (await self._read((key,)))[key]
         else:
@@ -123,10 +127,13 @@ class AsyncTransaction(Generic[V]):
 
     async def get_many(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, V | None]:
         """Read several keys in one round trip. ``fresh`` is that of `get`."""
+        attempt, distinct = self._attempt, distinct_keys(keys)
+        if attempt.turns is not None:
+            attempt.turns.note_reads(distinct)
         if fresh and checked_fresh(fresh):
-            await self._driver.drive(self._attempt.require("fresh"))
-            return await self._driver.drive(self._attempt.get(distinct_keys(keys), self._codec, fresh))
-        return await self._read(distinct_keys(keys))
+            await self._driver.drive(attempt.require("fresh"))
+            return await self._driver.drive(attempt.get(distinct, self._codec, fresh))
+        return await self._read(distinct)
 
     async def _read(self, keys: Sequence[str]) -> dict[str, Any]:
         attempt = self._attempt
@@ -372,9 +379,9 @@ class AsyncTransaction(Generic[V]):
     # blocking:
     # blocking: def __delitem__(self, key: str) -> None:
     # blocking:     """Delete a key: ``del txn[key]``. Raises ``KeyError`` if the key has no value."""
-    # blocking:     if key not in self:
+    # blocking:     take = maps.take(self._attempt, checked_key(key), bytes, fresh=False)
+    # blocking:     if self._in_turn(take) is maps.MISSING:
     # blocking:         raise KeyError(key)
-    # blocking:     self.delete(key)
     # blocking:
     # blocking: def __contains__(self, key: str) -> bool:
     # blocking:     """Whether a key has a value: ``key in txn``. This reads the key."""
@@ -485,6 +492,9 @@ class AsyncTransactionScope(Generic[V]):
             if span is not None:
                 _telemetry.end_span(span, block.attempt.tell_id(), refused)
             raise
+        finally:
+            if block.attempt.dag is not None:
+                block.attempt.tell_dag()
         if span is not None:
             _telemetry.end_span(span, block.attempt.tell_id(), error)
         if block.attempt.has_callbacks_due:

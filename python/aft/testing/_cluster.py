@@ -310,6 +310,8 @@ class Cluster:
         self._ends: collections.deque[tuple[str, int]] = collections.deque()
         #: The names of the ids that have lost an outcome.
         self.forgotten: set[str] = set()
+        #: The attempts that their clients have aborted.
+        self.given_up: set[str] = set()
         #: By attempt id: the id that the beginning has named, and for how long that id protects.
         self.to_remember: dict[str, tuple[str, int]] = {}
         #: Commit tokens by the name of the transaction id.

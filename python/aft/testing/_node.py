@@ -171,8 +171,13 @@ class _Served:
         with self._part("continue", self._attempt):
             self._check_is_open()
             if why := self._cluster.migrate(self._attempt, self._request.from_node, self._node.address):
-                raise Refusal("ABORTED", "", why, state=v1.STATE_ABORTED)
+                raise Refusal("ABORTED", self._why_ended(), why, state=v1.STATE_ABORTED)
         self.reply.node = self._node.address
+
+    def _why_ended(self) -> str:
+        if self._attempt in self._node.fenced:
+            return "fenced"
+        return "client" if self._attempt in self._cluster.given_up else ""
 
     def _check_is_open(self) -> None:
         if self._outcome is Outcome.COMMITTED:
@@ -186,7 +191,7 @@ class _Served:
         """Give the running attempt, or raise why it has ended."""
         view = self._node.running.get(self._attempt)
         if view is None:
-            reason = "fenced" if self._attempt in self._node.fenced else ""
+            reason = self._why_ended()
             raise Refusal("ABORTED", reason, "no such transaction runs here", state=v1.STATE_ABORTED)
         self._check_is_open()
         return view
@@ -309,6 +314,8 @@ class _Served:
     def _abort(self) -> None:
         cluster, was_running = self._cluster, self._attempt in self._node.running
         cluster.end(self._attempt)
+        if was_running:
+            cluster.given_up.add(self._attempt)
         if not was_running and not cluster.has_attempt(self._name):
             cluster.decide(self._name, Outcome.ABORTED)
         if self._outcome is Outcome.COMMITTED:

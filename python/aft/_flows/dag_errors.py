@@ -1,0 +1,82 @@
+"""Asks whether an error stands that has reached `run_dag` from the functions of a DAG."""
+
+from __future__ import annotations
+
+from aft._flows import outcomes
+from aft._flows.blocks import join
+from aft._flows.confirmation import as_objection, unshielded
+from aft._flows.dag_tries import DagTry
+from aft._flows.retries import require
+from aft._flows.settings import Settings
+from aft._protocol.flow import Flow
+from aft._protocol.sidecar import Sidecar
+from aft._wire import v1_pb2 as v1
+from aft.errors import (
+    AftError,
+    AlreadyCommitted,
+    InvalidRequest,
+    TransactionAborted,
+    Unsupported,
+)
+from aft.ids import nonce_of
+from aft.policy import Level
+from aft.tokens import attempt_of_commit, session_of_commit
+
+_ENDED_BY_A_STEP = ("client", "ended_elsewhere")
+"""With these reasons, a step in another process has aborted, after it has confirmed its own error."""
+
+
+def check_failure(
+    settings: Settings, sidecar: Sidecar, dag: DagTry, level: Level, has_id: bool, error: BaseException
+) -> Flow[None]:
+    """Raise in place of an error that does not stand. ``has_id``: the caller has chosen the id."""
+    tokens = () if dag.is_over else tuple(dag.tokens.copy().values())
+    level = max([level, *(Level.parse(token.isolation) for token in tokens)])
+    has_reads = bool(tokens) and level > Level.READ_ATOMIC
+    if not (has_reads or has_id):
+        return
+    try:
+        yield from require(settings, sidecar, "confirm")
+        objection = (yield from _confirm(settings, sidecar, dag, level, has_id)) if tokens else None
+        if has_id and (objection is not None or not tokens):
+            yield from _check_has_no_duplicate(settings, dag)
+        if objection is not None and _counts(objection, has_reads):
+            raise objection
+    except Unsupported:
+        return
+    except AftError as answer:
+        # A refusal would be the same in each try.
+        if isinstance(answer, AlreadyCommitted) or not isinstance(answer, InvalidRequest):
+            raise as_objection(answer, dag.id) from unshielded(error)
+
+
+def _confirm(
+    settings: Settings, sidecar: Sidecar, dag: DagTry, level: Level, has_id: bool
+) -> Flow[AftError | None]:
+    """Join the known branches, and end the attempt. Gives the sidecar's objection."""
+    try:
+        attempt = yield from join(settings, sidecar, level, tuple(dag.tokens.copy().values()))
+    except AftError as refused:
+        return refused
+    if has_id:
+        attempt.once = v1.Once(id=dag.id)
+    yield from attempt.confirm()
+    return attempt.objection
+
+
+def _counts(objection: AftError, has_reads: bool) -> bool:
+    """Whether an objection holds, although no duplicate has taken effect."""
+    if isinstance(objection, TransactionAborted):
+        return has_reads and objection.reason not in _ENDED_BY_A_STEP
+    # The commit is that of the DAG's own last function.
+    return not isinstance(objection, AlreadyCommitted)
+
+
+def _check_has_no_duplicate(settings: Settings, dag: DagTry) -> Flow[None]:
+    """Raise ``AlreadyCommitted`` if the id has taken effect, unless in the attempt of this try."""
+    reply = yield from outcomes.look_up(settings, dag.id)
+    # A commit without writes names no attempt, and no error can rest on it.
+    if reply.state != v1.STATE_COMMITTED or session_of_commit(reply.token) is None:
+        return
+    if not (dag.attempt and nonce_of(attempt_of_commit(reply.token)) == nonce_of(dag.attempt)):
+        raise outcomes.already_committed(settings, reply, dag.id)

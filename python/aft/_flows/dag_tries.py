@@ -1,0 +1,79 @@
+"""What `run_dag` and the steps in its process tell each other. Steps get only an id or a token."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+
+from aft._flows.session import Session
+from aft.policy import Level
+from aft.tokens import Token
+
+
+@dataclass(eq=False)
+class DagTry:
+    """One try at the functions of a DAG."""
+
+    id: str
+    session: Session
+    """The session that the first function must read."""
+    level: Level
+    """The level that the caller of `run_dag` has named. The first function begins with it."""
+    attempt: str = ""
+    """The attempt id. Empty if no step has run in this process."""
+    tokens: dict[str, Token] = field(default_factory=dict)
+    """For each node, the token of the last step there."""
+    is_over: bool = False
+    """Whether a step has ended the attempt, so that no reads are left to confirm."""
+
+    def note_beginning(self, attempt: str) -> None:
+        """Take the attempt of a first step. It replaces an earlier attempt of this try."""
+        self.attempt, self.tokens, self.is_over = attempt, {}, False
+
+    def note_end(self, attempt: str, token: Token | None) -> None:
+        """Take the end of a block. ``token`` is ``None`` if the block has handed nothing on."""
+        if attempt != self.attempt:
+            return
+        if token is None:
+            self.is_over = True
+        else:
+            self.tokens[token.node] = token
+
+
+of_dags: dict[DagTry, None] = {}
+"""The tries that run in this process. Duplicates have the same id, so the id is not the key."""
+
+_current: ContextVar[DagTry | None] = ContextVar("aft_dag_try", default=None)
+
+
+@contextlib.contextmanager
+def running(dag: DagTry) -> Iterator[None]:
+    """Let the steps in this process find a try."""
+    outer, of_dags[dag] = _current.get(), None
+    _current.set(dag)
+    try:
+        yield
+    finally:
+        _current.set(outer)
+        of_dags.pop(dag, None)
+
+
+def with_id(id: str | None) -> list[DagTry]:  # noqa: A002
+    """List the tries for which a function may begin an id. Only a thread of a pool can find several."""
+    found = [dag for dag in of_dags.copy() if dag.id == id]
+    return [dag for dag in found if dag is _current.get()] or found
+
+
+def of_attempt(attempt: str, id: str) -> DagTry | None:  # noqa: A002
+    """Find the try whose attempt a step continues."""
+    for dag in of_dags.copy():
+        if dag.attempt == attempt:
+            return dag
+    found = with_id(id)
+    if len(found) != 1 or found[0].attempt:
+        return None
+    # The first step has run in another process.
+    found[0].note_beginning(attempt)
+    return found[0]
