@@ -172,7 +172,10 @@ impl<K: KeyValue> AnnaStore<K> {
         let version = &batch.commit.version;
         let id = version.writer.transaction_id();
         let has_fast_ballot = batch.fast_ballot && held::may_be_held(&version.writer);
-        has_fast_ballot && self.upgrade.lock().admits(&id, version.timestamp)
+        // A reader may decide the entry as soon as any write has it, so each search must find this log before.
+        has_fast_ballot
+            && self.is_registered()
+            && self.upgrade.lock().admits(&id, version.timestamp)
     }
 
     /// Proposes a commit at the fast ballot, in its log entry. The caller holds the lock of the id.
@@ -185,10 +188,6 @@ impl<K: KeyValue> AnnaStore<K> {
         let writer = &commit.version.writer;
         let id = writer.transaction_id();
         let unconfirmed = |error: StorageError| StorageError::Unconfirmed(error.to_string());
-        // A reader may decide the entry as soon as any write has it, so each search must find this log before.
-        if let Err(error) = self.ensure_registered().await {
-            return Err(self.not_sent(commit, was_sent, error));
-        }
         let flush_point = self.log.append_holding(commit, LogState::Open, own.clone());
         self.ids.note(&id, KnownOutcome::Sent);
         if let Err(error) = self.log.flush(&*self.kv, flush_point).await {

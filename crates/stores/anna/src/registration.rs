@@ -67,9 +67,14 @@ impl<K: KeyValue> AnnaStore<K> {
         Ok(())
     }
 
+    /// Whether the store has confirmed the registration of this incarnation's log.
+    pub(super) fn is_registered(&self) -> bool {
+        self.registration.is_confirmed.load(Ordering::Relaxed)
+    }
+
     /// Registers this incarnation's log unless the store has confirmed the registration before.
     pub(super) async fn ensure_registered(&self) -> Result<(), StorageError> {
-        match self.registration.is_confirmed.load(Ordering::Relaxed) {
+        match self.is_registered() {
             true => Ok(()),
             false => self.register().await,
         }
