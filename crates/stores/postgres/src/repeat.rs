@@ -58,6 +58,7 @@ impl RepeatingServer {
         mut may_be_done: bool,
     ) -> Result<Reply, StorageError> {
         let mut pause = PAUSE.0;
+        let mut previous = None;
         loop {
             let answer = self.send(call.clone(), began).await?;
             let failure = match answer {
@@ -73,8 +74,11 @@ impl RepeatingServer {
             let may_pass = matches!(failure, Failure::NotDone(_) | Failure::Unknown(_));
             let passed = self.runtime.since_boot().saturating_sub(began);
             if !may_pass || passed + pause >= self.timeout {
-                return Err(error(failure, may_be_done));
+                // The last sending has little time. Its failure may say only that, and hide the cause.
+                let previous = previous.filter(|_| matches!(failure, Failure::NotDone(_)));
+                return Err(error(previous.unwrap_or(failure), may_be_done));
             }
+            previous = Some(failure);
             self.runtime.sleep(pause).await;
             pause = (pause * 2).min(PAUSE.1);
         }
