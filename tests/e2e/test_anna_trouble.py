@@ -310,12 +310,17 @@ def test_what_is_committed_after_the_store_forgot_all_is_found_after_a_restart(
     options = storage(forgetful, "--port-offset", offset, "--anna-lands-within", "1")
     daemon = start(*options)
     with Raw(daemon.ipc) as raw:
+        answers = []
         for number in range(commits):
             tid = raw.start().id
             raw.put({f"{prefix}{number}": b"v"}, tid)
             raw.push["commit"].send(raw.commit_request(tid))
+            # The sidecar drops the answers of a client that takes none for seconds.
+            while raw.has_answer("commit", 0):
+                answers.append(raw.receive("commit"))
+        answers += [raw.receive("commit", 60) for _ in range(commits - len(answers))]
         # On a busy machine, some commits may not be decided in time. The client asks for them again.
-        for ended in [tag(raw.receive("commit")) for _ in range(commits)]:
+        for ended in map(tag, answers):
             if ended.status != COMMITTED:
                 raw.end(ended.id)
         forgetful.post("/forget")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import socket
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -58,7 +59,7 @@ def test_wrong_peers_are_refused_by_name() -> None:
     assert "IP:OFFSET" in ended.stderr
 
 
-def test_a_taken_port_is_named(server: Server) -> None:
+def test_a_taken_port_is_named(server: Server, place: Path) -> None:
     (name, _), *_ = on_this_machine(1)
     ip, _, offset = name.partition(":")
     port = GOSSIP_PORT + int(offset or 0)
@@ -67,7 +68,7 @@ def test_a_taken_port_is_named(server: Server) -> None:
         other.listen()
         ended = run(
             *("sidecar", "--storage", "anna", "--anna-routing", server.routing),
-            *("--ipc-dir", "/tmp/aft-e2e-taken", "--ip", ip),
+            *("--ipc-dir", str(place / "ipc"), "--ip", ip),
             *("--port-offset", offset or "0", "--peer", ip, "--admin", "127.0.0.1:0"),
         )
     assert ended.returncode == 1

@@ -122,10 +122,11 @@ def test_an_idempotency_key_names_one_request(call: Http) -> None:
     first, again = call("PUT", A, b"1", once), call("PUT", A, b"1", once)
     assert (is_replay(first), is_replay(again)) == (False, True)
     assert all(first.headers[name] == again.headers[name] for name in ("etag", "aft-session-token"))
+    # A retry often asks for the time that is left.
+    assert is_replay(call("PUT", A, b"1", once | {"Aft-TTL": "5"}))
     others: list[tuple[str, str, Any, dict[str, str]]] = [
         ("PUT", path_of("b"), b"1", {}),
         ("PUT", A, b"2", {}),
-        ("PUT", A, b"1", {"Aft-TTL": "5"}),
         ("DELETE", A, None, {}),
         ("POST", "/v1/write", WRITE, {}),
         ("POST", "/v1/transactions", None, {}),

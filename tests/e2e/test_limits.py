@@ -82,7 +82,9 @@ def test_lists_that_are_too_long_are_refused_by_name(raw: Raw, daemon: Daemon) -
     for kind in ("get", "put"):
         # The request's name, set again and again.
         tiny = raw.request(kind, None).SerializeToString() + b"\x22\0" * 2_000_000
-        refused = response(raw.call(kind, tiny))
+        # A busy machine may count the fields until the request's deadline has passed.
+        until(lambda kind=kind, tiny=tiny: raw.send(kind, tiny) or raw.has_answer(kind, 12), 120)
+        refused = response(raw.receive(kind))
         assert refused.error == anna.INVALID
         assert "1048576 fields" in refused.detail
     assert raw.commit(tid).status == COMMITTED
