@@ -132,11 +132,11 @@ async fn one_harm(harm: Harm, size: Size) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_stops_nothing_and_hides_nothing() {
-    let trials = [Size::Small, Size::Parts]
-        .into_iter()
-        .flat_map(|size| HARMS.into_iter().map(move |harm| tokio::spawn(one_harm(harm, size))));
-    for ended in join_all(trials).await {
-        ended.unwrap();
+    // One trial at a time, because large items beside each other miss the store's deadlines on a busy machine.
+    for size in [Size::Small, Size::Parts] {
+        for harm in HARMS {
+            one_harm(harm, size).await;
+        }
     }
 }
 
