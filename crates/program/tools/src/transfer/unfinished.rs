@@ -3,7 +3,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use aft_store_embedded::UNFINISHED;
@@ -33,7 +33,7 @@ impl Mark {
     pub(super) fn set(&self, checkpoint: &str) -> Result<(), TransferError> {
         self.change(|path| {
             // Only the store is private. Its owner must be able to pass through directories that root makes above it.
-            self.directory.parent().map_or(Ok(()), fs::create_dir_all)?;
+            self.directory.parent().map_or(Ok(()), make_passable)?;
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
             // One short write over the old line, so that a crash leaves the old line or the new one.
             let mut file = File::options().create(true).truncate(false).write(true).open(path)?;
@@ -51,4 +51,17 @@ impl Mark {
         let done = change(&path).and_then(|()| File::open(&self.directory)?.sync_all());
         done.map_err(|source| TransferError::File { path, source })
     }
+}
+
+/// Makes a directory and those above it, if they are missing. All users may pass through the new ones, despite the process's umask.
+fn make_passable(directory: &Path) -> io::Result<()> {
+    if directory.as_os_str().is_empty() {
+        return Ok(());
+    }
+    directory.parent().map_or(Ok(()), make_passable)?;
+    if directory.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(directory)?;
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o755))
 }
