@@ -468,7 +468,8 @@ class TransactionScope(Generic[V]):
         is_abandoned = isinstance(error, GeneratorExit) and entry is not None
         block.close(has_failed=error is not None and not is_abandoned)
         try:
-            if self._driver.has_tasks and error is None:
+            # Released programs may begin a task in a step, and expect that only its calls are refused.
+            if self._driver.has_tasks and error is None and not self._hands_on:
                 self._driver.drive(block.attempt.leave_tasks())
             request = block.attempt.plain_commit() if error is None and not self._hands_on else None
             if request is None:

@@ -90,12 +90,7 @@ async def in_block(client, work):
         await work(txn)
 
 
-async def in_step(client, work):
-    async with client.step(id="order") as txn:
-        await work(txn)
-
-
-@pytest.mark.parametrize("call", [in_run, in_block, in_step])
+@pytest.mark.parametrize("call", [in_run, in_block])
 def test_nothing_commits_of_a_function_that_returns_before_its_tasks_begin(world, call):
     async def use(client):
         for forgotten in (
