@@ -1,6 +1,6 @@
 """Free ports for the servers that a test starts, and perhaps stops and starts again.
 
-All of them are below the range from which the system takes ports for outgoing connections. So no
+All of them are outside of the range from which the system takes ports for outgoing connections. So no
 connection can occupy them while a server is stopped.
 """
 
@@ -12,6 +12,8 @@ import socket
 
 #: The ports of a node whose offset is 0, and those of a manager and a load balancer.
 _NODE_PORTS = (7007, 7777, 7778, 8000, 8001, 9000, 9001, 9100, 9200, 10000, 10100)
+#: The first ports of a server of Anna whose offset is 0.
+_ANNA_PORTS = (6000, 6200, 6250, 6450)
 
 # pytest-xdist numbers the processes of a run. With four processes, each takes every fourth port, so that
 # no two processes find the same port free.
@@ -23,6 +25,9 @@ _run = os.getppid() if "PYTEST_XDIST_WORKER" in os.environ else os.getpid()
 _ports = itertools.count(21_600 + _run % 400 * 20 + _process, _processes)
 # Some ports of a node differ by one only. With these offsets, all ports of a node are below `_ports`.
 _offsets = itertools.count(500 + _run % 80 * 100 + 3 * _process, 3 * _processes)
+_anna_offsets = itertools.cycle(
+    55_000 + _process % 4 * 1_000 + half + place for half in (0, 500) for place in range(0, 50, 5)
+)
 
 
 def free_port() -> int:
@@ -36,6 +41,12 @@ def free_offset() -> str:
     """
     free = (n for n in _offsets if all(_is_free(port + n) for port in _NODE_PORTS))
     return str(next(free))
+
+
+def free_anna_offset() -> str:
+    """A port offset for `aft anna-server` with up to five threads. No node has one of its ports."""
+    offsets = itertools.islice(_anna_offsets, 20)
+    return str(next(n for n in offsets if all(_is_free(port + n) for port in _ANNA_PORTS)))
 
 
 def _is_free(port: int) -> bool:

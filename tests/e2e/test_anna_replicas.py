@@ -13,7 +13,7 @@ from aft._wire import anna_pb2
 
 from anna import IP, THREADS, ReaderAt, Server, ours
 from daemon import Daemon, until
-from ports import free_offset
+from ports import free_anna_offset, free_offset
 from wire import COMMITTED, RUNNING, Failed, Raw
 from workload import Workload
 
@@ -30,7 +30,7 @@ class Replicas:
     """Two servers that keep every key in memory."""
 
     def __init__(self, gossip: str = GOSSIP_S) -> None:
-        offsets = [free_offset(), free_offset()]
+        offsets = [free_anna_offset(), free_anna_offset()]
         members = ",".join(f"{IP}+{offset}" for offset in offsets)
         more = ("--members", members, "--replication", "2", "--gossip", gossip)
         self.servers = [Server(offset=offset, more=more) for offset in offsets]

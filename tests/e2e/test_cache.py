@@ -9,6 +9,7 @@ import aft
 import pytest
 
 from daemon import Daemon, until
+from ports import free_offset
 from postgres_server import Postgres
 from redis_server import Redis
 from test_deleted_keys import store
@@ -71,7 +72,8 @@ def test_a_sidecar_goes_on_at_the_end_of_a_long_log_after_its_store_has_restarte
     process.start()
     until(lambda: daemon.status()["node"]["keys"] < KEYS, 60)
 
-    with aft.Client(daemon.ipc) as client, aft.Client(start(*options).ipc) as elsewhere:
+    other = start(*options, "--port-offset", free_offset(), name="other")
+    with aft.Client(daemon.ipc) as client, aft.Client(other.ipc) as elsewhere:
         assert client.get(name(KEYS - 1), fresh=True) == b"old"
         elsewhere.put(name(KEYS - 1), b"new")
         assert client.get(name(KEYS - 1), fresh=True) == b"new"
