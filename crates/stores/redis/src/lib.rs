@@ -397,9 +397,13 @@ impl Storage for RedisStore {
     }
 
     async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {
-        let (newest, mut lost) = self.existing(versions_of(&garbage.newest)).await?;
-        lost.extend(self.raise(&newest).await?.lost);
-        Ok(self.delete_garbage(garbage, &lost).await?)
+        // Only the server that has shown the newer versions may delete the older ones.
+        let collection = async {
+            let (newest, mut lost) = self.existing(versions_of(&garbage.newest)).await?;
+            lost.extend(self.raise(&newest).await?.lost);
+            self.delete_garbage(garbage, &lost).await
+        };
+        Ok(self.server.on_one_server(collection).await?)
     }
 
     async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {

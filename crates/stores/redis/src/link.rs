@@ -125,6 +125,14 @@ impl Link {
         std::future::pending().await
     }
 
+    /// Returns when the present connection has ended. If there is none, the next one counts.
+    pub async fn until_broken(&self) {
+        let number = self.live().await.number;
+        let is_other = |state: &State| !matches!(state, State::Up(live) if live.number == number);
+        // An error says that the runtime ends.
+        let _ = self.state.clone().wait_for(is_other).await;
+    }
+
     /// Replaces the connection, because another server may be the master by now.
     pub fn reconnect(&self) {
         if let State::Up(live) = &*self.state.borrow() {

@@ -1,10 +1,11 @@
 //! One interface to a single server and to a cluster.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{Either, select, try_join_all};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -181,6 +182,16 @@ impl Server {
         };
         // The master has the write in any case.
         Err(Fault::new(FaultKind::Unanswered, why))
+    }
+
+    /// Does work whose [questions](Self::ask) must all reach one server. The work ends with its connection, because a question
+    /// that is sent again might reach a replica that has taken over.
+    pub async fn on_one_server<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        // The connection is polled first, so the work sends nothing on the next one.
+        match select(pin!(self.reads.until_broken()), pin!(work)).await {
+            Either::Left(_) => Err(Fault::new(FaultKind::Unanswered, "the connection broke")),
+            Either::Right((done, _)) => done,
+        }
     }
 
     /// Replaces all connections, because another server may be the master by now.
