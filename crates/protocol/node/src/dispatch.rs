@@ -52,7 +52,9 @@ impl Parts {
         }
         transactions.replication.gossip.start(turn);
         garbage.start(turn);
-        self.on_event(turn, event);
+        if let Some(event) = self.hold_while_reloading(turn, event) {
+            self.dispatch(turn, event);
+        }
         self.expire(turn);
         let Self { transactions, garbage, .. } = self;
         transactions.end_precedences(turn);
@@ -64,8 +66,8 @@ impl Parts {
         }
     }
 
-    pub(super) fn on_event(&mut self, turn: &mut Turn<'_>, event: Event) {
-        let Some(event) = self.hold_while_reloading(turn, event) else { return };
+    /// Passes an event to the part that handles it.
+    pub(super) fn dispatch(&mut self, turn: &mut Turn<'_>, event: Event) {
         let Self { transactions, reads, garbage, .. } = self;
         if let Event::Get { txn: Some(txn), .. }
         | Event::Scan { txn: Some(txn), .. }
@@ -218,6 +220,7 @@ impl Parts {
         match timer {
             // Precedences are looked at after each event.
             Timer::Precedence => {}
+            Timer::ReleaseHeld => self.release_held(turn),
             Timer::Held => self.refuse_overdue(turn),
             Timer::Gossip => transactions.replication.gossip.end_interval(turn),
             Timer::Heartbeat => transactions.replication.gossip.heartbeat(turn),

@@ -12,6 +12,11 @@ use super::dispatch::Parts;
 use super::{Branch, ClientReply, Event, OpId, Refusal, StoreResult, Timer, Turn, store_requests};
 use aft_storage::StorageError;
 
+/// Most waiting requests that are handled for one event.
+const RELEASED_AT_ONCE: usize = 8;
+/// Pause before the next ones, unless a new request comes first.
+const RELEASE_PAUSE: Duration = Duration::from_millis(1);
+
 /// Requests that wait until the node has read the log, oldest first.
 pub(super) type HeldRequests = VecDeque<HeldRequest>;
 
@@ -48,17 +53,20 @@ impl Parts {
         })
     }
 
-    /// Keeps a request that needs the version index while the node reads the log. Returns any other event.
+    /// Keeps a request that needs the version index while the node reads the log, or while older requests wait. Returns any
+    /// other event.
     pub(super) fn hold_while_reloading(
         &mut self,
         turn: &mut Turn<'_>,
         event: Event,
     ) -> Option<Event> {
-        if !self.transactions.replication.is_reloading() || !self.needs_index(&event) {
+        let must_wait = self.transactions.replication.is_reloading() || !self.held.is_empty();
+        if !must_wait || !self.needs_index(&event) {
             return Some(event);
         }
         turn.timers.set(turn.asked_at + self.transactions.request_timeout(), Timer::Held);
         self.held.push_back(HeldRequest { event, asked_at: turn.asked_at, branch: turn.branch });
+        self.release_held(turn);
         None
     }
 
@@ -78,14 +86,23 @@ impl Parts {
         }
     }
 
-    /// Handles the requests that have waited for the log.
+    /// Handles the oldest waiting requests, if the log was read.
     pub(super) fn release_held(&mut self, turn: &mut Turn<'_>) {
+        if self.transactions.replication.is_reloading() || self.held.is_empty() {
+            return;
+        }
         self.refuse_overdue(turn);
-        for HeldRequest { event, asked_at, branch } in std::mem::take(&mut self.held) {
+        for _ in 0..RELEASED_AT_ONCE {
+            let Some(HeldRequest { event, asked_at, branch }) = self.held.pop_front() else {
+                break;
+            };
             (turn.asked_at, turn.branch) = (asked_at, branch);
-            self.on_event(turn, event);
+            self.dispatch(turn, event);
         }
         (turn.asked_at, turn.branch) = (turn.now.elapsed, None);
+        if !self.held.is_empty() {
+            turn.timers.set(turn.now.elapsed + RELEASE_PAUSE, Timer::ReleaseHeld);
+        }
     }
 
     /// Answers the waiting requests whose time is over.

@@ -22,6 +22,8 @@ pub(super) enum Timer {
     Precedence,
     /// Answer a request that has waited too long for the log of a new history.
     Held,
+    /// Handle further requests that have waited for that log.
+    ReleaseHeld,
     /// Announce new commits to other nodes.
     Gossip,
     /// Look for garbage.
