@@ -152,6 +152,22 @@ fn a_swept_deletion_is_not_taken_for_lost_after_a_failover() {
     assert_eq!(aft_sim::run(20_089, &on(StoreKind::Postgres)).violations, []);
 }
 
+/// In this run a failover loses the newer version between the check and the deletion of the older one.
+#[test]
+fn a_deletion_is_not_repeated_on_the_next_server() {
+    let options = Options { store: StoreKind::RedisCluster, failovers: true, ..cluster(0, true) };
+    assert_eq!(aft_sim::run(30_128, &options).violations, []);
+}
+
+/// In these runs a node commits between two failovers, and has read no page of the log in between.
+#[test]
+fn a_failover_during_the_reload_is_noticed() {
+    for (store, seed) in [(StoreKind::Postgres, 30_007), (StoreKind::Redis, 30_200)] {
+        let options = Options { store, failovers: true, ..cluster(0, true) };
+        assert_eq!(aft_sim::run(seed, &options).violations, [], "{store:?}");
+    }
+}
+
 #[test]
 fn a_commit_that_is_logged_after_its_key_was_forgotten_blocks_no_read() {
     let options = Options { nodes: 3, dag: true, ..on(StoreKind::DynamoDb) };

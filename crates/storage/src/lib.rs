@@ -36,6 +36,7 @@ pub mod conformance;
 pub mod format_watch;
 mod garbage;
 mod guard;
+pub mod histories;
 pub mod late;
 mod listing;
 pub mod log_failure;

@@ -64,7 +64,6 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
         let page = store.commits_since(&position, scope).await;
         health.note_log(&page);
         if store.failovers() != failovers {
-            // The end comes before the node drops its cache. So a further failover meets a position of an earlier history.
             let end = if may_skip { end_of_long_log(&*store, LOADED_KEYS_MAX).await } else { None };
             worker.send(Command::StoreFailedOver { skips_log: end.is_some() });
             position = end.map(|end| end.position).unwrap_or_default();

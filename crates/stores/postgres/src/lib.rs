@@ -26,7 +26,6 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -39,6 +38,7 @@ use aft_core::{
     refuse_newer,
 };
 use aft_storage::format_watch::FormatWatch;
+use aft_storage::histories::Histories;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogEnd, LogPage, LogPosition,
@@ -102,8 +102,7 @@ pub struct PostgresStore {
     status: Mutex<Status>,
     format: FormatWatch,
     walk: tokio::sync::Mutex<sweep::Walk>,
-    /// See [`Storage::failovers`].
-    failovers: AtomicU64,
+    histories: Histories,
 }
 
 impl PostgresStore {
@@ -123,7 +122,7 @@ impl PostgresStore {
             status: Mutex::default(),
             format: FormatWatch::default(),
             walk: tokio::sync::Mutex::default(),
-            failovers: AtomicU64::new(0),
+            histories: Histories::default(),
         }
     }
 
@@ -179,19 +178,20 @@ impl PostgresStore {
         let is_replaced = history != LogMark::default().history
             && matches!(&answer, Reply::Log { now, .. } if now.history != history);
         if is_replaced {
-            tracing::info!(
-                event = "log.read_from_start",
-                "PostgreSQL was restarted or replaced; reading its commit log from the beginning"
-            );
             answer = ask(LogMark::default()).await?;
         }
         let Reply::Log { now, last_entry, primary, rows, is_cut } = answer else {
             return Err(mismatch());
         };
+        if self.histories.note(now.history) {
+            tracing::info!(
+                event = "log.read_from_start",
+                "PostgreSQL was restarted or replaced; reading its commit log again"
+            );
+        }
         // After a crash, the server may give the numbers behind the last commit again.
         let durable = now.up_to(last_entry.unwrap_or(-1));
         self.standbys.confirm_page(primary, &durable, &rows).await?;
-        self.failovers.fetch_add(is_replaced.into(), Ordering::Relaxed);
         let next = match rows.last() {
             Some(last) if is_cut => durable.up_to(last.entry),
             _ => durable,
@@ -358,7 +358,7 @@ impl Storage for PostgresStore {
     }
 
     fn failovers(&self) -> u64 {
-        self.failovers.load(Ordering::Relaxed)
+        self.histories.changes()
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {

@@ -28,7 +28,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -39,6 +39,7 @@ use tokio::sync::{Notify, OnceCell};
 use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::claims::Claimant;
 use aft_storage::format_watch::FormatWatch;
+use aft_storage::histories::Histories;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::original::Newest;
 use aft_storage::runtime::{Runtime, within};
@@ -157,8 +158,7 @@ pub struct RedisStore {
     original: OnceCell<Newest>,
     log_read_failure: LogReadFailure,
     format: FormatWatch,
-    /// See [`Storage::failovers`].
-    failovers: AtomicU64,
+    histories: Histories,
     repair: repair::Repair,
     /// Whether this process keeps the list of keys up to date: it has listed keys, or the store is large.
     has_listed: AtomicBool,
@@ -203,7 +203,7 @@ impl RedisStore {
             original: OnceCell::new(),
             log_read_failure: LogReadFailure::default(),
             format: FormatWatch::default(),
-            failovers: AtomicU64::new(0),
+            histories: Histories::default(),
             repair: repair::Repair::default(),
             has_listed: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
@@ -342,7 +342,7 @@ impl Storage for RedisStore {
     }
 
     fn failovers(&self) -> u64 {
-        self.failovers.load(Ordering::Relaxed)
+        self.histories.changes()
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {

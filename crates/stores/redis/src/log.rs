@@ -10,8 +10,6 @@
 //! changes when a server is promoted or restarted. If the history has changed, the log is read from the beginning. The
 //! history must be read before the log. Otherwise a failover between the two reads would stay unnoticed.
 
-use std::sync::atomic::Ordering;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::try_join_all;
 use xxhash_rust::xxh3::xxh3_64;
@@ -83,18 +81,22 @@ impl RedisStore {
                 Err(Fault::new(FaultKind::Refused, why))
             }
             Some((before, numbers)) if *before == history => Ok(numbers.to_vec()),
-            Some(_) => {
-                tracing::info!(
-                    event = "log.read_from_start",
-                    "Redis was restarted or failed over; reading its commit log from the beginning"
-                );
-                // Other connections may still lead to the former master.
-                if self.server.topology == Topology::One {
-                    self.server.reconnect();
-                }
-                self.failovers.fetch_add(1, Ordering::Relaxed);
-                Ok(start)
-            }
+            Some(_) => Ok(start),
+        }
+    }
+
+    fn note_history(&self, history: u64) {
+        self.repair.note_history(history);
+        if !self.histories.note(history) {
+            return;
+        }
+        tracing::info!(
+            event = "log.read_from_start",
+            "Redis was restarted or failed over; reading its commit log again"
+        );
+        // Other connections may still lead to the former master.
+        if self.server.topology == Topology::One {
+            self.server.reconnect();
         }
     }
 
@@ -125,7 +127,7 @@ impl RedisStore {
             if let Some(mut ids) = ids.collect::<Option<Vec<_>>>() {
                 ids.sort_unstable();
                 let history = xxh3_64(ids.join(" ").as_bytes());
-                self.repair.note_history(history);
+                self.note_history(history);
                 return Ok(history);
             }
         }
