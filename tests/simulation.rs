@@ -168,6 +168,12 @@ fn a_failover_during_the_reload_is_noticed() {
     }
 }
 
+/// In this run a node starts at the end of the log, after a clock that was ahead has let the store forget a key.
+#[test]
+fn a_key_that_was_forgotten_ahead_of_the_clock_blocks_no_read() {
+    assert_eq!(aft_sim::run(32_149, &on(StoreKind::Embedded)).violations, []);
+}
+
 #[test]
 fn a_commit_that_is_logged_after_its_key_was_forgotten_blocks_no_read() {
     let options = Options { nodes: 3, dag: true, ..on(StoreKind::DynamoDb) };

@@ -56,6 +56,8 @@ pub(crate) struct CommitStanding {
     was_indexed: bool,
     /// Whether a deletion after the commit can be old enough to be forgotten.
     is_old: bool,
+    /// Whether the commit is stored, and lies ahead of the clock. The clock was set back, and cannot tell the commit's age.
+    is_ahead: bool,
 }
 
 impl Replication {
@@ -63,6 +65,9 @@ impl Replication {
         CommitStanding {
             was_indexed: self.index.has_had_all_keys_of(commit),
             is_old: self.is_old(now, commit),
+            is_ahead: commit.version.timestamp.0
+                > now.wall_ns.saturating_add(self.clock_bound_ns())
+                && self.unconfirmed_commits.get(&commit.version).is_none(),
         }
     }
 
@@ -101,6 +106,7 @@ impl Replication {
         }
         match self.index.known(key).versions.last() {
             None if standing.was_indexed && !self.index.is_partial(key) => Forgotten::Yes,
+            None if standing.is_ahead => Forgotten::AskTheStore,
             Some(newest) if newest.version > *version => Forgotten::No,
             // A node that has started since the deletion has found the commit in the log, with all its keys.
             _ if standing.is_old => Forgotten::AskTheStore,
