@@ -43,7 +43,7 @@ pub(crate) fn options(urls: &str) -> RedisOptions {
 
 pub(crate) async fn open(options: RedisOptions) -> Arc<RedisStore> {
     // On a busy machine, a new server may miss the short time limit of a test. A sidecar tries again, too.
-    for _ in 0..10 {
+    for _ in 0..60 {
         match RedisStore::open(options.clone()).await {
             Err(OpenError::Away { .. }) => {}
             opened => return Arc::new(opened.expect("the store opens")),
