@@ -1,6 +1,6 @@
 //! The simulated PostgreSQL crashes and fails over, and the judge finds a backend that does not cope with it.
 
-use aft_sim::{Counts, Flaw, Options, StoreKind};
+use aft_sim::{Flaw, Options, StoreKind};
 
 /// Number of seeds within which the judge must find a canary's fault. Gossip hides most commits that a reader of the log
 /// misses, so only a few seeds in a hundred show such a fault.
@@ -20,13 +20,7 @@ fn assert_caught(flaw: Flaw, promise: &str) {
 
 #[test]
 fn every_fault_of_the_servers_happens_and_breaks_no_promise() {
-    let mut counts = Counts::default();
-    for seed in 0..20 {
-        let report = aft_sim::run(seed, &options(None));
-        assert_eq!(report.violations, [], "seed {seed}");
-        counts.add(&report.counts);
-    }
-    for kind in [
+    let mut missing = vec![
         "the store's host is silent",
         "the store refuses background work",
         "postgres: a backend crashes",
@@ -35,9 +29,17 @@ fn every_fault_of_the_servers_happens_and_breaks_no_promise() {
         "postgres: a wait for the standby is canceled",
         "postgres: the standby catches up",
         "postgres: the standby is promoted",
-    ] {
-        assert!(counts.of(kind) > 0, "never happened: {kind}");
+    ];
+    // Some kinds are rare, so further seeds follow until each has happened.
+    for seed in 0..200 {
+        let report = aft_sim::run(seed, &options(None));
+        assert_eq!(report.violations, [], "seed {seed}");
+        missing.retain(|kind| report.counts.of(kind) == 0);
+        if missing.is_empty() && seed >= 19 {
+            return;
+        }
     }
+    panic!("never happened: {missing:?}");
 }
 
 #[test]
