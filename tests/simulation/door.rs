@@ -85,16 +85,19 @@ fn the_door_breaks_no_promise_on_any_store() {
     use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
     for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
         let nodes = if store == Embedded { 1 } else { 2 };
-        let mut counts = Counts::default();
-        for seed in 1..5 {
+        let mut missing =
+            vec!["door: commit: under a handed-out id", "door: outbox: a group receives"];
+        // A run with many faults has few commits, so further seeds follow until each kind has happened.
+        for seed in 1..50 {
             let report =
                 aft_sim::run(seed, &Options { store, nodes, doors: true, ..Options::default() });
             assert_eq!(report.violations, [], "seed {seed}, {store:?}");
-            counts.add(&report.counts);
+            missing.retain(|kind| report.counts.of(kind) == 0);
+            if missing.is_empty() && seed >= 4 {
+                break;
+            }
         }
-        for kind in ["door: commit: under a handed-out id", "door: outbox: a group receives"] {
-            assert!(counts.of(kind) > 0, "never happened on {store:?}: {kind}");
-        }
+        assert!(missing.is_empty(), "never happened on {store:?}: {missing:?}");
     }
 }
 
