@@ -117,7 +117,7 @@ impl Scan {
             start_after: self.start_after.clone().unwrap_or_default(),
             limit: self.keys_max,
             values: self.with_values,
-            bytes_max: 0,
+            ..v1::Scan::default()
         })
     }
 }

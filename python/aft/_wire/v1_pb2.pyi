@@ -356,34 +356,42 @@ class Retry(_message.Message):
     def __init__(self, pause_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class Scan(_message.Message):
-    __slots__ = ["bytes_max", "limit", "prefix", "start_after", "values"]
+    __slots__ = ["bytes_max", "end_before", "limit", "prefix", "reverse", "start_after", "values"]
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    END_BEFORE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
     START_AFTER_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     bytes_max: int
+    end_before: str
     limit: int
     prefix: str
+    reverse: bool
     start_after: str
     values: bool
-    def __init__(self, prefix: _Optional[str] = ..., start_after: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., bytes_max: _Optional[int] = ...) -> None: ...
+    def __init__(self, prefix: _Optional[str] = ..., start_after: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., bytes_max: _Optional[int] = ..., end_before: _Optional[str] = ..., reverse: bool = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ["attempt", "limit", "prefix", "single_page", "start_after", "values"]
+    __slots__ = ["attempt", "end_before", "limit", "prefix", "reverse", "single_page", "start_after", "values"]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    END_BEFORE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
     SINGLE_PAGE_FIELD_NUMBER: _ClassVar[int]
     START_AFTER_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
     attempt: str
+    end_before: str
     limit: int
     prefix: str
+    reverse: bool
     single_page: bool
     start_after: str
     values: bool
-    def __init__(self, attempt: _Optional[str] = ..., prefix: _Optional[str] = ..., start_after: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., single_page: bool = ...) -> None: ...
+    def __init__(self, attempt: _Optional[str] = ..., prefix: _Optional[str] = ..., start_after: _Optional[str] = ..., limit: _Optional[int] = ..., values: bool = ..., single_page: bool = ..., end_before: _Optional[str] = ..., reverse: bool = ...) -> None: ...
 
 class ScanResponse(_message.Message):
     __slots__ = ["entries", "next"]

@@ -245,6 +245,10 @@ impl<'a> Steps<'a> {
 
     fn scan(&self, scan: v1::Scan) -> Result<Scan, Failure> {
         let keys_max = self.page_keys(&scan)?;
+        if scan.reverse || !scan.end_before.is_empty() {
+            let why = "this sidecar has no `end_before` and no `reverse`";
+            return Err(Failure::new(aft_api::ErrorCode::Unsupported, "scan", why));
+        }
         let v1::Scan { prefix, start_after, values, bytes_max, .. } = scan;
         if prefix.len() > KEY_BYTES_MAX {
             let why =

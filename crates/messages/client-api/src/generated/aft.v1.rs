@@ -138,13 +138,20 @@ pub struct ScanRequest {
     /// Whether the stream ends after its first message. The client can ask for the next page with `start_after`.
     #[prost(bool, tag = "6")]
     pub single_page: bool,
+    /// The keys come before this one. Empty for no such bound. Needs the feature `ranges`.
+    #[prost(string, tag = "7")]
+    pub end_before: ::prost::alloc::string::String,
+    /// Whether the keys come in descending order. The bounds keep their meaning, so a client asks for the next page with
+    /// `end_before`. Needs the feature `ranges`.
+    #[prost(bool, tag = "8")]
+    pub reverse: bool,
 }
 /// A part of a scan.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
-    /// Further keys may follow after this key. Empty if no key with the prefix follows.
+    /// Further keys may follow after this key; with `reverse`, below it. Empty if no key of the range follows.
     #[prost(string, tag = "2")]
     pub next: ::prost::alloc::string::String,
 }
@@ -402,12 +409,13 @@ pub struct Get {
     pub known_versions: ::prost::alloc::vec::Vec<u64>,
 }
 /// Lists one page of the keys that begin with a prefix and have a value. A page may be short, and even empty, without
-/// being the last one.
+/// being the last one. For the next page, send the same step with the result's `next` as `start_after`; with `reverse`, as
+/// `end_before`. The listing is complete when `next` is empty. Bounds that leave no key between them give an empty page.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Scan {
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
-    /// The page begins after this key. Empty for the first page.
+    /// Only keys that are greater than this one, in either direction. Empty for no lower bound.
     #[prost(string, tag = "2")]
     pub start_after: ::prost::alloc::string::String,
     /// The most keys in the page. 0 for 1,000, or `keys_max` if that is less.
@@ -419,6 +427,12 @@ pub struct Scan {
     /// The page ends before it has more bytes than this, but not before its first entry. 0 for 64 MiB.
     #[prost(uint64, tag = "5")]
     pub bytes_max: u64,
+    /// Only keys that are less than this one, in either direction. Empty for no upper bound. Needs the feature `ranges`.
+    #[prost(string, tag = "6")]
+    pub end_before: ::prost::alloc::string::String,
+    /// The page has the greatest keys of the range, in descending order. Needs the feature `ranges`.
+    #[prost(bool, tag = "7")]
+    pub reverse: bool,
 }
 /// Writes and deletes keys.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -35,7 +35,16 @@ pub(super) async fn pages(
     request: ScanRequest,
     keys_max: usize,
 ) -> Result<impl Stream<Item = Result<ScanResponse, Status>> + Send, Error> {
-    let ScanRequest { mut attempt, prefix, start_after, limit, values, single_page } = request;
+    let ScanRequest {
+        mut attempt,
+        prefix,
+        start_after,
+        limit,
+        values,
+        single_page,
+        end_before,
+        reverse,
+    } = request;
     let is_own = attempt.is_empty() && !single_page;
     if is_own {
         attempt = caller.start(Begin::default(), TransactRequest::default()).await?.attempt;
@@ -47,7 +56,15 @@ pub(super) async fn pages(
         caller,
         attempt,
         is_own,
-        scan: Scan { prefix, start_after, values, limit: first, bytes_max: PAGE_BYTES_MAX },
+        scan: Scan {
+            prefix,
+            start_after,
+            end_before,
+            reverse,
+            values,
+            limit: first,
+            bytes_max: PAGE_BYTES_MAX,
+        },
         page_keys_max,
         keys: if limit == 0 { u32::MAX } else { limit },
         is_last_page: single_page,
@@ -66,7 +83,9 @@ impl Rest {
         let StepResult { entries, next, .. } = self.caller.read(request).await?;
         let found = u32::try_from(entries.len()).unwrap_or(u32::MAX);
         self.keys = self.keys.saturating_sub(found);
-        self.scan.start_after.clone_from(&next);
+        let bound =
+            if self.scan.reverse { &mut self.scan.end_before } else { &mut self.scan.start_after };
+        bound.clone_from(&next);
         // The node may read values that then do not fit into the page. So a full page tells the size of the next one.
         let bytes = entries.iter().flat_map(|entry| &entry.value).map(|value| value.len() as u64);
         let is_full = 2 * bytes.sum::<u64>() > PAGE_BYTES_MAX;

@@ -285,7 +285,7 @@ async fn list_keys(
     let Listing { prefix, start_after, limit, values, reserved } = listing;
     check_count(limit as usize)?;
     let start_after = start_after.unwrap_or_default();
-    let scan = Step::Scan(Scan { prefix, start_after, limit, values, bytes_max: 0 });
+    let scan = Step::Scan(Scan { prefix, start_after, limit, values, ..Scan::default() });
     let (StepResult { entries, next, .. }, bytes) =
         take(caller, Place { attempt, reserved }, scan).await?;
     let key =

@@ -387,7 +387,14 @@ impl Step {
                 step::Step::Get(v1::Get { keys, content_types, known_versions })
             }
             Self::Scan(Scan { prefix, start_after, limit, values, bytes_max }) => {
-                step::Step::Scan(v1::Scan { prefix, start_after, limit, values, bytes_max })
+                step::Step::Scan(v1::Scan {
+                    prefix,
+                    start_after,
+                    limit,
+                    values,
+                    bytes_max,
+                    ..v1::Scan::default()
+                })
             }
             Self::Put(Put { changes }) => {
                 let changes = changes.into_iter().map(Change::into_message);
