@@ -28,6 +28,20 @@ class AbortRequest(_message.Message):
     attempt: str
     def __init__(self, attempt: _Optional[str] = ...) -> None: ...
 
+class Acquire(_message.Message):
+    __slots__ = ["holder", "name", "token", "ttl_ms", "wait_ms"]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    holder: str
+    name: str
+    token: int
+    ttl_ms: int
+    wait_ms: int
+    def __init__(self, name: _Optional[str] = ..., holder: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., wait_ms: _Optional[int] = ..., token: _Optional[int] = ...) -> None: ...
+
 class Add(_message.Message):
     __slots__ = ["amount", "expires_ms", "keep_ttl", "key", "ttl_ms"]
     AMOUNT_FIELD_NUMBER: _ClassVar[int]
@@ -189,6 +203,14 @@ class Failure(_message.Message):
     retry: Retry
     def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ..., key: _Optional[str] = ..., node: _Optional[str] = ..., retry: _Optional[_Union[Retry, _Mapping]] = ...) -> None: ...
 
+class Fence(_message.Message):
+    __slots__ = ["name", "token"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    token: int
+    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ...) -> None: ...
+
 class Get(_message.Message):
     __slots__ = ["content_types", "keys", "known_versions"]
     CONTENT_TYPES_FIELD_NUMBER: _ClassVar[int]
@@ -218,6 +240,16 @@ class Identity(_message.Message):
     OPERATION_FIELD_NUMBER: _ClassVar[int]
     operation: str
     def __init__(self, operation: _Optional[str] = ...) -> None: ...
+
+class Lease(_message.Message):
+    __slots__ = ["renew_ms", "token", "valid_ms"]
+    RENEW_MS_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    VALID_MS_FIELD_NUMBER: _ClassVar[int]
+    renew_ms: int
+    token: int
+    valid_ms: int
+    def __init__(self, token: _Optional[int] = ..., valid_ms: _Optional[int] = ..., renew_ms: _Optional[int] = ...) -> None: ...
 
 class LimitsRequest(_message.Message):
     __slots__ = []
@@ -347,6 +379,14 @@ class Receive(_message.Message):
     wait_ms: int
     def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., acknowledge: _Optional[_Iterable[str]] = ..., limit: _Optional[int] = ..., start_after: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
+class Release(_message.Message):
+    __slots__ = ["holder", "name"]
+    HOLDER_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    holder: str
+    name: str
+    def __init__(self, name: _Optional[str] = ..., holder: _Optional[str] = ...) -> None: ...
+
 class Retry(_message.Message):
     __slots__ = ["pause_ms", "wait_ms"]
     PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -426,36 +466,44 @@ class Status(_message.Message):
     def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ["add", "check", "declare", "emit", "get", "put", "receive", "scan"]
+    __slots__ = ["acquire", "add", "check", "declare", "emit", "fence", "get", "put", "receive", "release", "scan"]
+    ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
     CHECK_FIELD_NUMBER: _ClassVar[int]
     DECLARE_FIELD_NUMBER: _ClassVar[int]
     EMIT_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     RECEIVE_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     SCAN_FIELD_NUMBER: _ClassVar[int]
+    acquire: Acquire
     add: Add
     check: Check
     declare: Declare
     emit: Emit
+    fence: Fence
     get: Get
     put: Put
     receive: Receive
+    release: Release
     scan: Scan
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ["entries", "message_id", "next", "total"]
+    __slots__ = ["entries", "lease", "message_id", "next", "total"]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    lease: Lease
     message_id: str
     next: str
     total: str
-    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ...) -> None: ...
 
 class StoredResult(_message.Message):
     __slots__ = ["format", "is_optional", "value"]

@@ -86,6 +86,12 @@ error_codes! {
     PreconditionFailed "PRECONDITION_FAILED", grpc 9, http 412, retry false:
         "the key does not have the expected version";
         "read the key, and decide again".
+    LockHeld "LOCK_HELD", grpc 9, http 423, retry false:
+        "another holder has the lock, or has waited longer for it";
+        "wait for the lock, or do without it".
+    LockLost "LOCK_LOST", grpc 9, http 412, retry false:
+        "the lock has a later holder, or was released";
+        "nothing took effect: stop the work, or take the lock again".
     WrongNode "WRONG_NODE", grpc 9, http 421, retry false:
         "the transaction runs on another node";
         "send the request to the node that the reply names".

@@ -36,6 +36,7 @@ mod counter;
 mod door;
 mod failure;
 mod lifetimes;
+mod locks;
 mod log_scans;
 mod losses;
 mod once;

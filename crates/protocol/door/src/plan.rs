@@ -172,6 +172,7 @@ impl Plan {
         caller: &Caller,
         shared: &Shared,
     ) -> Result<Self, Failure> {
+        crate::locks::refuse(&request.steps)?;
         let mut once = Once::of(request.once.take().unwrap_or_default())?;
         let mut target = target(&mut request, &once, caller, shared)?;
         let is_own = matches!(target, Target::Lone);

@@ -369,7 +369,7 @@ pub struct Begin {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
-    #[prost(oneof = "step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 17, 18, 19")]
     pub step: ::core::option::Option<step::Step>,
 }
 /// Nested message and enum types in `Step`.
@@ -393,6 +393,13 @@ pub mod step {
         Receive(super::Receive),
         #[prost(message, tag = "8")]
         Declare(super::Declare),
+        /// Each of these two is the only step of a request without `begin`, `attempt`, `once` and an end.
+        #[prost(message, tag = "17")]
+        Acquire(super::Acquire),
+        #[prost(message, tag = "18")]
+        Release(super::Release),
+        #[prost(message, tag = "19")]
+        Fence(super::Fence),
     }
 }
 /// Reads keys. The result has one entry for each key.
@@ -522,6 +529,73 @@ pub struct Declare {
     #[prost(bool, tag = "5")]
     pub removes: bool,
 }
+/// Takes a lock, or renews its lease. It needs a store with isolation levels. Each request may be repeated, on any node.
+///
+/// To take the lock, a client makes up a `holder`, and sends this step without `token` in a loop:
+///
+/// - A result with a `lease` ends the loop. If its `valid_ms` have passed already, the loop goes on instead.
+/// - After a result without a `lease`, the client sends the step again at once, with the time that is left as `wait_ms`, also
+///    if that is 0. A request that has waited never takes the lock itself, so a client that has died meanwhile gets none.
+/// - LOCK_HELD ends the loop. It answers only a `wait_ms` of 0.
+/// - After a failure with `retry`, or a lost reply, the client pauses and goes on. If it gives up, it sends a Release.
+///
+/// To keep the lock, the client sends the step with `token` whenever `renew_ms` have passed, and repeats it after a failure
+/// with `retry` or a lost reply. The lock is lost after LOCK_LOST, or when the `valid_ms` of the last lease have passed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Acquire {
+    /// Any text of 1 to 512 bytes. Locks and keys do not share names, but the caller needs the right to write this key.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A random text of 1 to 256 bytes, such as a UUID. It is new for each use of the lock, and the same in all its requests.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// The length of the lease: 100 to 86,400,000 milliseconds. 0 for 30,000.
+    #[prost(uint32, tag = "3")]
+    pub ttl_ms: u32,
+    /// Wait up to this many milliseconds for the holder's turn, at most 60,000. Holders get the lock in the order of their
+    /// first requests. With 0, a holder that cannot have the lock now gives up its place. A renewal takes no wait.
+    #[prost(uint32, tag = "4")]
+    pub wait_ms: u32,
+    /// The token of the lease to renew. 0 to take the lock.
+    #[prost(uint64, tag = "5")]
+    pub token: u64,
+}
+/// The right to a lock for some time. Both times count from when the client sent the request, by its monotonic clock.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Lease {
+    /// Greater than the tokens of all earlier holders of the lock, and below 2^63. It does not fit a double. Renewals keep it.
+    #[prost(uint64, tag = "1")]
+    pub token: u64,
+    /// The lease lasts for this many milliseconds.
+    #[prost(uint32, tag = "2")]
+    pub valid_ms: u32,
+    /// The client renews the lease after this many milliseconds.
+    #[prost(uint32, tag = "3")]
+    pub renew_ms: u32,
+}
+/// Gives up a lock, or the place among its waiters. It succeeds and changes nothing if the holder has neither, so it may be
+/// repeated. The client stops its renewals first.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Release {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+}
+/// Lets the transaction commit only if the lock has had no holder after the one with this token, and was not released. The
+/// store checks that in the same step as the commit, at each isolation level and on any node. Otherwise this step or the
+/// commit fails with LOCK_LOST, which ends the attempt. The failure's `key` is the name of the lock.
+///
+/// A client sends this step first in each attempt, even if it knows that the lock is lost: an id that has taken effect is
+/// still a replay. The attempt then reads as with `fresh`, so it sees what earlier holders have committed. The result is empty.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fence {
+    /// The caller needs the right to read this key.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Commit {
     /// What a replay of the id answers.
@@ -608,6 +682,9 @@ pub struct StepResult {
     /// Of an emit: the id of the message.
     #[prost(string, tag = "4")]
     pub message_id: ::prost::alloc::string::String,
+    /// Of an acquire. Absent if the holder does not have the lock yet.
+    #[prost(message, optional, tag = "15")]
+    pub lease: ::core::option::Option<Lease>,
 }
 /// Why a request has failed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

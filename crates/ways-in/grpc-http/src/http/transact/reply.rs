@@ -158,7 +158,7 @@ impl<'a> StepResult<'a> {
             content_type: &entry.content_type,
             lattice: entry.lattice,
         };
-        let v1::StepResult { entries, next, total, message_id } = result;
+        let v1::StepResult { entries, next, total, message_id, .. } = result;
         Self { entries: entries.iter().map(entry).collect(), next, total, message_id }
     }
 }
