@@ -466,7 +466,7 @@ class Status(_message.Message):
     def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ["acquire", "add", "check", "declare", "emit", "fence", "get", "put", "receive", "release", "scan"]
+    __slots__ = ["acquire", "add", "check", "declare", "emit", "fence", "get", "put", "receive", "release", "scan", "watch"]
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
     CHECK_FIELD_NUMBER: _ClassVar[int]
@@ -478,6 +478,7 @@ class Step(_message.Message):
     RECEIVE_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SCAN_FIELD_NUMBER: _ClassVar[int]
+    WATCH_FIELD_NUMBER: _ClassVar[int]
     acquire: Acquire
     add: Add
     check: Check
@@ -489,21 +490,28 @@ class Step(_message.Message):
     receive: Receive
     release: Release
     scan: Scan
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ...) -> None: ...
+    watch: Watch
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ["entries", "lease", "message_id", "next", "total"]
+    __slots__ = ["cursor", "entries", "is_complete", "lease", "message_id", "next", "resets", "total"]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    RESETS_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
+    cursor: str
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    is_complete: bool
     lease: Lease
     message_id: str
     next: str
+    resets: bool
     total: str
-    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ...) -> None: ...
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
 
 class StoredResult(_message.Message):
     __slots__ = ["format", "is_optional", "value"]
@@ -598,6 +606,22 @@ class Versions(_message.Message):
     any: bool
     versions: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, versions: _Optional[_Iterable[int]] = ..., any: bool = ...) -> None: ...
+
+class Watch(_message.Message):
+    __slots__ = ["bytes_max", "cursor", "keys", "prefix", "stops", "wait_ms"]
+    BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    STOPS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    bytes_max: int
+    cursor: str
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    prefix: str
+    stops: bool
+    wait_ms: int
+    def __init__(self, keys: _Optional[_Iterable[str]] = ..., prefix: _Optional[str] = ..., cursor: _Optional[str] = ..., wait_ms: _Optional[int] = ..., bytes_max: _Optional[int] = ..., stops: bool = ...) -> None: ...
 
 class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []

@@ -369,7 +369,7 @@ pub struct Begin {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
-    #[prost(oneof = "step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 17, 18, 19")]
+    #[prost(oneof = "step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 17, 18, 19, 15")]
     pub step: ::core::option::Option<step::Step>,
 }
 /// Nested message and enum types in `Step`.
@@ -400,6 +400,9 @@ pub mod step {
         Release(super::Release),
         #[prost(message, tag = "19")]
         Fence(super::Fence),
+        /// No part of a transaction: the only step of a request without `begin` and `attempt`.
+        #[prost(message, tag = "15")]
+        Watch(super::Watch),
     }
 }
 /// Reads keys. The result has one entry for each key.
@@ -596,6 +599,48 @@ pub struct Fence {
     #[prost(uint64, tag = "2")]
     pub token: u64,
 }
+/// Waits for the next state of some keys, or of all keys with a prefix. Each state is read-atomic. A watch may skip states,
+/// never goes back, and always arrives at the last one. An expiry is a change. Needs the feature `watch`.
+///
+/// A client sends this step in a loop, one request at a time: first without `cursor`, and then with the `cursor` of the last
+/// result. All other fields stay the same. A result without entries and flags says that nothing has changed in `wait_ms`.
+///
+/// With `keys`, a result that `is_complete` has one entry for each key, in their order. Show it to the user.
+///
+/// With `prefix`, a state may take several results. The client keeps `held`, the `timestamp_ns` of each key that its user has,
+/// and `staged`, a map of entries. For each result:
+///
+/// 1. If it `resets`, replace `staged` by an entry without a value for each key of `held`.
+/// 2. Put its entries into `staged`. An entry without a value says that the key is gone.
+/// 3. If it `is_complete`, drop from `staged` what is no news: an entry with a value and the timestamp in `held`, and an entry
+///     without a value whose key is not in `held`. Apply the rest to `held`, show it to the user, and empty `staged`. Show an
+///     empty rest only if it is the first state.
+///
+/// After a lost connection or a failure with `retry`, pause and send the same request again, to any node of the store. A sidecar
+/// that does not know the cursor `resets`. Any other failure ends the watch. A watch without a cursor should also end with
+/// OVERLOADED and the reason `too_many_watches`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Watch {
+    /// At least one key, unless there is a `prefix`.
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The keys begin with this text, which may be empty. Not together with `keys`.
+    #[prost(string, optional, tag = "2")]
+    pub prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// Empty in the first request, which does not wait.
+    #[prost(string, tag = "3")]
+    pub cursor: ::prost::alloc::string::String,
+    /// If nothing has changed, wait up to this many milliseconds, at most 60,000. The reply may take 4 s longer.
+    #[prost(uint32, tag = "4")]
+    pub wait_ms: u32,
+    /// With `prefix`: a result ends before it has more bytes than this, but not before its first entry. 0 for 4 MiB.
+    #[prost(uint64, tag = "5")]
+    pub bytes_max: u64,
+    /// Ends the watch of `cursor`, which may be any of its cursors, and answers its waiting request. The result is empty, and
+    /// the other fields do not count. Without this, a watch counts for the limit until 30 s after its last reply.
+    #[prost(bool, tag = "6")]
+    pub stops: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Commit {
     /// What a replay of the id answers.
@@ -685,6 +730,15 @@ pub struct StepResult {
     /// Of an acquire. Absent if the holder does not have the lock yet.
     #[prost(message, optional, tag = "15")]
     pub lease: ::core::option::Option<Lease>,
+    /// Of a watch: the `cursor` of the next request. Printable ASCII without spaces, at most 100 bytes.
+    #[prost(string, tag = "10")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Of a watch: the entries from this result on list all keys anew. A key that they do not name is gone.
+    #[prost(bool, tag = "11")]
+    pub resets: bool,
+    /// Of a watch: the entries up to this result make a whole state, which the user may see.
+    #[prost(bool, tag = "12")]
+    pub is_complete: bool,
 }
 /// Why a request has failed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
