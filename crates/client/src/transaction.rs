@@ -251,7 +251,12 @@ impl Transaction {
 
     /// Adds a message to a topic of the outbox. The message exists if and only if the transaction commits.
     pub async fn emit(&self, topic: &str, payload: impl Into<Bytes>) -> Result<(), Error> {
-        self.write(Step::Emit(v1::Emit { topic: topic.to_owned(), payload: payload.into() })).await
+        self.write(Step::Emit(v1::Emit {
+            topic: topic.to_owned(),
+            payload: payload.into(),
+            ..Default::default()
+        }))
+        .await
     }
 
     /// Lists keys in order, one page at a time.

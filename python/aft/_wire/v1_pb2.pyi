@@ -28,6 +28,16 @@ class AbortRequest(_message.Message):
     attempt: str
     def __init__(self, attempt: _Optional[str] = ...) -> None: ...
 
+class Ack(_message.Message):
+    __slots__ = ["group", "receipt", "topic"]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    receipt: str
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., receipt: _Optional[str] = ...) -> None: ...
+
 class Acquire(_message.Message):
     __slots__ = ["holder", "name", "token", "ttl_ms", "wait_ms"]
     HOLDER_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +71,14 @@ class Begin(_message.Message):
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     wait_ms: int
     def __init__(self, wait_ms: _Optional[int] = ...) -> None: ...
+
+class Cancel(_message.Message):
+    __slots__ = ["message_id", "topic"]
+    MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    message_id: str
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., message_id: _Optional[str] = ...) -> None: ...
 
 class Change(_message.Message):
     __slots__ = ["content_type", "deletes", "expires_ms", "keep_ttl", "key", "ttl_ms", "value"]
@@ -116,6 +134,34 @@ class CommitResponse(_message.Message):
     token: str
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
+class Consume(_message.Message):
+    __slots__ = ["closes", "consumer", "ends_with_connection", "failed", "group", "handled", "holding", "lease_ms", "limit", "returned", "topic", "wait_ms"]
+    CLOSES_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    ENDS_WITH_CONNECTION_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    HANDLED_FIELD_NUMBER: _ClassVar[int]
+    HOLDING_FIELD_NUMBER: _ClassVar[int]
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    RETURNED_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    closes: bool
+    consumer: str
+    ends_with_connection: bool
+    failed: _containers.RepeatedScalarFieldContainer[str]
+    group: str
+    handled: _containers.RepeatedScalarFieldContainer[str]
+    holding: _containers.RepeatedScalarFieldContainer[str]
+    lease_ms: int
+    limit: int
+    returned: _containers.RepeatedScalarFieldContainer[str]
+    topic: str
+    wait_ms: int
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., consumer: _Optional[str] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., handled: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[str]] = ..., returned: _Optional[_Iterable[str]] = ..., holding: _Optional[_Iterable[str]] = ..., closes: bool = ..., ends_with_connection: bool = ...) -> None: ...
+
 class Declaration(_message.Message):
     __slots__ = ["dead_letter_topic", "deliveries_max"]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
@@ -125,18 +171,24 @@ class Declaration(_message.Message):
     def __init__(self, deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ...) -> None: ...
 
 class Declare(_message.Message):
-    __slots__ = ["dead_letter_topic", "deliveries_max", "group", "removes", "topic"]
+    __slots__ = ["dead_letter_topic", "deliveries_max", "group", "pause_max_ms", "pause_ms", "removes", "shared", "topic"]
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_MAX_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MAX_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     REMOVES_FIELD_NUMBER: _ClassVar[int]
+    SHARED_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     dead_letter_topic: str
     deliveries_max: int
     group: str
+    pause_max_ms: int
+    pause_ms: int
     removes: bool
+    shared: bool
     topic: str
-    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., removes: bool = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., removes: bool = ..., shared: bool = ..., pause_ms: _Optional[int] = ..., pause_max_ms: _Optional[int] = ...) -> None: ...
 
 class Detail(_message.Message):
     __slots__ = ["type_url", "value"]
@@ -147,12 +199,18 @@ class Detail(_message.Message):
     def __init__(self, type_url: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class Emit(_message.Message):
-    __slots__ = ["payload", "topic"]
+    __slots__ = ["at_ms", "delay_ms", "key", "payload", "topic"]
+    AT_MS_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
+    at_ms: int
+    delay_ms: int
+    key: str
     payload: bytes
     topic: str
-    def __init__(self, topic: _Optional[str] = ..., payload: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., payload: _Optional[bytes] = ..., key: _Optional[str] = ..., delay_ms: _Optional[int] = ..., at_ms: _Optional[int] = ...) -> None: ...
 
 class Entry(_message.Message):
     __slots__ = ["content_type", "expires_ms", "key", "lattice", "timestamp_ns", "value"]
@@ -234,6 +292,46 @@ class GetResponse(_message.Message):
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ...) -> None: ...
+
+class GroupStatus(_message.Message):
+    __slots__ = ["backlog", "dead_letter_topic", "dead_letters", "delayed", "deliveries_max", "group", "held", "is_declared", "is_partial", "oldest_age_ms", "pause_max_ms", "pause_ms", "shared", "topic"]
+    BACKLOG_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_TOPIC_FIELD_NUMBER: _ClassVar[int]
+    DELAYED_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_MAX_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    IS_DECLARED_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MAX_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
+    SHARED_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    backlog: int
+    dead_letter_topic: str
+    dead_letters: int
+    delayed: int
+    deliveries_max: int
+    group: str
+    held: int
+    is_declared: bool
+    is_partial: bool
+    oldest_age_ms: int
+    pause_max_ms: int
+    pause_ms: int
+    shared: bool
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., backlog: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., dead_letters: _Optional[int] = ..., delayed: _Optional[int] = ..., held: _Optional[int] = ..., is_partial: bool = ..., is_declared: bool = ..., shared: bool = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., pause_ms: _Optional[int] = ..., pause_max_ms: _Optional[int] = ...) -> None: ...
+
+class Groups(_message.Message):
+    __slots__ = ["start_after", "topic"]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    start_after: str
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., start_after: _Optional[str] = ...) -> None: ...
 
 class Identity(_message.Message):
     __slots__ = ["operation"]
@@ -345,6 +443,20 @@ class OutcomeResponse(_message.Message):
     token: str
     def __init__(self, committed: bool = ..., token: _Optional[str] = ...) -> None: ...
 
+class Peek(_message.Message):
+    __slots__ = ["dead_letters", "group", "limit", "start_after", "topic"]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    dead_letters: bool
+    group: str
+    limit: int
+    start_after: str
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., dead_letters: bool = ..., limit: _Optional[int] = ..., start_after: _Optional[str] = ...) -> None: ...
+
 class Put(_message.Message):
     __slots__ = ["changes"]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
@@ -363,6 +475,24 @@ class PutResponse(_message.Message):
     __slots__ = []
     def __init__(self) -> None: ...
 
+class QueuedMessage(_message.Message):
+    __slots__ = ["consumer", "deliveries", "due_ms", "id", "key", "payload", "receipt"]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    DELIVERIES_FIELD_NUMBER: _ClassVar[int]
+    DUE_MS_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    consumer: str
+    deliveries: int
+    due_ms: int
+    id: str
+    key: str
+    payload: bytes
+    receipt: str
+    def __init__(self, id: _Optional[str] = ..., payload: _Optional[bytes] = ..., key: _Optional[str] = ..., deliveries: _Optional[int] = ..., receipt: _Optional[str] = ..., due_ms: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
+
 class Receive(_message.Message):
     __slots__ = ["acknowledge", "group", "limit", "start_after", "topic", "wait_ms"]
     ACKNOWLEDGE_FIELD_NUMBER: _ClassVar[int]
@@ -378,6 +508,18 @@ class Receive(_message.Message):
     topic: str
     wait_ms: int
     def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., acknowledge: _Optional[_Iterable[str]] = ..., limit: _Optional[int] = ..., start_after: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class Redrive(_message.Message):
+    __slots__ = ["group", "message_ids", "start_after", "topic"]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    message_ids: _containers.RepeatedScalarFieldContainer[str]
+    start_after: str
+    topic: str
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., message_ids: _Optional[_Iterable[str]] = ..., start_after: _Optional[str] = ...) -> None: ...
 
 class Release(_message.Message):
     __slots__ = ["holder", "name"]
@@ -466,52 +608,74 @@ class Status(_message.Message):
     def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ["acquire", "add", "check", "declare", "emit", "fence", "get", "put", "receive", "release", "scan", "watch"]
+    __slots__ = ["ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
+    ACK_FIELD_NUMBER: _ClassVar[int]
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_FIELD_NUMBER: _ClassVar[int]
     CHECK_FIELD_NUMBER: _ClassVar[int]
+    CONSUME_FIELD_NUMBER: _ClassVar[int]
     DECLARE_FIELD_NUMBER: _ClassVar[int]
     EMIT_FIELD_NUMBER: _ClassVar[int]
     FENCE_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    PEEK_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     RECEIVE_FIELD_NUMBER: _ClassVar[int]
+    REDRIVE_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     SCAN_FIELD_NUMBER: _ClassVar[int]
     WATCH_FIELD_NUMBER: _ClassVar[int]
+    ack: Ack
     acquire: Acquire
     add: Add
+    cancel: Cancel
     check: Check
+    consume: Consume
     declare: Declare
     emit: Emit
     fence: Fence
     get: Get
+    groups: Groups
+    peek: Peek
     put: Put
     receive: Receive
+    redrive: Redrive
     release: Release
     scan: Scan
     watch: Watch
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ["cursor", "entries", "is_complete", "lease", "message_id", "next", "resets", "total"]
+    __slots__ = ["cursor", "entries", "groups", "is_complete", "is_pending", "lease", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
     IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    IS_PENDING_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
+    REDRIVEN_FIELD_NUMBER: _ClassVar[int]
     RESETS_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     cursor: str
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    groups: _containers.RepeatedCompositeFieldContainer[GroupStatus]
     is_complete: bool
+    is_pending: bool
     lease: Lease
+    lost: _containers.RepeatedScalarFieldContainer[str]
     message_id: str
+    messages: _containers.RepeatedCompositeFieldContainer[QueuedMessage]
     next: str
+    redriven: int
     resets: bool
     total: str
-    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[QueuedMessage, _Mapping]]] = ..., is_pending: bool = ..., lost: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., redriven: _Optional[int] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
 
 class StoredResult(_message.Message):
     __slots__ = ["format", "is_optional", "value"]

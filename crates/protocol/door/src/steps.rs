@@ -200,7 +200,7 @@ impl<'a> Steps<'a> {
                 let change = v1::Change { key, ttl_ms, expires_ms, keep_ttl, ..Default::default() };
                 Step::Add { amount: Amount::parse(&amount)?, change: self.change(change)? }
             }
-            Some(Sent::Emit(v1::Emit { topic, payload })) => {
+            Some(Sent::Emit(v1::Emit { topic, payload, .. })) => {
                 let prefix = outbox::messages_of(&topic, self.caller)?;
                 Step::Emit { prefix, payload: self.detached(payload) }
             }

@@ -369,7 +369,10 @@ pub struct Begin {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
-    #[prost(oneof = "step::Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 17, 18, 19, 15")]
+    #[prost(
+        oneof = "step::Step",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 19, 15"
+    )]
     pub step: ::core::option::Option<step::Step>,
 }
 /// Nested message and enum types in `Step`.
@@ -388,11 +391,25 @@ pub mod step {
         Add(super::Add),
         #[prost(message, tag = "6")]
         Emit(super::Emit),
-        /// The last two are no parts of transactions. They are the only step of a request without `begin` and `attempt`.
+        /// The steps from here to `redrive` are no parts of transactions. Each is the only step of a request without `begin` and
+        /// `attempt`.
         #[prost(message, tag = "7")]
         Receive(super::Receive),
         #[prost(message, tag = "8")]
         Declare(super::Declare),
+        #[prost(message, tag = "9")]
+        Consume(super::Consume),
+        #[prost(message, tag = "10")]
+        Groups(super::Groups),
+        #[prost(message, tag = "11")]
+        Peek(super::Peek),
+        #[prost(message, tag = "12")]
+        Redrive(super::Redrive),
+        /// These two are parts of transactions.
+        #[prost(message, tag = "13")]
+        Ack(super::Ack),
+        #[prost(message, tag = "14")]
+        Cancel(super::Cancel),
         /// Each of these two is the only step of a request without `begin`, `attempt`, `once` and an end.
         #[prost(message, tag = "17")]
         Acquire(super::Acquire),
@@ -488,16 +505,212 @@ pub struct Add {
     #[prost(bool, tag = "5")]
     pub keep_ttl: bool,
 }
-/// Adds a message to a topic of the outbox. The message exists if and only if the transaction commits.
+/// Adds a message to a topic of the outbox. The message exists if and only if the transaction commits. `key`, `delay_ms` and
+/// `at_ms` need the feature `queue`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Emit {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "2")]
     pub payload: ::prost::bytes::Bytes,
+    /// In a shared group, messages with the same key come in order, one at a time. At most 128 bytes. Empty for no key.
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+    /// The message is due this many milliseconds after this step, at most 366 days. Until then, it blocks no other message.
+    #[prost(uint64, tag = "4")]
+    pub delay_ms: u64,
+    /// The message is due at this time, in milliseconds since the Unix epoch; at most 366 days ahead. A time in the past means
+    /// now. 0 if the message is due at once, or has a `delay_ms`.
+    #[prost(uint64, tag = "5")]
+    pub at_ms: u64,
 }
-/// Acknowledges messages of a topic for a group, and takes further ones. A group gets a message again and again until it
-/// acknowledges the message. A group that was not declared exists from its first request until 7 days after its last one.
+/// Deletes a message that was emitted with `delay_ms` or `at_ms`. After the commit, no group gets the message, and an Ack of it
+/// fails. It is no error if the message is gone. The id of a message without a delay is INVALID. The result is empty.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Cancel {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub message_id: ::prost::alloc::string::String,
+}
+/// Reports what a consumer has done with its messages, renews its lease, and takes further messages. It needs the feature
+/// `queue`. Any Consume may be sent again, also to another node. A group that was not declared exists from its first request
+/// until 7 days after its last one.
+///
+/// A loop over messages makes a random `consumer`, and names it and `lease_ms` in each request:
+///
+/// 1. Send `limit` 1, `wait_ms`, and in `handled` the receipt of the last message. After a failure with `retry`, or a lost
+///     connection, send the same request again.
+/// 2. Without a message, go to 1 if the result `is_pending` or the user's wait is not over. Otherwise go to 4.
+/// 3. Run the loop's body. Each third of the lease, send `limit` 0 with the receipt in `holding`. Then go to 1, also if the
+///     body has committed an Ack. If the body leaves the loop, go to 4 with the receipt in `failed`.
+/// 4. Send `closes`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Consume {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// Tells this consumer from all others, such as a UUID: 1 to 64 bytes. It is not used again after `closes`.
+    #[prost(string, tag = "3")]
+    pub consumer: ::prost::alloc::string::String,
+    /// The most messages in the result, at most 1,000. 0 takes none, and does not wait.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// If there is no message for this consumer, wait up to this many milliseconds for one, at most 60,000. With 0, the sidecar
+    /// still waits for up to 2 s if a message is only paused.
+    #[prost(uint32, tag = "5")]
+    pub wait_ms: u32,
+    /// The consumer holds its messages for this many milliseconds after each request, and stays the active consumer of a group
+    /// that is not shared. From 100 to 43,200,000 (12 hours). 0 for 30,000.
+    #[prost(uint32, tag = "6")]
+    pub lease_ms: u32,
+    /// The receipts of the messages that the consumer has handled. The group does not get them again.
+    #[prost(string, repeated, tag = "7")]
+    pub handled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The receipts of the messages whose handling has failed. They come again after a pause, or become dead letters.
+    #[prost(string, repeated, tag = "8")]
+    pub failed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The receipts of the messages that the consumer has not looked at. They come again at once, and the delivery does not count.
+    #[prost(string, repeated, tag = "9")]
+    pub returned: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The receipts of the messages on which the consumer still works. If it holds a message that no list names, a reply was
+    /// lost. The result then has this message again, with the same receipt and count.
+    #[prost(string, repeated, tag = "10")]
+    pub holding: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The consumer ends, and another one can become active. Messages that are neither `handled` nor `failed` are returned.
+    /// `limit` must be 0.
+    #[prost(bool, tag = "11")]
+    pub closes: bool,
+    /// The lease also ends when the connection of this request closes. Set this only on a connection that stays open for as long
+    /// as the consumer lives. A request with `limit` 0 and without this field, on any connection, leaves that as it is.
+    #[prost(bool, tag = "12")]
+    pub ends_with_connection: bool,
+}
+/// A message of the outbox.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueuedMessage {
+    /// The same text in each delivery.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub payload: ::prost::bytes::Bytes,
+    /// The `key` of the emit.
+    #[prost(string, tag = "3")]
+    pub key: ::prost::alloc::string::String,
+    /// How often a consumer of the group has got the message. In the result of a Consume, this delivery is included.
+    #[prost(uint32, tag = "4")]
+    pub deliveries: u32,
+    /// Names this delivery in Consume and Ack. Empty in the result of a Peek.
+    #[prost(string, tag = "5")]
+    pub receipt: ::prost::alloc::string::String,
+    /// When the message was emitted or its delay ends, in milliseconds since the Unix epoch. In a Peek, the end of its pause if
+    /// it has failed.
+    #[prost(uint64, tag = "6")]
+    pub due_ms: u64,
+    /// Only in a Peek: the consumer that holds the message.
+    #[prost(string, tag = "7")]
+    pub consumer: ::prost::alloc::string::String,
+}
+/// Acknowledges a message in the consumer's own transaction, which becomes at least update-atomic. So the transaction's writes
+/// take effect once for the message. The result is empty.
+///
+/// If another consumer has taken the message over, or it is handled or cancelled, the step fails with PRECONDITION_FAILED and
+/// the reason `message_lost`. If that happens after the step, the commit fails with CONFLICT. A store without isolation levels
+/// refuses the step as UNSUPPORTED.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Ack {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub receipt: ::prost::alloc::string::String,
+}
+/// Lists one page of the groups whose topics the caller may read. The result has `groups` and `next`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Groups {
+    /// Empty for all topics.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The `next` of the last page. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub start_after: ::prost::alloc::string::String,
+}
+/// A group, with what waits for it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupStatus {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// The messages that are due and not handled, including those that are held or paused.
+    #[prost(uint64, tag = "3")]
+    pub backlog: u64,
+    /// For how many milliseconds the oldest of them has been due. 0 without a backlog.
+    #[prost(uint64, tag = "4")]
+    pub oldest_age_ms: u64,
+    /// The messages of this group that are still in its dead-letter topic.
+    #[prost(uint64, tag = "5")]
+    pub dead_letters: u64,
+    /// The messages of the topic that are not due yet.
+    #[prost(uint64, tag = "6")]
+    pub delayed: u64,
+    /// The messages that consumers hold.
+    #[prost(uint64, tag = "7")]
+    pub held: u64,
+    /// The counts are lower bounds, because the sidecar has stopped counting: at 100,000 or after about a second.
+    #[prost(bool, tag = "8")]
+    pub is_partial: bool,
+    #[prost(bool, tag = "9")]
+    pub is_declared: bool,
+    /// The settings, as in Declare, with the defaults filled in.
+    #[prost(bool, tag = "10")]
+    pub shared: bool,
+    #[prost(uint32, tag = "11")]
+    pub deliveries_max: u32,
+    #[prost(string, tag = "12")]
+    pub dead_letter_topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "13")]
+    pub pause_ms: u32,
+    #[prost(uint32, tag = "14")]
+    pub pause_max_ms: u32,
+}
+/// Shows one page of a group's messages, and changes nothing. The result has `messages` and `next`. A page may be empty without
+/// being the last one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Peek {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// Shows the group's dead letters. Otherwise it shows the messages that the group has not handled, delayed ones last.
+    #[prost(bool, tag = "3")]
+    pub dead_letters: bool,
+    /// The most messages in the page, at most 1,000. 0 for 100.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// The `next` of the last page. Empty for the first page.
+    #[prost(string, tag = "5")]
+    pub start_after: ::prost::alloc::string::String,
+}
+/// Takes dead letters of a group out of its dead-letter topic, and sends them to this group alone, with new ids and counts. The
+/// result has `redriven` and `next`. Repeat the step with `start_after` until `next` is empty.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Redrive {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// The ids of the dead letters, as Peek shows them; at most 1,000. Empty for all.
+    #[prost(string, repeated, tag = "3")]
+    pub message_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "4")]
+    pub start_after: ::prost::alloc::string::String,
+}
+/// Consume for a client without a name and a lease of its own, as in release 0.3.0. It acknowledges messages of a topic for a
+/// group, and takes further ones. The caller holds them for 30 s. A request without `start_after` begins a new loop: the messages
+/// of an earlier loop count as failed, unless that loop is on another open connection of the socket `call`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Receive {
     #[prost(string, tag = "1")]
@@ -510,7 +723,7 @@ pub struct Receive {
     /// The most messages in the result, at most 1,000. 0 only acknowledges.
     #[prost(uint32, tag = "4")]
     pub limit: u32,
-    /// The `next` of the last result. The sidecar begins there, and goes on at the oldest message after the newest one.
+    /// The `next` of the last result. If no further message is left, those that the caller has not acknowledged count as failed.
     #[prost(string, tag = "5")]
     pub start_after: ::prost::alloc::string::String,
     /// If there is no message, wait up to this many milliseconds for one, at most 60,000.
@@ -531,6 +744,16 @@ pub struct Declare {
     pub dead_letter_topic: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
     pub removes: bool,
+    /// The consumers share the messages. Otherwise one consumer is active and gets them in order, and the others stand by. A store
+    /// without isolation levels refuses this as UNSUPPORTED. This field and the next two need the feature `queue`.
+    #[prost(bool, tag = "6")]
+    pub shared: bool,
+    /// A message comes again this many milliseconds after its first failure. Each further failure doubles the pause. 0 for 1,000.
+    #[prost(uint32, tag = "7")]
+    pub pause_ms: u32,
+    /// The longest pause, at most 86,400,000 (a day). 0 for 300,000, or `pause_ms` if that is more.
+    #[prost(uint32, tag = "8")]
+    pub pause_max_ms: u32,
 }
 /// Takes a lock, or renews its lease. It needs a store with isolation levels. Each request may be repeated, on any node.
 ///
@@ -727,6 +950,21 @@ pub struct StepResult {
     /// Of an emit: the id of the message.
     #[prost(string, tag = "4")]
     pub message_id: ::prost::alloc::string::String,
+    /// Of a consume or a peek.
+    #[prost(message, repeated, tag = "5")]
+    pub messages: ::prost::alloc::vec::Vec<QueuedMessage>,
+    /// Of a consume without messages: one is only paused, or the sidecar has not looked at all of them yet. Ask again at once.
+    #[prost(bool, tag = "6")]
+    pub is_pending: bool,
+    /// Of a consume: the receipts in `handled` and `holding` whose messages the consumer has lost, so that the group gets them again.
+    #[prost(string, repeated, tag = "7")]
+    pub lost: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Of a `groups` step.
+    #[prost(message, repeated, tag = "8")]
+    pub groups: ::prost::alloc::vec::Vec<GroupStatus>,
+    /// Of a redrive: the number of messages that were sent again.
+    #[prost(uint32, tag = "9")]
+    pub redriven: u32,
     /// Of an acquire. Absent if the holder does not have the lock yet.
     #[prost(message, optional, tag = "15")]
     pub lease: ::core::option::Option<Lease>,

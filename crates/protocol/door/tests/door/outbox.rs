@@ -16,7 +16,14 @@ fn stored_messages(driver: &mut Driver) -> Vec<String> {
 #[test]
 fn a_handled_message_stays_until_the_log_has_shown_all_groups() {
     let mut driver = Driver::with(true, Config::default());
-    driver.ask(1, alone(Step::Emit(v1::Emit { topic: "mail".into(), payload: "hello".into() })));
+    driver.ask(
+        1,
+        alone(Step::Emit(v1::Emit {
+            topic: "mail".into(),
+            payload: "hello".into(),
+            ..Default::default()
+        })),
+    );
     let stored = stored_messages(&mut driver);
     let acknowledge = vec![stored[0].rsplit('/').next().unwrap().to_owned()];
     let (topic, group) = ("mail".into(), "mailers".into());

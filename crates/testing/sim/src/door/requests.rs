@@ -45,7 +45,11 @@ pub(super) fn steps_of(number: usize, change: Change) -> Vec<Kind> {
             vec![own, Kind::Check(check), put(REGISTER.to_owned(), number)]
         }
         Change::Emit => {
-            let emit = v1::Emit { topic: TOPIC.to_owned(), payload: number.to_string().into() };
+            let emit = v1::Emit {
+                topic: TOPIC.to_owned(),
+                payload: number.to_string().into(),
+                ..Default::default()
+            };
             vec![Kind::Emit(emit), own]
         }
     }

@@ -412,7 +412,7 @@ impl Step {
             Self::Emit(Emit { topic, payload, text, json }) => {
                 let missing = || invalid("a message needs one of payload, text and json");
                 let payload = bytes(payload, text, json)?.ok_or_else(missing)?;
-                step::Step::Emit(v1::Emit { topic, payload })
+                step::Step::Emit(v1::Emit { topic, payload, ..Default::default() })
             }
             Self::Receive(Receive { topic, group, acknowledge, limit, start_after, wait_ms }) => {
                 step::Step::Receive(v1::Receive {
@@ -431,6 +431,7 @@ impl Step {
                     deliveries_max,
                     dead_letter_topic,
                     removes,
+                    ..Default::default()
                 })
             }
         };
