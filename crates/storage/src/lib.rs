@@ -295,6 +295,13 @@ pub trait Storage: Send + Sync + 'static {
         0
     }
 
+    /// Tells a node that follows no log what a scan of the log would tell beside commits. Reads the store's clock, and brings
+    /// [`failovers`](Self::failovers), [`newer_format`](Self::newer_format) and [`commit_refusal`](Self::commit_refusal) up to
+    /// date. Only a store whose look-ups cover every acknowledged commit may support this.
+    async fn check_in(&self) -> Result<ClockReading, StorageError> {
+        Err(StorageError::Unsuitable("this store serves no ephemeral sidecar".into()))
+    }
+
     /// Tells the store that a transaction id is in use. The store may look up in advance what it needs for the id's
     /// commit.
     fn prefetch(&self, _id: &TransactionId) {}

@@ -32,6 +32,11 @@ impl HybridClock {
         Self { node_tag: node_tag & (STEP - 1), last: Timestamp(0) }
     }
 
+    /// Takes another tag, because a copy of this clock may exist.
+    pub fn retag(&mut self, node_tag: u64) {
+        self.node_tag = node_tag & (STEP - 1);
+    }
+
     /// Follows a timestamp from a commit record: all later timestamps of this clock are greater.
     pub fn observe(&mut self, seen: Timestamp) {
         self.last = self.last.max(seen);

@@ -144,6 +144,11 @@ impl Door {
         }
     }
 
+    /// Makes all later ids from another seed, as [`Node::reseed`] does.
+    pub fn reseed(&mut self, seed: u64) {
+        self.shared.state.lock().random = Rng::with_seed(seed);
+    }
+
     /// Takes a request that arrived at `asked_at`, as [`Now::elapsed`].
     pub fn call(
         &mut self,

@@ -12,7 +12,9 @@ pub fn code_of(why: &Refusal) -> ErrorCode {
     match (why, why.advice()) {
         (R::AlreadyCommitted, _) => ErrorCode::AlreadyCommitted,
         (R::Draining, _) => ErrorCode::SidecarUnavailable,
-        (R::NotGuarded(_) | R::RangeNotGuarded | R::NotListed, _) => ErrorCode::Unsupported,
+        (R::NotGuarded(_) | R::RangeNotGuarded | R::NotListed | R::Ephemeral, _) => {
+            ErrorCode::Unsupported
+        }
         (
             R::ValueTooLarge { .. }
             | R::TransactionTooLarge { .. }

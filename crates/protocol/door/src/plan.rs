@@ -179,6 +179,9 @@ impl Plan {
         let end = match request.end {
             Some(Ending::Commit(commit)) => End::Commit(Commit::of(commit, shared)?),
             Some(Ending::Abort(_)) => End::Abort,
+            Some(Ending::HandOn(_)) if shared.node.is_ephemeral => {
+                return Err(crate::failure::refused(&aft_node::Refusal::Ephemeral));
+            }
             Some(Ending::HandOn(_)) => End::HandOn,
             _ if is_own => End::Commit(Commit::default()),
             _ => End::None,

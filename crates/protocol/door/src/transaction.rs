@@ -82,7 +82,8 @@ pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
         (reply.error, reply.results) = (Some(failure), Vec::new());
     }
     let mut next_id = None;
-    if plan.wants_id {
+    // Two copies of a client's memory would use the same id.
+    if plan.wants_id && !task.shared.node.is_ephemeral {
         reply.next_id = task.state().new_id();
         next_id = name_of(&reply.next_id).and_then(|id| task.caller.stored_id(&id)).ok();
     }

@@ -64,6 +64,9 @@ pub struct NodeConfig {
     pub has_peers: bool,
     /// Whether other processes may commit to the same store. If so, the driver must follow the store's log.
     pub shares_store: bool,
+    /// Whether the node may be frozen, copied or killed at any moment. It has no peers, and hands no transaction over. On a
+    /// shared store, it also [follows no log](Self::follows_no_log).
+    pub is_ephemeral: bool,
     /// How long this node relies on an answer of the store that a key has no value.
     pub absent_ttl: Duration,
     /// Size of the largest value that may be written, in bytes.
@@ -104,6 +107,12 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// Whether the node hears of no commits of other processes, and asks the store for each read. The driver answers each wish
+    /// for a log scan with a [check-in](aft_storage::Storage::check_in): a scan that brings no commits.
+    pub fn follows_no_log(&self) -> bool {
+        self.is_ephemeral && self.shares_store
+    }
+
     /// Whether deleted keys leave the store. In a store with plain keys, an older foreign value would return.
     pub(crate) fn forgets_keys(&self) -> bool {
         self.collects && !self.plain_keys
@@ -193,6 +202,7 @@ impl Default for NodeConfig {
             peer_timeout: Duration::from_secs(2),
             has_peers: false,
             shares_store: false,
+            is_ephemeral: false,
             absent_ttl: Duration::from_millis(20),
             value_bytes_max: 64 << 20,
             txn_bytes_max: 256 << 20,

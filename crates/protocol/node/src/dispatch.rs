@@ -46,19 +46,26 @@ impl Parts {
 
     /// Handles one event, and the timers that are due.
     pub(super) fn handle(&mut self, turn: &mut Turn<'_>, event: Event) {
-        let Self { transactions, garbage, .. } = self;
+        let Self { transactions, reads, garbage, .. } = self;
+        let follows_no_log = transactions.follows_no_log();
         if transactions.replication.pass_time(turn.now) {
             garbage.sweep_soon(turn.now.elapsed);
         }
         transactions.replication.gossip.start(turn);
-        garbage.start(turn);
+        if follows_no_log {
+            transactions.limit_index(reads.store_ops.len() > 0);
+        } else {
+            garbage.start(turn);
+        }
         if let Some(event) = self.hold_while_reloading(turn, event) {
             self.dispatch(turn, event);
         }
         self.expire(turn);
         let Self { transactions, garbage, .. } = self;
         transactions.end_precedences(turn);
-        garbage.make_room(turn, &mut transactions.replication);
+        if !follows_no_log {
+            garbage.make_room(turn, &mut transactions.replication);
+        }
         garbage.grace_periods.answer_due(turn, &transactions.attempts.running.epochs);
         transactions.answer_peers(turn);
         if self.transactions.attempts.is_draining() && self.are_idle() {

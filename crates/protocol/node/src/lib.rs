@@ -169,6 +169,12 @@ impl Node {
         self.elapsed = now.elapsed;
     }
 
+    /// Makes all later ids from another seed. The driver of an [ephemeral](NodeConfig::is_ephemeral) node calls this before each
+    /// request, because no process can tell that it is a copy of a memory snapshot.
+    pub fn reseed(&mut self, seed: u64) {
+        self.parts.transactions.reseed(seed);
+    }
+
     /// When the driver must send [`Event::Tick`] if no other event comes first, as [`Now::elapsed`]. `None` if no timer
     /// is set.
     pub fn next_deadline(&self) -> Option<Duration> {

@@ -2,7 +2,7 @@
 //!
 //! The new server may lack commits that this node knows and that transactions have read. So the node drops all that it has cached,
 //! and aborts its transactions. Like a node that starts, it then reads a short log whole, and a long one from its end. Requests
-//! wait for that until their deadline.
+//! wait for that until their deadline. On a node that follows no log, they wait in the same way for a check-in.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -60,8 +60,15 @@ impl Parts {
         turn: &mut Turn<'_>,
         event: Event,
     ) -> Option<Event> {
-        let must_wait = self.transactions.replication.is_reloading() || !self.held.is_empty();
-        if !must_wait || !self.needs_index(&event) {
+        let follows_no_log = self.transactions.follows_no_log();
+        let may_wait = follows_no_log || self.is_behind(turn) || !self.held.is_empty();
+        if !may_wait || !self.needs_index(&event) {
+            return Some(event);
+        }
+        if follows_no_log {
+            self.transactions.replication.renew_check_in(turn.now);
+        }
+        if !self.is_behind(turn) && self.held.is_empty() {
             return Some(event);
         }
         turn.timers.set(turn.asked_at + self.transactions.request_timeout(), Timer::Held);
@@ -70,8 +77,16 @@ impl Parts {
         None
     }
 
+    /// Whether the node must hear from the store before it serves a request.
+    fn is_behind(&self, turn: &Turn<'_>) -> bool {
+        let replication = &self.transactions.replication;
+        replication.is_reloading() || replication.lacks_check_in(turn.now)
+    }
+
     fn needs_index(&self, event: &Event) -> bool {
         match event {
+            // The check-in may find a new history, which would abort the new attempt.
+            Event::Start { .. } => self.transactions.follows_no_log(),
             Event::Get { txn: None, .. }
             | Event::Scan { txn: None, .. }
             | Event::Put { txn: None, .. } => true,
@@ -88,7 +103,13 @@ impl Parts {
 
     /// Handles the oldest waiting requests, if the log was read.
     pub(super) fn release_held(&mut self, turn: &mut Turn<'_>) {
-        if self.transactions.replication.is_reloading() || self.held.is_empty() {
+        if self.held.is_empty() {
+            return;
+        }
+        if self.transactions.follows_no_log() {
+            self.transactions.replication.renew_check_in(turn.now);
+        }
+        if self.is_behind(turn) {
             return;
         }
         self.refuse_overdue(turn);
@@ -108,19 +129,23 @@ impl Parts {
     /// Answers the waiting requests whose time is over.
     pub(super) fn refuse_overdue(&mut self, turn: &mut Turn<'_>) {
         let (now, timeout) = (turn.now.elapsed, self.transactions.request_timeout());
+        let cause = if self.transactions.follows_no_log() { unanswered } else { reloading };
         self.held.retain(|held| {
             let is_overdue = now >= held.asked_at + timeout;
             if is_overdue {
-                refuse(turn, &held.event);
+                refuse(turn, &held.event, cause());
             }
             !is_overdue
         });
     }
 }
 
-fn refuse(turn: &mut Turn<'_>, event: &Event) {
-    let why = Refusal::Storage(reloading());
+fn refuse(turn: &mut Turn<'_>, event: &Event, cause: StorageError) {
+    let why = Refusal::Storage(cause);
     match event {
+        Event::Start { request_id, .. } => {
+            turn.reply(*request_id, ClientReply::Undecided { id: String::new(), why });
+        }
         Event::Commit { request_id, txn, .. } => {
             turn.reply(*request_id, ClientReply::Undecided { id: txn.to_string(), why });
         }
@@ -131,6 +156,10 @@ fn refuse(turn: &mut Turn<'_>, event: &Event) {
         }
         _ => {}
     }
+}
+
+fn unanswered() -> StorageError {
+    StorageError::Refused("it does not answer this sidecar, whose log has the cause".to_owned())
 }
 
 fn reloading() -> StorageError {

@@ -232,6 +232,11 @@ pub enum Refusal {
         "node {0} is not a peer of this node, so the transaction cannot be continued from there"
     )]
     NoSuchPeer(Arc<str>),
+    /// An ephemeral node hands no transaction over, and takes none over.
+    #[error(
+        "this sidecar is ephemeral and has no peers, so a transaction cannot be handed over; commit it in the function that began it, or use resident sidecars"
+    )]
+    Ephemeral,
 
     /// The buffered writes of all running transactions would exceed `buffer-bytes-max`.
     #[error(
@@ -378,6 +383,7 @@ impl Refusal {
             | Self::TooManyRequiredCommits { .. }
             | Self::TooOld(_)
             | Self::OtherLattice(..)
+            | Self::Ephemeral
             | Self::NoSuchPeer(_) => Advice::Correct,
             Self::BuffersFull { .. }
             | Self::ReadsFull { .. }
@@ -449,6 +455,7 @@ impl Refusal {
             Self::TooManyKeys { .. } => "too_many_keys",
             Self::TooOld(_) => "too_old",
             Self::NoSuchPeer(_) => "no_such_peer",
+            Self::Ephemeral => "ephemeral",
             Self::BuffersFull { .. } => "buffers_full",
             Self::ReadsFull { .. } => "reads_full",
             Self::TooManyTransactions { .. } => "too_many_transactions",

@@ -87,7 +87,7 @@ impl<'a> Consumer<'a> {
                 break found;
             }
             let has_news = task
-                .wait(until, |state| state.is_draining || state.topics.news(topic) != news)
+                .wait_for_news(until, |state| state.is_draining || state.topics.news(topic) != news)
                 .await;
             if task.state().is_draining {
                 break Err(refused(&Refusal::Draining));

@@ -315,7 +315,7 @@ impl Reads {
         get: Get,
         keys: Vec<Key>,
     ) {
-        txns.replication.latest_versions.begin(&keys);
+        txns.replication.begin_look_up(&keys);
         let within = Some(self.config.time_left(turn.now, get.asked_at));
         self.store_ops.send(
             turn,

@@ -167,6 +167,10 @@ impl Replication {
             // Reads ask again, until one of them has the proof.
             self.index.mark_incomplete(key);
         }
+        if self.config.follows_no_log() {
+            // The answer serves only the request that has asked.
+            self.index.mark_incomplete(key);
+        }
     }
 
     /// Handles an entry of the store's log that could not be read. The node looks up each key in the store before the

@@ -39,7 +39,14 @@ impl Replication {
             self.log_scans.completed = Some(began);
             self.log_scans.is_reloading = false;
             self.doubt_before(turn, began);
+            if self.config.follows_no_log() {
+                self.checked_in(turn.now, began);
+            }
         }
+    }
+
+    pub(super) fn is_scanning_log(&self) -> bool {
+        self.log_scans.running.is_some()
     }
 
     /// Whether the version index may lack any commit, because the node reads the log of a new history.

@@ -15,6 +15,7 @@ mod timestamps;
 mod unconfirmed_commits;
 mod unread_log;
 mod values;
+mod without_log;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,7 @@ pub(crate) use members::SILENT_MAX;
 use seen_commits::SeenCommits;
 use unconfirmed_commits::UnconfirmedCommits;
 use values::Values;
+use without_log::WithoutLog;
 
 /// The commits that this node knows, and the means by which it learns of them. See the [module documentation](self).
 pub(crate) struct Replication {
@@ -62,6 +64,7 @@ pub(crate) struct Replication {
     /// them.
     superseded: SeenCommits,
     log_scans: LogScans,
+    without_log: WithoutLog,
     pub(crate) gossip: Gossip,
     /// Sweeps of this node may have deleted outcomes older than this time.
     outcomes_deleted_before: Timestamp,
@@ -69,7 +72,7 @@ pub(crate) struct Replication {
 
 impl Replication {
     pub(crate) fn new(config: Arc<NodeConfig>, hasher: &FixedState) -> Self {
-        Self {
+        let mut replication = Self {
             clock: HybridClock::new(config.node_tag),
             expiry_time: Timestamp::default(),
             forgotten_before: Timestamp::default(),
@@ -83,10 +86,15 @@ impl Replication {
             seen_commits: SeenCommits::new(config.gossip_recent_max, hasher),
             superseded: SeenCommits::new(config.gossip_recent_max, hasher),
             log_scans: LogScans::default(),
+            without_log: WithoutLog::default(),
             gossip: Gossip::new(config.clone(), hasher),
             outcomes_deleted_before: Timestamp::default(),
             config,
+        };
+        if replication.config.follows_no_log() {
+            replication.forget_index(hasher);
         }
+        replication
     }
 
     /// Adds a commit to the version index, so that reads see it from now on.

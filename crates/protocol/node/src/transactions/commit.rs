@@ -20,7 +20,7 @@ use crate::event::{Isolation, PendingRequest};
 use crate::peer::{Address, SessionToken};
 use crate::{Now, Refusal, StoreRequest, Turn};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, Version, Write, WrittenKey};
-use aft_storage::{CommitBatch, StorageError};
+use aft_storage::{CommitBatch, Guards, StorageError};
 
 /// A commit that has no timestamp yet.
 #[derive(Debug)]
@@ -150,7 +150,7 @@ impl Transactions {
             &draft.writes,
             draft.latest_versions.unwrap_or_default().max(self.followed_timestamp(txn)),
         );
-        let forgotten = self.keys_to_look_up(turn, &draft, &drawn);
+        let forgotten = self.keys_to_look_up(turn, &draft, &drawn, guards.as_ref());
         if !forgotten.is_empty() {
             return self.look_up_latest_versions_of(turn, txn.clone(), draft, forgotten);
         }
@@ -180,6 +180,7 @@ impl Transactions {
         turn: &Turn<'_>,
         draft: &Draft,
         drawn: &Result<Timestamp, Refusal>,
+        guards: Option<&Guards>,
     ) -> Vec<Key> {
         let is_something_ahead = match drawn {
             Ok(timestamp) => *timestamp <= self.replication.index().newest(),
@@ -188,7 +189,13 @@ impl Transactions {
         if !is_something_ahead || draft.latest_versions.is_some() {
             return Vec::new();
         }
-        let keys = draft.writes.iter().map(|(key, _)| key);
+        // A node without a log would ask for each commit. But the store checks a guarded key itself, and the result of an id
+        // has no rival.
+        let is_exempt = |key: &Key| {
+            self.config.follows_no_log()
+                && (key.is_result() || guards.is_some_and(|guards| guards.expected(key).is_some()))
+        };
+        let keys = draft.writes.iter().map(|(key, _)| key).filter(|key| !is_exempt(key));
         keys.filter(|key| self.replication.lacks_latest_version(turn.now.elapsed, key))
             .cloned()
             .collect()

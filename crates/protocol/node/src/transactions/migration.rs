@@ -44,7 +44,9 @@ impl Transactions {
         txn: &AttemptId,
         upstream: Address,
     ) {
-        let refusal = if upstream == self.config.address || self.attempts.get(txn).is_some() {
+        let refusal = if self.config.is_ephemeral {
+            Some(Refusal::Ephemeral)
+        } else if upstream == self.config.address || self.attempts.get(txn).is_some() {
             // The client should ask for the outcome, not abort the transaction. This request may come from a function
             // that the platform has started twice.
             let used = self.attempts.use_attempt(turn, txn);

@@ -91,6 +91,17 @@ impl Transactions {
         }
     }
 
+    /// Makes all later ids and timestamps from another seed.
+    pub(crate) fn reseed(&mut self, seed: u64) {
+        self.ids = IdSource::new(seed);
+        self.replication.retag_clock(seed);
+    }
+
+    /// Does for each event what a node that follows no log does in place of garbage collection.
+    pub(crate) fn limit_index(&mut self, has_open_reads: bool) {
+        self.replication.limit_index(has_open_reads, &self.hasher);
+    }
+
     /// The attempts whose commits wait for the store.
     pub(crate) fn commits_in_flight(&self) -> impl Iterator<Item = &aft_core::AttemptId> {
         self.store_ops.continuations().filter_map(|continuation| match continuation {

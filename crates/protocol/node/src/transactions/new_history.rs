@@ -26,6 +26,10 @@ impl Transactions {
         }
     }
 
+    pub(crate) fn follows_no_log(&self) -> bool {
+        self.config.follows_no_log()
+    }
+
     pub(crate) fn request_timeout(&self) -> Duration {
         self.config.request_timeout
     }

@@ -115,6 +115,10 @@ impl Transactions {
 
     /// Whether the commit of a session token can be read on this node.
     pub(crate) fn is_readable(&self, token: &SessionToken) -> bool {
+        // Each read asks the store, which has all acknowledged commits.
+        if self.config.follows_no_log() {
+            return true;
+        }
         if token.is_cumulative() {
             return self.replication.knows_all_up_to(token);
         }

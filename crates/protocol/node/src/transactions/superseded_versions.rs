@@ -22,7 +22,7 @@ impl Transactions {
         draft: Draft,
         keys: Vec<Key>,
     ) {
-        self.replication.latest_versions.begin(&keys);
+        self.replication.begin_look_up(&keys);
         self.store_ops.send(
             turn,
             StoreRequest::LatestVersions(keys),
