@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::trace::traceparent;
 use crate::transport::{Lost, lacks};
-use crate::{Client, Error, ErrorCode, SessionToken};
+use crate::{Client, Error, ErrorCode, SessionToken, features};
 
 /// The most session tokens that a sidecar takes in a request.
 const TOKENS_MAX: usize = 1_024;
@@ -37,11 +37,10 @@ impl Client {
         &self,
         request: TransactRequest,
     ) -> Result<TransactResponse, Lost> {
-        let remembers = request.once.as_ref().is_some_and(|once| once.remember_ms != 0);
-        let features = [request.fresh.then_some("fresh"), remembers.then_some("remember")];
-        match features {
-            [None, None] => self.send(request).await,
-            _ => Box::pin(self.send_if_obeyed(request, features)).await,
+        let features = features::needed_by(&request);
+        match features.is_empty() {
+            true => self.send(request).await,
+            false => Box::pin(self.send_if_obeyed(request, features)).await,
         }
     }
 
@@ -54,9 +53,9 @@ impl Client {
     async fn send_if_obeyed(
         &self,
         request: TransactRequest,
-        features: [Option<&'static str>; 2],
+        features: Vec<&'static str>,
     ) -> Result<TransactResponse, Lost> {
-        let lacking = || features.into_iter().flatten().find(|name| !self.has_feature(name));
+        let lacking = || features.iter().copied().find(|name| !self.has_feature(name));
         if lacking().is_some() {
             let probe = TransactRequest { wants_limits: true, ..TransactRequest::default() };
             let reply = self.send(probe).await.map_err(Lost::before_sending)?;
@@ -216,7 +215,7 @@ pub(crate) fn new_id() -> Result<String, Error> {
     Ok(uuid7(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), random()?))
 }
 
-fn id_without_age() -> Result<String, Error> {
+pub(crate) fn id_without_age() -> Result<String, Error> {
     Ok(format!("r{:032x}", u128::from_be_bytes(random()?)))
 }
 

@@ -56,6 +56,10 @@ impl Transport for Http {
         self.reply_in(response).ok_or_else(|| lost(&format!("the response {status} is no reply")))
     }
 
+    fn keeps_connection(&self) -> bool {
+        false
+    }
+
     fn tell(&self, request: TransactRequest) {
         let http = self.clone();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {

@@ -29,7 +29,9 @@
 //! - `once`: what names work, and what work returns. `exact` finds results that JSON would change.
 //! - `run` tries work until it has taken effect, and `retries` says when. `confirmation` judges an error of the work.
 //! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request, and `callbacks` what follows its commit.
-//! - `requests`: single requests. `outbox` receives messages. `values` has the types of keys and values.
+//! - `requests`: single requests. `values` and `range` have the types of keys and values.
+//! - `emit`, `outbox`, `consume` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
+//!   `outage` keeps the loops of all three going. `features` says which requests need a newer sidecar.
 //! - `exchange`: what all requests share. `session` has the commits that later transactions must see, and `owned` keeps
 //!   the transaction ids of different owners apart.
 //! - `transport`: what carries a request. The transports are `socket` with `connection`, and [`grpc`] and `http` with `port`.
@@ -42,15 +44,23 @@ mod buffer;
 mod callbacks;
 mod confirmation;
 mod connection;
+mod consume;
+mod emit;
 mod errors;
 mod exact;
 mod exchange;
+mod features;
+mod groups;
 pub mod grpc;
 mod http;
+mod lease;
+mod lock;
 mod once;
+mod outage;
 mod outbox;
 mod owned;
 mod port;
+mod range;
 mod requests;
 mod retries;
 mod run;
@@ -62,6 +72,7 @@ mod trace;
 mod transaction;
 mod transport;
 mod values;
+mod watch;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -73,10 +84,16 @@ pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
 pub use address::{Address, BadAddress};
+pub use aft_api::v1::GroupStatus;
+pub use consume::{ConsumeOptions, Messages};
+pub use emit::EmitOptions;
 pub use errors::{Error, RunError};
 use exchange::Learned;
+pub use groups::GroupOptions;
+pub use lock::{Lock, LockOptions};
 pub use once::{Done, NoValue, Once, Options};
 pub use outbox::{Consumer, DeadLetters, Message};
+pub use range::Range;
 pub use requests::{Outcome, Started};
 use session::Session;
 pub use token::{BadToken, SessionToken};
@@ -84,6 +101,7 @@ pub use trace::in_trace;
 pub use transaction::{Begun, Transaction};
 use transport::Transport;
 pub use values::{Change, Lifetime, Page, Scan, Value};
+pub use watch::{Watch, WatchState};
 
 /// A client of one sidecar. All clones share one connection in each Tokio runtime, which any number of tasks can use at the same time.
 ///

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use aft_api::v1::{self, ResultFormat, StoredResult, TransactRequest, TransactResponse};
+use aft_api::v1::{
+    self, ResultFormat, StoredResult, TransactRequest, TransactResponse, step::Step,
+};
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::exact::survives_json;
 use crate::exchange::checked_id;
-use crate::{Client, Error, ErrorCode, Isolation, SessionToken};
+use crate::{Client, Error, ErrorCode, Isolation, Lock, SessionToken};
 
 /// The longest operation that a sidecar takes.
 const OPERATION_BYTES_MAX: usize = 1_024;
@@ -41,6 +43,7 @@ pub struct Once {
     pub(crate) options: Options,
     pub(crate) keys: Vec<String>,
     name: v1::Once,
+    fence: Option<v1::Fence>,
     pub(crate) wait_ms: Option<u32>,
     pub(crate) is_fresh: bool,
     /// The number of failed tries. The sidecar's advice depends on it.
@@ -122,6 +125,17 @@ impl Once {
         self
     }
 
+    /// The work commits only if the lock has had no later holder. Otherwise the error is [`ErrorCode::LockLost`].
+    pub fn lock(self, lock: &Lock) -> Self {
+        self.fence(lock.name(), lock.token())
+    }
+
+    /// Like [`lock`](Self::lock), for a lock that another process holds.
+    pub fn fence(mut self, name: impl Into<String>, token: u64) -> Self {
+        self.fence = Some(v1::Fence { name: name.into(), token });
+        self
+    }
+
     /// How long new attempts begin. The default is 30 s, and [`Duration::MAX`] is for ever.
     pub fn within(mut self, within: Duration) -> Self {
         self.options.within = within;
@@ -137,6 +151,11 @@ impl Once {
             return Err(Error::new(ErrorCode::Invalid, "remember needs an id"));
         }
         Ok(v1::Once { id: checked_id(self.options.id.as_deref())?, ..self.name.clone() })
+    }
+
+    /// The first step of each attempt, if the work runs under a lock.
+    pub(crate) fn fence_step(&self) -> Option<Step> {
+        self.fence.clone().map(Step::Fence)
     }
 
     /// The request that begins an attempt, without steps.

@@ -5,7 +5,8 @@ use std::time::Duration;
 use aft_api::v1::{self, TransactRequest, step::Step};
 use bytes::Bytes;
 
-use crate::exchange::{last_result, steps};
+use crate::exchange::last_result;
+use crate::outage::alone;
 use crate::{Client, Error};
 
 /// A message of the outbox.
@@ -16,6 +17,29 @@ pub struct Message {
     pub id: String,
     /// The bytes that were emitted.
     pub payload: Bytes,
+    /// The key of the emit. Empty if the message has none, and after [`Consumer::receive`].
+    pub key: String,
+    /// How often a consumer of the group has got the message, including this time. 0 after [`Consumer::receive`].
+    pub deliveries: u32,
+    /// When the message is due, in milliseconds since the Unix epoch. 0 after [`Consumer::receive`].
+    pub due_ms: u64,
+    /// Only after [`Consumer::peek`]: the consumer that holds the message.
+    pub consumer: String,
+    /// The topic, the group and the receipt of a delivery.
+    delivery: Option<[String; 3]>,
+}
+
+impl Message {
+    pub(crate) fn of(message: v1::QueuedMessage, topic: &str, group: &str) -> Self {
+        let v1::QueuedMessage { id, payload, key, deliveries, receipt, due_ms, consumer, .. } =
+            message;
+        let delivery = (!receipt.is_empty()).then(|| [topic.to_owned(), group.to_owned(), receipt]);
+        Self { id, payload, key, deliveries, due_ms, consumer, delivery }
+    }
+
+    pub(crate) fn ack(&self) -> Option<v1::Ack> {
+        self.delivery.clone().map(|[topic, group, receipt]| v1::Ack { topic, group, receipt })
+    }
 }
 
 /// What happens to a message that a group does not acknowledge.
@@ -30,9 +54,9 @@ pub struct DeadLetters {
 /// Receives the messages of a topic for one group. The group gets a message again until it acknowledges the message.
 #[derive(Clone)]
 pub struct Consumer {
-    client: Client,
-    topic: String,
-    group: String,
+    pub(crate) client: Client,
+    pub(crate) topic: String,
+    pub(crate) group: String,
     /// Where the next look for messages begins.
     next: String,
 }
@@ -43,6 +67,12 @@ impl Client {
         let (topic, group) = (topic.into(), group.into());
         Consumer { client: self.clone(), topic, group, next: String::new() }
     }
+
+    /// Sends a step of the queue that is no part of a transaction.
+    pub(crate) async fn queue_step(&self, step: Step) -> Result<v1::StepResult, Error> {
+        let request = TransactRequest { after: self.session_with(&[]), ..alone(step) };
+        last_result(self.ask(request).await?)
+    }
 }
 
 impl Consumer {
@@ -51,12 +81,13 @@ impl Consumer {
         let (deliveries_max, dead_letter_topic) =
             dead_letters.map(|dead| (dead.deliveries_max, dead.topic)).unwrap_or_default();
         let declare = v1::Declare { deliveries_max, dead_letter_topic, ..self.declaration() };
-        self.send(Step::Declare(declare)).await.map(drop)
+        self.client.queue_step(Step::Declare(declare)).await.map(drop)
     }
 
     /// Removes the group.
     pub async fn remove(&self) -> Result<(), Error> {
-        self.send(Step::Declare(v1::Declare { removes: true, ..self.declaration() }))
+        self.client
+            .queue_step(Step::Declare(v1::Declare { removes: true, ..self.declaration() }))
             .await
             .map(drop)
     }
@@ -64,11 +95,13 @@ impl Consumer {
     /// Takes up to `limit` messages, at most 1,000. If there is none, waits for one up to `wait`, at most 60 s.
     pub async fn receive(&mut self, limit: u32, wait: Duration) -> Result<Vec<Message>, Error> {
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-        let message =
-            |entry: v1::Entry| Message { id: entry.key, payload: entry.value.unwrap_or_default() };
+        let message = |entry: v1::Entry| {
+            let (id, payload) = (entry.key, entry.value.unwrap_or_default());
+            Message::of(v1::QueuedMessage { id, payload, ..v1::QueuedMessage::default() }, "", "")
+        };
         loop {
             let receive = v1::Receive { limit, wait_ms, ..self.reception() };
-            let found = self.send(Step::Receive(receive)).await?;
+            let found = self.client.queue_step(Step::Receive(receive)).await?;
             self.next = found.next;
             // A result without messages may end amid the messages that the group has handled.
             if !found.entries.is_empty() || self.next.is_empty() || limit == 0 {
@@ -80,7 +113,10 @@ impl Consumer {
     /// Says that the group has handled these messages.
     pub async fn acknowledge(&self, messages: &[Message]) -> Result<(), Error> {
         let acknowledge = messages.iter().map(|message| message.id.clone()).collect();
-        self.send(Step::Receive(v1::Receive { acknowledge, ..self.reception() })).await.map(drop)
+        self.client
+            .queue_step(Step::Receive(v1::Receive { acknowledge, ..self.reception() }))
+            .await
+            .map(drop)
     }
 
     fn declaration(&self) -> v1::Declare {
@@ -91,11 +127,5 @@ impl Consumer {
     fn reception(&self) -> v1::Receive {
         let (topic, group) = (self.topic.clone(), self.group.clone());
         v1::Receive { topic, group, start_after: self.next.clone(), ..v1::Receive::default() }
-    }
-
-    async fn send(&self, step: Step) -> Result<v1::StepResult, Error> {
-        let after = self.client.session_with(&[]);
-        let request = TransactRequest { steps: steps([step]), after, ..TransactRequest::default() };
-        last_result(self.client.ask(request).await?)
     }
 }

@@ -5,7 +5,9 @@ use aft_api::v1::{self, State, TransactRequest, TransactResponse, step::Step};
 
 use crate::exchange::{checked_id, has_no_outcome, last_result, steps};
 use crate::values::{get_step, may_reach_reserved, put_step};
-use crate::{Change, Client, Error, ErrorCode, Isolation, Limits, Page, Scan, SessionToken, Value};
+use crate::{
+    Change, Client, Error, ErrorCode, Isolation, Limits, Page, Range, Scan, SessionToken, Value,
+};
 
 /// The reply to a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,6 +134,11 @@ impl Client {
     /// Lists keys, in a transaction or as a transaction of its own.
     pub async fn scan(&self, attempt: Option<&str>, scan: &Scan) -> Result<Page, Error> {
         Ok(Page::of(last_result(self.ask(self.single(attempt, scan.step())?).await?)?))
+    }
+
+    /// Lists one page of a range, in a transaction or as a transaction of its own.
+    pub async fn scan_range(&self, attempt: Option<&str>, range: &Range) -> Result<Page, Error> {
+        Ok(Page::of(last_result(self.ask(self.single(attempt, range.step())?).await?)?))
     }
 
     /// Continues a transaction that ran on the node `upstream`. Returns the address of this node.

@@ -109,7 +109,7 @@ impl Client {
         lifetime: Lifetime,
     ) -> Result<Done<i128>, Error> {
         let reply = self.whole(once, lifetime.add(key, amount)).await?;
-        let total = match reply.results.first() {
+        let total = match reply.results.last() {
             Some(result) => {
                 result.total.parse().map_err(|why| NoValue::Unreadable(format!("{why}")))
             }
@@ -123,7 +123,7 @@ impl Client {
         let mut name = once.name()?;
         self.name(&mut name)?;
         let is_generated = name.is_generated;
-        let steps = steps([step]);
+        let steps = steps(once.fence_step().into_iter().chain([step]));
         let mut retries = Retries::of(once, 0);
         loop {
             let mut request = TransactRequest {

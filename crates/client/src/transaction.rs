@@ -23,8 +23,8 @@ use crate::retries::Refusal;
 use crate::transport::Lost;
 use crate::values::{get_step, may_reach_reserved, put_step};
 use crate::{
-    Change, Client, Error, ErrorCode, Isolation, Lifetime, Once, Options, Outcome, Page, Scan,
-    SessionToken, Value,
+    Change, Client, Error, ErrorCode, Isolation, Lifetime, Once, Options, Outcome, Page, Range,
+    Scan, SessionToken, Value,
 };
 
 /// A write is sent at once if the last request is older than this. So writes keep a long transaction alive.
@@ -84,7 +84,7 @@ struct Running {
 }
 
 /// Counts a call for as long as it lasts.
-struct Call<'a>(&'a AtomicUsize);
+pub(crate) struct Call<'a>(&'a AtomicUsize);
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
@@ -148,8 +148,9 @@ impl Client {
         };
         let place = OnceLock::new();
         // Under an id, the work must not run before the sidecar has said that this is no replay.
-        if mode == Mode::Stepwise || !progress.name.id.is_empty() || !once.keys.is_empty() {
-            let steps = steps((!once.keys.is_empty()).then(|| get_step(&once.keys)));
+        let get = (!once.keys.is_empty()).then(|| get_step(&once.keys));
+        let steps = steps(once.fence_step().into_iter().chain(get));
+        if mode == Mode::Stepwise || !progress.name.id.is_empty() || !steps.is_empty() {
             let request = TransactRequest { steps, ..once.beginning(self, progress.name.clone()) };
             let mut reply =
                 Refusal::check(self.exchange(request).await.map_err(Lost::unavailable)?)?;
@@ -265,6 +266,12 @@ impl Transaction {
         Ok(Page::of(self.step(scan.step()).await?))
     }
 
+    /// Lists one page of a range.
+    pub async fn scan_range(&self, range: &Range) -> Result<Page, Error> {
+        let _call = self.call();
+        Ok(Page::of(self.step(range.step()).await?))
+    }
+
     /// Calls `callback` once, after the commit. An abort, an earlier try and a replay call nothing. A panic of the callback
     /// does not reach the caller of the commit. A crash loses the callback, so use [`emit`](Self::emit) for what must happen.
     pub async fn on_commit(&self, callback: impl FnOnce() + Send + 'static) -> Result<(), Error> {
@@ -369,7 +376,7 @@ impl Transaction {
         Some(self.0.progress.lock().await.name.clone()).filter(|name| name.is_generated)
     }
 
-    fn call(&self) -> Call<'_> {
+    pub(crate) fn call(&self) -> Call<'_> {
         self.0.calls.fetch_add(1, SeqCst);
         Call(&self.0.calls)
     }
@@ -386,7 +393,7 @@ impl Transaction {
         Ok(self.step(get_step(keys)).await?.entries)
     }
 
-    async fn write(&self, step: Step) -> Result<(), Error> {
+    pub(crate) async fn write(&self, step: Step) -> Result<(), Error> {
         let _call = self.call();
         let mut progress = self.0.progress.lock().await;
         self.check_open(&progress)?;
@@ -394,6 +401,9 @@ impl Transaction {
             for change in &put.changes {
                 progress.read_ahead.remove(&change.key);
             }
+        }
+        if matches!(step, Step::Ack(_)) {
+            progress.isolation = progress.isolation.max(Isolation::UpdateAtomic);
         }
         let is_due = self.0.place.get().is_some() && progress.last_request.elapsed() > BUFFER_FOR;
         if self.0.mode == Mode::Batched && !is_due && self.fits(&progress, &step) {
@@ -405,7 +415,7 @@ impl Transaction {
     }
 
     /// Sends a step, after all that waits.
-    async fn step(&self, step: Step) -> Result<v1::StepResult, Error> {
+    pub(crate) async fn step(&self, step: Step) -> Result<v1::StepResult, Error> {
         let mut progress = self.0.progress.lock().await;
         self.check_open(&progress)?;
         // The reply may show a key that was missing.

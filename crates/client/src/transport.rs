@@ -24,6 +24,11 @@ pub(crate) trait Transport: Send + Sync {
 
     /// Sends a request if that is possible, and ignores its reply.
     fn tell(&self, request: TransactRequest);
+
+    /// Whether all requests share one connection, which stays open.
+    fn keeps_connection(&self) -> bool {
+        true
+    }
 }
 
 /// Why a request has no reply.
@@ -63,10 +68,14 @@ pub(crate) fn reply_within(request: &TransactRequest) -> Duration {
     let first = request.steps.first().and_then(|step| step.step.as_ref());
     let wait_ms = match first {
         Some(Step::Receive(receive)) => receive.wait_ms,
+        Some(Step::Consume(consume)) => consume.wait_ms,
+        Some(Step::Watch(watch)) => watch.wait_ms,
+        Some(Step::Acquire(acquire)) => acquire.wait_ms,
         _ => request.begin.map_or(0, |begin| begin.wait_ms),
     };
     let is_alone = request.begin.is_none() && request.attempt.is_empty();
-    let commits = is_alone && !matches!(first, None | Some(Step::Get(_) | Step::Scan(_)));
+    let commits =
+        is_alone && !matches!(first, None | Some(Step::Get(_) | Step::Scan(_) | Step::Watch(_)));
     let end = if request.end.is_some() || commits { END_WITHIN } else { Duration::ZERO };
     STEPS_WITHIN + end + Duration::from_millis(wait_ms.into())
 }

@@ -32,9 +32,9 @@ pub enum Change {
 /// A page of a scan.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// Keys in the order of their bytes. The values are empty if the scan did not ask for them.
+    /// Keys in the order of their bytes, or in reverse. The values are empty if the scan did not ask for them.
     pub keys: Vec<(String, Bytes)>,
-    /// The next page begins after this key. `None` if this is the last page.
+    /// The next page begins beyond this key. `None` if this is the last page.
     pub next: Option<String>,
 }
 
@@ -92,7 +92,11 @@ impl Lifetime {
 /// The field `reserved` of a request whose caller may name the sidecar's own keys. A scan must ask for them by its prefix:
 /// otherwise a program that deletes all its keys would delete waiting messages, too.
 pub(crate) fn may_reach_reserved(step: &Step) -> bool {
-    !matches!(step, Step::Scan(scan) if !scan.prefix.starts_with(STEM))
+    match step {
+        Step::Scan(v1::Scan { prefix, .. })
+        | Step::Watch(v1::Watch { prefix: Some(prefix), .. }) => prefix.starts_with(STEM),
+        _ => true,
+    }
 }
 
 pub(crate) fn get_step(keys: &[impl AsRef<str>]) -> Step {
