@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Scan, SessionToken};
+use aft_client::{Begun, Change, Client, Error, ErrorCode, Options, Range, SessionToken};
 use aft_options::units::seconds;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
@@ -92,9 +92,15 @@ pub struct ScanArgs {
     /// Also print each value, after a tab
     #[arg(long)]
     values: bool,
-    /// Begin after this key
+    /// List only keys after this one
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
+    /// List only keys before this one
+    #[arg(long, value_name = "KEY")]
+    before: Option<String>,
+    /// List the greatest key first. --after and --before keep their meaning
+    #[arg(long)]
+    reverse: bool,
     /// Largest number of keys to list [default: no limit]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -173,26 +179,29 @@ pub fn scan(args: &ScanArgs) -> ExitCode {
         let client = if args.fresh { client.fresh() } else { client.clone() };
         let options = Options::default();
         let transaction = args.common.outlasting(|| client.begin(&options)).await?;
-        let mut scan = Scan {
-            prefix: args.prefix.clone().unwrap_or_default(),
-            start_after: args.after.clone(),
-            keys_max: PAGE_KEYS,
-            with_values: args.values,
-        };
+        let mut range = range_of(args);
         let mut left = args.limit.unwrap_or(u64::MAX);
         while left > 0 {
-            scan.keys_max = u32::try_from(left).map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS));
-            let page = transaction.scan(&scan).await?;
+            range = range.limit(u32::try_from(left).map_or(PAGE_KEYS, |left| left.min(PAGE_KEYS)));
+            let page = transaction.scan_range(&range).await?;
             for (key, value) in &page.keys {
                 output::print_line(scanned(key, value, args));
                 left = left.saturating_sub(1);
             }
-            let Some(next) = page.next else { break };
-            scan.start_after = Some(next);
+            let Some(rest) = range.rest(&page) else { break };
+            range = rest;
         }
         transaction.commit().await?;
         Ok(ExitCode::SUCCESS)
     })
+}
+
+fn range_of(args: &ScanArgs) -> Range {
+    let text = |given: &Option<String>| given.clone().unwrap_or_default();
+    let range = Range::prefix(text(&args.prefix));
+    let range = range.start_after(text(&args.after)).end_before(text(&args.before));
+    let range = if args.reverse { range.reverse() } else { range };
+    if args.values { range.with_values() } else { range }
 }
 
 /// The two sides of a word such as `alice=90`.
@@ -261,7 +270,7 @@ async fn commit_once(
 }
 
 /// A key with its value, as JSON.
-fn entry(key: &str, value: Option<&[u8]>) -> Value {
+pub(super) fn entry(key: &str, value: Option<&[u8]>) -> Value {
     let Some(bytes) = value else { return json!({ "key": key, "value": null }) };
     match std::str::from_utf8(bytes) {
         Ok(text) => json!({ "key": key, "value": text }),

@@ -33,6 +33,7 @@ mod token;
 mod top;
 mod transfer;
 mod txns;
+mod watch;
 
 use std::process::ExitCode;
 
@@ -78,6 +79,7 @@ enum Command {
     Put(keys::PutArgs),
     Delete(keys::DeleteArgs),
     Scan(keys::ScanArgs),
+    Watch(watch::WatchArgs),
     Load(load::LoadArgs),
     Health(Box<health::HealthArgs>),
     #[cfg(feature = "top")]
@@ -152,6 +154,7 @@ pub fn run() -> ExitCode {
         Command::Put(args) => keys::put(&args),
         Command::Delete(args) => keys::delete(&args),
         Command::Scan(args) => keys::scan(&args),
+        Command::Watch(args) => watch::run(&args),
         Command::Load(args) => load::run(&args),
         Command::Health(args) => health::run(&args, &parsed),
         #[cfg(feature = "top")]

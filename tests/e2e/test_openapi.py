@@ -37,6 +37,8 @@ def test_the_responses_are_as_described(start: Callable[..., Daemon], place: Pat
         "--phases=examples,fuzzing,stateful",
         "--suppress-health-check=all",
         "--request-timeout=120",
+        # These routes wait for as long as a request says, or never end.
+        "--exclude-path-regex=/(watch|consume|acquire)$",
     ]
     command = [str(PROGRAM), "run", f"{daemon.url('http')}/openapi.json", "--no-color", *options]
     done = subprocess.run(command, cwd=place, capture_output=True, text=True, check=False)

@@ -787,6 +787,24 @@ class Watch(_message.Message):
     wait_ms: int
     def __init__(self, keys: _Optional[_Iterable[str]] = ..., prefix: _Optional[str] = ..., cursor: _Optional[str] = ..., wait_ms: _Optional[int] = ..., bytes_max: _Optional[int] = ..., stops: bool = ...) -> None: ...
 
+class WatchRequest(_message.Message):
+    __slots__ = ["keys", "prefix"]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    prefix: str
+    def __init__(self, keys: _Optional[_Iterable[str]] = ..., prefix: _Optional[str] = ...) -> None: ...
+
+class WatchResponse(_message.Message):
+    __slots__ = ["entries", "is_complete", "resets"]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    RESETS_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedCompositeFieldContainer[Entry]
+    is_complete: bool
+    resets: bool
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
+
 class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = []
 

@@ -7,10 +7,13 @@ use aft_api::v1::transact_request::End;
 use aft_api::v1::{Mark, TransactRequest, TransactResponse};
 use aft_door::Service;
 use bytes::Bytes;
-use http::{Extensions, HeaderMap};
+use http::header::AUTHORIZATION;
+use http::{Extensions, HeaderMap, HeaderValue};
 
-use crate::connections::OpenRequest;
+use crate::connections::{OpenRequest, StreamPlace};
 use crate::error::Error;
+use crate::shared::Shared;
+use crate::single_steps::Place;
 use crate::token;
 
 /// The header with which a request names its branch.
@@ -25,6 +28,8 @@ const TRACEPARENT_BYTES_MAX: usize = 256;
 pub(crate) struct Caller {
     door: Arc<dyn Service>,
     sender: aft_door::Caller,
+    shared: Arc<Shared>,
+    authorization: Option<HeaderValue>,
     request: Arc<OpenRequest>,
     after: Vec<Bytes>,
     branch: u64,
@@ -36,6 +41,7 @@ impl Caller {
     pub(crate) fn new(
         door: Arc<dyn Service>,
         sender: aft_door::Caller,
+        shared: Arc<Shared>,
         request: Arc<OpenRequest>,
         headers: &HeaderMap,
     ) -> Result<Self, Error> {
@@ -44,7 +50,18 @@ impl Caller {
         let traceparent = traceparent.unwrap_or_default().to_owned();
         let (after, branch) = (session(headers)?, branch(headers)?);
         let is_fresh = is_fresh(headers)?;
-        Ok(Self { door, sender, request, after, branch, is_fresh, traceparent })
+        let authorization = headers.get(AUTHORIZATION).cloned();
+        Ok(Self {
+            door,
+            sender,
+            shared,
+            authorization,
+            request,
+            after,
+            branch,
+            is_fresh,
+            traceparent,
+        })
     }
 
     /// The sender of the request with these extensions. Fails if the request has no valid token, and needs one.
@@ -61,7 +78,10 @@ impl Caller {
     ) -> Result<TransactResponse, Error> {
         self.add_headers(&mut request);
         let (begins, only_reads) = (request.begin.is_some(), only_reads(&request));
-        let reply = Error::check(self.door.transact(self.sender.clone(), request).await)?;
+        let reply = Error::check(match self.shared.needs_tokens() && waits_for_values(&request) {
+            true => Box::pin(self.while_allowed(request)).await?,
+            false => self.door.transact(self.sender.clone(), request).await,
+        })?;
         // The reply to a request with an effect must tell that effect, so it is never refused.
         if let Err(error) = self.request.make_room(bytes(&reply), only_reads).await {
             if begins && !reply.attempt.is_empty() {
@@ -70,6 +90,40 @@ impl Caller {
             return Err(error);
         }
         Ok(reply)
+    }
+
+    /// A token may be revoked or changed while a request waits. The request is then refused, or sent again with the new rights.
+    async fn while_allowed(&self, request: TransactRequest) -> Result<TransactResponse, Error> {
+        let mut changes = self.shared.token_changes.subscribe();
+        let shown = self.authorization.clone().map(|value| (AUTHORIZATION, value));
+        let headers = HeaderMap::from_iter(shown);
+        loop {
+            let rights = self.shared.rights(&headers)?;
+            let sender = aft_door::Caller { rights: rights.clone(), ..self.sender.clone() };
+            let mut pending = self.door.transact(sender, request.clone());
+            loop {
+                let reply = tokio::select! {
+                    reply = &mut pending => Some(reply),
+                    _ = changes.changed() => None,
+                };
+                if self.shared.rights(&headers)? != rights {
+                    break;
+                }
+                if let Some(reply) = reply {
+                    return Ok(reply);
+                }
+            }
+        }
+    }
+
+    /// Counts the connection as one with an endless response.
+    pub(crate) fn begin_stream(&self) -> Result<StreamPlace, Error> {
+        self.request.begin_stream()
+    }
+
+    /// Sends a step as a request of its own, without waiting for the reply.
+    pub(crate) fn tell(&self, step: Step) {
+        drop(self.door.transact(self.sender.clone(), Place::default().request([step])));
     }
 
     /// Aborts an attempt without waiting for the reply.
@@ -99,9 +153,24 @@ impl Caller {
     }
 }
 
+fn waits_for_values(request: &TransactRequest) -> bool {
+    let first = request.steps.first().and_then(|step| step.step.as_ref());
+    matches!(first, Some(Step::Watch(_) | Step::Consume(_) | Step::Receive(_)))
+}
+
 fn only_reads(request: &TransactRequest) -> bool {
     let reads = |step: &aft_api::v1::Step| {
-        matches!(step.step, Some(Step::Get(_) | Step::Scan(_) | Step::Check(_)))
+        matches!(
+            step.step,
+            Some(
+                Step::Get(_)
+                    | Step::Scan(_)
+                    | Step::Check(_)
+                    | Step::Watch(_)
+                    | Step::Peek(_)
+                    | Step::Groups(_)
+            )
+        )
     };
     request.end.is_none() && request.steps.iter().all(reads)
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use aft_api::ErrorCode;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -36,6 +37,8 @@ pub(crate) struct Connections {
     replies: Replies,
     /// How many connections there have been.
     count: AtomicU64,
+    /// How many connections have an endless response.
+    streaming: AtomicUsize,
 }
 
 struct Connection {
@@ -58,6 +61,8 @@ struct UsageState {
     public_requests: usize,
     /// Requests and responses that wait until the client sends or reads.
     waiting: usize,
+    /// Endless responses.
+    streams: usize,
     bytes: usize,
     /// When the connection opened, or when its client last sent or read something.
     active_at: Instant,
@@ -75,6 +80,17 @@ pub(crate) struct OpenRequest {
     share: Mutex<Option<Share>>,
 }
 
+/// An endless response, until this is dropped.
+pub(crate) struct StreamPlace(Arc<Usage>);
+
+impl Drop for StreamPlace {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.streams -= 1;
+        self.0.connections.streaming.fetch_sub(usize::from(state.streams == 0), Ordering::Relaxed);
+    }
+}
+
 /// Bytes that count against a connection until this is dropped.
 pub(crate) struct Counted {
     usage: Arc<Usage>,
@@ -90,6 +106,7 @@ impl Connections {
             has_too_many_bytes: Notify::new(),
             replies: Replies::new(),
             count: AtomicU64::new(0),
+            streaming: AtomicUsize::new(0),
         })
     }
 
@@ -168,6 +185,7 @@ impl Usage {
             requests: 0,
             public_requests: 0,
             waiting: 0,
+            streams: 0,
             bytes: 0,
             active_at: now,
             idle_since: now,
@@ -211,6 +229,20 @@ impl OpenRequest {
         let mut counted = Counted { usage: self.usage.clone(), bytes: 0 };
         counted.add(if share.is_some() { 0 } else { bytes });
         (share, counted)
+    }
+
+    /// A connection with an endless response never gives its place. So a quarter of all places stays for other clients.
+    pub(crate) fn begin_stream(&self) -> Result<StreamPlace, Error> {
+        let Connections { streaming, connections_max, .. } = &*self.usage.connections;
+        let max = connections_max - connections_max / 4;
+        let mut state = self.usage.state.lock();
+        if state.streams == 0 && streaming.fetch_add(1, Ordering::Relaxed) >= max {
+            streaming.fetch_sub(1, Ordering::Relaxed);
+            let why = format!("{max} network connections have a watch, which is the limit");
+            return Err(Error::new(ErrorCode::Overloaded, "too_many_watches", why));
+        }
+        state.streams += 1;
+        Ok(StreamPlace(self.usage.clone()))
     }
 
     pub(crate) fn begin_response(&self) {

@@ -49,13 +49,22 @@ impl Gateway {
     /// Reads the files and opens the ports.
     pub fn open(options: Options) -> Result<Self, GatewayError> {
         let (tls, tokens) = options.files()?;
+        let token_changes = watch::Sender::new(());
         let ready = watch::Sender::new(true);
         let (draining, ending) = (watch::Sender::new(false), watch::Sender::new(false));
         Ok(Self {
             grpc: listen("grpc", options.grpc)?,
             http: listen("http", options.http)?,
             connections: Connections::new(options.connections_max),
-            shared: Arc::new(Shared { options, tls, tokens, draining, ready, ending }),
+            shared: Arc::new(Shared {
+                options,
+                tls,
+                tokens,
+                token_changes,
+                draining,
+                ready,
+                ending,
+            }),
         })
     }
 
@@ -136,7 +145,11 @@ async fn refresh(shared: Arc<Shared>) {
         // Reading may block.
         let reading = tokio::task::spawn_blocking(move || {
             shared.tls.iter().for_each(FromFiles::refresh);
-            shared.tokens.iter().for_each(FromFiles::refresh);
+            if let Some(tokens) = &shared.tokens {
+                let before = tokens.get();
+                tokens.refresh();
+                shared.token_changes.send_if_modified(|()| !Arc::ptr_eq(&before, &tokens.get()));
+            }
         });
         let _ = reading.await;
     }

@@ -7,7 +7,7 @@
 //! - [`Gateway`] opens the ports and serves them. The ports share their TLS and their tokens (`server`, `tls`, `access`,
 //!   `web_page`), and their limits (`connections`, `transfer`, `replies`).
 //! - `caller` is who has sent a request. Only a caller can reach the door, so a handler cannot forget the token.
-//!   `single_steps` has the requests of the routes and methods that do one thing each.
+//!   `single_steps` has the requests of the routes and methods that do one thing each. `watcher` is the loop behind a stream.
 //! - [`grpc`] has the services of gRPC, and [`mod@http`] has the routes of HTTP.
 //! - [`AdminAccess`] applies the same tokens to the admin endpoint of a daemon.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -32,6 +32,7 @@ pub mod text_file;
 mod tls;
 mod token;
 mod transfer;
+mod watcher;
 mod web_page;
 
 pub use admin::{AdminAccess, AdminOptions, Operator};

@@ -11,6 +11,7 @@ use aft_api::ErrorCode;
 use axum::Router;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
+use http::header::AUTHORIZATION;
 use http::{Request, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -26,7 +27,7 @@ use crate::caller::Caller;
 use crate::connections::{Connections, Usage};
 use crate::error::Error;
 use crate::framing::Checked;
-use crate::http::{Problem, plain_get};
+use crate::http::{Problem, plain_get, watch};
 use crate::shared::Shared;
 use crate::transfer::{Received, Sent};
 use crate::{grpc, web_page};
@@ -159,16 +160,25 @@ impl Port {
     /// Answers one request. The connection counts as busy until the response has been sent.
     fn answer(
         &self,
-        request: Request<Incoming>,
+        mut request: Request<Incoming>,
         usage: &Arc<Usage>,
     ) -> impl Future<Output = Result<hyper::Response<Sent>, Infallible>> + use<> {
+        let in_url = watch::authorization_in_url(&request).filter(|_| self.shared.needs_tokens());
+        let is_for_pages = in_url.is_some();
+        request.headers_mut().extend(in_url.map(|token| (AUTHORIZATION, token)));
         let rights = self.shared.rights(request.headers());
         let refusal = self.refusal(&request, usage);
         let is_public = self.protocol == Protocol::Grpc && !grpc::needs_caller(request.uri());
         let open = usage.begin(is_public || rights.is_err() || refusal.is_some());
         let caller = rights.and_then(|rights| {
             let sender = aft_door::Caller { connection: usage.number, rights, is_remote: true };
-            Caller::new(self.door.clone(), sender, open.clone(), request.headers())
+            Caller::new(
+                self.door.clone(),
+                sender,
+                self.shared.clone(),
+                open.clone(),
+                request.headers(),
+            )
         });
         let plain_key = (self.protocol == Protocol::Http).then(|| plain_get::key_of(&request));
         let way = match (refusal, caller, plain_key.flatten()) {
@@ -181,11 +191,14 @@ impl Port {
             }
         };
         async move {
-            let response = match way {
+            let mut response = match way {
                 Way::Refused(refusal) => refusal,
                 Way::PlainGet(caller, key) => Box::pin(plain_get::serve(caller, key)).await,
                 Way::Routed(mut router, request) => router.call(request).await?,
             };
+            if is_for_pages {
+                watch::share_with_pages(&mut response);
+            }
             Ok(response.map(|body| Sent::new(body, open)))
         }
     }

@@ -18,6 +18,8 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) tls: Option<FromFiles<Arc<ServerConfig>>>,
     pub(crate) tokens: Option<FromFiles<Tokens>>,
+    /// Changes when the file of tokens has been read anew.
+    pub(crate) token_changes: watch::Sender<()>,
     /// Becomes true when the sidecar begins to end. It then serves running transactions, and begins no new ones.
     pub(crate) draining: watch::Sender<bool>,
     /// Whether the sidecar can take new work.

@@ -63,6 +63,11 @@ impl Caller {
         found(self.call_for(request, Message::encoded_len).await?)
     }
 
+    /// The result of a step that is a request of its own, and returns no values.
+    pub(crate) async fn alone(&self, step: Step) -> Result<StepResult, Error> {
+        found(self.transact(Place::default().request([step]), |_| 0).await?)
+    }
+
     /// Begins a transaction. A used id is an error.
     pub(crate) async fn start(
         &self,

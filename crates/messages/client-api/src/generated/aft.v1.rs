@@ -156,6 +156,28 @@ pub struct ScanResponse {
     pub next: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchRequest {
+    /// Each state has all of these keys.
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The first state has all keys that begin with this text, and later states have the changed ones. Not together with `keys`.
+    #[prost(string, optional, tag = "2")]
+    pub prefix: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// A part of a state. Collect the parts, and apply them together at the one that `is_complete`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchResponse {
+    /// An entry without a value says that the key is gone. Of two entries of a key, the later one counts.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<Entry>,
+    /// Drop the parts of an incomplete state. The state that begins here has all keys: a key that it does not name is gone.
+    #[prost(bool, tag = "2")]
+    pub resets: bool,
+    /// This is the last part of a state.
+    #[prost(bool, tag = "3")]
+    pub is_complete: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitRequest {
     /// The `attempt` from the reply to Start.
     #[prost(string, tag = "1")]
@@ -1343,6 +1365,29 @@ pub mod aft_client {
             req.extensions_mut().insert(GrpcMethod::new("aft.v1.Aft", "Scan"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Sends the state of some keys, or of all keys with a prefix: at once, and after each change. Each state is read-atomic.
+        /// The stream may skip states. After UNAVAILABLE, call again.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/aft.v1.Aft/Watch");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("aft.v1.Aft", "Watch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Commits a transaction. An aborted transaction is an error with the status ABORTED. If another attempt at the same id
         /// has taken effect instead, the status is ALREADY_EXISTS.
         ///
@@ -1487,6 +1532,18 @@ pub mod aft_server {
             &self,
             request: tonic::Request<super::ScanRequest>,
         ) -> std::result::Result<tonic::Response<Self::ScanStream>, tonic::Status>;
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends the state of some keys, or of all keys with a prefix: at once, and after each change. Each state is read-atomic.
+        /// The stream may skip states. After UNAVAILABLE, call again.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
         /// Commits a transaction. An aborted transaction is an error with the status ABORTED. If another attempt at the same id
         /// has taken effect instead, the status is ALREADY_EXISTS.
         ///
@@ -1841,6 +1898,52 @@ pub mod aft_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ScanSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/aft.v1.Aft/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: Aft>(pub Arc<T>);
+                    impl<
+                        T: Aft,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
+                        type Response = super::WatchResponse;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Aft>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -8,6 +8,7 @@ mod original;
 mod scan;
 mod service;
 mod status;
+mod watch;
 
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use futures_util::Stream;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::{opened, place, scan, status};
+use super::{opened, place, scan, status, watch};
 use crate::single_steps::split;
 use crate::token;
 
@@ -86,6 +86,16 @@ impl Aft for Service {
     ) -> Result<Response<Self::ScanStream>, Status> {
         let (caller, request) = opened(request)?;
         Ok(Response::new(Box::pin(scan::pages(caller, request, self.0).await?)))
+    }
+
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchResponse, Status>> + Send>>;
+
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let (caller, request) = opened(request)?;
+        Ok(Response::new(Box::pin(watch::states(caller, request).await?)))
     }
 
     async fn commit(

@@ -113,6 +113,11 @@ struct Listing {
     prefix: String,
     /// Only keys after this one. Take it from `next` of the page before.
     start_after: Option<String>,
+    /// Only keys before this one. With `reverse`, take it from `next` of the page before.
+    end_before: Option<String>,
+    /// Whether the greatest key comes first. The bounds keep their meaning.
+    #[serde(default)]
+    reverse: bool,
     /// The most keys in the page. A page may have fewer keys without being the last one.
     #[serde(default = "page_keys")]
     #[param(minimum = 1, default = 100)]
@@ -143,7 +148,7 @@ impl FromRequestParts<Arc<Site>> for Listing {
 #[derive(Serialize, ToSchema)]
 struct Page {
     keys: Vec<ListedKey>,
-    /// The next page begins after this key. Missing on the last page.
+    /// The next page begins after this key; with `reverse`, below it. Missing on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     next: Option<String>,
@@ -282,10 +287,12 @@ async fn list_keys(
     attempt: String,
     listing: Listing,
 ) -> Result<Response, Problem> {
-    let Listing { prefix, start_after, limit, values, reserved } = listing;
+    let Listing { prefix, start_after, end_before, reverse, limit, values, reserved } = listing;
     check_count(limit as usize)?;
     let start_after = start_after.unwrap_or_default();
-    let scan = Step::Scan(Scan { prefix, start_after, limit, values, ..Scan::default() });
+    let end_before = end_before.unwrap_or_default();
+    let scan =
+        Step::Scan(Scan { prefix, start_after, end_before, reverse, limit, values, bytes_max: 0 });
     let (StepResult { entries, next, .. }, bytes) =
         take(caller, Place { attempt, reserved }, scan).await?;
     let key =

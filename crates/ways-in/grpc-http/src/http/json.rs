@@ -151,8 +151,15 @@ pub(super) fn bytes_of(reply: &TransactResponse, may_be_text: bool) -> usize {
     let results = reply.results.iter().map(|result| {
         ENTRY_BYTES + of_text(&result.next) + result.total.len() + result.message_id.len()
     });
+    let messages = reply.results.iter().flat_map(|result| &result.messages).map(|it| {
+        let texts = [&it.id, &it.key, &it.receipt, &it.consumer].map(|text| of_text(text));
+        ENTRY_BYTES + texts.iter().sum::<usize>() + of_value(&it.payload)
+    });
+    let groups = reply.results.iter().flat_map(|result| &result.groups).map(|it| {
+        4 * ENTRY_BYTES + of_text(&it.topic) + of_text(&it.group) + of_text(&it.dead_letter_topic)
+    });
     let stored = reply.result.as_ref().map_or(0, |result| of_value(&result.value));
-    entries.chain(results).sum::<usize>() + stored + 8 * ENTRY_BYTES
+    entries.chain(results).chain(messages).chain(groups).sum::<usize>() + stored + 8 * ENTRY_BYTES
 }
 
 fn needs_escape(byte: &u8) -> bool {

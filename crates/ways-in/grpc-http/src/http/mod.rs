@@ -7,6 +7,7 @@
 //! - `transact`: any part of a transaction in one request.
 //! - `values`: reads, writes and deletes one key. `batches`: reads, writes and lists many keys.
 //! - `transactions`: begins, continues and ends transactions. `running` finds the transaction of a request.
+//! - `queue`, `watch` and `locks`: the routes of these three.
 //! - `plain_get`: the short way of a get without options.
 //! - `limits`: says what the sidecar can do.
 //! - `path`, `headers`, `conditions`, `range`, `once`, `body`, `json`: the parts of a request. `problem`: errors as responses.
@@ -20,16 +21,19 @@ mod conditions;
 mod headers;
 mod json;
 mod limits;
+mod locks;
 mod once;
 mod options;
 mod path;
 pub(crate) mod plain_get;
 mod problem;
+mod queue;
 mod range;
 mod running;
 mod transact;
 mod transactions;
 mod values;
+pub(crate) mod watch;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,8 +74,16 @@ pub(crate) fn router(gateway: &Shared, port: Option<SocketAddr>) -> Router {
     let port = port.unwrap_or_else(|| ([0, 0, 0, 0], 0).into());
     let address = HttpAddress::new(port, &gateway.options.node, gateway.tls.is_some());
     let site = Arc::new(Site { address, options: gateway.options.clone() });
-    let parts =
-        [transact::add_to, values::add_to, batches::add_to, transactions::add_to, limits::add_to];
+    let parts = [
+        transact::add_to,
+        values::add_to,
+        batches::add_to,
+        transactions::add_to,
+        queue::add_to,
+        watch::add_to,
+        locks::add_to,
+        limits::add_to,
+    ];
     let api = parts.iter().fold(Api::new(site.clone()), |api, add_to| add_to(api));
     let no_path = async || {
         let why = "there is nothing at this path: docs/http.md and /openapi.json list the paths";

@@ -15,10 +15,11 @@ use super::body::Json;
 use super::json::counted;
 use super::once::Named;
 use super::running::Running;
+use super::transact::steps::Fence;
 use super::{Problem, Site};
 use crate::caller::Caller;
 use crate::error::Error;
-use crate::single_steps::split;
+use crate::single_steps::{Place, split};
 use crate::token;
 
 pub(super) fn add_to(api: Api) -> Api {
@@ -49,6 +50,8 @@ struct Begin {
     /// Session tokens of commits that the transaction must see
     #[serde(default, deserialize_with = "counted")]
     after: Vec<String>,
+    /// The transaction commits only if this lock has had no later holder.
+    lock: Option<Fence>,
 }
 
 /// What the commit guarantees.
@@ -163,7 +166,7 @@ async fn begin(
     (uri, headers): (Uri, HeaderMap),
     caller: Caller,
     named: Named,
-    Json(Begin { id, scope, wait_ms, isolation, after }): Json<Begin>,
+    Json(Begin { id, scope, wait_ms, isolation, after, lock }): Json<Begin>,
 ) -> Result<Response, Problem> {
     if id.as_deref() == Some("") {
         return Err(Error::invalid("no_id", "the transaction id is empty").into());
@@ -171,11 +174,12 @@ async fn begin(
     // The header names this request. The member may name a function of a client library, which has other ways in, too.
     let operation = if named.id.is_empty() { "" } else { "POST /v1/transactions" }.to_owned();
     let once = Once { id: id.unwrap_or_default(), scope, operation, ..Once::default() };
+    let fence = lock.map(Fence::into_message).transpose()?;
     let request = TransactRequest {
         once: named.with(once)?,
         after: token::parse_all(&after)?,
         isolation: isolation as i32,
-        ..TransactRequest::default()
+        ..Place::default().request(fence.map(v1::step::Step::Fence))
     };
     let reply = caller.start(v1::Begin { wait_ms }, request).await?;
     Ok(created(&site, &site.address.as_asked(&uri, &headers), reply, isolation))

@@ -2,6 +2,7 @@
 
 mod reply;
 mod request;
+pub(super) mod steps;
 
 use std::sync::Arc;
 
@@ -18,7 +19,9 @@ use super::{Problem, Site, json};
 use crate::caller::Caller;
 use crate::error::Error;
 use reply::Reply;
-use request::{Encoding, Transact};
+pub(super) use reply::{Entry, Lease, StepResult};
+pub(super) use request::Encoding;
+use request::Transact;
 
 const PROTOBUF: &str = "application/x-protobuf";
 

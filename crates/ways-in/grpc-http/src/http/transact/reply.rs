@@ -68,7 +68,7 @@ struct Failure<'a> {
 }
 
 #[derive(Serialize, ToSchema)]
-struct StepResult<'a> {
+pub(crate) struct StepResult<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     entries: Vec<Entry<'a>>,
     #[serde(skip_serializing_if = "is_default")]
@@ -77,10 +77,80 @@ struct StepResult<'a> {
     total: &'a str,
     #[serde(skip_serializing_if = "is_default")]
     message_id: &'a str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    messages: Vec<Message<'a>>,
+    #[serde(skip_serializing_if = "is_default")]
+    is_pending: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<Group<'a>>,
+    #[serde(skip_serializing_if = "is_default")]
+    redriven: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    cursor: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    resets: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    is_complete: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<Lease>,
 }
 
 #[derive(Serialize, ToSchema)]
-struct Entry<'a> {
+struct Message<'a> {
+    id: &'a str,
+    #[serde(flatten)]
+    payload: Payload<'a>,
+    #[serde(skip_serializing_if = "is_default")]
+    key: &'a str,
+    deliveries: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    receipt: &'a str,
+    due_ms: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    consumer: &'a str,
+}
+
+/// A payload in one of its forms.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Payload<'a> {
+    #[serde(rename = "payload")]
+    Encoded(Base64),
+    Text(&'a str),
+    #[schema(value_type = Value)]
+    Json(&'a RawValue),
+}
+
+#[derive(Serialize, ToSchema)]
+struct Group<'a> {
+    topic: &'a str,
+    group: &'a str,
+    backlog: u64,
+    oldest_age_ms: u64,
+    dead_letters: u64,
+    delayed: u64,
+    held: u64,
+    is_partial: bool,
+    is_declared: bool,
+    shared: bool,
+    deliveries_max: u32,
+    dead_letter_topic: &'a str,
+    pause_ms: u32,
+    pause_max_ms: u32,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Lease {
+    /// The fencing token. It is a string, because many languages round large numbers
+    token: String,
+    valid_ms: u32,
+    renew_ms: u32,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Entry<'a> {
     key: &'a str,
     #[serde(flatten)]
     value: Content<'a>,
@@ -149,17 +219,75 @@ impl<'a> Reply<'a> {
 }
 
 impl<'a> StepResult<'a> {
-    fn new(result: &'a v1::StepResult, encoding: Encoding) -> Self {
-        let entry = |entry: &'a v1::Entry| Entry {
+    pub(crate) fn new(result: &'a v1::StepResult, encoding: Encoding) -> Self {
+        Self {
+            entries: result.entries.iter().map(|entry| Entry::new(entry, encoding)).collect(),
+            next: &result.next,
+            total: &result.total,
+            message_id: &result.message_id,
+            messages: result.messages.iter().map(|it| Message::new(it, encoding)).collect(),
+            is_pending: result.is_pending,
+            lost: result.lost.iter().map(String::as_str).collect(),
+            groups: result.groups.iter().map(Group::new).collect(),
+            redriven: result.redriven,
+            cursor: &result.cursor,
+            resets: result.resets,
+            is_complete: result.is_complete,
+            lease: result.lease.map(Lease::from),
+        }
+    }
+}
+
+impl<'a> Entry<'a> {
+    pub(crate) fn new(entry: &'a v1::Entry, encoding: Encoding) -> Self {
+        Self {
             key: &entry.key,
             value: Content::new(entry.value.as_ref(), encoding),
             timestamp_ns: version(entry.timestamp_ns),
             expires_ms: entry.expires_ms,
             content_type: &entry.content_type,
             lattice: entry.lattice,
+        }
+    }
+}
+
+impl<'a> Message<'a> {
+    fn new(message: &'a v1::QueuedMessage, encoding: Encoding) -> Self {
+        let payload = match Content::new(Some(&message.payload), encoding) {
+            Content::Value(_) => Payload::Encoded(Base64(message.payload.clone())),
+            Content::Text(text) => Payload::Text(text),
+            Content::Json(json) => Payload::Json(json),
         };
-        let v1::StepResult { entries, next, total, message_id, .. } = result;
-        Self { entries: entries.iter().map(entry).collect(), next, total, message_id }
+        let v1::QueuedMessage { id, key, receipt, consumer, .. } = message;
+        let (deliveries, due_ms) = (message.deliveries, message.due_ms);
+        Self { id, payload, key, deliveries, receipt, due_ms, consumer }
+    }
+}
+
+impl<'a> Group<'a> {
+    fn new(status: &'a v1::GroupStatus) -> Self {
+        Self {
+            topic: &status.topic,
+            group: &status.group,
+            backlog: status.backlog,
+            oldest_age_ms: status.oldest_age_ms,
+            dead_letters: status.dead_letters,
+            delayed: status.delayed,
+            held: status.held,
+            is_partial: status.is_partial,
+            is_declared: status.is_declared,
+            shared: status.shared,
+            deliveries_max: status.deliveries_max,
+            dead_letter_topic: &status.dead_letter_topic,
+            pause_ms: status.pause_ms,
+            pause_max_ms: status.pause_max_ms,
+        }
+    }
+}
+
+impl From<v1::Lease> for Lease {
+    fn from(v1::Lease { token, valid_ms, renew_ms }: v1::Lease) -> Self {
+        Self { token: token.to_string(), valid_ms, renew_ms }
     }
 }
 

@@ -8,6 +8,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
+use super::steps::{
+    Ack, Acquire, Cancel, Consume, Declare, Emit, Fence, Groups, Peek, Receive, Redrive, Release,
+    Scan, Watch,
+};
 use crate::error::Error;
 use crate::http::json::{Base64, counted};
 use crate::http::transactions::Level;
@@ -62,7 +66,7 @@ pub(super) struct Transact {
 /// How the response has values. One that is no text or no JSON is in base64 all the same.
 #[derive(Default, Deserialize, ToSchema, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Encoding {
+pub(crate) enum Encoding {
     #[default]
     Base64,
     Text,
@@ -72,12 +76,12 @@ pub(super) enum Encoding {
 /// A whole number, also in a string: many languages round large numbers of JSON.
 #[derive(ToSchema)]
 #[schema(value_type = Value, example = "1")]
-struct Number(String);
+pub(super) struct Number(String);
 
 /// Any JSON. Its text is the value.
 #[derive(ToSchema)]
 #[schema(value_type = Value)]
-struct AnyJson(Box<RawValue>);
+pub(super) struct AnyJson(Box<RawValue>);
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -163,6 +167,16 @@ enum Step {
     Emit(Emit),
     Receive(Receive),
     Declare(Declare),
+    Consume(Consume),
+    Ack(Ack),
+    Cancel(Cancel),
+    Groups(Groups),
+    Peek(Peek),
+    Redrive(Redrive),
+    Watch(Watch),
+    Acquire(Acquire),
+    Release(Release),
+    Fence(Fence),
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -174,21 +188,6 @@ struct Get {
     content_types: bool,
     #[serde(default, deserialize_with = "counted")]
     known_versions: Vec<Number>,
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Scan {
-    #[serde(default)]
-    prefix: String,
-    #[serde(default)]
-    start_after: String,
-    #[serde(default)]
-    limit: u32,
-    #[serde(default)]
-    values: bool,
-    #[serde(default)]
-    bytes_max: u64,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -249,47 +248,10 @@ struct Add {
     keep_ttl: bool,
 }
 
-/// It has one of `payload`, `text` and `json`.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Emit {
-    topic: String,
-    payload: Option<Base64>,
-    text: Option<String>,
-    #[serde(default, deserialize_with = "present")]
-    json: Option<AnyJson>,
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Receive {
-    topic: String,
-    group: String,
-    #[serde(default, deserialize_with = "counted")]
-    acknowledge: Vec<String>,
-    #[serde(default)]
-    limit: u32,
-    #[serde(default)]
-    start_after: String,
-    #[serde(default)]
-    wait_ms: u32,
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Declare {
-    topic: String,
-    group: String,
-    #[serde(default)]
-    deliveries_max: u32,
-    #[serde(default)]
-    dead_letter_topic: String,
-    #[serde(default)]
-    removes: bool,
-}
-
 /// Deserializes `null` as a value, too.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<AnyJson>, D::Error> {
+pub(super) fn present<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<AnyJson>, D::Error> {
     Box::deserialize(deserializer).map(|json| Some(AnyJson(json)))
 }
 
@@ -306,8 +268,10 @@ impl<'de> Deserialize<'de> for Number {
 }
 
 impl Number {
-    fn unsigned(self) -> Result<u64, Error> {
-        self.0.parse().map_err(|_| invalid("a version or a branch is a number from 0 to 2^64 - 1"))
+    pub(super) fn unsigned(self) -> Result<u64, Error> {
+        self.0
+            .parse()
+            .map_err(|_| invalid("a version, a token or a branch is a number from 0 to 2^64 - 1"))
     }
 }
 
@@ -386,16 +350,7 @@ impl Step {
                     known_versions.into_iter().map(Number::unsigned).collect::<Result<_, _>>()?;
                 step::Step::Get(v1::Get { keys, content_types, known_versions })
             }
-            Self::Scan(Scan { prefix, start_after, limit, values, bytes_max }) => {
-                step::Step::Scan(v1::Scan {
-                    prefix,
-                    start_after,
-                    limit,
-                    values,
-                    bytes_max,
-                    ..v1::Scan::default()
-                })
-            }
+            Self::Scan(it) => step::Step::Scan(it.into()),
             Self::Put(Put { changes }) => {
                 let changes = changes.into_iter().map(Change::into_message);
                 step::Step::Put(v1::Put { changes: changes.collect::<Result<_, _>>()? })
@@ -409,31 +364,19 @@ impl Step {
             Self::Add(Add { key, amount: Number(amount), ttl_ms, expires_ms, keep_ttl }) => {
                 step::Step::Add(v1::Add { key, amount, ttl_ms, expires_ms, keep_ttl })
             }
-            Self::Emit(Emit { topic, payload, text, json }) => {
-                let missing = || invalid("a message needs one of payload, text and json");
-                let payload = bytes(payload, text, json)?.ok_or_else(missing)?;
-                step::Step::Emit(v1::Emit { topic, payload, ..Default::default() })
-            }
-            Self::Receive(Receive { topic, group, acknowledge, limit, start_after, wait_ms }) => {
-                step::Step::Receive(v1::Receive {
-                    topic,
-                    group,
-                    acknowledge,
-                    limit,
-                    start_after,
-                    wait_ms,
-                })
-            }
-            Self::Declare(Declare { topic, group, deliveries_max, dead_letter_topic, removes }) => {
-                step::Step::Declare(v1::Declare {
-                    topic,
-                    group,
-                    deliveries_max,
-                    dead_letter_topic,
-                    removes,
-                    ..Default::default()
-                })
-            }
+            Self::Emit(it) => step::Step::Emit(it.into_message()?),
+            Self::Receive(it) => step::Step::Receive(it.into()),
+            Self::Declare(it) => step::Step::Declare(it.into()),
+            Self::Consume(it) => step::Step::Consume(it.into()),
+            Self::Ack(it) => step::Step::Ack(it.into()),
+            Self::Cancel(it) => step::Step::Cancel(it.into()),
+            Self::Groups(it) => step::Step::Groups(it.into()),
+            Self::Peek(it) => step::Step::Peek(it.into()),
+            Self::Redrive(it) => step::Step::Redrive(it.into()),
+            Self::Watch(it) => step::Step::Watch(it.into()),
+            Self::Acquire(it) => step::Step::Acquire(it.into_message()?),
+            Self::Release(it) => step::Step::Release(it.into()),
+            Self::Fence(it) => step::Step::Fence(it.into_message()?),
         };
         Ok(v1::Step { step: Some(step) })
     }
@@ -460,7 +403,7 @@ impl Versions {
 }
 
 /// A value in one of its three forms.
-fn bytes(
+pub(super) fn bytes(
     base64: Option<Base64>,
     text: Option<String>,
     json: Option<AnyJson>,
@@ -481,6 +424,6 @@ fn at_most_one<T>(
     }
 }
 
-fn invalid(why: &str) -> Error {
+pub(super) fn invalid(why: &str) -> Error {
     Error::invalid("bad_body", why)
 }

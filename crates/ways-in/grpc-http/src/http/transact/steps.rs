@@ -1,0 +1,121 @@
+//! The steps of scans, of the queue, of watches and of locks in JSON.
+
+use aft_api::v1;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::request::{AnyJson, Number, bytes, invalid, present};
+use crate::error::Error;
+use crate::http::json::{Base64, counted};
+
+/// Declares a step whose JSON has the same members as its message. Those after the semicolon may be left out.
+macro_rules! plain_step {
+    ($name:ident { $($required:ident),*; $($member:ident: $type:tt),*; $($list:ident),* }) => {
+        #[derive(Deserialize, ToSchema)]
+        #[serde(deny_unknown_fields)]
+        pub(crate) struct $name {
+            $($required: String,)*
+            $(#[serde(default)] $member: $type,)*
+            $(#[serde(default, deserialize_with = "counted")] $list: Vec<String>,)*
+        }
+
+        impl From<$name> for v1::$name {
+            fn from($name { $($required,)* $($member,)* $($list,)* }: $name) -> Self {
+                Self { $($required,)* $($member,)* $($list,)* }
+            }
+        }
+    };
+}
+
+plain_step!(Scan { ; prefix: String, start_after: String, end_before: String, reverse: bool, limit: u32, values: bool,
+    bytes_max: u64; });
+plain_step!(Receive { topic, group; limit: u32, start_after: String, wait_ms: u32; acknowledge });
+plain_step!(Declare { topic, group; deliveries_max: u32, dead_letter_topic: String, removes: bool, shared: bool,
+    pause_ms: u32, pause_max_ms: u32; });
+plain_step!(Consume { topic, group, consumer; limit: u32, wait_ms: u32, lease_ms: u32, closes: bool,
+    ends_with_connection: bool; handled, failed, returned, holding });
+plain_step!(Ack { topic, group, receipt; ; });
+plain_step!(Cancel { topic, message_id; ; });
+plain_step!(Groups { ; topic: String, start_after: String; });
+plain_step!(Peek { topic, group; dead_letters: bool, limit: u32, start_after: String; });
+plain_step!(Redrive { topic, group; start_after: String; message_ids });
+plain_step!(Release { name, holder; ; });
+
+/// It has one of `payload`, `text` and `json`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Emit {
+    topic: String,
+    payload: Option<Base64>,
+    text: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    json: Option<AnyJson>,
+    #[serde(default)]
+    key: String,
+    #[serde(default)]
+    delay_ms: u64,
+    #[serde(default)]
+    at_ms: u64,
+}
+
+/// It has `keys` or a `prefix`.
+#[derive(Deserialize, ToSchema, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Watch {
+    #[serde(deserialize_with = "counted")]
+    keys: Vec<String>,
+    prefix: Option<String>,
+    cursor: String,
+    wait_ms: u32,
+    bytes_max: u64,
+    stops: bool,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Acquire {
+    name: String,
+    #[serde(default)]
+    holder: String,
+    #[serde(default)]
+    ttl_ms: u32,
+    #[serde(default)]
+    wait_ms: u32,
+    token: Option<Number>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Fence {
+    name: String,
+    token: Number,
+}
+
+impl Emit {
+    pub(crate) fn into_message(self) -> Result<v1::Emit, Error> {
+        let Self { topic, payload, text, json, key, delay_ms, at_ms } = self;
+        let missing = || invalid("a message needs one of payload, text and json");
+        let payload = bytes(payload, text, json)?.ok_or_else(missing)?;
+        Ok(v1::Emit { topic, payload, key, delay_ms, at_ms })
+    }
+}
+
+impl From<Watch> for v1::Watch {
+    fn from(Watch { keys, prefix, cursor, wait_ms, bytes_max, stops }: Watch) -> Self {
+        Self { keys, prefix, cursor, wait_ms, bytes_max, stops }
+    }
+}
+
+impl Acquire {
+    pub(crate) fn into_message(self) -> Result<v1::Acquire, Error> {
+        let Self { name, holder, ttl_ms, wait_ms, token } = self;
+        let token = token.map_or(Ok(0), Number::unsigned)?;
+        Ok(v1::Acquire { name, holder, ttl_ms, wait_ms, token })
+    }
+}
+
+impl Fence {
+    pub(crate) fn into_message(self) -> Result<v1::Fence, Error> {
+        Ok(v1::Fence { name: self.name, token: self.token.unsigned()? })
+    }
+}
