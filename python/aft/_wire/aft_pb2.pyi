@@ -496,7 +496,7 @@ class TransactionList(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
-    __slots__ = ["ageUs", "appeared", "asOfNs", "commits", "depth", "error", "expiries", "firstSay", "fresh", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
+    __slots__ = ["ageUs", "appeared", "asOfNs", "askedIsolation", "commits", "depth", "error", "expiries", "firstSay", "fresh", "guarded", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]
     class ReadSetEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -506,6 +506,7 @@ class TransactionRecord(_message.Message):
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     AGEUS_FIELD_NUMBER: _ClassVar[int]
     APPEARED_FIELD_NUMBER: _ClassVar[int]
+    ASKEDISOLATION_FIELD_NUMBER: _ClassVar[int]
     ASOFNS_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
     DEPTH_FIELD_NUMBER: _ClassVar[int]
@@ -513,6 +514,7 @@ class TransactionRecord(_message.Message):
     EXPIRIES_FIELD_NUMBER: _ClassVar[int]
     FIRSTSAY_FIELD_NUMBER: _ClassVar[int]
     FRESH_FIELD_NUMBER: _ClassVar[int]
+    GUARDED_FIELD_NUMBER: _ClassVar[int]
     HASCOMMITTED_FIELD_NUMBER: _ClassVar[int]
     HELD_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -537,12 +539,14 @@ class TransactionRecord(_message.Message):
     ageUs: int
     appeared: _containers.RepeatedScalarFieldContainer[str]
     asOfNs: int
+    askedIsolation: int
     commits: _containers.RepeatedCompositeFieldContainer[TransactionRecord]
     depth: int
     error: str
     expiries: _containers.RepeatedCompositeFieldContainer[Expiry]
     firstSay: bool
     fresh: _containers.RepeatedScalarFieldContainer[int]
+    guarded: _containers.RepeatedScalarFieldContainer[str]
     hasCommitted: bool
     held: _containers.RepeatedCompositeFieldContainer[HeldWrite]
     id: str
@@ -564,7 +568,7 @@ class TransactionRecord(_message.Message):
     timestamp: int
     visited: _containers.RepeatedCompositeFieldContainer[Visit]
     writeSet: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ..., isolation: _Optional[int] = ..., readsFresh: bool = ..., hasCommitted: bool = ..., rememberMs: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ..., status: _Optional[_Union[TransactionStatus, str]] = ..., replicaId: _Optional[str] = ..., writeSet: _Optional[_Iterable[str]] = ..., readSet: _Optional[_Mapping[str, str]] = ..., fresh: _Optional[_Iterable[int]] = ..., error: _Optional[str] = ..., incarnation: _Optional[str] = ..., reads: _Optional[_Iterable[_Union[ReadVersion, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., missing: _Optional[_Iterable[str]] = ..., held: _Optional[_Iterable[_Union[HeldWrite, _Mapping]]] = ..., visited: _Optional[_Iterable[_Union[Visit, _Mapping]]] = ..., depth: _Optional[int] = ..., number: _Optional[int] = ..., firstSay: bool = ..., ageUs: _Optional[int] = ..., shown: _Optional[_Iterable[_Union[ShownCommit, _Mapping]]] = ..., storedNs: _Optional[int] = ..., expiries: _Optional[_Iterable[_Union[Expiry, _Mapping]]] = ..., scanned: _Optional[_Iterable[_Union[ScannedRange, _Mapping]]] = ..., asOfNs: _Optional[int] = ..., appeared: _Optional[_Iterable[str]] = ..., ownReads: _Optional[_Iterable[str]] = ..., lostUpdate: _Optional[str] = ..., isolation: _Optional[int] = ..., readsFresh: bool = ..., hasCommitted: bool = ..., rememberMs: _Optional[int] = ..., guarded: _Optional[_Iterable[str]] = ..., askedIsolation: _Optional[int] = ...) -> None: ...
 
 class TransactionTag(_message.Message):
     __slots__ = ["address", "detail", "error", "id", "status", "token"]

@@ -9,6 +9,8 @@ pub const STEM: &str = "_aft.";
 pub const ACKNOWLEDGED: &str = "_aft.acknowledged/";
 /// The groups that consume a topic.
 pub const GROUPS: &str = "_aft.groups/";
+/// The state of locks. It lies below [`GROUPS`], where no topic has a dot, so it takes no key away from users.
+pub const LOCKS: &str = "_aft.groups/.locks/";
 /// The messages of the outbox.
 pub const MESSAGES: &str = "_aft.messages/";
 /// What the work under a transaction id was, and what it returned.

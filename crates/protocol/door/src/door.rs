@@ -123,6 +123,7 @@ impl Door {
             questions: VecDeque::new(),
             consultations: VecDeque::new(),
             losses: VecDeque::new(),
+            lock_waiters: Default::default(),
             answers: Map::with_hasher(hasher.clone()),
             turns: Turns::new(),
             topics: Topics::default(),
@@ -255,6 +256,7 @@ impl Door {
     /// Looks at an event on its way to the node. This is for all events, also those of the door.
     pub fn before(&mut self, node: &Node, event: &Event) {
         let state = || self.shared.state.lock();
+        crate::locks::before(&self.shared, event);
         match event {
             Event::CommitsInLog(commits) => state().note_messages(commits),
             Event::Peer(PeerMessage::Commits(batch)) => state().note_messages(&batch.commits),
@@ -282,6 +284,7 @@ impl Door {
             state.note_messages(std::slice::from_ref(commit));
         }
         state.attempt_ended(attempt);
+        state.note_end_for_locks(end);
         drop(state);
         self.forget(attempt);
     }
@@ -436,6 +439,7 @@ impl Door {
             && self.usage.is_empty()
             && self.single_steps.is_empty()
             && state.turns.is_empty()
+            && state.lock_waiters.is_empty()
             && state.answers.is_empty()
             && state.topics.is_empty()
             && state.log_scans.is_empty()

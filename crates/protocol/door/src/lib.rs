@@ -19,6 +19,7 @@
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
+//! - `locks` has locks, their waiters and their fences.
 //! - `confirmation` checks the reads behind a failure. `advice` says when to try again.
 //! - `outbox` has topics and groups.
 #![cfg_attr(test, allow(clippy::unwrap_used))]

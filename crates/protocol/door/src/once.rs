@@ -136,6 +136,13 @@ pub(crate) fn digest(steps: &[v1::Step]) -> Digests {
                     hash_change(&mut without_lifetimes, &bare);
                 }
             }
+            // The next holder of the lock may try the same work again.
+            Some(v1::step::Step::Fence(fence)) => {
+                let bare = v1::step::Step::Fence(v1::Fence { token: 0, ..fence.clone() });
+                let encoded = v1::Step { step: Some(bare) }.encode_length_delimited_to_vec();
+                exact.update(&encoded);
+                without_lifetimes.update(&encoded);
+            }
             Some(v1::step::Step::Add(add)) => {
                 exact.update(step.encode_length_delimited_to_vec());
                 let bare = v1::Add { ttl_ms: 0, expires_ms: 0, keep_ttl: false, ..add.clone() };

@@ -11,7 +11,7 @@ use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
-use crate::{Caller, once, outbox, tokens};
+use crate::{Caller, locks, once, outbox, tokens};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
@@ -60,6 +60,7 @@ pub(crate) enum Target {
     },
     LateResult(StoredResult),
     Outbox(outbox::Request),
+    Lock(locks::Request),
 }
 
 pub(crate) enum End {
@@ -172,7 +173,6 @@ impl Plan {
         caller: &Caller,
         shared: &Shared,
     ) -> Result<Self, Failure> {
-        crate::locks::refuse(&request.steps)?;
         let mut once = Once::of(request.once.take().unwrap_or_default())?;
         let mut target = target(&mut request, &once, caller, shared)?;
         let is_own = matches!(target, Target::Lone);
@@ -220,6 +220,7 @@ impl Plan {
         // At this level, no guard would notice that the kept lifetime is that of an outdated version.
         let needs_latest =
             isolation == Isolation::ReadAtomic && steps.iter().any(Step::keeps_lifetime);
+        let is_fenced = steps.iter().any(|step| matches!(step, Step::Fence(_)));
         Ok(Self {
             isolation,
             after: session(&request.after)?,
@@ -230,7 +231,7 @@ impl Plan {
             once: Arc::new(once),
             is_caught_up: false,
             wants_id: request.wants_id,
-            is_fresh: request.fresh || needs_latest,
+            is_fresh: request.fresh || needs_latest || is_fenced,
             confirms: request.confirm,
             age: Duration::from_millis(request.age_ms.into()),
         })
@@ -272,6 +273,14 @@ fn target(
         return match is_alone && request.end.is_none() && once.id.is_none() {
             true => Ok(Target::Outbox(asked)),
             false => malformed("receive and declare are no parts of a transaction"),
+        };
+    }
+    if let Some(asked) = locks::Request::take(&mut request.steps, caller)? {
+        locks::check_store(shared.node.guards)?;
+        request.set_isolation(v1::Isolation::Serializable);
+        return match is_alone && request.end.is_none() && once.id.is_none() {
+            true => Ok(Target::Lock(asked)),
+            false => malformed("acquire and release are no parts of a transaction"),
         };
     }
     match (&request.end, &request.begin) {

@@ -9,6 +9,7 @@ use crate::codec::SHARED_BYTES_MIN;
 use crate::config::{PAGE_BYTES, REPLY_BYTES_MAX};
 use crate::counter::Amount;
 use crate::failure::{invalid, too_large};
+use crate::locks::Fence;
 use crate::task::{Shared, Task};
 use crate::{Caller, content_types, lifetime, outbox};
 use aft_api::v1::step::Step as Sent;
@@ -17,6 +18,7 @@ use aft_api::{Owner, reserved};
 use aft_core::key::KEY_BYTES_MAX;
 use aft_core::{AttemptId, Key, KeyRange, Timestamp, abbreviated};
 use aft_node::{Isolation, Lifetime, NewValue, ReadValue, ValueSource};
+use aft_storage::GuardSupport;
 
 /// The keys of a page, unless the request names a limit.
 const PAGE_KEYS: usize = 1_000;
@@ -35,6 +37,7 @@ pub(crate) enum Step {
     Scan(Scan),
     Put(Vec<Change>),
     Check(Check),
+    Fence(Fence),
     Add {
         amount: Amount,
         change: Change,
@@ -131,6 +134,7 @@ impl Step {
             Self::Get { keys, .. } => ("a read of", keys.first().map(|(key, _)| key.as_str())),
             Self::Scan(scan) => ("a scan of", Some(scan.range.prefix.as_str())),
             Self::Put(changes) => ("a write of", changes.first().map(|change| change.key.as_str())),
+            Self::Fence(fence) => ("work under the lock", Some(fence.name())),
             Self::Check(check) => ("a conditional write of", Some(check.key.as_str())),
             Self::Add { change, .. } => ("an increment of", Some(change.key.as_str())),
             Self::Emit { prefix, .. } => ("a message below", Some(prefix.as_str())),
@@ -143,6 +147,7 @@ impl Step {
 pub(crate) struct Steps<'a> {
     caller: &'a Caller,
     keys_max: usize,
+    guards: GuardSupport,
     reserved: bool,
     /// About the size of the request.
     bytes: usize,
@@ -150,7 +155,13 @@ pub(crate) struct Steps<'a> {
 
 impl<'a> Steps<'a> {
     pub(crate) fn new(caller: &'a Caller, shared: &Shared, reserved: bool) -> Self {
-        Self { caller, keys_max: shared.config.keys_max, reserved, bytes: 0 }
+        Self {
+            caller,
+            keys_max: shared.config.keys_max,
+            guards: shared.node.guards,
+            reserved,
+            bytes: 0,
+        }
     }
 
     /// Returns the steps, and about the memory that they take.
@@ -195,6 +206,7 @@ impl<'a> Steps<'a> {
             Some(Sent::Put(v1::Put { changes })) => Step::Put(
                 changes.into_iter().map(|one| self.change(one)).collect::<Result<_, _>>()?,
             ),
+            Some(Sent::Fence(fence)) => Step::Fence(Fence::new(fence, self.caller, self.guards)?),
             Some(Sent::Check(check)) => Step::Check(Check::new(self.readable(&check.key)?, check)?),
             Some(Sent::Add(v1::Add { key, amount, ttl_ms, expires_ms, keep_ttl })) => {
                 let change = v1::Change { key, ttl_ms, expires_ms, keep_ttl, ..Default::default() };
@@ -357,6 +369,9 @@ impl<'a> Work<'a> {
                 }
                 Step::Scan(scan) => result = self.scan(scan).await?,
                 Step::Put(changes) => self.put(changes).await?,
+                Step::Fence(fence) => {
+                    self.writes.extend(Box::pin(fence.take(self.task, self.txn)).await?);
+                }
                 Step::Check(check) => {
                     let read = self.read_one(&check.key).await?;
                     if let Err(failure) = check.judge(&read) {

@@ -10,6 +10,7 @@ use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::failure::{mismatch, refused};
+use crate::locks::Waiters;
 use crate::log_scans::LogScans;
 use crate::losses::Losses;
 use crate::outbox::Topics;
@@ -56,6 +57,7 @@ pub(crate) struct State {
     pub(crate) questions: VecDeque<Question>,
     pub(crate) consultations: VecDeque<(TaskId, Consultation)>,
     pub(crate) losses: Losses,
+    pub(crate) lock_waiters: Waiters,
     pub(crate) answers: Map<TaskId, Answer>,
     pub(crate) turns: Turns,
     pub(crate) topics: Topics,

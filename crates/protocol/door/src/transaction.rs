@@ -1,5 +1,7 @@
 //! Leads a request from its beginning to its end.
 
+mod lost_lock;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use crate::plan::{Commit, End, Once, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
-use crate::{checks, once, outbox, remembered, tokens};
+use crate::{checks, locks, once, outbox, remembered, tokens};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State, TransactResponse};
 use aft_core::{AttemptId, Key, TransactionId};
@@ -57,7 +59,10 @@ struct Request<'a> {
 pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
     let reply = TransactResponse::default();
     let mut request = Request { task, plan: &plan, reply, left: None, contest };
-    let result = request.serve().await;
+    let mut result = request.serve().await;
+    if let Some(lost) = result.as_ref().err().and_then(locks::as_lost) {
+        result = Box::pin(request.lose_lock(lost)).await;
+    }
     let Request { task, mut reply, mut left, contest, .. } = request;
     match &mut left {
         Some(left) => left.contest = contest,
@@ -107,6 +112,10 @@ impl Request<'_> {
                 Box::pin(self.go_on(attempt, from_node.as_ref())).await
             }
             Target::Outcome { keep_open } => Box::pin(self.outcome(*keep_open)).await,
+            Target::Lock(asked) => {
+                self.reply.results.push(Box::pin(locks::serve(&mut self.task, plan, asked)).await?);
+                Ok(())
+            }
             Target::LateResult(result) => {
                 Box::pin(once::store_late(&self.task, &plan.once, result)).await
             }
@@ -443,6 +452,7 @@ impl Request<'_> {
                         isolation: plan.isolation,
                         reads_fresh: is_new && plan.is_fresh,
                         remember: plan.once.remember,
+                        ..Demands::default()
                     },
                     turn: None,
                     contest: Contest::default(),

@@ -1,5 +1,6 @@
 //! Events: what the driver passes to the state machine.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,10 +50,12 @@ pub enum Isolation {
 }
 
 /// What a transaction has asked for. Demands only grow, and travel with the transaction to other nodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Demands {
     /// The level of the commit.
     pub isolation: Isolation,
+    /// Keys that the transaction has read, and that its commit guards at every level.
+    pub guarded: BTreeSet<Key>,
     /// The reads must see all commits that were acknowledged before the transaction began.
     pub reads_fresh: bool,
     /// The least time for which the stored result must stay.

@@ -41,6 +41,12 @@ impl Node {
         self.parts.transactions.reliance(attempt, isolation)
     }
 
+    /// The time on which the nodes agree best, in nanoseconds since the Unix epoch: the store's, if it has a clock. Refused
+    /// while this node may not commit because of its clock.
+    pub fn agreed_time(&self, now: Now) -> Result<u64, Refusal> {
+        self.parts.transactions.replication.agreed_time(now).map_err(Refusal::ClockSkew)
+    }
+
     /// Whether an attempt runs on this node. If so, an [`Effect::Ended`](crate::Effect::Ended) will tell its end.
     pub fn runs(&self, attempt: &AttemptId) -> bool {
         self.parts.transactions.attempts.get(attempt).is_some()

@@ -357,6 +357,12 @@ pub struct TransactionRecord {
     /// For migrations only: the least time for which the result of the transaction must stay, in milliseconds.
     #[prost(uint64, tag = "39")]
     pub remember_ms: u64,
+    /// For migrations only: the keys that the commit guards at every level. Releases up to 0.3.0 ignore them. So with such keys,
+    /// `isolation` is serializable, and `askedIsolation` has the level that the transaction has asked for.
+    #[prost(string, repeated, tag = "45")]
+    pub guarded: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(int32, tag = "46")]
+    pub asked_isolation: i32,
 }
 /// A range of keys that a transaction listed: the keys that begin with `prefix`, after `startAfter`, up to and including `upTo`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

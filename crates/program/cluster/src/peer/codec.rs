@@ -121,7 +121,8 @@ pub(super) fn decode_as<M: Message + Default>(
 /// names the limit.
 pub(super) fn record_limits(max: usize) -> Vec<FieldLimit> {
     let max = max * 2;
-    let lists = [5, 6, 16, 19, 21, 22, 23, 30, 32, 33, 34].map(|field| FieldLimit::new(field, max));
+    let lists =
+        [5, 6, 16, 19, 21, 22, 23, 30, 32, 33, 34, 45].map(|field| FieldLimit::new(field, max));
     // A record inside a record contains no further records.
     let [commits, shown] = [20, 28].map(|field| FieldLimit::new(field, 0));
     let inner: Vec<_> = lists.iter().cloned().chain([commits, shown]).collect();

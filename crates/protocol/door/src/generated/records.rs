@@ -28,6 +28,36 @@ pub struct Identity {
     #[prost(bytes = "bytes", tag = "8")]
     pub steps_without_lifetimes: ::prost::bytes::Bytes,
 }
+/// The state of a lock: the value of `_aft.groups/.locks/record/NAME`. Times are nanoseconds since the Unix epoch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Lock {
+    /// A digest of the holder's text. Empty after a release.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub holder: ::prost::bytes::Bytes,
+    /// The holder's token. 0 in the record of the grant, whose timestamp is the token.
+    #[prost(fixed64, tag = "2")]
+    pub token: u64,
+    /// When the lease began or was last renewed, or when the lock was released.
+    #[prost(fixed64, tag = "3")]
+    pub since_ns: u64,
+    /// The length of the lease. 0 after a release.
+    #[prost(uint32, tag = "4")]
+    pub ttl_ms: u32,
+    /// The next holder comes first.
+    #[prost(message, repeated, tag = "5")]
+    pub waiters: ::prost::alloc::vec::Vec<Waiter>,
+}
+/// One who waits for a lock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Waiter {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub holder: ::prost::bytes::Bytes,
+    /// When its last request came, and for how long that request waits.
+    #[prost(fixed64, tag = "2")]
+    pub seen_ns: u64,
+    #[prost(uint32, tag = "3")]
+    pub wait_ms: u32,
+}
 /// The settings of a declared group: the value of `_aft.groups/TOPIC.declared/GROUP`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Declaration {

@@ -5,5 +5,6 @@ mod allocations;
 mod contention;
 mod driver;
 mod fresh;
+mod locks;
 mod outbox;
 mod quotas;

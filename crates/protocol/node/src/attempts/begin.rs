@@ -40,6 +40,7 @@ impl Attempts {
             unconfirmed: None,
             as_of,
             isolation: Isolation::default(),
+            guarded: Default::default(),
             reads_fresh: false,
             presumed_forgotten: None,
             remember: Duration::ZERO,

@@ -63,6 +63,8 @@ pub(crate) struct Attempt {
     pub(crate) as_of: Timestamp,
     /// What the commit must guarantee: the highest level that a request has asked for, on any node.
     pub(crate) isolation: Isolation,
+    /// See [`Demands::guarded`].
+    pub(crate) guarded: BTreeSet<Key>,
     /// See [`Demands::reads_fresh`].
     pub(crate) reads_fresh: bool,
     /// The keys that were read without a value, and that the store may have forgotten since. `None` until the store has
@@ -80,6 +82,7 @@ impl Attempt {
     pub(crate) fn demands(&self) -> Demands {
         Demands {
             isolation: self.isolation,
+            guarded: self.guarded.clone(),
             reads_fresh: self.reads_fresh,
             remember: self.remember,
         }
@@ -87,6 +90,7 @@ impl Attempt {
 
     pub(crate) fn demand(&mut self, more: Demands) {
         self.isolation = self.isolation.max(more.isolation);
+        self.guarded.extend(more.guarded);
         self.reads_fresh |= more.reads_fresh;
         self.remember = self.remember.max(more.remember);
     }

@@ -162,6 +162,11 @@ impl Replication {
         if is_near { corrected } else { now.wall_ns }
     }
 
+    /// See [`Node::agreed_time`](crate::Node::agreed_time).
+    pub(crate) fn agreed_time(&self, now: Now) -> Result<u64, ClockSkew> {
+        self.clock_off(now).map_or_else(|| Ok(self.corrected(now)), Err)
+    }
+
     /// Whether this node knows another clock, and its own clock agrees with most of them.
     fn is_confirmed(&self, now: Now) -> bool {
         self.config.shares_store && !self.votes(now).is_empty() && self.clock_off(now).is_none()

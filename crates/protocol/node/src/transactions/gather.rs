@@ -18,7 +18,7 @@ use super::Transactions;
 use super::attempt_probe::SettleReason;
 use super::peer_calls::{AfterMigration, PeerContinuation};
 use crate::attempts::{Phase, Prepare, Wants, leave_undecided};
-use crate::event::{Isolation, PendingRequest};
+use crate::event::PendingRequest;
 use crate::peer::{Address, GatherReply, GatherRequest, Hop, Origin, PeerMessage};
 use crate::{Refusal, Timer, Turn};
 use aft_core::{AttemptId, Key, Write};
@@ -46,6 +46,7 @@ impl Transactions {
             return self.postpone_commit(turn, txn, &why);
         }
         let Some(attempt) = self.attempts.get_mut(txn) else { return };
+        let has_guards = attempt.has_guards();
         let Phase::Preparing(prepare) = &mut attempt.phase else { return };
         let ask = std::mem::take(&mut prepare.to_merge);
         if !ask.is_empty() {
@@ -63,7 +64,7 @@ impl Transactions {
         }
         prepare.has_collected = true;
         // Only now is the level known, because a merged branch may have raised it.
-        if attempt.isolation > Isolation::ReadAtomic {
+        if has_guards {
             // A read that this node does not know of would not be checked. So every visited node must confirm that the
             // attempt has read nothing more there.
             let visited = attempt.branch_clock.visited.keys();

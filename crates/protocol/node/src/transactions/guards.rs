@@ -24,22 +24,32 @@ impl Attempt {
     /// may be outdated, because this node may not know the latest version.
     pub(super) fn relies_on_reads(&self) -> bool {
         let reads = &self.reads;
-        self.isolation == Isolation::Serializable
-            && (reads.key_count() > 0 || !reads.listed().is_empty())
+        let has_read = reads.key_count() > 0 || !reads.listed().is_empty();
+        self.isolation == Isolation::Serializable && has_read || !self.guarded.is_empty()
+    }
+
+    /// Whether the commit carries guards.
+    pub(super) fn has_guards(&self) -> bool {
+        self.isolation > Isolation::ReadAtomic || !self.guarded.is_empty()
     }
 
     /// The guards for all that the attempt was shown.
     fn guards(&self, writes: &[(Key, Write)]) -> Result<Guards, Refusal> {
         let (reads, is_serializable) = (&self.reads, self.isolation == Isolation::Serializable);
+        // At read-atomic, only the keys in `guarded` are checked.
+        let checks_updates = self.isolation > Isolation::ReadAtomic;
+        let writes = if checks_updates { writes } else { &[] };
         let is_written = |key: &Key| writes.binary_search_by(|(other, _)| other.cmp(key)).is_ok();
-        if let Some(key) = self.updates.lost() {
+        if let Some(key) = self.updates.lost().filter(|_| checks_updates) {
             return Err(Refusal::LostUpdate(key.clone()));
         }
         let ranges = if is_serializable { reads.listed() } else { &[] };
         // The guard of a range covers its keys without a value. So deleted keys do not count against the limit.
         let is_covered =
             |key: &Key| !reads.has_value(key) && ranges.iter().any(|range| range.contains(key));
-        let is_checked = |key: &Key| is_written(key) || (is_serializable && !is_covered(key));
+        let is_checked = |key: &Key| {
+            is_written(key) || (is_serializable && !is_covered(key)) || self.guarded.contains(key)
+        };
         let mut keys = Vec::new();
         for (key, pinned) in reads.pins().into_iter().filter(|(key, _)| is_checked(key)) {
             match pinned {
@@ -100,7 +110,7 @@ impl Transactions {
         Ok(())
     }
 
-    /// The guards of a commit that writes these keys. `None` for a read-atomic transaction.
+    /// The guards of a commit that writes these keys. `None` if the transaction asks for none.
     pub(super) fn guards(
         &mut self,
         now: Now,
@@ -108,7 +118,7 @@ impl Transactions {
         writes: &[(Key, Write)],
     ) -> Result<Option<Guards>, Refusal> {
         let Some(attempt) = self.attempts.get_mut(txn) else { return Ok(None) };
-        if attempt.isolation == Isolation::ReadAtomic {
+        if !attempt.has_guards() {
             return Ok(None);
         }
         let mut guards = attempt.guards(writes)?;

@@ -263,7 +263,7 @@ impl Transactions {
         if let Some(node) = attempt.branch_clock.restarted(&me, &view) {
             return Err(Refusal::Restarted(node));
         }
-        attempt.demand(view.demands);
+        attempt.demand(view.demands.clone());
         if view.fast_ballot_right {
             attempt.fast_ballot_right = FastBallotRight::Here;
         }

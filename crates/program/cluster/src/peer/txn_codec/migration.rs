@@ -138,6 +138,11 @@ fn write_view(view: &TransactionView, record: &mut TransactionRecord) {
     record.age_us = u64::try_from(view.age.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
     record.as_of_ns = view.as_of.0;
     record.isolation = wire_isolation(view.demands.isolation).into();
+    if !view.demands.guarded.is_empty() {
+        record.guarded = view.demands.guarded.iter().map(Key::to_string).collect();
+        record.asked_isolation = record.isolation;
+        record.isolation = aft_wire::Isolation::Serializable.into();
+    }
     record.reads_fresh = view.demands.reads_fresh;
     record.remember_ms = u64::try_from(view.demands.remember.as_millis()).unwrap_or(u64::MAX);
 }
@@ -163,6 +168,7 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     at_most("writes", record.held.len(), WRITES_MAX)?;
     at_most("reads", record.reads.len().saturating_add(record.missing.len()), READS_MAX)?;
     at_most("keys that appeared", record.appeared.len(), record.reads.len())?;
+    at_most("guarded keys", record.guarded.len(), READS_MAX)?;
     at_most("reads of own writes", record.own_reads.len(), record.held.len())?;
     at_most("required commits", record.shown.len(), REQUIRED_COMMITS_MAX)?;
     at_most("commits", record.commits.len(), READS_MAX)?;
@@ -218,7 +224,8 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
     let age = Duration::from_micros(record.age_us);
     let (depth, fast_ballot_right) = (record.depth, record.first_say);
     let shown = record.shown.iter().map(read_shown).collect::<Result<_, _>>()?;
-    let level = record.isolation.try_into().map_err(|_| invalid("an unknown isolation level"))?;
+    let level = if record.guarded.is_empty() { record.isolation } else { record.asked_isolation };
+    let level = level.try_into().map_err(|_| invalid("an unknown isolation level"))?;
     Ok(TransactionView {
         reads,
         abridged_reads,
@@ -237,6 +244,7 @@ pub(super) fn read_view(record: &TransactionRecord) -> Result<TransactionView, B
         as_of: Timestamp(record.as_of_ns),
         demands: Demands {
             isolation: isolation(level),
+            guarded: record.guarded.iter().map(|text| key(text)).collect::<Result<_, _>>()?,
             reads_fresh: record.reads_fresh,
             remember: Duration::from_millis(record.remember_ms),
         },

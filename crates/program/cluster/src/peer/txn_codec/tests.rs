@@ -56,7 +56,8 @@ fn view() -> TransactionView {
         required: [None, Some(commit(3))].map(shown).into(),
         as_of: Timestamp(11),
         demands: aft_node::Demands {
-            isolation: Isolation::Serializable,
+            isolation: Isolation::UpdateAtomic,
+            guarded: [aft_core::Key::parse("fence").unwrap()].into(),
             reads_fresh: true,
             remember: Duration::from_secs(9),
         },
