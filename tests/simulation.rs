@@ -297,6 +297,7 @@ const LONE_NODE: &[(&str, u64)] = &[
     ("client: commits update-atomic", 400),
     ("client: deletes a key", 1_300),
     ("client: lists keys", 750),
+    ("client: lists keys in reverse", 250),
     ("client: writes a value that expires", 500),
     ("event: lone scan", 60),
     ("result: conflict", 14),
@@ -563,6 +564,12 @@ fn an_update_that_a_parallel_branch_overwrites_is_caught() {
 #[test]
 fn a_key_that_is_missing_in_a_listing_is_caught() {
     let options = Options { flaw: Some(Flaw::Cursory), ..Options::default() };
+    assert_caught("what a node told of is read there", &options);
+}
+
+#[test]
+fn a_key_that_is_missing_in_a_listing_in_reverse_is_caught() {
+    let options = Options { flaw: Some(Flaw::SkipsGreatestKey), ..Options::default() };
     assert_caught("what a node told of is read there", &options);
 }
 

@@ -186,7 +186,11 @@ impl Calls {
                 // The order among equally old outcomes is not defined, so all of them go at once.
                 outcomes_max: 1_000,
             },
-            13 | 14 => Call::Keys { range: self.range(), keys_max: self.rng.i32(1..8) },
+            13 | 14 => Call::Keys {
+                range: self.range(),
+                keys_max: self.rng.i32(1..8),
+                reverse: number % 2 == 0,
+            },
             15 => Call::ForgetKeys {
                 after: Some(self.attempt().0).filter(|_| self.rng.bool()),
                 ended_before: first + self.rng.i64(0..60),

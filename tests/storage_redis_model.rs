@@ -106,9 +106,14 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         }
         Script::Replace => (&[heads], &[&f, &v, &w]),
         Script::ForgetKeys => (&[heads, "keys"], &[&f, &v, &g, &w]),
-        Script::List => {
-            (&[outcomes, log, heads, "keys", "indexed", "key"], &["2", "-", &format!("[{f}"), "3"])
-        }
+        Script::List if a % 2 == 0 => (
+            &[outcomes, log, heads, "keys", "indexed", "key"],
+            &["2", "-", &format!("[{f}"), "3", "ZRANGEBYLEX"],
+        ),
+        Script::List => (
+            &[outcomes, log, heads, "keys", "indexed", "key"],
+            &["2", &format!("({f}"), "-", "3", "ZREVRANGEBYLEX"],
+        ),
         Script::Page => (&[outcomes, log], &[&(a % 3).to_string(), "3", "30", "writer-1"]),
         Script::Expire => (&[outcomes, late], &[&time, &f, &v, &g, &w]),
         Script::Forget => (&[outcomes, log], &[&f, &v, "w", &g, &w, "v"]),

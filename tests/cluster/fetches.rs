@@ -18,35 +18,37 @@ fn cluster(config: NodeConfig) -> Cluster {
 
 #[test]
 fn a_page_ends_where_its_values_exceed_the_limit() {
-    assert_eq!(pages_within(25), ["ab", "cd", "ef"]);
+    assert_eq!(pages_within(25, false), ["ab", "cd", "ef"]);
+    assert_eq!(pages_within(25, true), ["fe", "dc", "ba"]);
 }
 
 #[test]
 fn a_page_has_one_value_that_exceeds_the_limit() {
-    assert_eq!(pages_within(5), NAMES);
+    assert_eq!(pages_within(5, false), NAMES);
 }
 
 /// The keys of each page of a scan with values. They are the same inside and outside of a transaction.
-fn pages_within(page_bytes_max: usize) -> Vec<String> {
+fn pages_within(page_bytes_max: usize, reverse: bool) -> Vec<String> {
     let config = NodeConfig { page_bytes_max, fetch_bytes_max: 40, ..NodeConfig::default() };
     let mut cluster = cluster(config);
     let mut scans = Vec::new();
     for txn in [None, Some(cluster.begin(0))] {
-        let (mut pages, mut after) = (Vec::new(), None);
-        while pages.is_empty() || after.is_some() {
-            let range = KeyRange { after, ..KeyRange::default() };
+        let mut pages = Vec::new();
+        let mut range = aft_node::ScanRange::new(KeyRange::default(), None, reverse);
+        loop {
             let txn = txn.clone();
             let request_id = cluster.send_request(0, |request_id| Event::Scan {
                 request_id,
                 txn,
-                range,
+                range: range.clone(),
                 keys_max: 100,
                 with_values: true,
             });
             let ClientReply::Listed { keys, next } = cluster.answer(request_id) else { panic!() };
             assert!(keys.iter().all(|(_, read)| read.value.as_deref() == Some(VALUE.as_bytes())));
             pages.push(keys.iter().map(|(key, _)| key.as_str()).collect::<String>());
-            after = next;
+            let Some(next) = next else { break };
+            range.continue_behind(next);
         }
         scans.push(pages);
     }

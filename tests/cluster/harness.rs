@@ -536,10 +536,11 @@ impl Cluster {
         &mut self,
         number: usize,
         txn: Option<&AttemptId>,
-        range: KeyRange,
+        range: impl Into<aft_node::ScanRange>,
         keys_max: usize,
     ) -> ClientReply {
         let (txn, with_values) = (txn.cloned(), false);
+        let range = range.into();
         self.ask(number, |request_id| Event::Scan { request_id, txn, range, keys_max, with_values })
     }
 
@@ -548,7 +549,7 @@ impl Cluster {
         &mut self,
         number: usize,
         txn: Option<&AttemptId>,
-        range: KeyRange,
+        range: impl Into<aft_node::ScanRange>,
         keys_max: usize,
     ) -> (Vec<String>, Option<Key>) {
         match self.ask_page(number, txn, range, keys_max) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aft_core::KeyRange;
-use aft_node::{ClientReply, NewValue, NodeConfig, Refusal};
+use aft_node::{ClientReply, NewValue, NodeConfig, Refusal, ScanRange};
 
 use super::harness::{Cluster, key};
 
@@ -66,6 +66,21 @@ fn pages_together_have_each_key_once() {
             assert_eq!(found, names, "{keys_max} keys a page");
         }
         assert!(key("k0") < key("k1"));
+    }
+}
+
+#[test]
+fn pages_in_reverse_show_all_or_nothing_of_a_commit() {
+    let below = |before| ScanRange::new(KeyRange::default(), Some(key(before)), true);
+    for mut cluster in listing(1) {
+        cluster.write(0, &[("a", "old"), ("c", "old"), ("e", "old"), ("g", "old")]);
+        let txn = cluster.begin(0);
+        let (first, next) = cluster.page(0, Some(&txn), below("g"), 1);
+        assert_eq!((first, next), (vec!["e".to_owned()], Some(key("e"))));
+        cluster.write(0, &[("b", "new"), ("f", "new")]);
+        let (rest, next) = cluster.page(0, Some(&txn), below("e"), 10);
+        assert_eq!((rest.concat(), next), ("ca".to_owned(), None), "b came together with f");
+        assert_eq!(cluster.page(0, None, below("g"), 10).0.concat(), "fecba");
     }
 }
 

@@ -273,6 +273,18 @@ pub trait Storage: Send + Sync + 'static {
         Err(StorageError::Refused("this store cannot list keys".into()))
     }
 
+    /// Like [`keys`](Self::keys), but returns the greatest keys of a range that are less than `before`, in descending order.
+    ///
+    /// The default reads the whole range with `keys`. A store that can search backwards should replace it.
+    async fn last_keys(
+        &self,
+        range: &KeyRange,
+        before: Option<&Key>,
+        max: usize,
+    ) -> Result<KeyPage, StorageError> {
+        listing::last_keys_by_reading_all(self, range, before, max).await
+    }
+
     /// Returns the commits that follow `position` in the log. Their number is bounded. A position is valid only for the
     /// scope with which it was read.
     async fn commits_since(

@@ -185,6 +185,17 @@ impl MemoryStore {
         KeyPage { keys, end: found.next().is_none() }
     }
 
+    /// [`Storage::last_keys`], synchronously.
+    pub fn last_keys_now(&self, range: &KeyRange, before: Option<&Key>, max: usize) -> KeyPage {
+        let end = range.end(before);
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let state = self.state.lock();
+        let below = state.versions.range::<str, _>((Bound::Unbounded, end)).map(|(key, _)| key);
+        let mut found = below.rev().take_while(|key| range.contains(key));
+        let keys = found.by_ref().take(max.max(1)).cloned().collect();
+        KeyPage { keys, end: found.next().is_none() }
+    }
+
     /// [`Storage::commits_since`], synchronously.
     pub fn commits_since_now(&self, position: &LogPosition) -> Result<LogPage, StorageError> {
         let from = position::decode(position)?;
@@ -455,6 +466,15 @@ impl Storage for MemoryStore {
 
     async fn keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage, StorageError> {
         Ok(self.keys_now(range, max))
+    }
+
+    async fn last_keys(
+        &self,
+        range: &KeyRange,
+        before: Option<&Key>,
+        max: usize,
+    ) -> Result<KeyPage, StorageError> {
+        Ok(self.last_keys_now(range, before, max))
     }
 
     async fn commits_since(

@@ -55,7 +55,7 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::SettleAborted(_) => 1,
         StoreRequest::Outcome(_) => 2,
         StoreRequest::Versions(..) => 3,
-        StoreRequest::Keys(..) => 4,
+        StoreRequest::Keys(..) | StoreRequest::LastKeys(..) => 4,
         StoreRequest::Plain(_) => 5,
         StoreRequest::Merge(_) => 6,
         StoreRequest::LatestVersions(_) => 7,

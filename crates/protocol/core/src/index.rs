@@ -137,6 +137,18 @@ impl VersionIndex {
         self.ordered.first(range, max).filter(|_| !(self.has_result_gaps && range.is_of_results()))
     }
 
+    /// Like [`first_keys`](Self::first_keys), for the greatest keys that are less than `before`, in descending order.
+    pub fn last_keys(
+        &self,
+        range: &KeyRange,
+        before: Option<&Key>,
+        max: usize,
+    ) -> Option<(Vec<Key>, bool)> {
+        self.ordered
+            .last(range, before, max)
+            .filter(|_| !(self.has_result_gaps && range.is_of_results()))
+    }
+
     /// Notes that keys without an entry may have versions.
     fn note_gap(&mut self) {
         self.has_gaps = true;

@@ -43,4 +43,19 @@ impl OrderedKeys {
         let first = found.by_ref().take(max).cloned().collect();
         Some((first, found.next().is_none()))
     }
+
+    /// The same for the greatest keys of a range that are less than `before`, in descending order.
+    pub(crate) fn last(
+        &self,
+        range: &KeyRange,
+        before: Option<&Key>,
+        max: usize,
+    ) -> Option<(Vec<Key>, bool)> {
+        let end = range.end(before);
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let below = self.0.as_ref()?.range::<str, _>((Bound::Unbounded, end));
+        let mut found = below.rev().take_while(|key| range.contains(key));
+        let last = found.by_ref().take(max).cloned().collect();
+        Some((last, found.next().is_none()))
+    }
 }

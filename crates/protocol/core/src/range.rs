@@ -28,6 +28,15 @@ impl KeyRange {
         after.max(&self.prefix)
     }
 
+    /// The text below which an ordered store starts to look for the greatest keys of this range that are less than `before`.
+    /// `None`: the store starts with its greatest key.
+    pub fn end(&self, before: Option<&Key>) -> Option<String> {
+        // No text lies between a key and the same key with a further NUL.
+        let behind_last = self.up_to.as_ref().map(|up_to| format!("{up_to}\0"));
+        let ends = [behind_all_with(&self.prefix), behind_last, before.map(Key::to_string)];
+        ends.into_iter().flatten().min()
+    }
+
     /// Whether the range has only keys of [results](Key::is_result).
     pub(crate) fn is_of_results(&self) -> bool {
         self.prefix.starts_with(RESULTS)
@@ -37,4 +46,12 @@ impl KeyRange {
     pub(crate) fn shows(&self, key: &Key) -> bool {
         self.contains(key) && (self.is_of_results() || !key.is_result())
     }
+}
+
+/// The least text that is greater than all texts with this prefix, if there is one.
+fn behind_all_with(prefix: &str) -> Option<String> {
+    let mut text = prefix.trim_end_matches(char::MAX).to_owned();
+    let next = (text.pop()?..=char::MAX).nth(1)?;
+    text.push(next);
+    Some(text)
 }

@@ -71,6 +71,8 @@ pub struct ReadSet {
 
 /// Memory of an entry of the read set without its text, in bytes.
 const ENTRY_BYTES: usize = 64;
+/// Most ranges that one page of a listing notes.
+const RANGES_OF_A_PAGE: usize = 3;
 
 impl ReadSet {
     /// Creates an empty read set.
@@ -227,11 +229,13 @@ impl ReadSet {
     /// Notes that a range was listed. The keys with a value in this range were read before.
     pub fn note_listed(&mut self, range: KeyRange) {
         // The pages of one listing become one range, and so do repeated listings.
-        match self.listed.last_mut() {
-            Some(last) if continues(last, &range) => {
+        let mut recent = self.listed.iter_mut().rev().take(RANGES_OF_A_PAGE);
+        match recent.find(|last| continues(last, &range) || continues(&range, last)) {
+            Some(last) => {
+                last.after = last.after.take().min(range.after);
                 last.up_to = last.up_to.take().zip(range.up_to).map(|(one, other)| one.max(other));
             }
-            _ => self.listed.push(range),
+            None => self.listed.push(range),
         }
     }
 

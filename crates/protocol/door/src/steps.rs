@@ -17,7 +17,7 @@ use aft_api::v1::{self, Entry, Failure, StepResult};
 use aft_api::{Owner, reserved};
 use aft_core::key::KEY_BYTES_MAX;
 use aft_core::{AttemptId, Key, KeyRange, Timestamp, abbreviated};
-use aft_node::{Isolation, Lifetime, NewValue, ReadValue, ValueSource};
+use aft_node::{Isolation, Lifetime, NewValue, ReadValue, ScanRange, ValueSource};
 use aft_storage::GuardSupport;
 
 /// The keys of a page, unless the request names a limit.
@@ -50,7 +50,7 @@ pub(crate) enum Step {
 }
 
 pub(crate) struct Scan {
-    range: KeyRange,
+    range: ScanRange,
     keys_max: usize,
     values: bool,
     bytes_max: usize,
@@ -257,11 +257,7 @@ impl<'a> Steps<'a> {
 
     fn scan(&self, scan: v1::Scan) -> Result<Scan, Failure> {
         let keys_max = self.page_keys(&scan)?;
-        if scan.reverse || !scan.end_before.is_empty() {
-            let why = "this sidecar has no `end_before` and no `reverse`";
-            return Err(Failure::new(aft_api::ErrorCode::Unsupported, "scan", why));
-        }
-        let v1::Scan { prefix, start_after, values, bytes_max, .. } = scan;
+        let v1::Scan { prefix, start_after, end_before, reverse, values, bytes_max, .. } = scan;
         if prefix.len() > KEY_BYTES_MAX {
             let why =
                 format!("the prefix has {} bytes, which is longer than any key", prefix.len());
@@ -269,14 +265,17 @@ impl<'a> Steps<'a> {
         }
         self.check_reserved(&prefix)?;
         self.caller.may_scan(&prefix)?;
-        let after = (!start_after.is_empty()).then(|| Key::parse(&start_after)).transpose();
-        let after =
-            after.map_err(|why| invalid("scan", format!("start_after is no key: {why}")))?;
+        let bound = |name: &str, text: &str| {
+            let key = (!text.is_empty()).then(|| Key::parse(text)).transpose();
+            key.map_err(|why| invalid("scan", format!("{name} is no key: {why}")))
+        };
+        let after = bound("start_after", &start_after)?;
+        let before = bound("end_before", &end_before)?;
         let bytes_max = match usize::try_from(bytes_max).unwrap_or(usize::MAX) {
             0 => PAGE_BYTES,
             bytes => bytes,
         };
-        let range = KeyRange { prefix, after, up_to: None };
+        let range = ScanRange::new(KeyRange { prefix, after, up_to: None }, before, reverse);
         Ok(Scan { range, keys_max, values, bytes_max, shows_reserved: self.reserved })
     }
 
@@ -500,13 +499,10 @@ impl<'a> Work<'a> {
             let (keys, next) =
                 self.task.scan(self.txn, range.clone(), scan.keys_max, scan.values).await?;
             // The rest of a hidden prefix is of no interest.
-            let end =
-                next.as_ref().and_then(hidden_by).map(|prefix| format!("{prefix}{}", char::MAX));
-            let end =
-                end.and_then(|end| Key::parse(&end).ok()).filter(|end| Some(end) > next.as_ref());
+            let end = next.as_ref().and_then(|next| far_end(&range, hidden_by(next)?, next));
             let page = page(keys.into_iter().filter(|(key, _)| hidden_by(key).is_none()), scan);
             match end {
-                Some(end) if page.entries.is_empty() => range.after = Some(end),
+                Some(end) if page.entries.is_empty() => range.continue_behind(end),
                 _ if !page.next.is_empty() => return Ok(page),
                 _ => {
                     let next = end.or(next).map(|key| key.to_string()).unwrap_or_default();
@@ -515,6 +511,12 @@ impl<'a> Work<'a> {
             }
         }
     }
+}
+
+/// The text at which a scan leaves the keys with `prefix`, if that is behind the key `next`.
+fn far_end(range: &ScanRange, prefix: &str, next: &Key) -> Option<Key> {
+    let end = if range.is_reverse() { prefix.to_owned() } else { format!("{prefix}{}", char::MAX) };
+    Key::parse(&end).ok().filter(|end| range.order(end, next).is_gt())
 }
 
 /// The entries that fit into a page. It has a `next` if some do not.

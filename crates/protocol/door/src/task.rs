@@ -18,7 +18,7 @@ use crate::turns::Turns;
 use crate::{Caller, Config};
 use aft_api::v1::Failure;
 use aft_core::timers::Timers;
-use aft_core::{AttemptId, Key, KeyRange, Map};
+use aft_core::{AttemptId, Key, Map};
 use aft_node::{
     Branch, ClientReply, Event, NewValue, Node, NodeConfig, Now, ReadValue, RequestId, SessionToken,
 };
@@ -182,11 +182,12 @@ impl Task {
     pub(crate) async fn scan(
         &self,
         txn: Option<&AttemptId>,
-        range: KeyRange,
+        range: impl Into<aft_node::ScanRange>,
         keys_max: usize,
         with_values: bool,
     ) -> Result<(Vec<(Key, ReadValue)>, Option<Key>), Failure> {
         let txn = txn.cloned();
+        let range = range.into();
         let scan = |request_id| Event::Scan { request_id, txn, range, keys_max, with_values };
         match self.ask(scan).await? {
             ClientReply::Listed { mut keys, next } => {

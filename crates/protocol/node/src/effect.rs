@@ -60,6 +60,8 @@ pub enum StoreRequest {
     Versions(Vec<(Key, Version)>, usize),
     /// List the first keys of a range, at most this number.
     Keys(KeyRange, usize),
+    /// List the greatest keys of a range that are less than the given key, at most this number, in descending order.
+    LastKeys(KeyRange, Option<Key>, usize),
     /// Look up the values of plain keys.
     Plain(Vec<Key>),
     /// Merge values of other lattices than last-writer-wins into plain keys.
@@ -118,10 +120,10 @@ pub enum ClientReply {
     Values(Vec<ReadValue>),
     /// Answer to a scan.
     Listed {
-        /// The keys that the node has read, in order. Those without a value were deleted, or have expired. If the client did
+        /// The keys that the node has read, in the order of the scan. Those without a value were deleted, or have expired. If the client did
         /// not ask for values, all values are empty.
         keys: Vec<(Key, ReadValue)>,
-        /// The key after which the next page begins. `None`: this is the last page.
+        /// The key behind which the next page continues. `None`: this is the last page.
         next: Option<Key>,
     },
     /// Answer to a put or merge: one result for each write, in the order of the request.

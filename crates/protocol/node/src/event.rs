@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::peer::{Address, PeerMessage, Precedence, SessionToken};
-use aft_core::{AttemptId, Commit, Key, KeyRange, Outcome, Timestamp, TransactionId, Write};
+use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, TransactionId, Write};
 use aft_storage::{
     ClockReading, KeyPage, LatticeType, OlderVersion, PlainValue, StorageError, Swept,
 };
@@ -135,8 +135,8 @@ pub enum Event {
         request_id: RequestId,
         /// The running attempt. `None` for a listing outside of a transaction.
         txn: Option<AttemptId>,
-        /// The keys of interest.
-        range: KeyRange,
+        /// The keys of interest, and their order.
+        range: crate::ScanRange,
         /// Most keys that the store lists for this request, at least 1.
         keys_max: usize,
         /// Whether the client wants the values, too.
@@ -250,7 +250,7 @@ pub enum StoreResult {
     /// Result of [`StoreRequest::Versions`](super::StoreRequest::Versions): the values of the first versions, in order.
     /// `None` if the store does not have the version.
     Versions(Result<Vec<Option<Bytes>>, StorageError>),
-    /// Result of [`StoreRequest::Keys`](super::StoreRequest::Keys).
+    /// Result of [`StoreRequest::Keys`](super::StoreRequest::Keys) and of `LastKeys`.
     Keys(Result<KeyPage, StorageError>),
     /// Result of [`StoreRequest::Plain`](super::StoreRequest::Plain): one value for each key, in order. `None` if the
     /// key has no plain value.

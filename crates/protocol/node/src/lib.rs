@@ -79,6 +79,7 @@ pub use peer::{
 };
 pub use read_check::{ReadsToCheck, SeenValue};
 pub use reads::ReadCounts;
+pub use reads::ScanRange;
 pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};
 pub use replication::{GossipCounts, OriginStatus};

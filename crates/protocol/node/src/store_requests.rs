@@ -20,6 +20,9 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
             StoreResult::Versions(store.versions_within(&wanted, bytes_max).await)
         }
         StoreRequest::Keys(range, max) => StoreResult::Keys(store.keys(&range, max).await),
+        StoreRequest::LastKeys(range, before, max) => {
+            StoreResult::Keys(store.last_keys(&range, before.as_ref(), max).await)
+        }
         StoreRequest::Plain(keys) => StoreResult::Plain(store.plain_values(&keys).await),
         StoreRequest::Merge(values) => {
             let each = values.iter().map(|(key, lattice, value)| store.merge(key, *lattice, value));
@@ -53,6 +56,7 @@ fn writes(request: &StoreRequest) -> bool {
         StoreRequest::Outcome(_)
             | StoreRequest::Versions(..)
             | StoreRequest::Keys(..)
+            | StoreRequest::LastKeys(..)
             | StoreRequest::Plain(_)
             | StoreRequest::LatestVersions(_)
             | StoreRequest::OlderVersions(_)
@@ -68,7 +72,7 @@ pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
         }
         StoreRequest::Outcome(_) => StoreResult::Outcome(Err(error())),
         StoreRequest::Versions(..) => StoreResult::Versions(Err(error())),
-        StoreRequest::Keys(..) => StoreResult::Keys(Err(error())),
+        StoreRequest::Keys(..) | StoreRequest::LastKeys(..) => StoreResult::Keys(Err(error())),
         StoreRequest::Plain(_) => StoreResult::Plain(Err(error())),
         StoreRequest::Merge(values) => {
             StoreResult::Merged(values.iter().map(|_| Err(error())).collect())

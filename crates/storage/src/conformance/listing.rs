@@ -38,6 +38,47 @@ pub(super) async fn keys_are_listed_in_order(on: &StoreUnderTest) {
     assert_eq!(all(on, after, 10).await, [on.key("list/a0")]);
     let up_to = KeyRange { up_to: Some(on.key("list/b")), ..within("list/") };
     assert_eq!(all(on, up_to, 10).await, expected[..5]);
+
+    for prefix in ["list/", "list/a", "list/b", "list/ü", "list/\u{10ffff}", "list/none"] {
+        descends(on, &within(prefix), None, &expected, 2).await;
+    }
+    for max in [1, 100] {
+        descends(on, &within("list/"), None, &expected, max).await;
+    }
+    // A bound may be a key, a text between two keys, or a text outside of the prefix.
+    for bound in ["lisp", "list/a", "list/a/5", "list/b", "list/b\0", "list/ü/", "lit"] {
+        let bound = Some(on.key(bound));
+        descends(on, &within("list/"), bound.clone(), &expected, 5).await;
+        descends(on, &KeyRange { up_to: bound.clone(), ..within("list/") }, None, &expected, 5)
+            .await;
+        let after = KeyRange { after: bound, ..within("list/") };
+        descends(on, &after, Some(on.key("list/bc")), &expected, 5).await;
+    }
+}
+
+/// Reads a range downwards, page by page. `stored` has all keys of the store that the range may have, in ascending order.
+async fn descends(
+    on: &StoreUnderTest,
+    range: &KeyRange,
+    mut before: Option<Key>,
+    stored: &[Key],
+    max: usize,
+) {
+    let what = format!("{range:?} before {before:?}, in pages of {max}");
+    let is_wanted =
+        |key: &&Key| range.contains(key) && before.as_ref().is_none_or(|before| *key < before);
+    let expected: Vec<_> = stored.iter().rev().filter(is_wanted).cloned().collect();
+    let mut keys = Vec::new();
+    loop {
+        let page = on.store.last_keys(range, before.as_ref(), max).await.expect("last keys");
+        assert!(page.keys.len() <= max, "a page has at most {max} keys");
+        assert!(page.end || !page.keys.is_empty(), "a page that is not the last one has keys");
+        keys.extend(page.keys);
+        if page.end || keys.len() > expected.len() {
+            return assert_eq!(keys, expected, "{what}");
+        }
+        before = keys.last().cloned();
+    }
 }
 
 /// All keys of a range, read page by page.

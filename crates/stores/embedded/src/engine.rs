@@ -239,6 +239,18 @@ impl Engine {
         self.tables.keys(Table::Versions, from)
     }
 
+    /// The last name of a version from `from` on that is less than `before`.
+    pub fn last_version_name(
+        &self,
+        from: &[u8],
+        before: &[u8],
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        if from >= before {
+            return Ok(None);
+        }
+        self.tables.last_key_between(Table::Versions, from, before)
+    }
+
     /// All log entries from the number `from` on, with their numbers.
     pub fn log_entries(
         &self,

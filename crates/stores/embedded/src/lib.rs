@@ -560,6 +560,17 @@ impl Storage for EmbeddedStore {
         self.read(move |engine| engine.keys(&range, max)).await
     }
 
+    async fn last_keys(
+        &self,
+        range: &KeyRange,
+        before: Option<&Key>,
+        max: usize,
+    ) -> Result<KeyPage, StorageError> {
+        let range = range.clone();
+        let before = before.cloned();
+        self.read(move |engine| listing::last_page(engine, &range, before.as_ref(), max)).await
+    }
+
     async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {
         self.collected_up_to.fetch_max(garbage.superseded_up_to().0, Ordering::SeqCst);
         let garbage = garbage.clone();

@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 use super::engine::Engine;
 use super::machine::Entries;
 use super::names;
+use aft_core::key::KEY_BYTES_MAX;
 use aft_core::{Key, KeyRange, Version};
 use aft_storage::{KeyPage, StorageError};
 
@@ -38,6 +39,41 @@ pub(super) fn page(engine: &Engine, range: &KeyRange, max: usize) -> Result<KeyP
             return Ok(KeyPage { keys, end: false });
         }
         next.extend(following(&mut cursor, range, &key)?.map(Reverse));
+        keys.push(key);
+    }
+    Ok(KeyPage { keys, end: true })
+}
+
+/// The last `max` keys of a range that are less than `before`, in descending order. Each key costs one search, and so does each
+/// length that occurs.
+pub(super) fn last_page(
+    engine: &Engine,
+    range: &KeyRange,
+    before: Option<&Key>,
+    max: usize,
+) -> Result<KeyPage, StorageError> {
+    let end = range.end(before);
+    let shortest = names::of_length(range.prefix.len(), &range.prefix);
+    // The last remaining key of each length.
+    let mut next = BinaryHeap::new();
+    let mut length = KEY_BYTES_MAX;
+    while let Some(found) = last(engine, &shortest, &names::below(length, end.as_deref()))? {
+        if found.as_str().len() < length {
+            // There is no such key of this length. Search again with the next length that occurs.
+            length = found.as_str().len();
+            continue;
+        }
+        next.extend(Some(found).filter(|found| range.contains(found)));
+        length -= 1;
+    }
+    let mut keys = Vec::new();
+    while let Some(key) = next.pop() {
+        if keys.len() == max.max(1) {
+            return Ok(KeyPage { keys, end: false });
+        }
+        let from = names::of_length(key.as_str().len(), &range.prefix);
+        let previous = last(engine, &from, &names::versions_of(&key))?;
+        next.extend(previous.filter(|previous| range.contains(previous)));
         keys.push(key);
     }
     Ok(KeyPage { keys, end: true })
@@ -95,6 +131,12 @@ fn following(
 /// The key of the first version from the name `from` on.
 fn first(engine: &Engine, from: &[u8]) -> Result<Option<Key>, StorageError> {
     next_key(&mut engine.version_names(from))
+}
+
+/// The key of the last version from the name `from` on that is less than the name `before`.
+fn last(engine: &Engine, from: &[u8], before: &[u8]) -> Result<Option<Key>, StorageError> {
+    let name = engine.last_version_name(from, before)?;
+    name.map(|name| names::parse_version(&name).map(|(key, _)| key)).transpose()
 }
 
 fn next_key(names: &mut Entries<'_, Vec<u8>>) -> Result<Option<Key>, StorageError> {

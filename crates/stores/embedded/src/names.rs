@@ -25,6 +25,18 @@ pub(super) fn of_length(length: usize, text: &str) -> Vec<u8> {
     [&length.to_be_bytes(), text.as_bytes()].concat()
 }
 
+/// A name behind those of all keys with this length that are less than `end`, and before the names of the other keys with this
+/// length. Without `end`, the name is behind all keys with this length.
+pub(super) fn below(length: usize, end: Option<&str>) -> Vec<u8> {
+    let mut name = of_length(length, end.unwrap_or_default());
+    // A key that is the beginning of `end` is less than `end`, whatever timestamp follows the key in a name.
+    if end.is_none_or(|end| end.len() > length) {
+        name.truncate(size_of::<u16>() + length);
+        name.extend([u8::MAX; size_of::<u64>() + 1]);
+    }
+    name
+}
+
 /// A name behind all versions of a key, and before those of the next key.
 pub(super) fn behind(key: &Key) -> Vec<u8> {
     let mut name = versions_of(key);

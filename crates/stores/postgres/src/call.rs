@@ -62,6 +62,8 @@ pub enum Call {
         range: TextRange,
         /// Most keys in the answer.
         keys_max: i32,
+        /// Whether the answer has the greatest keys, in descending order.
+        reverse: bool,
     },
     /// Reads the commits that became visible after `after`, oldest first. The answer is [`Reply::Log`].
     Log {

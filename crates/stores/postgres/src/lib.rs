@@ -258,6 +258,23 @@ fn check_size(batch: &CommitBatch) -> Result<(), StorageError> {
     Err(StorageError::Unsuitable(why))
 }
 
+impl PostgresStore {
+    async fn page_of_keys(
+        &self,
+        range: TextRange,
+        reverse: bool,
+        max: usize,
+    ) -> Result<KeyPage, StorageError> {
+        let max = max.clamp(1, PAGE_KEYS_MAX);
+        // One key more shows whether the page is the last one.
+        let keys_max = i32::try_from(max + 1).unwrap_or(i32::MAX);
+        let found = self.find(Call::Keys { range, keys_max, reverse }).await?;
+        let end = found.len() <= max;
+        let keys = found.into_iter().flatten().take(max).map(names::parse);
+        Ok(KeyPage { keys: keys.collect::<Result<_, _>>()?, end })
+    }
+}
+
 #[async_trait]
 impl Storage for PostgresStore {
     fn profile(&self) -> Profile {
@@ -334,13 +351,16 @@ impl Storage for PostgresStore {
     }
 
     async fn keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage, StorageError> {
-        let max = max.clamp(1, PAGE_KEYS_MAX);
-        // One key more shows whether the page is the last one.
-        let keys_max = i32::try_from(max + 1).unwrap_or(i32::MAX);
-        let found = self.find(Call::Keys { range: TextRange::of(range), keys_max }).await?;
-        let end = found.len() <= max;
-        let keys = found.into_iter().flatten().take(max).map(names::parse);
-        Ok(KeyPage { keys: keys.collect::<Result<_, _>>()?, end })
+        self.page_of_keys(TextRange::of(range), false, max).await
+    }
+
+    async fn last_keys(
+        &self,
+        range: &KeyRange,
+        before: Option<&Key>,
+        max: usize,
+    ) -> Result<KeyPage, StorageError> {
+        self.page_of_keys(TextRange::of(range).below(before), true, max).await
     }
 
     async fn commits_since(

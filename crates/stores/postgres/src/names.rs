@@ -86,6 +86,15 @@ impl TextRange {
         }
     }
 
+    /// The keys of this range that are less than `before`.
+    #[must_use]
+    pub fn below(mut self, before: Option<&Key>) -> Self {
+        if let Some(before) = before {
+            self.end = self.end.min(Bytes::copy_from_slice(before.as_str().as_bytes()));
+        }
+        self
+    }
+
     /// Whether a whole key is in this range.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.start <= key && self.end > key

@@ -324,7 +324,17 @@ impl Storage for RedisStore {
     }
 
     async fn keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage, StorageError> {
-        Ok(self.page_of_keys(range, max).await?)
+        Ok(self.page_of_keys(listing::Walk::upwards(range), max).await?)
+    }
+
+    async fn last_keys(
+        &self,
+        range: &KeyRange,
+        before: Option<&Key>,
+        max: usize,
+    ) -> Result<KeyPage, StorageError> {
+        let page = self.page_of_keys(listing::Walk::downwards(range, before), max).await;
+        Ok(page.map_err(listing::name_permission)?)
     }
 
     async fn commits_since(

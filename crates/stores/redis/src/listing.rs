@@ -32,22 +32,66 @@ const SPARE_KEYS: usize = 8;
 /// Greater than every byte of a UTF-8 text.
 const LAST_BYTE: u8 = 0xFF;
 
+/// The only command that the sidecar does not try at its start, because users of earlier releases have no permission for it.
+const DOWNWARDS: &str = "ZREVRANGEBYLEX";
+
+/// A way through a sorted set of keys. The bounds have the form of `ZRANGEBYLEX`.
+pub(super) struct Walk {
+    from: Vec<u8>,
+    to: Vec<u8>,
+    reverse: bool,
+}
+
+impl Walk {
+    pub(super) fn upwards(range: &KeyRange) -> Self {
+        let [from, to] = bounds(range);
+        Self { from, to, reverse: false }
+    }
+
+    pub(super) fn downwards(range: &KeyRange, before: Option<&Key>) -> Self {
+        let from = range.end(before).map_or_else(|| "+".to_owned(), |end| format!("({end}"));
+        Self { from: from.into_bytes(), to: first(range), reverse: true }
+    }
+
+    fn everything() -> Self {
+        Self { from: b"-".to_vec(), to: b"+".to_vec(), reverse: false }
+    }
+
+    fn command(&self) -> &'static str {
+        if self.reverse { DOWNWARDS } else { "ZRANGEBYLEX" }
+    }
+
+    fn order(&self, one: &str, other: &str) -> std::cmp::Ordering {
+        if self.reverse { other.cmp(one) } else { one.cmp(other) }
+    }
+}
+
+/// Adds the remedy to the failure of a listing in reverse. In a script, older servers do not name the command that they refuse.
+pub(super) fn name_permission(fault: Fault) -> Fault {
+    let why = fault.why.to_lowercase();
+    if !["noperm", "no permissions", "can't run this command"].iter().any(|text| why.contains(text))
+    {
+        return fault;
+    }
+    let remedy = "a scan in reverse needs the permission +zrevrangebylex of the Redis user";
+    Fault::new(FaultKind::Refused, format!("{remedy}: {}", fault.why))
+}
+
 impl RedisStore {
     pub(super) fn lists_keys(&self) -> bool {
         self.names.partitions().len() == 1 || self.claimant.is_some()
     }
 
-    /// The first keys of a range, at most `max`.
-    pub(super) async fn page_of_keys(&self, range: &KeyRange, max: usize) -> Result<KeyPage> {
+    /// The first keys of a walk, at most `max`.
+    pub(super) async fn page_of_keys(&self, walk: Walk, max: usize) -> Result<KeyPage> {
         let max = max.max(1);
         // One more key shows whether the range goes on.
         let mut found = match self.names.partitions() {
             [only] => {
                 self.has_listed.store(true, Ordering::Relaxed);
-                let [first, last] = bounds(range);
-                self.list(only, [&first, &last], max as u64 + 1).await?
+                self.list(only, &walk, max as u64 + 1).await?
             }
-            _ if self.claimant.is_some() => self.merge_partitions(range, max + 1).await?,
+            _ if self.claimant.is_some() => self.merge_partitions(walk, max + 1).await?,
             _ => {
                 return Err(Fault::new(
                     FaultKind::Refused,
@@ -64,15 +108,16 @@ impl RedisStore {
         Ok(KeyPage { keys: found.iter().map(parse).collect::<Result<_>>()?, end })
     }
 
-    /// At least the first `wanted` keys of a range in a cluster, or all of them.
-    async fn merge_partitions(&self, range: &KeyRange, wanted: usize) -> Result<Vec<String>> {
+    /// At least the first `wanted` keys of a walk in a cluster, or all of them.
+    async fn merge_partitions(&self, mut walk: Walk, wanted: usize) -> Result<Vec<String>> {
         let partitions = self.names.partitions();
         // Keys spread evenly, so one round is nearly always enough.
         let each = (2 * wanted / partitions.len() + SPARE_KEYS).min(wanted);
-        let ([mut first, last], mut found) = (bounds(range), Vec::new());
+        let mut found: Vec<String> = Vec::new();
         while found.len() < wanted {
             let asked = partitions.iter().map(|partition| {
-                let list = Command::new("ZRANGEBYLEX").arg(&partition.keys).args([&first, &last]);
+                let list =
+                    Command::new(walk.command()).arg(&partition.keys).args([&walk.from, &walk.to]);
                 list.arg("LIMIT").number(0).number(each as u64)
             });
             let lists = self.server.ask_each::<Vec<String>>(asked).await?;
@@ -81,14 +126,16 @@ impl RedisStore {
                 .iter()
                 .filter(|list| list.len() == each)
                 .filter_map(|list| list.last())
-                .min()
+                .min_by(|one, other| walk.order(one, other))
                 .cloned();
-            let is_known = |key: &String| known_to.as_ref().is_none_or(|known_to| key <= known_to);
+            let is_known = |key: &String| {
+                known_to.as_ref().is_none_or(|known_to| walk.order(key, known_to).is_le())
+            };
             found.extend(lists.into_iter().flatten().filter(is_known));
             let Some(known_to) = known_to else { break };
-            first = format!("({known_to}").into_bytes();
+            walk.from = format!("({known_to}").into_bytes();
         }
-        found.sort_unstable();
+        found.sort_unstable_by(|one, other| walk.order(one, other));
         Ok(found)
     }
 
@@ -105,7 +152,7 @@ impl RedisStore {
     pub(super) async fn index_new_keys(&self) -> Result<()> {
         match self.names.partitions() {
             [only] if self.has_listed.load(Ordering::Relaxed) => {
-                self.list(only, [b"-", b"+"], 0).await.map(drop)
+                self.list(only, &Walk::everything(), 0).await.map(drop)
             }
             _ => Ok(()),
         }
@@ -147,35 +194,30 @@ impl RedisStore {
     pub(super) async fn catch_up(&self, calls_max: u64) -> Result<bool> {
         let [only] = self.names.partitions() else { return Ok(true) };
         for _ in 0..calls_max {
-            if self.try_list(only, [b"-", b"+"], 0).await?.is_some() {
+            if self.try_list(only, &Walk::everything(), 0).await?.is_some() {
                 return self.add_versions(calls_max).await;
             }
         }
         Ok(false)
     }
 
-    /// Calls the script until it has added the keys of all commits. Returns the keys between two bounds, at most `max`.
-    async fn list(&self, of: &Partition, bounds: [&[u8]; 2], max: u64) -> Result<Vec<String>> {
+    /// Calls the script until it has added the keys of all commits. Returns the first keys of a walk, at most `max`.
+    async fn list(&self, of: &Partition, walk: &Walk, max: u64) -> Result<Vec<String>> {
         loop {
-            if let Some(found) = self.try_list(of, bounds, max).await? {
+            if let Some(found) = self.try_list(of, walk, max).await? {
                 return Ok(found);
             }
         }
     }
 
     /// Calls the script once. Returns `None` if keys of new commits are left to add.
-    async fn try_list(
-        &self,
-        of: &Partition,
-        bounds: [&[u8]; 2],
-        max: u64,
-    ) -> Result<Option<Vec<String>>> {
+    async fn try_list(&self, of: &Partition, walk: &Walk, max: u64) -> Result<Option<Vec<String>>> {
         let Partition { outcomes, log, latest_versions, keys, indexed, .. } = of;
         let versions = self.names.versions();
         let names = [outcomes, log, latest_versions, keys, indexed, &versions];
         let names = names.map(String::as_str);
         let call = self.server.call(Script::List, &names).number(INDEXED_AT_ONCE);
-        let call = call.args(bounds).number(max);
+        let call = call.args([&walk.from, &walk.to]).number(max).arg(walk.command());
         let (is_behind, found) = self.server.ask::<(u64, Vec<String>)>(call).await?;
         Ok((is_behind == 0).then_some(found))
     }

@@ -4,7 +4,7 @@
 //! those of older versions of aft, too. A process keeps the set up to date if the store is large, or if its node evicts keys.
 //!
 //! A member is the key, the byte FF, the version as `heads` has it with each byte inverted, and FF again. So the versions of a key
-//! follow each other, newest first. `ZREVRANGEBYLEX` would need a permission that users of the store do not have.
+//! follow each other, newest first. `ZREVRANGEBYLEX` would need a permission that users of the store need not have.
 //!
 //! Older versions of aft delete a value and leave its member. Such a member reads as collected, until a sweep removes it.
 

@@ -168,6 +168,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         StoreRequest::Outcome(_) => "ask: outcome",
         StoreRequest::Versions(..) => "ask: versions",
         StoreRequest::Keys(..) => "ask: keys",
+        StoreRequest::LastKeys(..) => "ask: last keys",
         StoreRequest::Plain(_) => "ask: plain",
         StoreRequest::Merge(_) => "ask: merge",
         StoreRequest::LatestVersions(_) => "ask: heads",

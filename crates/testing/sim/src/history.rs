@@ -188,6 +188,8 @@ impl DurableCommit {
 pub struct History {
     /// All attempts.
     pub attempts: Vec<Attempt>,
+    /// The pages that clients have listed.
+    pub(crate) pages: Vec<crate::judge::pages::Page>,
     /// The commits in the store's log.
     pub landed: Vec<DurableCommit>,
     /// The commits that the store lost in failovers.

@@ -225,6 +225,8 @@ pub enum Flaw {
     InexactGuards,
     /// Nodes are not told that the store has failed over, and keep what they have cached.
     KeepsHistory,
+    /// The store forgets the first key of each listing in reverse.
+    SkipsGreatestKey,
     /// The store forgets the last key of each listing.
     Cursory,
     /// The store forgets deletions before it has deleted the older values.

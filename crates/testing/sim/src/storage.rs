@@ -164,6 +164,13 @@ impl World<'_> {
                 }
                 StoreResult::Keys(Ok(page))
             }
+            StoreRequest::LastKeys(range, before, max) => {
+                let mut page = self.store.last_keys_now(&range, before.as_ref(), max);
+                if self.options.flaw == Some(Flaw::SkipsGreatestKey) && page.keys.len() > 1 {
+                    page.keys.remove(0);
+                }
+                StoreResult::Keys(Ok(page))
+            }
             StoreRequest::Plain(keys) => StoreResult::Plain(Ok(self.store.plain_values_now(&keys))),
             StoreRequest::Merge(values) => {
                 values.iter().for_each(|(key, _, value)| self.merge_in_store(key, value));

@@ -378,7 +378,7 @@ fn scan_keys(message: Bytes, route: ReplyRoute<'_>, limits: &RequestLimits) -> R
             Box::new(move |request_id| Event::Scan {
                 request_id,
                 txn,
-                range,
+                range: range.into(),
                 keys_max,
                 with_values,
             }),

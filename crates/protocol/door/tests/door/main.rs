@@ -8,3 +8,4 @@ mod fresh;
 mod locks;
 mod outbox;
 mod quotas;
+mod ranges;

@@ -137,10 +137,12 @@ impl Attempt {
     }
 
     /// Notes that a scan shows all keys of a range to the client.
-    pub(crate) fn note_listed(&mut self, range: &KeyRange, read: Option<BranchRead>) {
-        self.reads.note_listed(range.clone());
+    pub(crate) fn note_listed(&mut self, range: &crate::ScanRange, read: Option<BranchRead>) {
+        for part in range.parts_to_note(&self.reads) {
+            self.reads.note_listed(part);
+        }
         if let Some(read) = read {
-            self.updates.note_branch_listing(range, read);
+            range.parts().iter().for_each(|part| self.updates.note_branch_listing(part, read));
         }
     }
 

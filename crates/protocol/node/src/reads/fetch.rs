@@ -38,7 +38,7 @@ pub(crate) struct Fetch {
 }
 
 impl Reads {
-    /// Fetches the values of versions, and goes on with `then`. The versions of a scan must be in the order of their keys.
+    /// Fetches the values of versions, and goes on with `then`. The versions of a scan must be in the order of the scan.
     pub(super) fn fetch_values(
         &mut self,
         turn: &mut Turn<'_>,

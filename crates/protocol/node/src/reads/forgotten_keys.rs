@@ -174,7 +174,16 @@ impl Reads {
     }
 
     /// Begins the proofs that a get needs. The get then chooses again.
-    pub(super) fn prove_forgotten(&mut self, turn: &mut Turn<'_>, get: Get, unproven: Unproven) {
+    pub(super) fn prove_forgotten(
+        &mut self,
+        turn: &mut Turn<'_>,
+        get: Get,
+        mut unproven: Unproven,
+    ) {
+        // A page that has no room for all values keeps its first keys.
+        if get.scan.as_ref().is_some_and(|scan| scan.range().is_reverse()) {
+            unproven.reverse();
+        }
         self.ask_for_old_values(turn, Inquiry { began: get.asked_at, get: Some(get), unproven });
     }
 

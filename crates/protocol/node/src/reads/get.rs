@@ -259,7 +259,7 @@ impl Reads {
             Ok(chosen) => {
                 if !unlisted.is_empty() {
                     get.keys.extend(unlisted);
-                    get.keys.sort_unstable();
+                    get.sort_page();
                     return self.choose(turn, txns, get);
                 }
                 Self::note_shown(txns, &get);

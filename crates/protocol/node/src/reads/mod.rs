@@ -11,6 +11,7 @@ mod get;
 mod merge;
 mod older_versions;
 mod scan;
+mod scan_range;
 mod store_results;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use budget::ReadBudget;
 use buffered_read::PendingGet;
 pub use counts::ReadCounts;
 pub(crate) use scan::Scan;
+pub use scan_range::ScanRange;
 use store_results::ReadContinuation;
 
 /// The reads that have no answer yet. See the [module documentation](self).

@@ -6,6 +6,8 @@
 //! 2. The node reads these keys like those of one get, together with the transaction's own writes in the range.
 //! 3. A chosen commit may have written further keys in the range, which the store's list did not have yet. Then the node reads
 //!    these keys, too.
+//!
+//! All lists of keys here are in the order of the scan. In reverse, the first key is the greatest one.
 
 use std::sync::Arc;
 
@@ -14,13 +16,14 @@ use bytes::Bytes;
 use super::Reads;
 use super::choice::Chosen;
 use super::get::{Get, Reading};
+use super::scan_range::ScanRange;
 use super::store_results::ReadContinuation;
 use crate::effect::{ClientReply, ReadValue};
 use crate::event::RequestId;
 use crate::replication::Replication;
 use crate::transactions::Transactions;
-use crate::{Now, Refusal, StoreRequest, Turn};
-use aft_core::{AttemptId, Commit, Key, KeyRange, ReadSet};
+use crate::{Now, Refusal, Turn};
+use aft_core::{AttemptId, Commit, Key, ReadSet};
 use aft_storage::KeyPage;
 
 /// A page ends after this number of keys without a value. The node reads a page in one step, and other requests wait.
@@ -34,7 +37,7 @@ const GROWTH: usize = 8;
 #[derive(Debug, Clone)]
 pub(crate) struct Scan {
     /// The keys of interest. When the store has listed the first ones, the range ends with the last of them.
-    range: KeyRange,
+    range: ScanRange,
     /// Most keys with a value in the page.
     keys_max: usize,
     with_values: bool,
@@ -42,7 +45,7 @@ pub(crate) struct Scan {
     listing: Option<Listing>,
     /// The keys that the store itself has listed, in order. Only kept in a scan without values.
     stored: Vec<Key>,
-    /// The key after which the next page begins. `None`: this is the last page.
+    /// The key behind which the next page continues. `None`: this is the last page.
     next: Option<Key>,
 }
 
@@ -56,12 +59,12 @@ struct Listing {
 }
 
 impl Scan {
-    pub(crate) fn new(range: KeyRange, keys_max: usize, with_values: bool) -> Self {
+    pub(crate) fn new(range: ScanRange, keys_max: usize, with_values: bool) -> Self {
         let (keys_max, listing) = (keys_max.max(1), Some(Listing::default()));
         Self { range, keys_max, with_values, listing, stored: Vec::new(), next: None }
     }
 
-    pub(super) fn range(&self) -> &KeyRange {
+    pub(super) fn range(&self) -> &ScanRange {
         &self.range
     }
 
@@ -82,13 +85,13 @@ impl Scan {
     ) -> bool {
         self.with_values
             || (replication.may_have_forgotten_keys(now, commit)
-                && self.stored.binary_search(key).is_err())
+                && !self.range.is_among(&self.stored, key))
     }
 
     /// Lets the page end with `last`.
     fn end_at(&mut self, last: &Key) {
         self.next = Some(last.clone());
-        self.range.up_to = Some(last.clone());
+        self.range.end_at(last.clone());
     }
 
     /// The answer to the client.
@@ -114,8 +117,15 @@ impl Get {
         let mut keys = wanted.iter().take(fetched).map(|(key, _)| key);
         if let Some(last) = keys.rfind(|key| scan.range.contains(key)) {
             scan.end_at(last);
-            self.keys.retain(|key| key <= last);
+            self.keys.retain(|key| scan.range.order(key, last).is_le());
         }
+    }
+
+    /// Puts the keys of a scan into its order, each key once.
+    pub(super) fn sort_page(&mut self) {
+        let Some(scan) = &self.scan else { return };
+        self.keys.sort_by(|one, other| scan.range.order(one, other));
+        self.keys.dedup();
     }
 }
 
@@ -127,7 +137,8 @@ impl Reading {
         txns: &Transactions,
         place: usize,
     ) -> Result<(), Refusal> {
-        let hidden = self.keys.split_off(place.min(self.keys.len()));
+        let mut hidden = self.keys.split_off(place.min(self.keys.len()));
+        hidden.sort_unstable();
         if let (Some(scan), Some(last)) = (&mut self.scan, self.keys.last()) {
             scan.end_at(last);
         }
@@ -163,13 +174,15 @@ impl Reads {
     /// Lists further keys of a scan, at most `wanted`.
     fn list(&mut self, turn: &mut Turn<'_>, txns: &mut Transactions, get: Get, wanted: usize) {
         let Some(Scan { range, .. }) = get.scan.as_deref() else { return };
-        let after = get.keys.last().or(range.after.as_ref()).cloned();
-        let rest = KeyRange { after, ..range.clone() };
-        match txns.replication.index().first_keys(&rest, wanted) {
-            Some((keys, end)) => self.keys_listed(turn, txns, get, KeyPage { keys, end }),
+        let mut rest = range.clone();
+        if let Some(last) = get.keys.last() {
+            rest.continue_behind(last.clone());
+        }
+        match rest.page_of(txns.replication.index(), wanted) {
+            Some(page) => self.keys_listed(turn, txns, get, page),
             None if self.config.lists_keys => {
                 let within = Some(self.config.time_left(turn.now, get.asked_at));
-                let request = StoreRequest::Keys(rest, wanted);
+                let request = rest.request(wanted);
                 self.store_ops.send(turn, request, ReadContinuation::Keys { get }, within);
             }
             None => turn.reply(get.request_id, ClientReply::Refused(Refusal::NotListed)),
@@ -182,9 +195,10 @@ impl Reads {
         turn: &mut Turn<'_>,
         txns: &mut Transactions,
         mut get: Get,
-        page: KeyPage,
+        mut page: KeyPage,
     ) {
-        if let Some(listing) = get.scan.as_mut().and_then(|scan| scan.listing.as_mut()) {
+        if let Some(Scan { range, listing: Some(listing), .. }) = get.scan.as_deref_mut() {
+            range.trim(&mut page);
             listing.is_at_end = page.end;
         }
         get.keys.extend(page.keys);
@@ -233,9 +247,8 @@ impl Reads {
     ) {
         let Some(scan) = &mut get.scan else { return };
         scan.listing = None;
-        if !is_last {
-            scan.next = get.keys.last().cloned();
-            scan.range.up_to.clone_from(&scan.next);
+        if let Some(last) = get.keys.last().filter(|_| !is_last) {
+            scan.end_at(last);
         }
         if self.config.lists_keys && !scan.with_values {
             scan.stored.clone_from(&get.keys);
@@ -244,10 +257,9 @@ impl Reads {
             let range = &scan.range;
             let written = attempt.writes.keys().chain(attempt.branch_clock.held.keys());
             get.keys.extend(written.filter(|key| range.contains(key)).cloned());
-            get.keys.extend(attempt.reads.bound_in(range));
+            get.keys.extend(bound_in(&attempt.reads, range));
         }
-        get.keys.sort();
-        get.keys.dedup();
+        get.sort_page();
         self.choose(turn, txns, get);
     }
 
@@ -257,7 +269,8 @@ impl Reads {
         let (scan, attempt) = (get.scan.as_ref()?, txns.attempts.get(get.txn.as_ref()?)?);
         let mut living = get.keys.iter().zip(chosen).filter(|(_, chosen)| chosen.has_value());
         let (first_hidden, _) = living.nth(scan.keys_max)?;
-        let is_hidden = |key: &&Key| *key >= first_hidden && scan.range.contains(key);
+        let is_hidden =
+            |key: &&Key| scan.range.order(key, first_hidden).is_ge() && scan.range.contains(key);
         attempt.reads.appeared().find(is_hidden).cloned()
     }
 
@@ -265,12 +278,17 @@ impl Reads {
     /// store's list did not have them yet.
     pub(super) fn unlisted(get: &Get, reads: &ReadSet) -> Vec<Key> {
         let Some(scan) = &get.scan else { return Vec::new() };
-        let mut bound = reads.bound_in(&scan.range);
-        bound.retain(|key| get.keys.binary_search(key).is_err());
+        let mut bound = bound_in(reads, &scan.range);
+        bound.retain(|key| !scan.range.is_among(&get.keys, key));
         bound.sort_unstable();
         bound.dedup();
         bound
     }
+}
+
+/// The keys of a range that must have a value for a transaction, because of its earlier reads.
+fn bound_in(reads: &ReadSet, range: &ScanRange) -> Vec<Key> {
+    range.parts().iter().flat_map(|part| reads.bound_in(part)).collect()
 }
 
 /// Whether a scan will probably find a value for `key`. Only the choice of a version tells for sure.

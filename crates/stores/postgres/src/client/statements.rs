@@ -133,6 +133,23 @@ const OLDER_VERSIONS: &str = concat!(
     ORDER BY place"
 );
 const KEYS: &str = "SELECT whole_key FROM aft.list_keys($1, $2, $3)";
+/// The mirror image of the function `list_keys`. It is no function, so that it needs no upgrade of the schema.
+const LAST_KEYS: &str = "
+    WITH RECURSIVE short (key, place) AS (
+        (SELECT key, 1 FROM aft.versions WHERE key >= $1 AND key < $2 ORDER BY key DESC LIMIT 1)
+        UNION ALL
+        SELECT previous.key, short.place + 1 FROM short, LATERAL (
+            SELECT one.key FROM aft.versions AS one WHERE one.key >= $1 AND one.key < short.key ORDER BY one.key DESC LIMIT 1
+        ) AS previous
+        WHERE short.place < $3
+    ), long AS (
+        SELECT DISTINCT ON (substring(long_key FOR 1000), long_key) long_key FROM aft.versions
+        WHERE long_key IS NOT NULL AND long_key >= $1 AND long_key < $2
+            AND substring(long_key FOR 1000) >= substring($1 FOR 1000)
+            AND substring(long_key FOR 1000) <= substring($2 FOR 1000)
+        ORDER BY substring(long_key FOR 1000) DESC, long_key DESC LIMIT $3
+    )
+    SELECT key FROM short UNION ALL SELECT long_key FROM long ORDER BY 1 DESC LIMIT $3";
 /// The first six columns say what this statement sees. They are on each row, and on a row of their own if there are no
 /// commits. A page ends after 1 MiB of write sets. The last column says whether commits follow that are not on the page.
 const LOG: &str = concat!(
@@ -275,6 +292,7 @@ pub(crate) struct Statements {
     latest_versions: String,
     older_versions: String,
     keys: String,
+    last_keys: String,
     log: String,
     superseded: String,
     collect: String,
@@ -304,6 +322,7 @@ impl Statements {
             latest_versions: text(LATEST_VERSIONS),
             older_versions: text(OLDER_VERSIONS),
             keys: text(KEYS),
+            last_keys: text(LAST_KEYS),
             log: text(LOG),
             superseded: text(SUPERSEDED),
             collect: text(COLLECT),
@@ -344,13 +363,14 @@ impl Statements {
                 Ok(Reply::Records { records, primary })
             }
             Call::OlderVersions(wanted) => older(client, &self.older_versions, wanted).await,
-            Call::Keys { range, keys_max } => {
+            Call::Keys { range, keys_max, reverse } => {
                 let parameters: [Parameter<'_>; 3] = [
                     (&&range.start[..], Type::BYTEA),
                     (&&range.end[..], Type::BYTEA),
                     (keys_max, Type::INT4),
                 ];
-                found(&client.query_typed(&self.keys, &parameters).await?)
+                let statement = if *reverse { &self.last_keys } else { &self.keys };
+                found(&client.query_typed(statement, &parameters).await?)
             }
             Call::Log { after, except, commits_max } => {
                 let parameters: [Parameter<'_>; 4] = [

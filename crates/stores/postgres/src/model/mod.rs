@@ -143,8 +143,12 @@ impl Tables {
                 self.records(writers)
             }
             Call::OlderVersions(wanted) => self.older(wanted),
-            Call::Keys { range, keys_max } => {
-                let keys = self.keys_in(range).into_iter().take(*keys_max as usize);
+            Call::Keys { range, keys_max, reverse } => {
+                let mut keys: Vec<_> = self.keys_in(range).into_iter().collect();
+                if *reverse {
+                    keys.reverse();
+                }
+                let keys = keys.into_iter().take(*keys_max as usize);
                 Reply::Found(keys.map(|(whole_key, _)| Some(whole_key)).collect())
             }
             Call::Log { after, except, commits_max } => self.log(after, *except, *commits_max),

@@ -3,8 +3,9 @@
 --
 -- KEYS: outcomes, log, latest versions, all keys, the number of the last indexed log entry, the common beginning of
 -- the keys of all versions.
--- ARGV: most steps of indexing; the first and the last key in the form of `ZRANGEBYLEX`, most keys.
+-- ARGV: most steps of indexing; the first and the last key in the form of `ZRANGEBYLEX`, most keys; the command that
+-- lists them: `ZRANGEBYLEX` or `ZREVRANGEBYLEX`.
 if index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], ARGV[1]) then
     return {1, {}}
 end
-return {0, redis.call('ZRANGEBYLEX', KEYS[4], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])}
+return {0, redis.call(ARGV[5], KEYS[4], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])}

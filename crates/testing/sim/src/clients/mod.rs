@@ -30,7 +30,8 @@ use super::history::{
     Refused, ReportedCommit, ReportedVerdict, Value, Verdict, is_deletion,
 };
 use super::world::{SimEvent, World, decode};
-use aft_core::{AttemptId, Key, KeyRange, TransactionId};
+use crate::judge::pages::{AskedPage, Page};
+use aft_core::{AttemptId, Key, TransactionId};
 use aft_node::{Branch, ClientReply, ReadValue, Refusal, RequestId, SessionToken, ValueSource};
 
 /// Time after which a client stops waiting for an answer.
@@ -92,7 +93,7 @@ enum PendingRequest {
     Scan {
         attempt_index: usize,
         operation: usize,
-        range: KeyRange,
+        asked: AskedPage,
     },
     Continue {
         attempt_index: usize,
@@ -331,10 +332,12 @@ fn write_down(
             RequestResult::Done
         }
         (
-            PendingRequest::Scan { attempt_index, operation, range },
+            PendingRequest::Scan { attempt_index, operation, asked },
             ClientReply::Listed { keys, next },
         ) => {
-            note_listed(world, attempt_index, operation, KeyRange { up_to: next, ..range }, keys);
+            let living = keys.iter().filter(|(_, read)| read.value.is_some());
+            let page = Page { asked, keys: living.map(|(key, _)| key.clone()).collect(), next };
+            note_listed(world, attempt_index, operation, page, keys);
             note_done(world, attempt_index, operation);
             RequestResult::Done
         }
@@ -500,14 +503,15 @@ fn note_listed(
     world: &mut World<'_>,
     attempt_index: usize,
     operation: usize,
-    range: KeyRange,
+    page: Page,
     listed: Vec<(Key, ReadValue)>,
 ) {
     let read = |key: &Key| {
         let found = listed.iter().find(|(of, _)| of == key).map(|(_, read)| read.clone());
         found.unwrap_or(ReadValue::new(None, ValueSource::Nothing))
     };
-    let keys = world.keys_in(&range);
+    let keys = world.keys_in(&page);
+    world.history.pages.push(page);
     let values: Vec<_> = keys.iter().map(read).collect();
     let attempt = world.history.attempts.get_mut(attempt_index);
     let operation_asked = attempt.and_then(|attempt| attempt.operations.get_mut(operation));

@@ -5,9 +5,10 @@ use std::time::Duration;
 use super::rereads::ORDINARY;
 use super::{Actor, Expectations, Outstanding, PATIENCE, PendingRequest, note_asked, record};
 use crate::history::{Floor, OperationKind, Value, deletion, is_deletion};
+use crate::judge::pages::AskedPage;
 use crate::world::{SimEvent, World, encode};
 use aft_core::{AttemptId, Key, KeyRange, TransactionId};
-use aft_node::{Event, Isolation, Lifetime, NewValue, RequestId};
+use aft_node::{Event, Isolation, Lifetime, NewValue, RequestId, ScanRange};
 
 /// The level at which an attempt commits, if the store has isolation levels.
 pub(super) fn level_of(attempt_index: usize) -> Isolation {
@@ -147,9 +148,14 @@ impl World<'_> {
         txn: Option<AttemptId>,
     ) {
         let after = self.rng.bool().then(|| self.any_key());
-        let range = KeyRange { prefix: ORDINARY.to_owned(), after, up_to: None };
+        let before = self.rng.bool().then(|| self.any_key());
+        // Few ranges are empty.
+        let is_swapped = after > before && before.is_some() && self.rng.u8(..8) > 0;
+        let (after, before) = if is_swapped { (before, after) } else { (after, before) };
+        let reverse = self.rng.bool();
         let keys_max = self.rng.usize(1..8);
-        self.ask_range(actor, site, attempt_index, txn, range, keys_max);
+        let asked = AskedPage { prefix: ORDINARY.to_owned(), after, before, reverse, keys_max };
+        self.ask_range(actor, site, attempt_index, txn, asked);
     }
 
     pub(super) fn ask_range(
@@ -158,25 +164,28 @@ impl World<'_> {
         site: usize,
         attempt_index: usize,
         txn: Option<AttemptId>,
-        range: KeyRange,
-        keys_max: usize,
+        asked: AskedPage,
     ) {
         let what = unanswered_read(Vec::new(), true);
         let operation = note_asked(self, actor, attempt_index, site, what);
-        let asked = range.clone();
+        let AskedPage { prefix, after, before, reverse, keys_max } = asked.clone();
+        let range = ScanRange::new(KeyRange { prefix, after, up_to: None }, before, reverse);
         let request_id = self.request(site, |request_id| Event::Scan {
             request_id,
             txn,
-            range: asked,
+            range,
             keys_max,
             with_values: true,
         });
         self.report.counts.note("client: lists keys");
+        if reverse {
+            self.report.counts.note("client: lists keys in reverse");
+        }
         self.wait(
             actor,
             site,
             request_id,
-            PendingRequest::Scan { attempt_index, operation, range },
+            PendingRequest::Scan { attempt_index, operation, asked },
         );
     }
 

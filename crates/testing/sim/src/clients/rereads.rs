@@ -8,8 +8,9 @@ use std::time::Duration;
 use super::requests::level_of;
 use super::{Actor, record};
 use crate::history::{Value, deletion};
+use crate::judge::pages::{AskedPage, Page};
 use crate::world::{SimEvent, World, key};
-use aft_core::{AttemptId, Key, KeyRange};
+use aft_core::{AttemptId, Key};
 use aft_node::Isolation;
 
 /// The prefix of the ordinary keys.
@@ -56,11 +57,11 @@ fn key_below(prefix: &str, number: usize) -> Key {
 }
 
 impl World<'_> {
-    /// All keys of a range that clients may write.
-    pub(super) fn keys_in(&self, range: &KeyRange) -> Vec<Key> {
-        let count = if range.prefix == ORDINARY { self.options.keys } else { ROOM_KEYS };
-        let keys = (0..count).map(|number| key_below(&range.prefix, number));
-        keys.filter(|key| range.contains(key)).collect()
+    /// All keys that a page covers, and that clients may write.
+    pub(super) fn keys_in(&self, page: &Page) -> Vec<Key> {
+        let count = if page.asked.prefix == ORDINARY { self.options.keys } else { ROOM_KEYS };
+        let keys = (0..count).map(|number| key_below(&page.asked.prefix, number));
+        keys.filter(|key| page.covers(key)).collect()
     }
 
     /// Draws whether an attempt follows a script, and the script's key.
@@ -124,7 +125,6 @@ impl World<'_> {
         id: AttemptId,
         step: Step,
     ) {
-        let all_below = |prefix| KeyRange { prefix, after: None, up_to: None };
         match step {
             Step::Get(target) => {
                 let key = target.key();
@@ -133,16 +133,32 @@ impl World<'_> {
                 self.ask_get(actor, site, attempt_index, (!is_forgotten).then_some(id), vec![key]);
             }
             Step::Scan(target) => {
-                let (range, keys_max) = (all_below(target.prefix()), self.options.keys + ROOM_KEYS);
-                self.ask_range(actor, site, attempt_index, Some(id), range, keys_max);
+                let asked = AskedPage {
+                    prefix: target.prefix(),
+                    after: None,
+                    // The bound is the neighbour that rivals write now and then.
+                    before: (target.number == 0 && self.chance(40))
+                        .then(|| key_below(&target.prefix(), 1)),
+                    reverse: self.chance(40),
+                    keys_max: self.options.keys + ROOM_KEYS,
+                };
+                self.ask_range(actor, site, attempt_index, Some(id), asked);
             }
             Step::ScanHead => {
                 let first = key(0);
                 if self.newest.get(&first).is_some_and(|new| self.end_of(&first, new).is_some()) {
                     self.report.counts.note("client: lists a few keys behind deleted ones");
                 }
-                let (range, keys_max) = (all_below(ORDINARY.to_owned()), self.rng.usize(1..=2));
-                self.ask_range(actor, site, attempt_index, Some(id), range, keys_max);
+                let reverse = self.chance(30);
+                let asked = AskedPage {
+                    prefix: ORDINARY.to_owned(),
+                    after: None,
+                    // In reverse, the scan begins right above the deleted keys.
+                    before: reverse.then(|| key(self.rng.usize(2..=4))),
+                    reverse,
+                    keys_max: self.rng.usize(1..=2),
+                };
+                self.ask_range(actor, site, attempt_index, Some(id), asked);
             }
             Step::Put(target) => {
                 let writes = vec![self.write_of(target.key())];

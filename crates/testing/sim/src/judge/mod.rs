@@ -7,6 +7,7 @@ pub(crate) mod door;
 mod isolation;
 mod lost;
 mod needed;
+pub(crate) mod pages;
 mod reads;
 mod refused;
 mod sessions;
@@ -53,6 +54,7 @@ pub fn judge(history: &History) -> Vec<Violation> {
         judge.reads(attempt);
     }
     judge.isolation();
+    judge.violations.extend(history.pages.iter().filter_map(pages::Page::violation));
     if history.is_fair {
         judge.deletions();
     }

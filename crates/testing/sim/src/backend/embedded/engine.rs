@@ -254,6 +254,17 @@ impl Tables for SimTables {
         Ok(from.take_while(|key| key.starts_with(prefix)).last().cloned())
     }
 
+    fn last_key_between(
+        &self,
+        table: Table,
+        from: &[u8],
+        before: &[u8],
+    ) -> std::result::Result<Option<Vec<u8>>, StorageError> {
+        let state = self.0.lock();
+        let last = state.tables[table as usize].rows.range(..before.to_vec()).next_back();
+        Ok(last.map(|(key, _)| key.clone()).filter(|key| &key[..] >= from))
+    }
+
     fn sequence(&self) -> u64 {
         self.0.lock().sequence
     }

@@ -84,6 +84,7 @@ const COMMANDS: &[CommandKind] = &[
     command("ZRANGEBYLEX", Effect::Reads, Keyspace::zrangebylex),
     command("ZRANGEBYSCORE", Effect::Reads, Keyspace::zrangebyscore),
     command("ZREM", Effect::Shrinks, Keyspace::zrem),
+    command("ZREVRANGEBYLEX", Effect::Reads, Keyspace::zrevrangebylex),
 ];
 
 const fn command(

@@ -129,13 +129,25 @@ impl Keyspace {
     /// `ZRANGEBYLEX key min max [LIMIT offset count]`, for sets whose members all have the same score.
     pub fn zrangebylex(&mut self, args: &[&[u8]]) -> Answer {
         let [key, min, max, rest @ ..] = args else { return Err(wrong_arguments()) };
-        let (min, max) = (MemberBound::read(min)?, MemberBound::read(max)?);
         let (skip, most) = limit(rest)?;
+        Ok(Reply::List(self.between(key, min, max)?.into_iter().skip(skip).take(most).collect()))
+    }
+
+    /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`, for the same sets.
+    pub fn zrevrangebylex(&mut self, args: &[&[u8]]) -> Answer {
+        let [key, max, min, rest @ ..] = args else { return Err(wrong_arguments()) };
+        let (skip, most) = limit(rest)?;
+        Ok(Reply::List(
+            self.between(key, min, max)?.into_iter().rev().skip(skip).take(most).collect(),
+        ))
+    }
+
+    fn between(&mut self, key: &[u8], min: &[u8], max: &[u8]) -> Answer<Vec<Reply>> {
+        let (min, max) = (MemberBound::read(min)?, MemberBound::read(max)?);
         let members = self.read::<SortedSet>(key)?.into_iter().flat_map(SortedSet::keys);
         let found = members.filter(|member| {
             min.admits(member, Ordering::Greater) && max.admits(member, Ordering::Less)
         });
-        let found = found.skip(skip).take(most);
-        Ok(Reply::List(found.cloned().map(Reply::Bytes).collect()))
+        Ok(found.cloned().map(Reply::Bytes).collect())
     }
 }
