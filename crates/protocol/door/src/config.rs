@@ -21,7 +21,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest time for which work may ask to be remembered.
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// The fields of a request that some releases ignore.
-const FEATURES: [&str; 5] = ["confirm", "fresh", "locks", "ranges", "remember"];
+const FEATURES: &[&str] = &["confirm", "fresh", "locks", "ranges", "remember", "watch"];
 
 /// What the door needs to know beside the configuration of its node.
 #[derive(Debug, Clone)]
@@ -34,6 +34,8 @@ pub struct Config {
     pub connection_transactions_max: usize,
     /// The most requests of one connection that may wait for their replies.
     pub connection_requests_max: usize,
+    /// The most watches. Their requests do not count for `connection_requests_max`.
+    pub watches_max: usize,
     /// Whether a repeated read returns the newest value. The door tells it, so that clients keep no values.
     pub reads_newest: bool,
     /// Gives the address of a node in the spelling of the nodes, or says why a text is no address.
@@ -47,6 +49,7 @@ impl Default for Config {
             keys_max: 65_536,
             connection_transactions_max: 25_000,
             connection_requests_max: 16_384,
+            watches_max: 50_000,
             reads_newest: false,
             node_address: |text| Ok(text.to_owned()),
         }

@@ -22,7 +22,7 @@ use crate::plan::{End, Once, Plan, Target, level_of};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
 use crate::turns::{Turn, Turns};
-use crate::{Caller, Config, content_types};
+use crate::{Caller, Config, content_types, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, TransactRequest, TransactResponse};
 use aft_core::timers::Timers;
@@ -66,6 +66,7 @@ struct Call {
     id: CallId,
     connection: u64,
     wants_limits: bool,
+    is_watch: bool,
     tried: Try,
     /// The memory of the steps.
     bytes: usize,
@@ -92,7 +93,15 @@ struct Remembered {
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 struct Usage {
     requests: usize,
+    /// The requests of watches. They wait for long, and must not crowd the others out.
+    watches: usize,
     transactions: usize,
+}
+
+impl Usage {
+    fn requests_like(&mut self, call: Call) -> &mut usize {
+        if call.is_watch { &mut self.watches } else { &mut self.requests }
+    }
 }
 
 /// See the [crate's page](crate).
@@ -127,6 +136,7 @@ impl Door {
             answers: Map::with_hasher(hasher.clone()),
             turns: Turns::new(),
             topics: Topics::default(),
+            watches: Default::default(),
             log_scans: LogScans::default(),
         };
         Self {
@@ -161,11 +171,13 @@ impl Door {
         request: TransactRequest,
     ) {
         let (connection, wants_limits) = (caller.connection, request.wants_limits);
-        let mut call = Call { id, connection, wants_limits, tried: Try::of(&request), bytes: 0 };
+        let is_watch = watch::Request::is_in(&request);
+        let mut call =
+            Call { id, connection, wants_limits, is_watch, tried: Try::of(&request), bytes: 0 };
         let branch = (request.branch != 0).then_some(Branch(request.branch));
         let planned = Plan::of(request, &caller, &self.shared);
         let admitted = planned.and_then(|plan| self.admit(now, node, asked_at, call, plan));
-        self.change_usage(call.connection, |usage| usage.requests += 1);
+        self.change_usage(call.connection, |usage| *usage.requests_like(call) += 1);
         match admitted {
             Ok(mut plan) => {
                 call.bytes = plan.bytes;
@@ -195,8 +207,11 @@ impl Door {
                 format!("the request has waited for more than {timeout:?}; nothing of it was done");
             return Err(Failure::new(ErrorCode::Overloaded, "late", why));
         }
-        self.check_quota(call.connection, plan.leaves_new_attempt())
-            .map_err(|why| refused(&why))?;
+        let quota = match call.is_watch {
+            true => self.check_watch_quota(call.connection),
+            false => self.check_quota(call.connection, plan.leaves_new_attempt()),
+        };
+        quota.map_err(|why| refused(&why))?;
         if plan.bytes > 0
             && self.waiting_bytes > 0
             && self.waiting_bytes + plan.bytes > WAITING_BYTES_MAX
@@ -225,6 +240,15 @@ impl Door {
             return Err(Refusal::TooManyOfClient { max: config.connection_transactions_max });
         }
         Ok(())
+    }
+
+    /// Each watch may have a request that waits, and one that replaces or stops it.
+    fn check_watch_quota(&self, connection: u64) -> Result<(), Refusal> {
+        let max = self.shared.config.watches_max.saturating_mul(2);
+        match self.usage.get(&connection) {
+            Some(usage) if usage.watches >= max => Err(Refusal::TooManyWaiting { max }),
+            _ => Ok(()),
+        }
     }
 
     /// What earlier requests of the attempt hold against rivals. Only a request that can lose needs to know of
@@ -270,6 +294,7 @@ impl Door {
             Event::Drain => {
                 let mut state = state();
                 state.is_draining = true;
+                state.wake_watchers();
                 state.wake_consumers();
             }
             _ => {}
@@ -309,6 +334,7 @@ impl Door {
             }
             let mut state = self.shared.state.lock();
             state.now = now;
+            state.update_watches(node);
             if let Some(question) = state.questions.pop_front() {
                 drop(state);
                 if let Some(output) = self.pose(now, node, question) {
@@ -367,7 +393,7 @@ impl Door {
 
     fn respond(&mut self, now: Now, node: &mut Node, call: Call, done: Done) -> Output {
         let Done { mut response, left, next_id } = done;
-        self.change_usage(call.connection, |usage| usage.requests -= 1);
+        self.change_usage(call.connection, |usage| *usage.requests_like(call) -= 1);
         self.waiting_bytes -= call.bytes;
         if let Some(left) = left {
             let known = self.attempts.entry(left.attempt.clone()).or_default();
@@ -418,7 +444,13 @@ impl Door {
 
     /// When the driver must call [`next`](Self::next) if nothing else happens, as [`Now::elapsed`].
     pub fn next_deadline(&self) -> Option<Duration> {
-        self.shared.state.lock().timers.next_at()
+        let state = self.shared.state.lock();
+        state.timers.next_at().into_iter().chain(state.watches.next_lapse()).min()
+    }
+
+    /// The number of watches, with and without a waiting request.
+    pub fn watches(&self) -> usize {
+        self.shared.state.lock().watches.len()
     }
 
     /// Whether a client has begun to wait for a log scan since the last call. The driver should start the next scan at once.
@@ -428,7 +460,7 @@ impl Door {
 
     /// The number of requests that wait for their responses.
     pub fn waiting(&self) -> usize {
-        self.usage.values().map(|usage| usage.requests).sum()
+        self.usage.values().map(|usage| usage.requests + usage.watches).sum()
     }
 
     /// Whether the door holds nothing at all: no request, no background work, and no attempt.
@@ -442,6 +474,7 @@ impl Door {
             && state.lock_waiters.is_empty()
             && state.answers.is_empty()
             && state.topics.is_empty()
+            && state.watches.is_empty()
             && state.log_scans.is_empty()
     }
 }

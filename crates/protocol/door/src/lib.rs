@@ -21,7 +21,7 @@
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
 //! - `locks` has locks, their waiters and their fences.
 //! - `confirmation` checks the reads behind a failure. `advice` says when to try again.
-//! - `outbox` has topics and groups.
+//! - `outbox` has topics and groups. `watch` reports the changes of keys.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod advice;
@@ -49,6 +49,7 @@ mod task;
 pub mod tokens;
 mod transaction;
 mod turns;
+mod watch;
 
 #[allow(clippy::all)]
 mod records {

@@ -11,7 +11,7 @@ use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
-use crate::{Caller, locks, once, outbox, tokens};
+use crate::{Caller, locks, once, outbox, tokens, watch};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
@@ -61,6 +61,7 @@ pub(crate) enum Target {
     LateResult(StoredResult),
     Outbox(outbox::Request),
     Lock(locks::Request),
+    Watch(watch::Request),
 }
 
 pub(crate) enum End {
@@ -268,6 +269,12 @@ fn target(
     let is_alone = !is_running && request.begin.is_none();
     if !is_running && !request.from_node.is_empty() {
         return malformed("from_node needs the attempt that ran there");
+    }
+    if let Some(asked) = watch::Request::take(request, caller, shared)? {
+        return match is_alone && request.end.is_none() && once.id.is_none() {
+            true => Ok(Target::Watch(asked)),
+            false => malformed("a watch is no part of a transaction"),
+        };
     }
     if let Some(asked) = outbox::Request::take(&mut request.steps, caller)? {
         return match is_alone && request.end.is_none() && once.id.is_none() {

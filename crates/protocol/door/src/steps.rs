@@ -542,7 +542,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 }
 
 /// `wall_ns` is the timestamp of the transaction's own writes.
-fn entry(key: String, read: ReadValue, wall_ns: u64) -> Entry {
+pub(crate) fn entry(key: String, read: ReadValue, wall_ns: u64) -> Entry {
     let Some(value) = read.value else { return Entry { key, ..Entry::default() } };
     let (timestamp_ns, lattice) = match read.source {
         ValueSource::Committed(version) => (version.timestamp.0, 0),

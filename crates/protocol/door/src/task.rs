@@ -15,6 +15,7 @@ use crate::log_scans::LogScans;
 use crate::losses::Losses;
 use crate::outbox::Topics;
 use crate::turns::Turns;
+use crate::watch::Watches;
 use crate::{Caller, Config};
 use aft_api::v1::Failure;
 use aft_core::timers::Timers;
@@ -61,6 +62,7 @@ pub(crate) struct State {
     pub(crate) answers: Map<TaskId, Answer>,
     pub(crate) turns: Turns,
     pub(crate) topics: Topics,
+    pub(crate) watches: Watches,
     pub(crate) log_scans: LogScans,
 }
 

@@ -13,7 +13,7 @@ use crate::plan::{Commit, End, Once, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
-use crate::{checks, locks, once, outbox, remembered, tokens};
+use crate::{checks, locks, once, outbox, remembered, tokens, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State, TransactResponse};
 use aft_core::{AttemptId, Key, TransactionId};
@@ -114,6 +114,10 @@ impl Request<'_> {
             Target::Outcome { keep_open } => Box::pin(self.outcome(*keep_open)).await,
             Target::Lock(asked) => {
                 self.reply.results.push(Box::pin(locks::serve(&mut self.task, plan, asked)).await?);
+                Ok(())
+            }
+            Target::Watch(asked) => {
+                self.reply.results.push(Box::pin(watch::serve(&mut self.task, asked)).await?);
                 Ok(())
             }
             Target::LateResult(result) => {

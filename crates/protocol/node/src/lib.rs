@@ -82,7 +82,7 @@ pub use reads::ReadCounts;
 pub use reads::ScanRange;
 pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};
-pub use replication::{GossipCounts, OriginStatus};
+pub use replication::{GossipCounts, News, OriginStatus};
 pub use status::Status;
 pub use transactions::{PRECEDENCE_MAX, RELIANCE_MAX};
 

@@ -94,6 +94,40 @@ impl Driver {
         self.serve_door();
     }
 
+    /// A node that collects garbage, so that its index may be a cache.
+    pub fn collecting() -> Self {
+        let driver = Self::new();
+        let config = NodeConfig { collects: true, ..driver.node.config().clone() };
+        driver.with_node(config, 3)
+    }
+
+    /// Another node on the same store. Neither hears of the other's commits.
+    pub fn beside(&self) -> Self {
+        let driver = Self { store: self.store.clone(), elapsed: self.elapsed, ..Self::new() };
+        driver.with_node(self.node.config().clone(), 5)
+    }
+
+    fn with_node(self, config: NodeConfig, seed: u64) -> Self {
+        let node = Node::new(config, Box::new(ReadAtomic), seed);
+        Self { door: Door::new(Config::default(), &node, seed + 1), node, ..self }
+    }
+
+    pub fn event(&mut self, event: Event) {
+        self.handle(event);
+        self.serve_door();
+    }
+
+    /// A failover to a server that has lost everything.
+    pub fn lose_store(&mut self) {
+        self.store = Arc::new(MemoryStore::new());
+        self.event(Event::StoreFailedOver);
+        self.event(Event::LogScanFinished);
+    }
+
+    pub fn watches(&self) -> usize {
+        self.door.watches()
+    }
+
     /// Begins a transaction as a client of the original AFT does.
     pub fn start_single(&mut self, connection: u64) -> Result<(), Refusal> {
         self.calls += 1;

@@ -9,3 +9,4 @@ mod locks;
 mod outbox;
 mod quotas;
 mod ranges;
+mod watch;

@@ -176,6 +176,7 @@ impl Replication {
     /// Handles an entry of the store's log that could not be read. The node looks up each key in the store before the
     /// next read. Otherwise a read could miss the entry's versions.
     pub(crate) fn distrust_log(&mut self) {
+        self.news.note_gap();
         if self.config.collects {
             self.index.mark_all_incomplete();
             self.latest_versions.absent.keep_for(self.config.absent_ttl);

@@ -35,6 +35,7 @@ impl Replication {
         if let Some(began) = self.log_scans.running.take() {
             if self.may_have_missed_deletions(turn.now.elapsed) {
                 self.index.mark_known_incomplete();
+                self.news.note_gap();
             }
             self.log_scans.completed = Some(began);
             self.log_scans.is_reloading = false;

@@ -9,6 +9,7 @@ mod history;
 mod latest_versions;
 mod log_scans;
 mod members;
+mod news;
 mod retention;
 mod seen_commits;
 mod timestamps;
@@ -37,6 +38,8 @@ pub use gossip::{GossipCounts, OriginStatus};
 use latest_versions::LatestVersions;
 use log_scans::LogScans;
 pub(crate) use members::SILENT_MAX;
+pub use news::News;
+use news::NewsFeed;
 use seen_commits::SeenCommits;
 use unconfirmed_commits::UnconfirmedCommits;
 use values::Values;
@@ -64,6 +67,7 @@ pub(crate) struct Replication {
     /// them.
     superseded: SeenCommits,
     log_scans: LogScans,
+    news: NewsFeed,
     without_log: WithoutLog,
     pub(crate) gossip: Gossip,
     /// Sweeps of this node may have deleted outcomes older than this time.
@@ -86,6 +90,7 @@ impl Replication {
             seen_commits: SeenCommits::new(config.gossip_recent_max, hasher),
             superseded: SeenCommits::new(config.gossip_recent_max, hasher),
             log_scans: LogScans::default(),
+            news: NewsFeed::default(),
             without_log: WithoutLog::default(),
             gossip: Gossip::new(config.clone(), hasher),
             outcomes_deleted_before: Timestamp::default(),

@@ -122,6 +122,7 @@ impl Replication {
         // latest version of one key was known, `load` adds the other keys of the known commit.
         let commit = known.unwrap_or_else(|| told.clone());
         self.load(turn.now, &commit);
+        self.news.note(&commit);
         if has_same_keys(&commit, told) {
             self.seen_commits.note(&commit.version.writer.transaction_id());
         }
@@ -129,6 +130,10 @@ impl Replication {
 
     /// Learns a commit that the store has.
     pub(crate) fn learn_confirmed(&mut self, turn: &mut Turn<'_>, commit: &Arc<Commit>) {
+        let announced = self.unconfirmed_commits.get(&commit.version);
+        if announced.is_none_or(|told| told.keys != commit.keys) {
+            self.news.note(commit);
+        }
         self.confirm_commit(commit);
         self.load(turn.now, commit);
         if commit.replica != self.config.address {
@@ -141,6 +146,7 @@ impl Replication {
         if let Some(told) = self.unconfirmed_commits.get(&stored.version).cloned()
             && !has_same_keys(stored, &told)
         {
+            self.news.note(&told);
             let written: BTreeSet<_> = stored.keys.iter().map(|written| &written.key).collect();
             for added in told.keys.iter().filter(|told| !written.contains(&told.key)) {
                 // If the commit did write this key, its version was collected, and the store has a newer one.
@@ -223,7 +229,8 @@ impl Replication {
     }
 
     /// Handles a commit that the store had confirmed, and whose outcome it does not have any more.
-    fn outcome_is_gone(&mut self, now: Now, commit: &Commit) {
+    fn outcome_is_gone(&mut self, now: Now, commit: &Arc<Commit>) {
+        self.news.note(commit);
         let window_start = now.wall_ns.saturating_sub(nanos(self.config.retry_window));
         let was_collected = self.config.forgets_keys() && commit.version.timestamp.0 < window_start;
         for key in commit.keys.iter().map(|written| &written.key) {
@@ -241,6 +248,7 @@ impl Replication {
 
     /// Removes a commit that does not exist.
     fn retract(&mut self, commit: &Arc<Commit>) {
+        self.news.note(commit);
         for written in &commit.keys {
             self.index.retract(&written.key, &commit.version);
             self.values.remove(&written.key, &commit.version);

@@ -20,5 +20,6 @@ impl Replication {
         let latest = Timestamp(now.wall_ns.saturating_add(self.clock_bound_ns().saturating_mul(2)));
         self.index.note_unread_log(newest.unwrap_or(latest));
         self.latest_versions.absent.keep_for(MISSING_FOR);
+        self.news.note_gap();
     }
 }

@@ -1,0 +1,96 @@
+//! Watches: long polls for the next state of some keys, or of a prefix. ALGORITHM.md says why each state is read-atomic.
+//!
+//! Between two requests, the door keeps the names of the keys that have changed, and no values. All of it is a cache: a door that
+//! does not know a cursor reads everything anew.
+//!
+//! - `request` checks the step, and `cursor` is what the client carries.
+//! - `registry` has all watches, and finds those that a commit concerns. `backlog` is what one of them has not reported.
+//! - `reads` makes the results.
+
+mod backlog;
+mod cursor;
+mod reads;
+mod registry;
+mod request;
+
+use std::time::Duration;
+
+use crate::failure::refused;
+use crate::task::{State, Task};
+use aft_api::v1::{Failure, StepResult};
+use aft_node::Refusal;
+
+use cursor::Cursor;
+pub(crate) use registry::Watches;
+pub(crate) use request::Request;
+use request::Wait;
+
+pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResult, Failure> {
+    match request {
+        Request::Stop(cursor) => {
+            task.state().remove_watch(cursor.watch);
+            Ok(StepResult::default())
+        }
+        Request::Wait(wait) => {
+            let id = task.state().enter_watch(task.id, wait, task.shared.config.watches_max)?;
+            let result = Watcher { task, id, wait }.next_result().await;
+            task.state().leave_watch(id, task.id, result.is_ok());
+            result
+        }
+    }
+}
+
+/// A request that has entered its watch.
+struct Watcher<'a> {
+    task: &'a mut Task,
+    id: u64,
+    wait: &'a Wait,
+}
+
+impl Watcher<'_> {
+    async fn next_result(&mut self) -> Result<StepResult, Failure> {
+        let until = self.task.now().elapsed + self.wait.time;
+        // Without a log, only a read can tell whether something has changed.
+        let polls = self.task.shared.node.follows_no_log();
+        loop {
+            if self.task.state().is_draining {
+                return Err(refused(&Refusal::Draining));
+            }
+            if let Some(result) = self.read(polls).await? {
+                return Ok(result);
+            }
+            if !self.sleep(until).await {
+                return Ok(StepResult { cursor: self.cursor().to_string(), ..Default::default() });
+            }
+            self.task.restart_deadline();
+        }
+    }
+
+    /// Waits for a reason to read. Returns `false` if the request should end without news.
+    async fn sleep(&self, until: Duration) -> bool {
+        let now = self.task.now();
+        let Some(due) = self.with_watch(|watch| watch.backlog.next_expiry()) else { return false };
+        if now.elapsed >= until {
+            return false;
+        }
+        let expires_at = now.elapsed + Duration::from_nanos(due.0.saturating_sub(now.wall_ns));
+        let has_news = |state: &State| {
+            let watch = state.watches.held_by(self.id, self.task.id);
+            state.is_draining || watch.is_none_or(|watch| watch.backlog.has_work())
+        };
+        self.task.wait_for_news(until.min(expires_at), has_news).await || expires_at <= until
+    }
+
+    /// Changes the watch. `None` if it was stopped, or another request has taken it over.
+    fn with_watch<T>(&self, change: impl FnOnce(&mut registry::Watch) -> T) -> Option<T> {
+        self.task.state().watches.change(self.id, self.task.id, change)
+    }
+
+    fn cursor(&self) -> Cursor {
+        // Two clients with one cursor would take the watch from each other without end. So the loser gets a watch of its own.
+        self.with_watch(|watch| watch.cursor).unwrap_or_else(|| Cursor {
+            watch: self.task.state().random.u64(..),
+            ..self.wait.cursor.unwrap_or_default()
+        })
+    }
+}

@@ -1,0 +1,48 @@
+//! What has changed in the version index, for a caller that waits for changes of keys.
+
+use std::sync::Arc;
+
+use crate::Node;
+use aft_core::{AttemptId, Commit, Key};
+
+/// The changes of the version index since the caller last asked.
+#[derive(Debug, Default)]
+pub struct News {
+    /// The commits that have entered the index, or have left it because the store lacks them. A commit may be named again.
+    pub commits: Vec<Arc<Commit>>,
+    /// Whether any key may have changed, because the node has missed commits or the store has lost some.
+    pub has_gap: bool,
+}
+
+/// Collects [`News`], but only while somebody wants them.
+#[derive(Debug, Default)]
+pub(super) struct NewsFeed(Option<News>);
+
+impl NewsFeed {
+    pub(super) fn note(&mut self, commit: &Arc<Commit>) {
+        if let Some(news) = &mut self.0 {
+            news.commits.push(commit.clone());
+        }
+    }
+
+    pub(super) fn note_gap(&mut self) {
+        if let Some(news) = &mut self.0 {
+            news.has_gap = true;
+        }
+    }
+}
+
+impl Node {
+    /// The news since the last call. With `wants_more`, the node collects further ones, and the caller must ask after each event.
+    pub fn take_news(&mut self, wants_more: bool) -> Option<News> {
+        let feed = &mut self.parts.transactions.replication.news;
+        std::mem::replace(&mut feed.0, wants_more.then(News::default))
+    }
+
+    /// The keys that an attempt has read, each with the commit of its version.
+    pub fn commits_read(&self, attempt: &AttemptId) -> Vec<(Key, Arc<Commit>)> {
+        let attempt = self.parts.transactions.attempts.get(attempt);
+        let pins = attempt.into_iter().flat_map(|attempt| attempt.reads.pins());
+        pins.filter_map(|(key, pinned)| Some((key.clone(), pinned.commit()?.clone()))).collect()
+    }
+}
