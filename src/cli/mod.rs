@@ -19,6 +19,7 @@ mod help;
 mod inspect;
 mod keys;
 mod load;
+mod lock;
 mod log_level;
 mod manager;
 mod manual;
@@ -80,6 +81,7 @@ enum Command {
     Delete(keys::DeleteArgs),
     Scan(keys::ScanArgs),
     Watch(watch::WatchArgs),
+    Lock(lock::LockArgs),
     Load(load::LoadArgs),
     Health(Box<health::HealthArgs>),
     #[cfg(feature = "top")]
@@ -155,6 +157,7 @@ pub fn run() -> ExitCode {
         Command::Delete(args) => keys::delete(&args),
         Command::Scan(args) => keys::scan(&args),
         Command::Watch(args) => watch::run(&args),
+        Command::Lock(args) => lock::run(&args),
         Command::Load(args) => load::run(&args),
         Command::Health(args) => health::run(&args, &parsed),
         #[cfg(feature = "top")]
