@@ -4,6 +4,7 @@
 //! the options that the test's name says.
 
 mod door;
+mod locks;
 
 use aft_sim::{Counts, Flaw, Options, Report, StoreKind};
 

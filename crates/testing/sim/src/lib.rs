@@ -261,6 +261,10 @@ pub enum Flaw {
     KeepsMessages,
     /// The deliveries of a message are not counted.
     LosesDeliveries,
+    /// The tokens of a lock begin again each second.
+    WrapsTokens,
+    /// Transactions commit without their fences.
+    IgnoresFences,
     /// A request for fresh reads gets what its node knows.
     IgnoresFresh,
     /// The reads behind a failure are not confirmed.

@@ -140,6 +140,7 @@ impl World<'_> {
 fn answered_within(request: &TransactRequest) -> Duration {
     let wait_ms = match request.steps.first().and_then(|step| step.step.as_ref()) {
         Some(Step::Receive(receive)) => receive.wait_ms,
+        Some(Step::Acquire(acquire)) => acquire.wait_ms,
         _ => request.begin.map_or(0, |begin| begin.wait_ms),
     };
     REQUEST_WITHIN + OUTCOME_WITHIN + Duration::from_millis(wait_ms.into())

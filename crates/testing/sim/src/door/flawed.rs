@@ -18,6 +18,8 @@ impl Flaw {
                 | Self::IgnoresScopes
                 | Self::IgnoresIds
                 | Self::UnguardedSteps
+                | Self::WrapsTokens
+                | Self::IgnoresFences
                 | Self::LooseChains
                 | Self::EmitsBeforeCommit
                 | Self::OverlooksGroups
@@ -48,6 +50,9 @@ impl World<'_> {
             Some(Flaw::IgnoresScopes) => {
                 request.once.iter_mut().for_each(|once| once.scope.clear());
             }
+            Some(Flaw::IgnoresFences) => request
+                .steps
+                .retain(|one| !matches!(one.step, Some(aft_api::v1::step::Step::Fence(_)))),
             Some(Flaw::IgnoresFresh) => request.fresh = false,
             Some(Flaw::ConfirmsNothing) => request.confirm = false,
             _ => {}
@@ -91,6 +96,11 @@ impl World<'_> {
 
     /// Changes an answer of the node to its door.
     pub(super) fn spoil_for_door(&self, mut answer: ClientReply) -> ClientReply {
+        if self.options.flaw == Some(Flaw::WrapsTokens)
+            && let ClientReply::Decided { token: Some(token), .. } = &mut answer
+        {
+            token.at.0 %= 1_000_000_000;
+        }
         if self.options.flaw == Some(Flaw::OverlooksGroups)
             && let ClientReply::Listed { keys, .. } = &mut answer
         {

@@ -3,6 +3,7 @@
 //!
 //! - `driver` connects door and node, as the daemon's worker does. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
+//! - `holders` take turns at a lock.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
@@ -10,6 +11,7 @@ mod audit;
 mod consumers;
 mod driver;
 mod flawed;
+pub(crate) mod holders;
 mod line;
 mod readers;
 pub(crate) mod record;
@@ -55,6 +57,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
     let line = world.doors.callers.line();
     let setting = Setting { has_short_window: world.faults.short_window };
     let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
+    holders::set_out(&line);
     consumers::set_out(&line);
     (0..options.clients).for_each(|_| line.spawn(writers::write(line.clone(), setting, works)));
     world.run_callers();

@@ -28,6 +28,7 @@ pub(crate) const DELIVERIES_MAX: u32 = 2;
 pub(crate) struct Record {
     pub(crate) works: Vec<Work>,
     pub(crate) tries: Vec<Try>,
+    pub(crate) holds: Vec<super::holders::Hold>,
     /// The entries in the replies to reads without a transaction.
     pub(crate) reads: Vec<Entry>,
     /// The reads of the counter that were promised to be up to date.

@@ -4,6 +4,7 @@
 mod checks;
 mod counters;
 mod coverage;
+mod locks;
 mod once;
 mod outbox;
 
@@ -61,6 +62,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
             judge.work(work);
         }
     }
+    judge.locks();
     judge.messages_have_commits();
     // All works share the counter, the register and the topics, so one lost commit voids these promises.
     if circumstances.failed_over.is_none() {
