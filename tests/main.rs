@@ -8,6 +8,7 @@ mod anna_client;
 mod anna_server;
 mod atomic_read;
 mod client;
+mod client_locks;
 mod client_once;
 mod client_retries;
 mod client_scenarios;
