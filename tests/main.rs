@@ -9,6 +9,7 @@ mod anna_server;
 mod atomic_read;
 mod client;
 mod client_locks;
+mod client_loops;
 mod client_once;
 mod client_retries;
 mod client_scenarios;

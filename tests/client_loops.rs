@@ -1,0 +1,94 @@
+//! The Rust client's ranges, watches and consumers, with a real sidecar.
+
+use std::time::Duration;
+
+use aft_client::{
+    Change, Client, ConsumeOptions, DeadLetters, EmitOptions, GroupOptions, Once, Range,
+    Transaction, WatchState,
+};
+
+use crate::client::all_ways;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Writes keys. An empty value deletes its key.
+async fn write(client: &Client, pairs: &[(&str, &'static str)]) {
+    let change = |&(key, value): &(&str, &'static str)| {
+        let change = if value.is_empty() { Change::Delete } else { Change::Value(value.into()) };
+        (key.to_owned(), change)
+    };
+    client.put(None, pairs.iter().map(change).collect()).await.unwrap();
+}
+
+fn shown(state: WatchState) -> String {
+    let pairs = state.into_iter().map(|(key, value)| {
+        format!("{key}={}", str::from_utf8(&value.map(|it| it.bytes).unwrap_or_default()).unwrap())
+    });
+    pairs.collect::<Vec<_>>().join(" ")
+}
+
+#[tokio::test]
+async fn the_pages_of_a_reverse_range_continue_downwards() {
+    for (_sidecar, client) in all_ways() {
+        write(&client, &["a", "b", "c", "d", "e"].map(|key| (key, "1"))).await;
+        let mut rest = Some(Range::default().start_after("a").end_before("e").reverse().limit(2));
+        let mut keys = String::new();
+        while let Some(range) = rest {
+            let page = client.scan_range(None, &range).await.unwrap();
+            keys.extend(page.keys.iter().map(|(key, _)| key.as_str()));
+            rest = range.rest(&page);
+        }
+        assert_eq!(keys, "dcb");
+    }
+}
+
+#[tokio::test]
+async fn a_watch_shows_whole_transactions() {
+    for (_sidecar, client) in all_ways() {
+        write(&client, &[("a/1", "x"), ("a/2", "x")]).await;
+        let (mut keys, mut prefix) = (client.watch(["a/1", "a/2"]), client.watch_prefix("a/"));
+        for watch in [&mut keys, &mut prefix] {
+            assert_eq!(shown(watch.next().await.unwrap()), "a/1=x a/2=x");
+        }
+        let change = write(&client, &[("a/1", ""), ("a/3", "y"), ("b", "y")]);
+        let (state, ()) = tokio::join!(prefix.next(), change);
+        assert_eq!(shown(state.unwrap()), "a/1= a/3=y");
+        assert_eq!(shown(keys.next().await.unwrap()), "a/1= a/2=x");
+    }
+}
+
+#[tokio::test]
+async fn a_failed_message_becomes_a_dead_letter_and_is_sent_again() {
+    for (_sidecar, client) in all_ways() {
+        let (mail, once) = (client.consumer("orders", "mail"), Once::default());
+        let dead = DeadLetters { deliveries_max: 2, topic: "failed".into() };
+        let options = GroupOptions::default().shared().pause(Duration::from_millis(1));
+        mail.declare_with(&options.dead_letters(dead)).await.unwrap();
+        let emit = async |it: Transaction| {
+            it.emit_with("orders", "now", &EmitOptions::default().key("ada")).await?;
+            it.emit_with("orders", "later", &EmitOptions::default().delay(HOUR)).await
+        };
+        let later = client.run_once(&once, emit).await.unwrap().value.unwrap();
+        let (mut messages, mut seen) = (mail.consume(&ConsumeOptions::default()).unwrap(), vec![]);
+        while let Some(message) = messages.next().await.unwrap() {
+            seen.push((message.key, message.deliveries));
+            messages.fail();
+        }
+        assert_eq!(seen, [("ada".to_owned(), 1), ("ada".to_owned(), 2)]);
+        let status = client.groups(Some("orders")).await.unwrap().remove(0);
+        assert_eq!((status.backlog, status.delayed, status.dead_letters), (0, 1, 1));
+        assert_eq!(mail.dead_letters(10).await.unwrap()[0].payload, "now");
+        assert_eq!(mail.redrive(None).await, Ok(1));
+
+        let mut messages = mail.consume(&ConsumeOptions::default()).unwrap();
+        let message = messages.next().await.unwrap().unwrap();
+        let handle = async |it: Transaction| {
+            it.cancel("orders", &later).await?;
+            it.ack(&message).await
+        };
+        client.run_once(&once, &handle).await.unwrap();
+        assert_eq!(client.run_once(&once, &handle).await.unwrap_err().reason(), "message_lost");
+        messages.close().await.unwrap();
+        assert_eq!(mail.peek(10).await.unwrap(), []);
+    }
+}
