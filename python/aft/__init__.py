@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from aft._flows.messages import Message
     from aft._functions.decorating import transactional
     from aft._functions.defaults import use
+    from aft._lock import Lock
     from aft._maps import Map
     from aft._protocol.sidecar import SidecarInfo
     from aft._transport.targets import Credentials
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
         Conflict,
         IdReused,
         InvalidRequest,
+        LockHeld,
+        LockLost,
         OutcomeUnknown,
         RetryableError,
         SidecarAway,
@@ -69,6 +72,9 @@ __all__ = [
     "IdReused",
     "InvalidRequest",
     "Isolation",
+    "Lock",
+    "LockHeld",
+    "LockLost",
     "Map",
     "Message",
     "Nested",
@@ -102,6 +108,7 @@ _HOMES = {
     "_flows.messages": ("Message",),
     "_functions.decorating": ("transactional",),
     "_functions.defaults": ("use",),
+    "_lock": ("Lock",),
     "_maps": ("Map",),
     "_protocol.sidecar": ("SidecarInfo",),
     "_transport.targets": ("Credentials",),

@@ -14,12 +14,13 @@ from aft._flows.options import Options
 from aft._flows.settings import Settings
 from aft._functions import calls
 from aft._functions.streams import renewing_partial
+from aft._lock import Lock
 from aft._protocol.arguments import (
     distinct_keys,
 )
 from aft._transport.driver import Driver
 from aft.codecs import V
-from aft.errors import OutcomeUnknown
+from aft.errors import LockLost, OutcomeUnknown, WrongType, quoted
 from aft.policy import (
     DUPLICATE_WAIT_S,
     RUN_DEADLINE_S,
@@ -149,6 +150,7 @@ class Runner(Generic[V]):
         fresh: bool | None = None,
         remember: float | timedelta | None = None,
         returns: Any = None,
+        lock: Lock | None = None,
     ) -> Result[T]:
         """Run a function in a transaction, and retry until the transaction has committed.
 
@@ -188,6 +190,9 @@ class Runner(Generic[V]):
         - ``"refuse"``: raises ``InvalidRequest``.
         - ``"separate"``: the function runs in a transaction of its own.
 
+        With ``lock``, the transaction commits only if the lock has had no later holder and was not
+        released. Otherwise ``LockLost`` is raised. Its reads see the commits of all earlier holders.
+
         Raises ``OutcomeUnknown`` if the commit was sent and its outcome did not become known in time.
         """
         calls.check_function(function)
@@ -212,7 +217,17 @@ class Runner(Generic[V]):
         )
         if returns is not None:
             options.name_type(returns)
-        return self._run(renewing_partial(function, function), options)
+        if lock is None:
+            return self._run(renewing_partial(function, function), options)
+        if not isinstance(lock, Lock):
+            raise WrongType(f"lock must be a lock of this kind of client, not {quoted(lock)}")
+        holder = lock._taken()
+        options.fence = holder.fence
+        try:
+            return self._run(renewing_partial(function, function), options)
+        except LockLost as error:
+            holder.note_failure(error)
+            raise
 
     @overload
     def run_dag(

@@ -18,6 +18,7 @@ from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
 from aft._functions.calls import given
 from aft._functions.streams import renewing_partial
+from aft._lock import Lock
 from aft._maps import Map
 from aft._protocol.arguments import (
     DELETION,
@@ -437,6 +438,18 @@ class Client(Runner[V]):
         """Remove a group, so that no message waits for it."""
         self._driver.drive(remove_group(self._settings, topic, group))
 
+    def lock(self, name: str, ttl: float = 30, *, wait: float | None = None) -> Lock:
+        """Take a lock for the time of a block: ``with client.lock(name) as lock``.
+
+        Holders get the lock in the order of their requests. After ``wait`` seconds, ``LockHeld`` is
+        raised; by default, the wait has no end. A thread renews the lease, which ends ``ttl`` seconds
+        after its last renewal. The lock is not reentrant.
+
+        A holder that is paused can lose the lock without noticing. So write with
+        ``run(function, lock=lock)``, and give ``lock.token`` to other systems.
+        """
+        return Lock(self._driver, self._settings, name, ttl, wait)
+
     def info(self) -> SidecarInfo:
         """Ask the sidecar for its version, and for what it and its store can do."""
         return self._driver.drive(autocommit.info(self._settings))
@@ -448,7 +461,7 @@ class Client(Runner[V]):
         return dag.function(body, client=self)
 
     def close(self) -> None:
-        """Close the sockets and remove their files."""
+        """End the client's waits, close the sockets, and remove their files."""
         self._driver.close()
 
     def __enter__(self) -> Client[V]:

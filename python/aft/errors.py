@@ -14,6 +14,8 @@ __all__ = [
     "Conflict",
     "IdReused",
     "InvalidRequest",
+    "LockHeld",
+    "LockLost",
     "OutcomeUnknown",
     "RetryableError",
     "SidecarAway",
@@ -233,3 +235,17 @@ class AlreadyCommitted(AftError):
 
 class UsedAfterCommit(AlreadyCommitted, InvalidRequest):
     """A read, a write or a step came after the transaction id had taken effect."""
+
+
+class LockHeld(AftError):
+    """Another holder had the lock until the wait ended."""
+
+    code = "LOCK_HELD"
+    hint = "wait longer for the lock, or do without it"
+
+
+class LockLost(AftError):
+    """The lock has a later holder, or was released. The transaction took no effect."""
+
+    code = "LOCK_LOST"
+    hint = "nothing took effect: stop the work, or take the lock again"

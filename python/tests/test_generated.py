@@ -41,7 +41,7 @@ def test_the_protobuf_code_is_that_of_the_proto_files(tmp_path: Path) -> None:
 def test_the_blocking_client_is_that_of_the_asyncio_client(tmp_path: Path) -> None:
     subprocess.run([sys.executable, PYTHON / "tools/generate_blocking.py", tmp_path], check=True)
     made = sorted(tmp_path.iterdir())
-    names = ["_runner.py", "client.py", "decorator.py", "transaction.py"]
+    names = ["_lock.py", "_runner.py", "client.py", "decorator.py", "transaction.py"]
     assert [path.name for path in made] == names
     assert_current(PYTHON / "aft", made, "tools/generate_blocking.py")
 

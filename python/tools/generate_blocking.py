@@ -18,6 +18,7 @@ PYTHON = Path(__file__).parents[1]
 
 MODULES = {
     "_client": "client",
+    "_lock": "_lock",
     "_runner": "_runner",
     "_transaction": "transaction",
     "_decorator": "decorator",

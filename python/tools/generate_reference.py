@@ -23,7 +23,7 @@ HEAD = """# Python API
 [python/README.md](../python/README.md) introduces the client. `V` is the type of the codec's values, by
 default `bytes`. `Value` is `bytes`, `bytearray` or `memoryview`. Durations are in seconds.
 
-`aft.aio` has `AsyncClient`, `AsyncTransaction`, `AsyncTransactional`, `transactional` and
+`aft.aio` has `AsyncClient`, `AsyncTransaction`, `AsyncLock`, `AsyncTransactional`, `transactional` and
 `default_client`. They have the methods below as coroutines, and `aclose` in place of `close`."""
 
 MODULES: dict[str, list[str] | None] = {

@@ -82,6 +82,8 @@ class Options:
     returns: typed.Returns | None = None
     has_tasks: bool = False
     """Whether the function runs in an event loop."""
+    fence: bytes = b""
+    """The step that binds the commit to a lock."""
 
     def name_type(self, returns: Any) -> None:
         """Take the option ``returns``."""
@@ -131,6 +133,8 @@ class Options:
             yield from require(settings, sidecar, "fresh")
         if self.remember is not None:
             yield from require(settings, sidecar, "remember")
+        if self.fence:
+            yield from require(settings, sidecar, "locks")
 
     def mend_id(self, settings: Settings, once: v1.Once | None) -> Flow[None]:
         """Replace an attempt id by its transaction id. In a scope, each id is plain text."""

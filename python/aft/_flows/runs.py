@@ -69,6 +69,9 @@ def _run_joined(
     """Run a function once. Retries and the commit belong to the enclosing transaction."""
 
     def call_once() -> Flow[Any]:
+        if options.fence:
+            yield from outer.require("locks")
+            yield from outer.begin(fence=options.fence)
         return (yield lambda: call(outer))
 
     # Wrong options are errors here, too.
@@ -112,16 +115,16 @@ class _Run:
         while True:
             attempt, has_run, began = self._new_attempt(), False, settings.clock()
             try:
-                if self._is_fresh or options.remember is not None:
+                if self._is_fresh or options.remember is not None or options.fence:
                     yield from options.check_features(settings, self._sidecar)
                 if options.id is not None and "." in options.id:
                     yield from retries.outlasting(
                         settings, lambda: options.mend_id(settings, self._once), self._until
                     )
-                if self._once is not None or self._keys or not attempt.can_begin_later():
-                    yield from attempt.begin(
-                        self._keys, max(min(self._wait_s, (self._until - began) / 2), 0)
-                    )
+                needs_answer = self._once is not None or self._keys or options.fence
+                if needs_answer or not attempt.can_begin_later():
+                    wait_s = max(min(self._wait_s, (self._until - began) / 2), 0)
+                    yield from attempt.begin(self._keys, wait_s, options.fence)
                 has_run, began = True, settings.clock()
                 value = yield from attempt.run(self._in_block(attempt), self._until)
                 token = attempt.token if attempt.has_committed else None

@@ -188,11 +188,12 @@ class Sender:
             self._note_name(self.name)
         self._forget_missing()
 
-    def begin(self, keys: Sequence[str] = (), wait_s: float = 0.0) -> Flow[None]:
-        """Begin now, unless that has happened, and read ``keys`` ahead."""
-        reply = yield from self._send([get_many_step(keys)] if keys else [], wait_s=wait_s)
+    def begin(self, keys: Sequence[str] = (), wait_s: float = 0.0, fence: bytes = b"") -> Flow[None]:
+        """Begin now, unless that has happened. Take the step ``fence``, and read ``keys`` ahead."""
+        steps = [fence] if fence else []
+        reply = yield from self._send([*steps, get_many_step(keys)] if keys else steps, wait_s=wait_s)
         if keys:
-            self._read, self._has_missing = values_of(reply.results[0]), True
+            self._read, self._has_missing = values_of(reply.results[-1]), True
 
     def _forget_missing(self) -> None:
         self._read = {key: value for key, value in self._read.copy().items() if value is not None}

@@ -7,6 +7,7 @@ import inspect
 import os
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
@@ -15,6 +16,7 @@ from aft._functions.calls import call_function
 from aft._older.kinds import Stepwise
 from aft._protocol.encoding import Encoded, Sendable, parsed
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
+from aft._transport.background import Step, Stop, Waits, repeat_in_thread
 from aft.errors import WrongType
 
 T = TypeVar("T")
@@ -49,6 +51,29 @@ class Transport(Stepwise):
         """Do what `transact` does. A transport that has the bytes of the reply may use ``decode``."""
         return self.transact(message, within_s)
 
+    def another(self) -> Transport:
+        """Make a transport to the same sidecar, with connections of its own."""
+        raise NotImplementedError
+
+    def interrupt(self) -> None:
+        """Let the requests in progress fail, from any thread. Later requests connect again."""
+
+    def repeat(self, method: Callable[[], Flow[float | None]], first_pause_s: float) -> Stop:
+        """Run a method's flow in the background, after each pause that it gives.
+
+        The repetition ends with the method's object, so that a forgotten lease ends.
+        """
+        weak = weakref.WeakMethod(method)
+
+        def step() -> float | None:
+            alive = weak()
+            return None if alive is None else Driver(self).drive(alive())
+
+        return self._repeat(step, first_pause_s)
+
+    def _repeat(self, step: Step, first_pause_s: float) -> Stop:
+        return repeat_in_thread(step, first_pause_s)
+
     def close(self) -> None:
         """Accept no more requests. Close the connections when their requests have ended."""
 
@@ -60,6 +85,7 @@ class Driver:
         # The plug-in of pytest redirects the first.
         self.transport = self._own_transport = transport
         self._sleep = sleep
+        self.waits = Waits()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Driver, (self.transport,)
@@ -107,8 +133,18 @@ class Driver:
             except Exception:
                 _telemetry.report_failed_callback(callback)
 
+    @contextlib.contextmanager
+    def apart(self) -> Iterator[Driver]:
+        """Lend a driver with connections of its own, so that long waits hold up no other call."""
+        own = Driver(self.transport.another(), self._sleep)
+        try:
+            yield own
+        finally:
+            own.close()
+
     def close(self) -> None:
-        """Close the transport."""
+        """End the waits, and close the transport."""
+        self.waits.close()
         self._own_transport.close()
 
 

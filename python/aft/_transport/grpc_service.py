@@ -135,6 +135,10 @@ class GrpcService:
         if channel is not None:
             channel.close()
 
+    def interrupt(self) -> None:
+        """Cancel the calls in progress. The next call opens another channel."""
+        self.close()
+
     def release_after_fork(self) -> None:
         """Leave this to the library's own handlers of forks."""
 

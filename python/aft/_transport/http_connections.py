@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import select
+import socket
 import ssl
 import time
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
@@ -35,6 +36,7 @@ class Connections:
         self._headers = remote.authorization
         #: Each with the time of its last use. `append` and `pop` need no lock.
         self._idle: list[tuple[HTTPConnection, float]] = []
+        self._busy: set[HTTPConnection] = set()
 
     def exchange(
         self, path: str, body: bytes | None, until: float, media: str
@@ -42,6 +44,7 @@ class Connections:
         """Send a POST, or a GET if there is no body. Returns status, media type and body."""
         connection, is_sent, is_reusable = self._take_idle() or self._new(), False, False
         try:
+            self._busy.add(connection)
             if connection.sock is None:
                 connection.timeout = _left_s(until)
                 connection.connect()
@@ -55,10 +58,19 @@ class Connections:
             what = "does not answer" if is_sent else "cannot be reached"
             raise Unanswered(f"{what}: {error!r}", is_sent=is_sent) from None
         finally:
+            self._busy.discard(connection)
             if is_reusable:
                 self._idle.append((connection, time.monotonic()))
             else:
                 connection.close()
+
+    def interrupt(self) -> None:
+        """Let the requests in progress fail."""
+        for connection in self._busy.copy():
+            if (stream := connection.sock) is not None:
+                # The method of a TLS socket would take its state from the thread that reads.
+                with contextlib.suppress(OSError):
+                    socket.socket.shutdown(stream, socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close the idle connections."""

@@ -84,6 +84,9 @@ class HttpService:
     def limits(self, until: float) -> Limits:
         return self._call("/v1/limits", None, until, _limits)
 
+    def interrupt(self) -> None:
+        self._connections.interrupt()
+
     def close(self) -> None:
         self._connections.close()
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import os
+import socket
 import threading
 import time
 import weakref
@@ -114,6 +115,11 @@ class Channels:
                 self._step_sockets.close()
                 self._step_sockets = None
 
+    def all_open(self) -> list[Channel]:
+        """List the open channels."""
+        with self._lock:
+            return list(self._open)
+
     def release_after_fork(self) -> None:
         """Release, in a forked process, what would keep the parent's connections open."""
         # Holds the channels in use, whose threads do not exist in this process.
@@ -137,6 +143,8 @@ class LocalTransport(Transport):
         #: The limits that an older sidecar has told.
         self._step_limits: dict[Endpoint, Limits] = {}
         self._channels = PerProcess(lambda: Channels(directory), Channels.release_after_fork)
+        #: The channels that an event loop has opened in the place of this transport.
+        self.lent: weakref.WeakSet[CallChannel] = weakref.WeakSet()
         _open_transports.add(self)
 
     @property
@@ -151,6 +159,19 @@ class LocalTransport(Transport):
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Load a pickle of 0.1.0."""
         LocalTransport.__init__(self, state["_directory"])
+
+    def another(self) -> LocalTransport:
+        other = LocalTransport(self.directory)
+        # This saves the greeting.
+        other._batching, other._older = self._batching, self._older
+        other.limits, other.features = self.limits, self.features
+        return other
+
+    def interrupt(self) -> None:
+        for channel in (*self._channels.get().all_open(), *self.lent):
+            if isinstance(channel, CallChannel):
+                with contextlib.suppress(OSError):
+                    channel.connection.shutdown(socket.SHUT_RDWR)
 
     def transact(self, request: Sendable, within_s: float) -> Reply:
         message = request if isinstance(request, (bytes, Parts)) else request.SerializeToString()

@@ -69,6 +69,16 @@ class NetworkTransport(Transport):
         """Pickle without the connections: the receiver opens its own."""
         return type(self), (self._remote,)
 
+    def another(self) -> NetworkTransport:
+        other = NetworkTransport(self._remote)
+        # This saves the greeting.
+        other._is_older, other._has_answered = self._is_older, self._has_answered
+        other.limits, other.features = self.limits, self.features
+        return other
+
+    def interrupt(self) -> None:
+        self._connected.get()[0].interrupt()
+
     def transact(self, request: Sendable, within_s: float) -> Reply:
         if is_anonymous_write(parsed(request)):
             raise NeedsId

@@ -9,10 +9,12 @@
 from aft._maps import AsyncMap
 from aft.aio._client import AsyncClient
 from aft.aio._decorator import AsyncTransactional, default_client, transactional
+from aft.aio._lock import AsyncLock
 from aft.aio._transaction import AsyncTransaction
 
 __all__ = [
     "AsyncClient",
+    "AsyncLock",
     "AsyncMap",
     "AsyncTransaction",
     "AsyncTransactional",

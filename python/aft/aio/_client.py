@@ -43,6 +43,7 @@ from aft._protocol.sidecar import CHECKED_BYTES_MIN, SidecarInfo, check_sizes
 from aft._transport.driver import Transport
 from aft._transport.local import LocalTransport
 from aft._transport.targets import Credentials, Remote, target_of
+from aft.aio._lock import AsyncLock
 from aft.aio._runner import AsyncRunner
 from aft.aio._transaction import ANY_VALUE, AnyValue, AsyncTransaction
 from aft.aio._transports import AsyncDriver, turn
@@ -447,6 +448,18 @@ class AsyncClient(AsyncRunner[V]):
         """Remove a group, so that no message waits for it."""
         await self._driver.drive(remove_group(self._settings, topic, group))
 
+    def lock(self, name: str, ttl: float = 30, *, wait: float | None = None) -> AsyncLock:
+        """Take a lock for the time of a block: ``async with client.lock(name) as lock``.
+
+        Holders get the lock in the order of their requests. After ``wait`` seconds, ``LockHeld`` is
+        raised; by default, the wait has no end. A thread renews the lease, which ends ``ttl`` seconds
+        after its last renewal. The lock is not reentrant.
+
+        A holder that is paused can lose the lock without noticing. So write with
+        ``run(function, lock=lock)``, and give ``lock.token`` to other systems.
+        """
+        return AsyncLock(self._driver, self._settings, name, ttl, wait)
+
     async def info(self) -> SidecarInfo:
         """Ask the sidecar for its version, and for what it and its store can do."""
         return await self._driver.drive(autocommit.info(self._settings))
@@ -458,7 +471,7 @@ class AsyncClient(AsyncRunner[V]):
     # blocking:     return dag.function(body, client=self)
 
     async def aclose(self) -> None:
-        """Close the sockets and remove their files."""
+        """End the client's waits, close the sockets, and remove their files."""
         self._driver.close()
 
     async def __aenter__(self) -> AsyncClient[V]:

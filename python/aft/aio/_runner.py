@@ -16,10 +16,11 @@ from aft._functions.streams import renewing_partial
 from aft._protocol.arguments import (
     distinct_keys,
 )
+from aft.aio._lock import AsyncLock
 from aft.aio._transaction import AsyncTransaction, AsyncTransactionScope
 from aft.aio._transports import AsyncDriver
 from aft.codecs import V
-from aft.errors import OutcomeUnknown
+from aft.errors import LockLost, OutcomeUnknown, WrongType, quoted
 from aft.policy import (
     DUPLICATE_WAIT_S,
     RUN_DEADLINE_S,
@@ -150,6 +151,7 @@ class AsyncRunner(Generic[V]):
         fresh: bool | None = None,
         remember: float | timedelta | None = None,
         returns: Any = None,
+        lock: AsyncLock | None = None,
     ) -> Result[T]:
         """Run a coroutine function in a transaction, and retry until the transaction has committed.
 
@@ -189,6 +191,9 @@ class AsyncRunner(Generic[V]):
         - ``"refuse"``: raises ``InvalidRequest``.
         - ``"separate"``: the function runs in a transaction of its own.
 
+        With ``lock``, the transaction commits only if the lock has had no later holder and was not
+        released. Otherwise ``LockLost`` is raised. Its reads see the commits of all earlier holders.
+
         Raises ``OutcomeUnknown`` if the commit was sent and its outcome did not become known in time.
         """
         calls.check_coroutine_function(function)
@@ -213,7 +218,17 @@ class AsyncRunner(Generic[V]):
         )
         if returns is not None:
             options.name_type(returns)
-        return await self._run(renewing_partial(function, function), options)
+        if lock is None:
+            return await self._run(renewing_partial(function, function), options)
+        if not isinstance(lock, AsyncLock):
+            raise WrongType(f"lock must be a lock of this kind of client, not {quoted(lock)}")
+        holder = lock._taken()
+        options.fence = holder.fence
+        try:
+            return await self._run(renewing_partial(function, function), options)
+        except LockLost as error:
+            holder.note_failure(error)
+            raise
 
     @overload
     async def run_dag(

@@ -13,7 +13,7 @@ import functools
 import inspect
 import time
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar, cast
 
@@ -24,6 +24,7 @@ from aft._protocol.encoding import Encoded, Sendable, parsed, serialized
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
 from aft._protocol.replies import undo
 from aft._protocol.sidecar import too_large
+from aft._transport.background import Waits
 from aft._transport.call_channel import CONNECT_RETRY_S, CallChannel, parts_of
 from aft._transport.driver import HELLO, TURN_WAIT_S, UNDO_S, Driver, Transport
 from aft._transport.failures import is_from_signal_handler, not_answered, not_sent
@@ -51,6 +52,7 @@ class AsyncDriver:
         # The plug-in of pytest redirects the first.
         self.transport = self._own_transport = transport
         self._sleep = sleep
+        self.waits = Waits()
         self._is_closed = False
         self._threads = PerProcess(lambda: ThreadPoolExecutor(CHANNELS_MAX, "aft-network"))
         self._channels: PerProcess[list[_Channels]] = PerProcess(list, _release_after_fork)
@@ -186,8 +188,18 @@ class AsyncDriver:
                 return self._threads.get().submit(self.transport.transact, request, UNDO_S)
         return None
 
+    @contextlib.contextmanager
+    def apart(self) -> Iterator[AsyncDriver]:
+        """Lend a driver with connections of its own, so that long waits hold up no other call."""
+        own = AsyncDriver(self.transport.another(), self._sleep)
+        try:
+            yield own
+        finally:
+            own.close()
+
     def close(self) -> None:
         """Accept no more requests. Requests in progress are answered, then their sockets are closed."""
+        self.waits.close()
         self._is_closed = True
         for channels in self._channels.existing() or ():
             channels.close()
@@ -224,6 +236,7 @@ class _Channels:
     ) -> Reply:
         """Send a request and wait for the reply. Then keep the connection, or close it."""
         self.all.add(channel)
+        transport.lent.add(channel)
         is_sent, message, limits = False, serialized(request), transport.limits
         try:
             if limits is not None and len(message) > limits.message_bytes_max:

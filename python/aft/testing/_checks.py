@@ -12,7 +12,9 @@ from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
 
-FEATURES = frozenset(("confirm", "fresh", "remember"))
+FEATURES = frozenset(("confirm", "fresh", "locks", "remember"))
+
+LOCK_NAME_BYTES_MAX = 512
 
 _LIKE_SECONDS = range(10**9, 10**11)
 """As seconds, these times lie between 2001 and 5138. As milliseconds, they would delete the key."""
@@ -94,6 +96,10 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
         raise _unsupported(
             "not_listed", why + ", so no consumer would find the message" * (kind == "emit")
         )
+    if kind == "acquire":
+        _check_guards("a lock", told)
+        size = len(step.acquire.name.encode())
+        check_amount("the name of the lock has {} bytes", size, LOCK_NAME_BYTES_MAX, "lock")
     for key in (*step.get.keys, step.check.key, step.add.key, step.scan.prefix, step.scan.start_after):
         _check_key(key)
     for change in step.put.changes:
@@ -117,6 +123,11 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
         check_amount("the group has {} bytes", len(group.encode()), limits.TOPIC_BYTES_MAX, "group")
     if kind == "declare" and step.declare.dead_letter_topic == step.declare.topic:
         raise Refusal("INVALID", "dead_letter", "a topic is not its own dead-letter topic")
+
+
+def _check_guards(what: str, told: v1.LimitsResponse) -> None:
+    if told.isolation == v1.ISOLATION_READ_ATOMIC:
+        raise _unsupported("not_guarded", f"{what} needs isolation levels: {told.isolation_detail}")
 
 
 def _check_key(key: str) -> None:

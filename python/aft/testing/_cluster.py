@@ -252,6 +252,8 @@ class View:
     #: The highest level that a request of the attempt has named, on any node.
     isolation: Level = Level.READ_ATOMIC
     written_bytes: int = 0
+    #: The locks that the commit needs, each with its token.
+    fences: set[tuple[str, int]] = field(default_factory=set)
     #: What the branches on this node have read, by their numbers.
     branches: dict[int, BranchReads] = field(default_factory=dict)
 

@@ -16,6 +16,7 @@ from aft._protocol.arguments import is_reserved
 from aft._protocol.encoding import Sendable, serialized
 from aft._protocol.flow import Poll, Reply, Request
 from aft._protocol.replies import away
+from aft._transport.background import Step, Stop
 from aft._transport.driver import Driver, Transport
 from aft._transport.failures import not_answered, not_sent
 from aft._wire import v1_pb2 as v1
@@ -30,6 +31,7 @@ from aft.results import Outcome
 from aft.testing._checks import FEATURES, Refusal, limits_of
 from aft.testing._cluster import Cluster
 from aft.testing._faults import KINDS, Fault, Killed, Plan, refusal_of
+from aft.testing._locks import Locks
 from aft.testing._node import Node
 from aft.testing._outbox import Outbox
 
@@ -76,12 +78,15 @@ class FakeAft:
         self._cluster = Cluster(self._wall_clock)
         told, outbox = limits_of(Level.parse(isolation), scans), Outbox(self._cluster)
         addresses = [f"127.0.0.{number}" for number in range(1, nodes + 1)]
-        self._nodes = [Node(self._cluster, outbox, address, told) for address in addresses]
+        locks = Locks(self._cluster)
+        self._nodes = [Node(self._cluster, outbox, locks, address, told) for address in addresses]
         self._plans: list[Plan] = []
         self._dead: set[str] = set()
         #: Who has begun each running attempt.
         self._callers: dict[str, Caller] = {}
         self._now_s = 0.0
+        #: The renewals of leases. They follow the fake's clock, so they need no threads.
+        self._renewals: dict[Step, None] = {}
         self.requests: dict[str, int] = dict.fromkeys(KINDS, 0)
         """Number of received requests by kind, such as ``requests["commit"]``."""
         if values:
@@ -138,7 +143,15 @@ class FakeAft:
             return {key: value for key, value in newest.items() if not is_reserved(key)}
 
     def advance(self, seconds: float) -> None:
-        """Let time pass, so that values expire, and the fake forgets old ids."""
+        """Let time pass, so that values expire, and the fake forgets old ids. Leases are renewed."""
+        with self._lock:
+            self._now_s += seconds
+            for renew in self._renewals.copy():
+                if renew() is None:
+                    self._renewals.pop(renew, None)
+
+    def stall(self, seconds: float) -> None:
+        """Let time pass while all clients are paused, so that they renew no lease."""
         with self._lock:
             self._now_s += seconds
 
@@ -226,7 +239,7 @@ class FakeAft:
 
     def _silence(self, within_s: float, kind: str, attempt: str) -> SidecarUnavailable:
         """Let the client's wait pass, and give its error."""
-        self._now_s += within_s
+        self.advance(within_s)
         can_take_effect = kind in ("commit", "abort") or (kind == "put" and not attempt)
         error = not_answered(within_s, None)
         return error if can_take_effect else away(error)
@@ -256,7 +269,9 @@ class FakeAft:
         return any(attempt in node.running for node in self._nodes)
 
     def _clock(self) -> float:
-        return self._now_s
+        # No thread sees a new time before the renewals for that time.
+        with self._lock:
+            return self._now_s
 
     def _wall_clock(self) -> float:
         return self._began_s + self._now_s
@@ -303,6 +318,13 @@ class _InMemory(Transport):
     @property
     def address(self) -> str:
         return f"fake {id(self._fake):x} at {self._node.address}"
+
+    def another(self) -> _InMemory:
+        return _InMemory(self._fake, self._node)
+
+    def _repeat(self, step: Step, first_pause_s: float) -> Stop:
+        self._fake._renewals[step] = None
+        return functools.partial(self._fake._renewals.pop, step, None)
 
     def transact(self, request: Sendable, within_s: float) -> Reply:
         ask = self._asking(request, within_s, None)

@@ -16,6 +16,7 @@ from aft.testing import _limits as limits
 from aft.testing import _records as records
 from aft.testing._checks import Refusal, check, check_amount, level_of, too_old
 from aft.testing._cluster import BranchReads, Cluster, Conflict, NoFittingVersion, View
+from aft.testing._locks import Locks
 from aft.testing._outbox import Outbox
 from aft.testing._steps import Work
 from aft.tokens import attempt_of_commit
@@ -27,9 +28,12 @@ Part: TypeAlias = Callable[[str, str], contextlib.AbstractContextManager[None]]
 class Node:
     """One node of the fake."""
 
-    def __init__(self, cluster: Cluster, outbox: Outbox, address: str, told: v1.LimitsResponse) -> None:
+    def __init__(
+        self, cluster: Cluster, outbox: Outbox, locks: Locks, address: str, told: v1.LimitsResponse
+    ) -> None:
         self.cluster = cluster
         self.outbox = outbox
+        self.locks = locks
         self.address = address
         self.told = told
         self.running = cluster.attempts.setdefault(address, {})
@@ -115,6 +119,13 @@ class _Served:
         elif step.HasField("declare"):
             with self._part("put", ""):
                 outbox.declare(step.declare)
+        elif step.HasField("acquire"):
+            # A test plans and counts the requests of its own calls, and no renewals.
+            with contextlib.nullcontext() if step.acquire.token else self._part("put", ""):
+                self.reply.results.append(self._node.locks.acquire(step.acquire))
+        elif step.HasField("release"):
+            with self._part("put", ""):
+                self.reply.results.append(self._node.locks.release(step.release))
         else:
             self._take(step)
 
@@ -236,6 +247,10 @@ class _Served:
                     change = work.added(step.add)
                 self._put([change])
                 result.total = change.value.decode()
+            case "fence":
+                view = self._view()
+                self._node.locks.check(step.fence.name, step.fence.token, self._attempt)
+                view.fences.add((step.fence.name, step.fence.token))
             case "emit":
                 result.message_id, change = self._node.outbox.message_for(step.emit)
                 self._put([change])
@@ -289,6 +304,8 @@ class _Served:
         """Commit the running attempt, or raise. After a conflict, the id stays open."""
         cluster, view = self._cluster, self._node.running[self._attempt]
         try:
+            for name, token in view.fences:
+                self._node.locks.check(name, token, self._attempt)
             guards = view.reads.guards(view.writes, view.isolation)
             check_amount("the commit relies on {} keys", guards, limits.GUARDS_MAX, "too_many_guards")
             nodes = list(self._request.commit.nodes)

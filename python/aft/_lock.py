@@ -1,0 +1,100 @@
+# Generated from aio/_lock.py by tools/generate_blocking.py. Do not edit.
+"""A lock with a lease and a fencing token."""
+
+from __future__ import annotations
+
+import math
+import threading
+from types import TracebackType
+
+from aft._flows.locks import TTL_S, Holder
+from aft._flows.settings import Settings
+from aft._flows.waiting import Line, Wait, check_is_open, checked_seconds
+from aft._protocol.arguments import checked_name
+from aft._protocol.flow import Flow
+from aft._transport.driver import Driver
+from aft.errors import InvalidRequest, Unsupported, quoted
+
+
+class Lock:
+    """The context manager behind ``with client.lock(name) as lock``."""
+
+    def __init__(
+        self, driver: Driver, settings: Settings, name: str, ttl: float, wait: float | None
+    ) -> None:
+        self._driver = driver
+        self._settings = settings
+        self._name = checked_name(name, "name")
+        self._ttl_s = checked_seconds(ttl, "ttl", *TTL_S)
+        self._wait_s = math.inf if wait is None else checked_seconds(wait, "wait", 0)
+        self._holder: Holder | None = None
+        # Never waited for: it only tells whether a block uses this object.
+        self._is_open = threading.Lock()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {quoted(self._name)}>"
+
+    @property
+    def name(self) -> str:
+        """The name of the lock."""
+        return self._name
+
+    @property
+    def token(self) -> int:
+        """The fencing token. It is greater than the tokens of all earlier holders, and below 2**63."""
+        return self._taken().token
+
+    @property
+    def lost(self) -> bool:
+        """Whether the lease has ended before the block did. Another holder may have the lock then."""
+        return self._taken().is_lost
+
+    def _taken(self) -> Holder:
+        if self._holder is None:
+            raise InvalidRequest(
+                f"the lock {quoted(self._name)} was not taken: use it in a `with` block"
+            )
+        return self._holder
+
+    def __enter__(self) -> Lock:
+        check_is_open(self._driver.waits)
+        if not self._is_open.acquire(False):
+            raise InvalidRequest("this lock is in use: call `lock` once for each `with` block")
+        holder = Holder(self._settings, self._name, self._ttl_s)
+        try:
+            self._take(holder)
+            holder.keep(self._driver.transport)
+        except BaseException as error:
+            self._is_open.release()
+            if not isinstance(error, (GeneratorExit, Unsupported)):
+                self._end(holder.give_up(error))
+            raise
+        self._holder = holder
+        return self
+
+    def _take(self, holder: Holder) -> None:
+        driver, wait = self._driver, Wait(self._settings, self._wait_s)
+        if driver.drive(holder.take_if_free(driver.transport, wait)):
+            return
+        with driver.apart() as own:
+            line = Line(self._settings, own.transport, driver.waits, holder.what)
+            own.drive(holder.wait_for_turn(line, wait))
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        try:
+            self._end(self._taken().release())
+        finally:
+            self._is_open.release()
+
+    def _end(self, release: Flow[None]) -> None:
+        """Tell the sidecar, also if the client was closed meanwhile."""
+        if not self._driver.waits.is_closed:
+            self._driver.drive(release)
+            return
+        with self._driver.apart() as own:
+            own.drive(release)

@@ -1,0 +1,43 @@
+"""The recipes that are processes keep their promises while they are paused and killed."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.responder import until
+from tests.world import World
+
+RECIPES = Path(__file__).parents[1] / "examples/recipes"
+
+pytestmark = pytest.mark.parametrize("world", ["call"], indirect=True)
+
+
+@contextlib.contextmanager
+def running(ipc_dir: Path, recipe: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    command = [sys.executable, str(RECIPES / recipe), *arguments]
+    environment = {**os.environ, "AFT_IPC_DIR": str(ipc_dir)}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_a_paused_leader_is_replaced(world: World, ipc_dir: Path) -> None:
+    with running(ipc_dir, "leader.py", "old", "1") as old:
+        old_token = int(old.stdout.readline().split()[-1])
+        old.send_signal(signal.SIGSTOP)
+        with running(ipc_dir, "leader.py", "new", "600") as new:
+            assert int(new.stdout.readline().split()[-1]) > old_token
+            until(lambda: world.client.get("leader") == b"new")
+            old.send_signal(signal.SIGCONT)
+            assert old.stdout.readline() == "was replaced\n"
+            assert world.client.get("leader") == b"new"
