@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from aft._flows import autocommit
+from aft._flows import autocommit, retries
 from aft._flows.attempt import Attempt
 from aft._flows.settings import Settings, checked_fresh
 from aft._protocol.arguments import checked_key, checked_prefix
@@ -37,9 +37,15 @@ class Scanner:
         values: bool,
         codec: Codec[Any],
         fresh: bool | None,
+        end_before: str | None = None,
+        reverse: bool = False,
     ) -> None:
         self._scan = v1.Scan(prefix=checked_prefix(prefix), values=bool(values))
-        self._scan.start_after = "" if start_after is None else _checked_start(start_after, prefix)
+        self._scan.start_after = _checked_bound(start_after, "start_after", prefix)
+        self._scan.end_before = _checked_bound(end_before, "end_before", prefix)
+        if not isinstance(reverse, bool):
+            raise WrongType(f"reverse must be True or False, not {quoted(reverse)}")
+        self._scan.reverse = reverse
         self._left = None if limit is None else _checked_limit(limit)
         self._codec = codec
         self._fresh = None if fresh is None else checked_fresh(fresh)
@@ -49,16 +55,24 @@ class Scanner:
         """List the next keys, or pairs of keys and values. A page may be empty."""
         self._scan.limit = 0 if self._left is None or self._left >= PAGE_KEYS else self._left
         step = v1.Step(scan=self._scan)
+        is_range = self._scan.reverse or self._scan.end_before
         if isinstance(source, Sidecar):
+            if is_range:
+                yield from retries.require(settings, source, "ranges")
             fields = Request(steps=[step]).SerializeToString()
             page = (yield from autocommit.read(settings, source, fields, self._fresh)).results[0]
         else:
+            if is_range:
+                yield from source.require("ranges")
             if self._fresh:
                 yield from source.require("fresh")
             page = yield from source.step(step, bool(self._fresh))
             if source.turns is not None and self._scan.values:
                 source.turns.note_reads(entry.key for entry in page.entries)
-        self._scan.start_after = page.next
+        if self._scan.reverse:
+            self._scan.end_before = page.next
+        else:
+            self._scan.start_after = page.next
         if self._left is not None:
             self._left -= len(page.entries)
         self.is_done = not page.next or self._left == 0
@@ -67,16 +81,18 @@ class Scanner:
         return [(entry.key, decoded(self._codec, entry.key, entry.value)) for entry in page.entries]
 
 
-def _checked_start(start_after: str, prefix: str) -> str:
+def _checked_bound(bound: str | None, name: str, prefix: str) -> str:
+    if bound is None:
+        return ""
     try:
-        checked_key(start_after)
+        checked_key(bound)
     except InvalidRequest as error:
-        raise type(error)(f"start_after must be a key: {error.message}") from None
-    if not start_after.startswith(prefix):
+        raise type(error)(f"{name} must be a key: {error.message}") from None
+    if not bound.startswith(prefix):
         raise InvalidRequest(
-            f"start_after is {quoted(start_after)}, and must be a key with the prefix {quoted(prefix)}"
+            f"{name} is {quoted(bound)}, and must be a key with the prefix {quoted(prefix)}"
         )
-    return start_after
+    return bound
 
 
 def _checked_limit(limit: int) -> int:

@@ -359,6 +359,8 @@ class AsyncClient(AsyncRunner[V]):
         prefix: str = "",
         *,
         start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
         limit: int | None = None,
         values: Literal[False] = False,
         fresh: bool | None = None,
@@ -370,6 +372,8 @@ class AsyncClient(AsyncRunner[V]):
         prefix: str = "",
         *,
         start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
         limit: int | None = None,
         values: Literal[True],
         fresh: bool | None = None,
@@ -380,6 +384,8 @@ class AsyncClient(AsyncRunner[V]):
         prefix: str = "",
         *,
         start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
         limit: int | None = None,
         values: bool = False,
         fresh: bool | None = None,
@@ -389,11 +395,25 @@ class AsyncClient(AsyncRunner[V]):
         The scan reads up to 1,000 keys at once. Each of these pages is read-atomic, and later ones can
         show newer commits. ``fresh`` is that of `get`.
         """
-        return self._scan(Scanner(prefix, start_after, limit, values, self._settings.codec, fresh))
+        return self._scan(
+            Scanner(prefix, start_after, limit, values, self._settings.codec, fresh, end_before, reverse)
+        )
 
-    def items(self, prefix: str = "", *, fresh: bool | None = None) -> AsyncIterator[tuple[str, V]]:
+    def items(
+        self,
+        prefix: str = "",
+        *,
+        start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        fresh: bool | None = None,
+    ) -> AsyncIterator[tuple[str, V]]:
         """Iterate over the keys that begin with ``prefix`` and their values, as `scan` does."""
-        return self.scan(prefix, values=True, **given(fresh=fresh))
+        bounds = given(
+            start_after=start_after, end_before=end_before, reverse=reverse or None, limit=limit
+        )
+        return self.scan(prefix, values=True, **bounds, **given(fresh=fresh))
 
     async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
         while not scanner.is_done:

@@ -273,6 +273,8 @@ class AsyncTransaction(Generic[V]):
         prefix: str = "",
         *,
         start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
         limit: int | None = None,
         values: Literal[False] = False,
         fresh: bool = False,
@@ -284,6 +286,8 @@ class AsyncTransaction(Generic[V]):
         prefix: str = "",
         *,
         start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
         limit: int | None = None,
         values: Literal[True],
         fresh: bool = False,
@@ -294,6 +298,8 @@ class AsyncTransaction(Generic[V]):
         prefix: str = "",
         *,
         start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
         limit: int | None = None,
         values: bool = False,
         fresh: bool = False,
@@ -301,18 +307,32 @@ class AsyncTransaction(Generic[V]):
         """Iterate over the keys that begin with ``prefix``, in order, or over pairs of keys and values.
 
         The scan is a part of the transaction's reads: it shows all writes of another transaction below
-        the prefix or none. It shows the transaction's own writes and deletes. ``start_after`` is a key:
-        the scan continues behind it. ``limit`` is the most keys that the scan shows. ``fresh`` is that
-        of `get`.
+        the prefix or none. It shows the transaction's own writes and deletes. It shows only
+        keys above ``start_after`` and below ``end_before``. With ``reverse``, the greatest key comes
+        first. ``limit`` is the most keys that the scan shows. ``fresh`` is that of `get`.
 
         The loop may delete keys, and the scan does not show them afterwards. The scan reads ahead, so it
         can miss the loop's other writes.
         """
-        return self._scan(Scanner(prefix, start_after, limit, values, self._codec, fresh))
+        return self._scan(
+            Scanner(prefix, start_after, limit, values, self._codec, fresh, end_before, reverse)
+        )
 
-    def items(self, prefix: str = "", *, fresh: bool = False) -> AsyncIterator[tuple[str, V]]:
+    def items(
+        self,
+        prefix: str = "",
+        *,
+        start_after: str | None = None,
+        end_before: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        fresh: bool = False,
+    ) -> AsyncIterator[tuple[str, V]]:
         """Iterate over the keys that begin with ``prefix`` and their values, as `scan` does."""
-        return self.scan(prefix, values=True, fresh=fresh)
+        bounds = calls.given(
+            start_after=start_after, end_before=end_before, reverse=reverse or None, limit=limit
+        )
+        return self.scan(prefix, values=True, fresh=fresh, **bounds)
 
     async def _scan(self, scanner: Scanner) -> AsyncIterator[Any]:
         while not scanner.is_done:

@@ -12,7 +12,7 @@ from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
 
-FEATURES = frozenset(("confirm", "fresh", "locks", "remember"))
+FEATURES = frozenset(("confirm", "fresh", "locks", "ranges", "remember"))
 
 LOCK_NAME_BYTES_MAX = 512
 
@@ -102,6 +102,7 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
         check_amount("the name of the lock has {} bytes", size, LOCK_NAME_BYTES_MAX, "lock")
     for key in (*step.get.keys, step.check.key, step.add.key, step.scan.prefix, step.scan.start_after):
         _check_key(key)
+    _check_key(step.scan.end_before)
     for change in step.put.changes:
         _check_key(change.key)
         _check_value(change.value, change.key)

@@ -55,7 +55,14 @@ class Range:
     own_writes: frozenset[str] = frozenset()
     """Keys that the transaction wrote before the scan. The scan has not read their stored versions."""
 
+    down_to: str = ""
+    """The first key of the range, if a scan in reverse has stopped there."""
+
+    end_before: str = ""
+
     def __contains__(self, key: str) -> bool:
+        if key < self.down_to or (self.end_before and key >= self.end_before):
+            return False
         is_between = key > self.start_after and (not self.up_to or key <= self.up_to)
         return key.startswith(self.prefix) and is_between and key not in self.own_writes
 

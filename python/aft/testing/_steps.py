@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Mapping, Sequence
 
@@ -94,14 +95,16 @@ class Work:
     def scan(self, scan: v1.Scan) -> v1.StepResult:
         """List one page of the keys that have a value."""
         view, page = self._view, v1.StepResult()
-        rest = Range(scan.prefix, scan.start_after, "")
+        rest = Range(scan.prefix, scan.start_after, "", end_before=scan.end_before)
         listed: list[str] = []
         for key in sorted(
-            {*self._cluster.versions.keys_in(rest), *filter(rest.__contains__, view.writes)}
+            {*self._cluster.versions.keys_in(rest), *filter(rest.__contains__, view.writes)},
+            reverse=scan.reverse,
         ):
             if len(listed) >= (scan.limit or PAGE_KEYS):
                 # The next page skips the rest of a reserved prefix.
-                ends = (prefix + chr(0x10FFFF) for prefix in PREFIXES if listed[-1].startswith(prefix))
+                last = "" if scan.reverse else chr(0x10FFFF)
+                ends = (prefix + last for prefix in PREFIXES if listed[-1].startswith(prefix))
                 page.next = next(ends, listed[-1])
                 break
             if is_reserved(key):
@@ -115,8 +118,13 @@ class Work:
                 listed.append(key)
                 page.entries.add(key=key, value=entry.value if scan.values else None)
         self._clock_entry().steps += 1
-        view.reads.ranges.add(Range(scan.prefix, scan.start_after, page.next, frozenset(view.writes)))
-        self._branch.note_listed(view, Range(scan.prefix, scan.start_after, page.next))
+        seen = (
+            dataclasses.replace(rest, down_to=page.next)
+            if scan.reverse
+            else dataclasses.replace(rest, up_to=page.next)
+        )
+        view.reads.ranges.add(dataclasses.replace(seen, own_writes=frozenset(view.writes)))
+        self._branch.note_listed(view, seen)
         return page
 
     def _clock_entry(self) -> ClockEntry:
