@@ -38,6 +38,7 @@ REPLACEMENTS = (
     (r"\bawait ", ""),
     (r"\b__a(enter|exit)__", r"__\1__"),
     # Names and types.
+    (r"\bAsyncGenerator\[(.*), None\]", r"Generator[\1, None, None]"),
     (r"\bAsync(?=[A-Z])", ""),
     (r"\b_driver\.(transact|exchange)\b", r"_driver.transport.\1"),
     (r"\baclose\b", "close"),

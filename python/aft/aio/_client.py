@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
@@ -15,6 +15,8 @@ from aft._flows.messages import Consumer, Message, declare, remove_group
 from aft._flows.options import Options
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
+from aft._flows.waiting import Line, check_is_open
+from aft._flows.watches import Watcher
 from aft._functions.calls import given
 from aft._functions.streams import renewing_partial
 from aft._maps import AsyncMap
@@ -420,6 +422,29 @@ class AsyncClient(AsyncRunner[V]):
             page = scanner.next_page(self._settings, self._driver.transport)
             for found in await self._driver.drive(page):
                 yield found
+
+    def watch(
+        self, keys: Iterable[str] | None = None, *, prefix: str | None = None
+    ) -> AsyncGenerator[dict[str, V | None], None]:
+        """Iterate over the states of some keys: the present one, and then one after each change.
+
+        With ``keys``, each dict has all of these keys. With ``prefix``, the first dict has all keys that
+        begin so, and each later one has those that have changed. ``None`` stands for a missing key.
+
+        Each state is read-atomic. A watch may skip states, but never goes back, and always arrives at
+        the last one. The loop outlasts restarts, and ends when the client is closed.
+        """
+        return self._watch(Watcher(keys, prefix))
+
+    async def _watch(self, watcher: Watcher) -> AsyncGenerator[dict[str, V | None], None]:
+        check_is_open(self._driver.waits)
+        with self._driver.apart() as own:
+            line = Line(self._settings, own.transport, self._driver.waits, "a watch")
+            try:
+                while (state := await own.drive(watcher.next_state(line))) is not None:
+                    yield state
+            finally:
+                await own.drive(watcher.stop())
 
     def consume(
         self, topic: str, group: str, *, poll: float | None = None, wait: float | None = None

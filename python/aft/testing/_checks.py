@@ -12,7 +12,7 @@ from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
 
-FEATURES = frozenset(("confirm", "fresh", "locks", "ranges", "remember"))
+FEATURES = frozenset(("confirm", "fresh", "locks", "ranges", "remember", "watch"))
 
 LOCK_NAME_BYTES_MAX = 512
 
@@ -91,7 +91,8 @@ def too_old() -> Refusal:
 
 def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
     kind = step.WhichOneof("step")
-    if kind in ("scan", "emit", "receive") and not told.scans:
+    is_listing = kind in ("scan", "emit", "receive") or step.watch.HasField("prefix")
+    if is_listing and not told.scans:
         why = "the sidecar cannot list the keys of this store"
         raise _unsupported(
             "not_listed", why + ", so no consumer would find the message" * (kind == "emit")
@@ -102,7 +103,8 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
         check_amount("the name of the lock has {} bytes", size, LOCK_NAME_BYTES_MAX, "lock")
     for key in (*step.get.keys, step.check.key, step.add.key, step.scan.prefix, step.scan.start_after):
         _check_key(key)
-    _check_key(step.scan.end_before)
+    for key in (step.scan.end_before, step.watch.prefix, *step.watch.keys):
+        _check_key(key)
     for change in step.put.changes:
         _check_key(change.key)
         _check_value(change.value, change.key)

@@ -146,6 +146,10 @@ class Versions:
         """Give what the last commit of a key has stored."""
         return self._by_key[key][-1].stored if key in self._by_key else None
 
+    def latest_version(self, key: str) -> Version | None:
+        """Give the last version of a key."""
+        return self._by_key[key][-1] if key in self._by_key else None
+
     def forget(self, key: str) -> None:
         """Remove all versions of a key that no transaction reads."""
         self._by_key.pop(key, None)

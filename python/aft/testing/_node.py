@@ -19,6 +19,7 @@ from aft.testing._cluster import BranchReads, Cluster, Conflict, NoFittingVersio
 from aft.testing._locks import Locks
 from aft.testing._outbox import Outbox
 from aft.testing._steps import Work
+from aft.testing._watches import state_of
 from aft.tokens import attempt_of_commit
 
 Part: TypeAlias = Callable[[str, str], contextlib.AbstractContextManager[None]]
@@ -119,6 +120,10 @@ class _Served:
         elif step.HasField("declare"):
             with self._part("put", ""):
                 outbox.declare(step.declare)
+        elif step.HasField("watch"):
+            if not step.watch.stops:
+                with self._part("scan", ""):
+                    self.reply.results.append(state_of(self._cluster, step.watch))
         elif step.HasField("acquire"):
             # A test plans and counts the requests of its own calls, and no renewals.
             with contextlib.nullcontext() if step.acquire.token else self._part("put", ""):
