@@ -18,7 +18,7 @@ from aft._version import VERSION as _VERSION
 TYPE_CHECKING = False
 
 if TYPE_CHECKING:
-    from aft._flows.messages import Message
+    from aft._flows.messages import GroupStatus, Message
     from aft._functions.decorating import transactional
     from aft._functions.defaults import use
     from aft._lock import Lock
@@ -69,6 +69,7 @@ __all__ = [
     "Codec",
     "Conflict",
     "Credentials",
+    "GroupStatus",
     "IdReused",
     "InvalidRequest",
     "Isolation",
@@ -105,7 +106,7 @@ __all__ = [
 ]
 
 _HOMES = {
-    "_flows.messages": ("Message",),
+    "_flows.messages": ("GroupStatus", "Message"),
     "_functions.decorating": ("transactional",),
     "_functions.defaults": ("use",),
     "_lock": ("Lock",),

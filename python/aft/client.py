@@ -12,7 +12,17 @@ from typing import Any, Literal, TypeVar, overload
 
 from aft import _telemetry
 from aft._flows import autocommit, nesting
-from aft._flows.messages import Consumer, Message, declare, remove_group
+from aft._flows.consumers import Loop
+from aft._flows.messages import (
+    GroupStatus,
+    Message,
+    Peeker,
+    declaration,
+    declare,
+    groups,
+    redrive,
+    remove_group,
+)
 from aft._flows.options import Options
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
@@ -410,7 +420,7 @@ class Client(Runner[V]):
         )
         return self.scan(prefix, values=True, **bounds, **given(fresh=fresh))
 
-    def _scan(self, scanner: Scanner) -> Iterator[Any]:
+    def _scan(self, scanner: Scanner | Peeker) -> Iterator[Any]:
         while not scanner.is_done:
             page = scanner.next_page(self._settings, self._driver.transport)
             yield from self._driver.drive(page)
@@ -439,30 +449,45 @@ class Client(Runner[V]):
                 own.drive(watcher.stop())
 
     def consume(
-        self, topic: str, group: str, *, poll: float | None = None, wait: float | None = None
-    ) -> Iterator[Message]:
+        self,
+        topic: str,
+        group: str,
+        *,
+        poll: float | None = None,
+        wait: float | None = None,
+        lease: float | None = None,
+    ) -> Generator[Message, None, None]:
         """Iterate over the messages that committed transactions have emitted to a topic.
 
-        A message is acknowledged when the loop asks for the next one. If the loop ends before that, the
-        group receives the message again. So each message arrives at least once. Its ``id`` lets the
-        receiver take it once.
+        A message is acknowledged when the loop asks for the next one, or by `Transaction.ack`. If
+        the loop ends before that, the group receives the message again after a pause. So each message
+        arrives at least once. Its ``id`` lets the receiver take it once.
 
-        Messages come in the order in which they were emitted. A message can come after later ones if its
-        transaction committed after theirs.
+        One consumer of a group is active and gets the messages in order, unless the group is shared. A
+        thread renews the consumer's lease while the loop's body runs. The message of a dead consumer
+        comes again after at most ``lease`` seconds; the default is 30.
 
         Each group receives all messages that commit while it exists. Without `declare_group`, a group
-        exists from its first request until 7 days after its last one. If several consumers of one group
-        run at once, they can receive the same messages.
+        exists from its first request until 7 days after its last one.
 
-        The iteration ends when no message has come for ``wait`` seconds; by default at once. With
-        ``poll`` it never ends by default, and asks a sidecar that cannot wait after this number of
+        The iteration ends when the client is closed, or when no message has come for ``wait`` seconds
+        and none is paused; by default at once. The wait outlasts restarts of the sidecar and the store.
+        With ``poll`` it has no end by default, and asks a sidecar that cannot wait after this number of
         seconds.
         """
-        return self._consume(Consumer(self._settings, topic, group, poll, wait))
+        return self._consume(Loop(topic, group, poll, wait, lease))
 
-    def _consume(self, consumer: Consumer) -> Iterator[Message]:
-        while (message := self._driver.drive(consumer.take(self._driver.transport))) is not None:
-            yield message
+    def _consume(self, loop: Loop) -> Generator[Message, None, None]:
+        driver, settings = self._driver, self._settings
+        check_is_open(driver.waits)
+        kind = driver.drive(loop.prepare(settings, driver.transport, driver.has_tasks))
+        with driver.apart() as own:
+            consumer = kind(loop, Line(settings, own.transport, driver.waits, loop.what))
+            try:
+                while (message := own.drive(consumer.take())) is not None:
+                    yield message
+            finally:
+                own.drive(consumer.leave())
 
     def declare_group(
         self,
@@ -471,13 +496,31 @@ class Client(Runner[V]):
         *,
         deliveries_max: int | None = None,
         dead_letter_topic: str | None = None,
+        shared: bool = False,
+        pause: float | None = None,
+        pause_max: float | None = None,
     ) -> None:
         """Create or change a group, which receives each message that commits until `remove_group`.
 
-        After ``deliveries_max`` deliveries without an acknowledgement, a message goes to the topic
-        ``dead_letter_topic``.
+        The consumers of a ``shared`` group work at the same time. A failed message comes again after
+        ``pause`` seconds, by default 1. Each further failure doubles the pause up to ``pause_max``, by
+        default 300. After ``deliveries_max`` deliveries without an acknowledgement, a message goes to
+        the topic ``dead_letter_topic``.
         """
-        self._driver.drive(declare(self._settings, topic, group, deliveries_max, dead_letter_topic))
+        step = declaration(topic, group, deliveries_max, dead_letter_topic, shared, pause, pause_max)
+        self._driver.drive(declare(self._settings, self._driver.transport, step))
+
+    def groups(self, topic: str | None = None) -> list[GroupStatus]:
+        """List the groups of a topic, or of all topics, with their backlogs."""
+        return self._driver.drive(groups(self._settings, self._driver.transport, topic))
+
+    def peek(self, topic: str, group: str, *, dead_letters: bool = False) -> Iterator[Message]:
+        """Iterate over the unhandled messages of a group, or its dead letters, and change nothing."""
+        return self._scan(Peeker(topic, group, dead_letters))
+
+    def redrive(self, topic: str, group: str, ids: Iterable[str] | None = None) -> int:
+        """Send a group's dead letters to it again: all, or those with ``ids``. Returns their number."""
+        return self._driver.drive(redrive(self._settings, self._driver.transport, topic, group, ids))
 
     def remove_group(self, topic: str, group: str) -> None:
         """Remove a group, so that no message waits for it."""

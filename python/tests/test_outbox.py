@@ -94,8 +94,6 @@ def test_a_consumer_can_wait_for_messages() -> None:
     fake = FakeAft()
     client = fake.client()
     emit(client, b"1")
-    messages = client.consume("orders", "mail", poll=5)
-    assert next(messages).payload == b"1"
     sleep = client._driver._sleep
 
     def emit_then_sleep(seconds: float) -> None:
@@ -103,7 +101,8 @@ def test_a_consumer_can_wait_for_messages() -> None:
         sleep(seconds)
 
     client._driver._sleep = emit_then_sleep
-    assert next(messages).payload == b"2"
+    messages = client.consume("orders", "mail", poll=5)
+    assert [next(messages).payload for _ in range(2)] == [b"1", b"2"]
     assert fake._now_s == 0, "a wait without an end lets no value expire"
 
 

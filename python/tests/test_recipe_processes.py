@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import signal
 import subprocess
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import reservations
 
 from tests.responder import until
 from tests.world import World
@@ -41,3 +43,25 @@ def test_a_paused_leader_is_replaced(world: World, ipc_dir: Path) -> None:
             old.send_signal(signal.SIGCONT)
             assert old.stdout.readline() == "was replaced\n"
             assert world.client.get("leader") == b"new"
+
+
+def test_reservations_time_out_once_while_mailers_are_killed(world: World, ipc_dir: Path) -> None:
+    client, mails = world.client, {}
+    reservations.declare(client)
+    for batch in ("abc", "def"):
+        with running(ipc_dir, "reservations.py") as one, running(ipc_dir, "reservations.py") as two:
+            for order in batch:
+                client.run(functools.partial(reservations.reserve, order=order, seconds=0.1))
+            until(lambda first=batch[0]: client.get(f"order/{first}") == b"expired")
+            for mailer in (one, two):
+                mailer.kill()
+                mails.update(line.split(" ", 1) for line in mailer.stdout if line.endswith("\n"))
+
+    def is_done() -> bool:
+        reservations.end_reservations(client, wait=0)
+        reservations.send_mails(client, mails.__setitem__, wait=0)
+        return len(mails) >= 12
+
+    until(is_done)
+    expected = [f"{order} {state}" for order in "abcdef" for state in ("has expired", "is reserved")]
+    assert (sorted(text.strip() for text in mails.values()), client.get("stock")) == (expected, b"0")

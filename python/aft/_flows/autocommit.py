@@ -74,9 +74,7 @@ def resolve(
     return (yield from outcomes.resolve_id(settings, once, until))
 
 
-def read(
-    settings: Settings, sidecar: Sidecar, fields: bytes, fresh: bool | None, wait_s: float = 0.0
-) -> Flow[Reply]:
+def read(settings: Settings, sidecar: Sidecar, fields: bytes, fresh: bool | None) -> Flow[Reply]:
     """Take a step without a transaction, in the client's session."""
     if settings.is_fresh(fresh):
         yield from require(settings, sidecar, "fresh")
@@ -88,7 +86,7 @@ def read(
     news = session.news
     if news is not session.seen:
         fields += session.fields(sidecar.is_local)
-    reply = yield from retries.ask_patiently(settings, parsed(fields), wait_s)
+    reply = yield from retries.ask_patiently(settings, parsed(fields))
     if sidecar.is_local:
         session.seen = news
     return reply

@@ -108,7 +108,7 @@ class Holder:
 
     def _renew(self) -> Flow[float | None]:
         settings, ttl_s = self._settings, self._acquire.ttl_ms / 1000
-        if self._is_lost or self._is_released:
+        if self._is_lost:
             return None
         sent_s = settings.clock()
         try:

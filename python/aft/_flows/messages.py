@@ -1,34 +1,33 @@
-"""Takes the messages of a topic, and declares its groups."""
+"""Messages and groups as users see them, and the steps that emit, declare, list and redrive."""
 
 from __future__ import annotations
 
 import math
-import time
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import datetime
 
 from aft._flows import autocommit, retries
-from aft._flows.settings import Settings, checked_deadline
-from aft._protocol.arguments import checked_name
-from aft._protocol.flow import Flow, Poll, Request
+from aft._flows.settings import Settings
+from aft._flows.waiting import checked_seconds
+from aft._protocol.arguments import checked_name, checked_time
+from aft._protocol.flow import Flow, Request
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
-from aft.errors import InvalidRequest, WrongType
+from aft.codecs import BYTES, Value, encoded
+from aft.errors import InvalidRequest, Unsupported, WrongType, quoted
 
-if TYPE_CHECKING:
-    pass
+DELAY_MAX_S = 366 * 86_400
+PAUSE_S = (0.001, 86_400)
+"""The shortest and the longest pause after a failure, in seconds."""
 
-
-RECEIVE_WAIT_S = 5.0
-"""How long one request of a consumer waits for a message, in seconds."""
-
-POLL_S = 0.25
-"""How often a consumer that waits asks a sidecar that cannot wait, in seconds."""
+REDRIVE_IDS_MAX = 1000
+"""The most ids in one request."""
 
 
 @dataclass(frozen=True)
 class Message:
-    """A message that a committed transaction has emitted."""
+    """A message that a committed transaction has emitted. All deliveries of a message are equal."""
 
     id: str
     """A receiver that remembers the ids can ignore a message that it receives again."""
@@ -36,56 +35,103 @@ class Message:
     topic: str
     payload: bytes
 
+    key: str | None = field(default=None, compare=False)
+    """The ``key`` of `emit`."""
 
-class Consumer:
-    """Takes a topic's messages for a group. Each request acknowledges the last message."""
+    deliveries: int = field(default=0, compare=False)
+    """How often the group has received the message, with this time. 0 from a sidecar before 0.4.0."""
 
-    def __init__(
-        self, settings: Settings, topic: str, group: str, poll: float | None, wait: float | None
-    ) -> None:
-        self._settings = settings
-        self._receive = v1.Receive(
-            topic=checked_name(topic, "topic"), group=checked_name(group, "group"), limit=1
+    group: str = field(default="", compare=False)
+
+    receipt: str = field(default="", compare=False, repr=False)
+    """Names this delivery for `Transaction.ack`."""
+
+
+@dataclass(frozen=True)
+class GroupStatus:
+    """A group, with the messages that wait for it."""
+
+    topic: str
+    group: str
+
+    backlog: int
+    """The messages that are due and not handled, with those that are held or paused."""
+
+    oldest_age: float
+    """For how many seconds the oldest message of the backlog has been due."""
+
+    dead_letters: int
+    """The group's messages that are still in its dead-letter topic."""
+
+    delayed: int
+    """The messages of the topic that are not due yet."""
+
+    held: int
+    """The messages that consumers hold."""
+
+    is_partial: bool
+    """Whether the counts are lower bounds, because the sidecar has stopped counting."""
+
+    shared: bool
+
+
+def message_of(topic: str, group: str, queued: v1.QueuedMessage) -> Message:
+    """Give a message as users see it."""
+    key = queued.key or None
+    return Message(queued.id, topic, queued.payload, key, queued.deliveries, group, queued.receipt)
+
+
+def emit_step(
+    topic: str, payload: Value, key: str | None, delay: float | None, at: datetime | None
+) -> v1.Step:
+    """Check the arguments of an emit."""
+    emit = v1.Emit(topic=checked_name(topic, "topic"), payload=bytes(encoded(BYTES, topic, payload)))
+    if key is not None:
+        emit.key = checked_name(key, "key")
+    if delay is not None and at is not None:
+        raise InvalidRequest("a message takes delay or at, not both")
+    if delay is not None:
+        # A computed delay of 0 still makes a message that can be cancelled.
+        emit.delay_ms = max(math.ceil(checked_seconds(delay, "delay", 0, DELAY_MAX_S) * 1000), 1)
+    if at is not None:
+        emit.at_ms = checked_time(at, "at")
+    return v1.Step(emit=emit)
+
+
+def ack_step(message: Message) -> v1.Step:
+    """Check the argument of an acknowledgement."""
+    if not isinstance(message, Message):
+        raise WrongType(f"ack takes a message of consume, not {quoted(message)}")
+    if not message.receipt:
+        raise Unsupported(
+            "ack needs a message that consume has received from a sidecar of 0.4.0 or newer"
         )
-        # Written so that NaN is refused, too.
-        if poll is not None and not poll > 0:
-            raise InvalidRequest(f"poll is {poll}, and must be more than 0 seconds")
-        if wait is not None and checked_deadline(wait) < 0:
-            raise InvalidRequest(f"wait is {wait}, and must be at least 0 seconds")
-        self._poll_s = poll or POLL_S
-        self._wait_s = wait if wait is not None else 0.0 if poll is None else math.inf
-
-    def take(self, sidecar: Sidecar) -> Flow[Message | None]:
-        """Acknowledge the last message, and give the next one. ``None`` if none has come in time."""
-        settings, receive = self._settings, self._receive
-        until, began_s = settings.clock() + self._wait_s, time.monotonic()
-        while True:
-            asked_s = settings.clock()
-            wait_s = max(min(until - asked_s, RECEIVE_WAIT_S), 0.0)
-            receive.wait_ms = math.ceil(wait_s * 1000)
-            fields = Request(steps=[v1.Step(receive=receive)]).SerializeToString()
-            result = (yield from autocommit.read(settings, sidecar, fields, False, wait_s)).results[0]
-            receive.start_after, receive.acknowledge[:] = (
-                result.next,
-                [one.key for one in result.entries],
-            )
-            if result.entries:
-                return Message(result.entries[0].key, receive.topic, result.entries[0].value)
-            now_s = settings.clock()
-            if not result.next and now_s >= until:
-                return None
-            if not result.next and now_s < asked_s + wait_s / 2:
-                # This sidecar cannot wait.
-                pause = Poll(min(self._poll_s, until - now_s))
-                pause.left_s, pause.began_s = until - now_s, began_s
-                yield pause
+    return v1.Step(ack=v1.Ack(topic=message.topic, group=message.group, receipt=message.receipt))
 
 
-def declare(
-    settings: Settings, topic: str, group: str, deliveries_max: int | None, dead_letter_topic: str | None
-) -> Flow[None]:
-    """Create or change a group."""
-    step = v1.Declare(topic=checked_name(topic, "topic"), group=checked_name(group, "group"))
+def cancel_step(topic: str, message_id: str) -> v1.Step:
+    """Check the arguments of a cancellation."""
+    cancel = v1.Cancel(
+        topic=checked_name(topic, "topic"), message_id=checked_name(message_id, "message_id")
+    )
+    return v1.Step(cancel=cancel)
+
+
+def declaration(
+    topic: str,
+    group: str,
+    deliveries_max: int | None,
+    dead_letter_topic: str | None,
+    shared: bool,
+    pause: float | None,
+    pause_max: float | None,
+) -> v1.Declare:
+    """Check the settings of a group."""
+    if not isinstance(shared, bool):
+        raise WrongType(f"shared must be True or False, not {quoted(shared)}")
+    step = v1.Declare(
+        topic=checked_name(topic, "topic"), group=checked_name(group, "group"), shared=shared
+    )
     if (deliveries_max is None) != (dead_letter_topic is None):
         raise InvalidRequest("a group needs both deliveries_max and dead_letter_topic, or neither")
     if deliveries_max is not None and dead_letter_topic is not None:
@@ -95,10 +141,21 @@ def declare(
             raise InvalidRequest(
                 f"deliveries_max is {deliveries_max}, and must be from 1 to {(1 << 32) - 1}"
             )
-        step.deliveries_max, step.dead_letter_topic = (
-            deliveries_max,
-            checked_name(dead_letter_topic, "dead_letter_topic"),
+        step.deliveries_max = deliveries_max
+        step.dead_letter_topic = checked_name(dead_letter_topic, "dead_letter_topic")
+    if pause is not None:
+        step.pause_ms = math.ceil(checked_seconds(pause, "pause", *PAUSE_S) * 1000)
+    if pause_max is not None:
+        step.pause_max_ms = math.ceil(
+            checked_seconds(pause_max, "pause_max", pause or PAUSE_S[0], PAUSE_S[1]) * 1000
         )
+    return step
+
+
+def declare(settings: Settings, sidecar: Sidecar, step: v1.Declare) -> Flow[None]:
+    """Create or change a group."""
+    if step.shared or step.pause_ms or step.pause_max_ms:
+        yield from retries.require(settings, sidecar, "queue")
     yield from retries.ask_patiently(settings, Request(steps=[v1.Step(declare=step)]))
 
 
@@ -108,3 +165,68 @@ def remove_group(settings: Settings, topic: str, group: str) -> Flow[None]:
         topic=checked_name(topic, "topic"), group=checked_name(group, "group"), removes=True
     )
     yield from retries.ask_patiently(settings, Request(steps=[v1.Step(declare=step)]))
+
+
+def groups(settings: Settings, sidecar: Sidecar, topic: str | None) -> Flow[list[GroupStatus]]:
+    """List the groups of a topic, or of all topics."""
+    step = v1.Step(groups=v1.Groups(topic="" if topic is None else checked_name(topic, "topic")))
+    found: list[GroupStatus] = []
+    while True:
+        page = yield from _page(settings, sidecar, step)
+        found += map(_status_of, page.groups)
+        if not page.next:
+            return found
+        step.groups.start_after = page.next
+
+
+def _status_of(told: v1.GroupStatus) -> GroupStatus:
+    counts = (told.backlog, told.oldest_age_ms / 1000, told.dead_letters, told.delayed, told.held)
+    return GroupStatus(told.topic, told.group, *counts, told.is_partial, told.shared)
+
+
+class Peeker:
+    """The position in a list of a group's messages."""
+
+    def __init__(self, topic: str, group: str, dead_letters: bool) -> None:
+        self._peek = v1.Peek(
+            topic=checked_name(topic, "topic"),
+            group=checked_name(group, "group"),
+            dead_letters=bool(dead_letters),
+        )
+        self.is_done = False
+
+    def next_page(self, settings: Settings, sidecar: Sidecar) -> Flow[list[Message]]:
+        """List the next messages. A page may be empty."""
+        page = yield from _page(settings, sidecar, v1.Step(peek=self._peek))
+        self._peek.start_after, self.is_done = page.next, not page.next
+        return [message_of(self._peek.topic, self._peek.group, one) for one in page.messages]
+
+
+def redrive(
+    settings: Settings, sidecar: Sidecar, topic: str, group: str, ids: Iterable[str] | None
+) -> Flow[int]:
+    """Send dead letters to their group again. Returns their number."""
+    names = {"topic": checked_name(topic, "topic"), "group": checked_name(group, "group")}
+    if isinstance(ids, str):
+        raise WrongType(f"ids must be a list of ids, not the one id {quoted(ids)}")
+    # A request without ids sends all dead letters, so an empty list makes no request.
+    batches: list[list[str]] = [[]]
+    if ids is not None:
+        listed = [checked_name(one, "an id") for one in ids]
+        batches = [listed[at : at + REDRIVE_IDS_MAX] for at in range(0, len(listed), REDRIVE_IDS_MAX)]
+    count = 0
+    for batch in batches:
+        step = v1.Step(redrive=v1.Redrive(message_ids=batch, **names))
+        while True:
+            page = yield from _page(settings, sidecar, step)
+            count += page.redriven
+            if not page.next:
+                break
+            step.redrive.start_after = page.next
+    return count
+
+
+def _page(settings: Settings, sidecar: Sidecar, step: v1.Step) -> Flow[v1.StepResult]:
+    yield from retries.require(settings, sidecar, "queue")
+    fields = Request(steps=[step]).SerializeToString()
+    return (yield from autocommit.read(settings, sidecar, fields, False)).results[0]

@@ -15,7 +15,6 @@ from aft._protocol.arguments import (
     bytes_of,
     checked_amount,
     checked_key,
-    checked_name,
     distinct_keys,
     encoded_writes,
 )
@@ -193,12 +192,13 @@ class Operations(Sender):
             self.written[key] = False
         return int(result.total)
 
-    def emit(self, topic: str, payload: Any) -> Flow[str]:
-        """Write a message, which consumers receive after the commit. Returns the message's id."""
+    def change_queue(self, step: v1.Step) -> Flow[str]:
+        """Emit, acknowledge or cancel a message with the commit. Returns the id of a new message."""
         self._check_running()
-        emit = v1.Emit(topic=checked_name(topic, "topic"), payload=bytes(encoded(BYTES, topic, payload)))
-        size = emit.ByteSize() + WRITE_BYTES
-        return (yield from self._write(_fields_of(v1.Step(emit=emit)), 1, size)).message_id
+        emit = step.emit
+        if not step.HasField("emit") or emit.key or emit.delay_ms or emit.at_ms:
+            yield from self.require("queue")
+        return (yield from self._write(_fields_of(step), 1, step.ByteSize() + WRITE_BYTES)).message_id
 
     def _write(self, step: list[bytes], keys: int, size: int) -> Flow[v1.StepResult]:
         """Take a step that writes, behind all earlier writes."""

@@ -47,9 +47,9 @@ def ask(request: Request, within_s: float, id: str | None = None) -> Flow[Reply]
     return reply
 
 
-def ask_patiently(settings: Settings, request: Request, wait_s: float = 0.0) -> Flow[Reply]:
+def ask_patiently(settings: Settings, request: Request) -> Flow[Reply]:
     """Send a request without a transaction, and wait for a sidecar that restarts."""
-    return outlasting(settings, lambda: ask(request, settings.deadline_s + wait_s))
+    return outlasting(settings, lambda: ask(request, settings.deadline_s))
 
 
 def require(settings: Settings, sidecar: Sidecar, feature: str) -> Flow[None]:

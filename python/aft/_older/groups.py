@@ -71,6 +71,8 @@ class Group:
     def receive(self, receive: v1.Receive, result: v1.StepResult) -> None:
         self._join(is_new=not (receive.start_after or receive.wait_ms))
         self._acknowledge(receive.acknowledge)
+        if not receive.limit:
+            return
         # After the last page, begin again: a transaction may commit after one with later messages.
         for after in dict.fromkeys((receive.start_after, "")):
             page = self._keys.scan(self._messages, after and self._messages + after, PAGE_MESSAGES)

@@ -66,7 +66,9 @@ def lifetime_of(ttl: float | None, expires_at: datetime | None, keep_ttl: bool =
     if keep_ttl:
         return {**lifetime_of(ttl, expires_at), "keep_ttl": True}
     if ttl is None:
-        return UNLIMITED if expires_at is None else {"expires_ms": _checked_time(expires_at)}
+        return (
+            UNLIMITED if expires_at is None else {"expires_ms": checked_time(expires_at, "expires_at")}
+        )
     if expires_at is not None:
         raise InvalidRequest("a write takes ttl or expires_at, not both")
     if isinstance(ttl, bool) or not isinstance(ttl, (int, float)):
@@ -77,16 +79,17 @@ def lifetime_of(ttl: float | None, expires_at: datetime | None, keep_ttl: bool =
     return {"ttl_ms": math.ceil(ttl * 1000)}
 
 
-def _checked_time(expires_at: datetime) -> int:
-    if not isinstance(expires_at, datetime):
-        raise WrongType(f"expires_at must be a datetime, not {type(expires_at).__name__}")
-    if expires_at.tzinfo is None:
+def checked_time(moment: datetime, name: str) -> int:
+    """Give an option that is a time in milliseconds since the Unix epoch, or raise."""
+    if not isinstance(moment, datetime):
+        raise WrongType(f"{name} must be a datetime, not {type(moment).__name__}")
+    if moment.tzinfo is None:
         raise InvalidRequest(
-            "expires_at has no time zone: machines with other time zones would read another time from it"
+            f"{name} has no time zone: machines with other time zones would read another time from it"
         )
-    milliseconds = math.ceil(expires_at.astimezone(timezone.utc).timestamp() * 1000)
+    milliseconds = math.ceil(moment.astimezone(timezone.utc).timestamp() * 1000)
     if not 0 < milliseconds <= EXPIRES_MAX_MS:
-        raise InvalidRequest(f"expires_at is {expires_at}, and must be between the years 1970 and 2262")
+        raise InvalidRequest(f"{name} is {moment}, and must be between the years 1970 and 2262")
     return milliseconds
 
 

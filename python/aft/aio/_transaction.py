@@ -11,10 +11,11 @@ from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
 from aft import _telemetry
-from aft._flows import blocks
+from aft._flows import blocks, messages
 
 # blocking: from aft._flows import maps
 from aft._flows.attempt import Attempt
+from aft._flows.messages import Message
 from aft._flows.nesting import Block, EntryStack, entry_stack
 from aft._flows.options import Options
 from aft._flows.scans import Scanner
@@ -342,12 +343,37 @@ class AsyncTransaction(Generic[V]):
                 if not self._attempt.written.get(found if isinstance(found, str) else found[0]):
                     yield found
 
-    async def emit(self, topic: str, payload: Value) -> str:
+    async def emit(
+        self,
+        topic: str,
+        payload: Value,
+        *,
+        key: str | None = None,
+        delay: float | None = None,
+        at: datetime | None = None,
+    ) -> str:
         """Send a message if the transaction commits. `AsyncClient.consume` receives the message.
 
         The payload is bytes with every codec. Returns the id of the message.
+
+        In a shared group, messages with the same ``key`` come in order, one at a time. The message is
+        due ``delay`` seconds after this call, or at the time ``at``, up to 366 days ahead. Until then,
+        it blocks no other message.
         """
-        return await self._in_turn(self._attempt.emit(topic, payload))
+        step = messages.emit_step(topic, payload, key, delay, at)
+        return await self._in_turn(self._attempt.change_queue(step))
+
+    async def cancel(self, topic: str, message_id: str) -> None:
+        """Delete a message that was emitted with ``delay`` or ``at``. It may be gone already."""
+        await self._in_turn(self._attempt.change_queue(messages.cancel_step(topic, message_id)))
+
+    async def ack(self, message: Message) -> None:
+        """Acknowledge a message with the commit, so that the transaction takes effect once for it.
+
+        Raises ``UnexpectedValue`` if another consumer has taken the message over, or if it is handled or
+        cancelled. If that happens after this call, the commit raises ``Conflict``.
+        """
+        await self._in_turn(self._attempt.change_queue(messages.ack_step(message)))
 
     def on_commit(self, callback: Callable[[], object]) -> None:
         """Call a function once, after the commit. In a nested call, this is the outermost commit.

@@ -12,9 +12,10 @@ from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
 
-FEATURES = frozenset(("confirm", "fresh", "locks", "ranges", "remember", "watch"))
+FEATURES = frozenset(("confirm", "fresh", "locks", "queue", "ranges", "remember", "watch"))
 
 LOCK_NAME_BYTES_MAX = 512
+MESSAGE_KEY_BYTES_MAX = 128
 
 _LIKE_SECONDS = range(10**9, 10**11)
 """As seconds, these times lie between 2001 and 5138. As milliseconds, they would delete the key."""
@@ -55,7 +56,7 @@ def check_amount(
 
 def level_of(request: Request) -> Level:
     """Give the level that a request names, or the higher one that its steps need."""
-    is_guarded = any(step.WhichOneof("step") in ("add", "check") for step in request.steps)
+    is_guarded = any(step.WhichOneof("step") in ("ack", "add", "check") for step in request.steps)
     return max(Level(request.isolation), Level.UPDATE_ATOMIC if is_guarded else Level.READ_ATOMIC)
 
 
@@ -91,12 +92,15 @@ def too_old() -> Refusal:
 
 def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
     kind = step.WhichOneof("step")
-    is_listing = kind in ("scan", "emit", "receive") or step.watch.HasField("prefix")
+    is_listing = kind in ("scan", "emit", "consume") or step.watch.HasField("prefix")
     if is_listing and not told.scans:
         why = "the sidecar cannot list the keys of this store"
         raise _unsupported(
             "not_listed", why + ", so no consumer would find the message" * (kind == "emit")
         )
+    if step.declare.shared:
+        _check_guards("a shared group", told)
+    check_amount("the key has {} bytes", len(step.emit.key.encode()), MESSAGE_KEY_BYTES_MAX, "key")
     if kind == "acquire":
         _check_guards("a lock", told)
         size = len(step.acquire.name.encode())
@@ -117,12 +121,12 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
         raise Refusal("INVALID", "amount", f"the amount {quoted(step.add.amount)} {why}")
     for topic in (
         step.emit.topic,
-        step.receive.topic,
+        step.consume.topic,
         step.declare.topic,
         step.declare.dead_letter_topic,
     ):
         check_amount("the topic has {} bytes", len(topic.encode()), limits.TOPIC_BYTES_MAX, "topic")
-    for group in (step.receive.group, step.declare.group):
+    for group in (step.consume.group, step.declare.group):
         check_amount("the group has {} bytes", len(group.encode()), limits.TOPIC_BYTES_MAX, "group")
     if kind == "declare" and step.declare.dead_letter_topic == step.declare.topic:
         raise Refusal("INVALID", "dead_letter", "a topic is not its own dead-letter topic")

@@ -76,7 +76,8 @@ class FakeAft:
         self._lock = threading.RLock()
         self._began_s = time.time()
         self._cluster = Cluster(self._wall_clock)
-        told, outbox = limits_of(Level.parse(isolation), scans), Outbox(self._cluster)
+        told = limits_of(Level.parse(isolation), scans)
+        outbox = self._outbox = Outbox(self._cluster, self.advance)
         addresses = [f"127.0.0.{number}" for number in range(1, nodes + 1)]
         locks = Locks(self._cluster)
         self._nodes = [Node(self._cluster, outbox, locks, address, told) for address in addresses]
@@ -298,7 +299,8 @@ class FakeAft:
             # A wait without an end cannot pass: all values with a lifetime would expire.
             if is_patient or seconds.left_s in (0, math.inf):
                 return min(seconds, POLL_S)
-            seconds = seconds.left_s
+            with self._lock:
+                seconds = min(seconds.left_s, self._outbox.next_due_s())
         self.advance(seconds)
         return 0.0
 

@@ -25,6 +25,8 @@ from aft.tokens import attempt_of_commit
 Part: TypeAlias = Callable[[str, str], contextlib.AbstractContextManager[None]]
 """Surrounds each part of a request, given its kind and its attempt. Planned faults strike there."""
 
+_MESSAGE_LOST = "another consumer has taken the message over, or it is handled or cancelled"
+
 
 class Node:
     """One node of the fake."""
@@ -114,9 +116,19 @@ class _Served:
 
     def _serve_alone(self) -> None:
         step, outbox = self._request.steps[0], self._node.outbox
-        if step.HasField("receive"):
+        if step.HasField("consume"):
+            # A test plans and counts the requests for messages, and no renewals.
+            with self._part("scan", "") if step.consume.limit else contextlib.nullcontext():
+                self.reply.results.append(outbox.consume(step.consume))
+        elif step.HasField("groups"):
             with self._part("scan", ""):
-                self.reply.results.append(outbox.receive(step.receive))
+                self.reply.results.append(outbox.groups(step.groups))
+        elif step.HasField("peek"):
+            with self._part("scan", ""):
+                self.reply.results.append(outbox.peek(step.peek))
+        elif step.HasField("redrive"):
+            with self._part("put", ""):
+                self.reply.results.append(outbox.redrive(step.redrive))
         elif step.HasField("declare"):
             with self._part("put", ""):
                 outbox.declare(step.declare)
@@ -256,6 +268,13 @@ class _Served:
                 view = self._view()
                 self._node.locks.check(step.fence.name, step.fence.token, self._attempt)
                 view.fences.add((step.fence.name, step.fence.token))
+            case "cancel":
+                self._put([self._node.outbox.cancellation(step.cancel)])
+            case "ack":
+                with self._work("put"):
+                    if self._node.outbox.acknowledged_by(step.ack) is None:
+                        raise Refusal("PRECONDITION_FAILED", "message_lost", _MESSAGE_LOST)
+                    self._node.outbox.acks.setdefault(self._attempt, []).append(step.ack)
             case "emit":
                 result.message_id, change = self._node.outbox.message_for(step.emit)
                 self._put([change])
@@ -308,7 +327,11 @@ class _Served:
     def _decide(self) -> None:
         """Commit the running attempt, or raise. After a conflict, the id stays open."""
         cluster, view = self._cluster, self._node.running[self._attempt]
+        outbox = self._node.outbox
+        acks = [outbox.acknowledged_by(ack) for ack in outbox.acks.pop(self._attempt, ())]
         try:
+            if None in acks:
+                raise Conflict(_MESSAGE_LOST, "")
             for name, token in view.fences:
                 self._node.locks.check(name, token, self._attempt)
             guards = view.reads.guards(view.writes, view.isolation)
@@ -325,6 +348,8 @@ class _Served:
         cluster.decide(self._name, Outcome.ABORTED if why else Outcome.COMMITTED)
         if why:
             raise Refusal("ABORTED", "", why, state=v1.STATE_ABORTED)
+        for acknowledged, message_id in filter(None, acks):
+            acknowledged.add(message_id)
         if (key := records.key_of(self._name)) not in cluster.written_keys[self._name]:
             # Such a record belongs to an earlier use of a forgotten id.
             cluster.versions.forget(key)

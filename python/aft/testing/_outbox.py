@@ -5,43 +5,123 @@ from __future__ import annotations
 import collections
 import itertools
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from aft._protocol.arguments import RESERVED
 from aft._wire import v1_pb2 as v1
 from aft.ids import escaped
+from aft.testing._checks import Refusal, check_amount
 from aft.testing._cluster import Cluster, Range, Stored
 
 GROUP_LIFETIME_MS = 7 * 86_400_000
 """For so long, messages wait for a group that was not declared and does not consume."""
 
+DELAY_MAX_MS = 366 * 86_400_000
+PAUSE_MS = 1000
+PAUSE_MAX_MS = 300_000
+
+_DELAYED = "-delayed"
+"""The id of a message that can be cancelled ends so."""
+
+
+@dataclass
+class _Message:
+    id: str
+    payload: bytes
+    key: str
+    due_ms: int
+    #: Of a message that was sent again: the only group that gets it.
+    only_for: str = ""
+    #: Of a dead letter: the topic and the group in which it has failed.
+    failed_in: tuple[str, str] | None = None
+
+
+@dataclass
+class _Delivery:
+    count: int = 0
+    receipt: str = ""
+    #: Empty if no consumer holds the message.
+    consumer: str = ""
+    paused_until_ms: int = 0
+
 
 @dataclass
 class _Group:
-    #: The settings of a declared group.
-    declared: v1.Declare | None = None
+    #: The topic, the name and the settings.
+    settings: v1.Declare
+    is_declared: bool = False
     last_request_ms: int = 0
     acknowledged: set[str] = field(default_factory=set)
-    deliveries: collections.Counter[str] = field(default_factory=collections.Counter)
+    deliveries: dict[str, _Delivery] = field(default_factory=lambda: collections.defaultdict(_Delivery))
+    #: The end of each consumer's lease. Unless the group is shared, the first consumer is active.
+    leases: dict[str, int] = field(default_factory=dict)
+
+    def wants(self, message: _Message) -> bool:
+        return message.id not in self.acknowledged and message.only_for in ("", self.settings.group)
 
 
-def _prefix_of(topic: str) -> str:
-    return f"{RESERVED}messages/{escaped(topic)}/"
+def _key_of(topic: str, message_id: str) -> str:
+    return f"{RESERVED}messages/{escaped(topic)}/{message_id}"
 
 
 class Outbox:
     """The groups of all topics."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, advance: Callable[[float], None]) -> None:
         self._cluster = cluster
+        self._advance = advance
         self._numbers = itertools.count()
         #: By topic, then by name.
         self._groups: dict[str, dict[str, _Group]] = collections.defaultdict(dict)
+        #: By their keys, also those that have not committed.
+        self._messages: dict[str, _Message] = {}
+        #: The acknowledgements that wait for the commit of an attempt.
+        self.acks: dict[str, list[v1.Ack]] = {}
+
+    def _new_id(self) -> str:
+        return f"{time.time_ns():020d}-{next(self._numbers):06d}"
 
     def message_for(self, emit: v1.Emit) -> tuple[str, v1.Change]:
         """Give the id of a new message, which sorts by the time, and its write."""
-        message_id = f"{time.time_ns():020d}-{next(self._numbers):06d}"
-        return message_id, v1.Change(key=_prefix_of(emit.topic) + message_id, value=emit.payload)
+        now_ms = self._cluster.now_ms()
+        due_ms = max(now_ms + emit.delay_ms, emit.at_ms)
+        check_amount("the message is due in {} ms", due_ms - now_ms, DELAY_MAX_MS, "delay")
+        message_id = self._new_id() + (_DELAYED if emit.delay_ms or emit.at_ms else "")
+        key = _key_of(emit.topic, message_id)
+        self._messages[key] = _Message(message_id, emit.payload, emit.key, due_ms)
+        return message_id, v1.Change(key=key, value=emit.payload)
+
+    def cancellation(self, cancel: v1.Cancel) -> v1.Change:
+        """Give the write that cancels a message."""
+        if not cancel.message_id.endswith(_DELAYED):
+            raise Refusal("INVALID", "message_id", "only a message with a delay can be cancelled")
+        return v1.Change(key=_key_of(cancel.topic, cancel.message_id), deletes=True)
+
+    def _stored(self, topic: str) -> list[_Message]:
+        """List the committed messages in the order of their due times."""
+        versions = self._cluster.versions
+        keys = versions.keys_in(Range(_key_of(topic, ""), "", ""))
+        found = [
+            self._messages[key]
+            for key in keys
+            if (versions.latest(key) or Stored(None)).value is not None
+        ]
+        return sorted(found, key=lambda message: message.due_ms)
+
+    def _add(self, topic: str, message: _Message) -> None:
+        self._messages[_key_of(topic, message.id)] = message
+        self._cluster.versions.commit({_key_of(topic, message.id): message.payload})
+
+    def _remove(self, topic: str, message: _Message) -> None:
+        self._cluster.versions.forget(_key_of(topic, message.id))
+        del self._messages[_key_of(topic, message.id)]
+
+    def next_due_s(self) -> float:
+        """Give the time until the next delayed message is due."""
+        now_ms = self._cluster.now_ms()
+        later = [one.due_ms - now_ms for one in self._messages.values() if one.due_ms > now_ms]
+        return min(later, default=float("inf")) / 1000
 
     def declare(self, declare: v1.Declare) -> None:
         """Create, change or remove a group."""
@@ -49,46 +129,170 @@ class Outbox:
         if declare.removes:
             groups.pop(declare.group, None)
         else:
-            groups.setdefault(declare.group, _Group()).declared = declare
+            group = groups.setdefault(declare.group, _Group(declare))
+            group.settings, group.is_declared = declare, True
 
-    def receive(self, receive: v1.Receive) -> v1.StepResult:
-        """Acknowledge messages, and give the next one."""
-        group = self._groups[receive.topic].setdefault(receive.group, _Group())
-        group.last_request_ms = self._cluster.now_ms()
-        group.acknowledged.update(receive.acknowledge)
-        waiting = self._remove_handled(receive.topic)
-        # After the newest message, begin again: a transaction may commit after one with later messages.
-        for message_id in sorted(waiting, key=lambda one: (one <= receive.start_after, one)):
-            if message_id not in group.acknowledged and self._may_deliver(group, message_id, waiting):
-                entry = v1.Entry(key=message_id, value=waiting[message_id])
-                return v1.StepResult(entries=[entry], next=message_id)
-        return v1.StepResult()
-
-    def _remove_handled(self, topic: str) -> dict[str, bytes]:
-        """Delete the messages that all groups have acknowledged. Gives the others by their ids."""
-        versions, prefix = self._cluster.versions, _prefix_of(topic)
+    def _living(self, topic: str) -> list[_Group]:
         oldest_ms = self._cluster.now_ms() - GROUP_LIFETIME_MS
-        groups = [
+        return [
             one
             for one in self._groups[topic].values()
-            if one.declared or one.last_request_ms > oldest_ms
+            if one.is_declared or one.last_request_ms > oldest_ms
         ]
-        waiting = {}
-        for key in versions.keys_in(Range(prefix, "", "")):
-            message_id, payload = key.removeprefix(prefix), (versions.latest(key) or Stored(None)).value
-            if all(message_id in group.acknowledged for group in groups):
-                versions.forget(key)
-            elif payload is not None:
-                waiting[message_id] = payload
-        return waiting
 
-    def _may_deliver(self, group: _Group, message_id: str, waiting: dict[str, bytes]) -> bool:
-        """Count a delivery, or move a message that has had all its deliveries to the dead letters."""
-        declared = group.declared
-        group.deliveries[message_id] += 1
-        if declared is None or not 0 < declared.deliveries_max < group.deliveries[message_id]:
-            return True
-        dead = f"{_prefix_of(declared.dead_letter_topic)}{message_id}-{escaped(declared.group)}"
-        self._cluster.versions.commit({dead: waiting[message_id]})
-        group.acknowledged.add(message_id)
-        return False
+    def consume(self, consume: v1.Consume) -> v1.StepResult:
+        """Take a consumer's report, renew its lease, and give it the next message."""
+        new = _Group(v1.Declare(topic=consume.topic, group=consume.group))
+        group = self._groups[consume.topic].setdefault(consume.group, new)
+        group.last_request_ms = now_ms = self._cluster.now_ms()
+        group.leases[consume.consumer] = now_ms + consume.lease_ms
+        result = v1.StepResult()
+        for receipt in consume.handled:
+            if (message := self._delivered(group, receipt)) is not None:
+                group.acknowledged.add(message.id)
+            elif receipt not in self._current_receipts(group):
+                result.lost.append(receipt)
+        for receipt in consume.failed:
+            if (message := self._delivered(group, receipt)) is not None:
+                self._fail(group, message, pauses=True)
+        if consume.closes:
+            del group.leases[consume.consumer]
+            for message in self._held_by(group, consume.consumer):
+                group.deliveries[message.id].consumer = ""
+                group.deliveries[message.id].count -= 1
+        if consume.limit:
+            self._end_leases(group, now_ms)
+            self._deliver(group, consume, result)
+        groups = self._living(consume.topic)
+        for message in self._stored(consume.topic):
+            if not any(one.wants(message) for one in groups):
+                self._remove(consume.topic, message)
+        return result
+
+    def _current_receipts(self, group: _Group) -> set[str]:
+        return {delivery.receipt for delivery in group.deliveries.values()}
+
+    def _unhandled(self, group: _Group) -> list[_Message]:
+        return list(filter(group.wants, self._stored(group.settings.topic)))
+
+    def _delivered(self, group: _Group, receipt: str) -> _Message | None:
+        """Find the unhandled message whose last delivery has a receipt."""
+        return next(
+            (one for one in self._unhandled(group) if group.deliveries[one.id].receipt == receipt), None
+        )
+
+    def _held_by(self, group: _Group, consumer: str) -> list[_Message]:
+        return [one for one in self._unhandled(group) if group.deliveries[one.id].consumer == consumer]
+
+    def _end_leases(self, group: _Group, now_ms: int) -> None:
+        for consumer in [one for one, ends_ms in group.leases.items() if ends_ms <= now_ms]:
+            del group.leases[consumer]
+            for message in self._held_by(group, consumer):
+                self._fail(group, message, pauses=False)
+
+    def _fail(self, group: _Group, message: _Message, pauses: bool) -> None:
+        """End a delivery without an acknowledgement. After the last one, make a dead letter."""
+        settings, delivery, now_ms = group.settings, group.deliveries[message.id], self._cluster.now_ms()
+        delivery.consumer = ""
+        if 0 < settings.deliveries_max <= delivery.count:
+            dead = _Message(
+                f"{message.id}-{escaped(settings.group)}", message.payload, message.key, now_ms
+            )
+            dead.failed_in = settings.topic, settings.group
+            self._add(settings.dead_letter_topic, dead)
+            group.acknowledged.add(message.id)
+        elif pauses:
+            first_ms = settings.pause_ms or PAUSE_MS
+            longest_ms = settings.pause_max_ms or max(PAUSE_MAX_MS, first_ms)
+            delivery.paused_until_ms = now_ms + min(first_ms << (delivery.count - 1), longest_ms)
+
+    def _deliver(self, group: _Group, consume: v1.Consume, result: v1.StepResult) -> None:
+        # A consumer that asks while it holds a message has lost the reply.
+        for message in self._held_by(group, consume.consumer):
+            result.messages.append(_shown(message, group.deliveries[message.id]))
+            return
+        if not group.settings.shared and next(iter(group.leases)) != consume.consumer:
+            return
+        now_ms = self._cluster.now_ms()
+        blocked: set[str] = set()
+        pauses_ms = []
+        for message in self._unhandled(group):
+            # Messages of one lane come in order, one at a time.
+            lane = (message.key or message.id) if group.settings.shared else ""
+            delivery = group.deliveries[message.id]
+            if message.due_ms > now_ms or lane in blocked:
+                continue
+            blocked.add(lane)
+            if delivery.paused_until_ms > now_ms:
+                pauses_ms.append(delivery.paused_until_ms - now_ms)
+            elif not delivery.consumer:
+                delivery.count += 1
+                delivery.consumer, delivery.receipt = consume.consumer, self._new_id()
+                result.messages.append(_shown(message, delivery))
+                return
+        if pauses_ms:
+            # Pauses take no time in the fake.
+            self._advance(min(pauses_ms) / 1000)
+            result.is_pending = True
+
+    def acknowledged_by(self, ack: v1.Ack) -> tuple[set[str], str] | None:
+        """Give a group's acknowledged ids, and the id to add. ``None`` if the message is lost."""
+        group = self._groups[ack.topic].get(ack.group)
+        message = None if group is None else self._delivered(group, ack.receipt)
+        return None if group is None or message is None else (group.acknowledged, message.id)
+
+    def _dead_letters(self, group: _Group) -> list[_Message]:
+        names = group.settings.topic, group.settings.group
+        return [one for one in self._stored(group.settings.dead_letter_topic) if one.failed_in == names]
+
+    def groups(self, asked: v1.Groups) -> v1.StepResult:
+        """List groups with their counts."""
+        result, now_ms = v1.StepResult(), self._cluster.now_ms()
+        for topic in [asked.topic] if asked.topic else sorted(self._groups):
+            for group in sorted(self._living(topic), key=lambda one: one.settings.group):
+                unhandled = self._unhandled(group)
+                due = [message for message in unhandled if message.due_ms <= now_ms]
+                result.groups.add(
+                    topic=topic,
+                    group=group.settings.group,
+                    backlog=len(due),
+                    oldest_age_ms=now_ms - due[0].due_ms if due else 0,
+                    dead_letters=len(self._dead_letters(group)),
+                    delayed=len(unhandled) - len(due),
+                    held=sum(bool(group.deliveries[message.id].consumer) for message in due),
+                    shared=group.settings.shared,
+                )
+        return result
+
+    def peek(self, peek: v1.Peek) -> v1.StepResult:
+        """List the unhandled messages of a group, or its dead letters."""
+        result = v1.StepResult()
+        if (group := self._groups[peek.topic].get(peek.group)) is not None:
+            for message in self._dead_letters(group) if peek.dead_letters else self._unhandled(group):
+                result.messages.append(_shown(message, _Delivery(group.deliveries[message.id].count)))
+        return result
+
+    def redrive(self, redrive: v1.Redrive) -> v1.StepResult:
+        """Send dead letters to their group again."""
+        result = v1.StepResult()
+        if (group := self._groups[redrive.topic].get(redrive.group)) is not None:
+            for dead in self._dead_letters(group):
+                if not redrive.message_ids or dead.id in redrive.message_ids:
+                    self._remove(group.settings.dead_letter_topic, dead)
+                    now_ms = self._cluster.now_ms()
+                    self._add(
+                        redrive.topic,
+                        _Message(self._new_id(), dead.payload, dead.key, now_ms, redrive.group),
+                    )
+                    result.redriven += 1
+        return result
+
+
+def _shown(message: _Message, delivery: _Delivery) -> v1.QueuedMessage:
+    return v1.QueuedMessage(
+        id=message.id,
+        payload=message.payload,
+        key=message.key,
+        deliveries=delivery.count,
+        receipt=delivery.receipt,
+    )
