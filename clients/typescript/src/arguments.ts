@@ -5,7 +5,7 @@ import { invalid } from "./errors.js";
 const CALL = ["signal", "deadlineMs", "after", "traceparent"];
 const ONCE = [...CALL, "id", "scope", "operation", "fingerprint", "waitMs", "rememberMs", "isolation"];
 const LIFETIME = ["ttlMs", "expiresAt", "keepTtl"];
-const RANGE = ["startAfter", "limit"];
+const RANGE = ["startAfter", "endBefore", "reverse", "limit"];
 
 /** The options of each kind of call. */
 export const OPTIONS = {
@@ -15,23 +15,28 @@ export const OPTIONS = {
   scan: [...CALL, "fresh", ...RANGE],
   put: [...ONCE, ...LIFETIME],
   delete: ONCE,
-  run: [...ONCE, "fresh", "keys"],
-  step: [...ONCE, "fresh", "keys", "tokens"],
+  run: [...ONCE, "fresh", "keys", "lock"],
+  step: [...ONCE, "fresh", "keys", "lock", "tokens"],
   join: ["signal", "deadlineMs", "traceparent", "isolation", "fresh"],
   lifetime: LIFETIME,
   range: RANGE,
-  declare: [...CALL, "deliveriesMax", "deadLetterTopic"],
+  declare: [...CALL, "deliveriesMax", "deadLetterTopic", "shared", "pauseMs", "pauseMaxMs"],
   receive: [...CALL, "limit", "waitMs"],
-  messages: [...CALL, "limit"],
+  messages: [...CALL, "limit", "waitMs", "leaseMs"],
+  emit: ["key", "delayMs", "at"],
+  prefixWatch: [...CALL, "prefix"],
+  lock: ["signal", "deadlineMs", "traceparent", "ttlMs", "waitMs"],
+  start: ["program", "flags", "fresh"],
 };
 
 /** The name of a value's built-in type. Unlike `instanceof`, this also works for the objects of a test's sandbox. */
-const kindOf = (value: unknown): string => Object.prototype.toString.call(value).slice("[object ".length, -1);
+export const kindOf = (value: unknown): string => Object.prototype.toString.call(value).slice("[object ".length, -1);
 
 /** The types of the options that no later check looks at. */
 // prettier-ignore
 const KINDS: Record<string, string[]> = {
   address: ["String", "URL"], fresh: ["Boolean"], keepTtl: ["Boolean"], expiresAt: ["Date"], keys: ["Array", "Set"],
+  reverse: ["Boolean"], shared: ["Boolean"], at: ["Date"], program: ["String"], flags: ["Array"],
 };
 
 /** Returns the options of `call`, if it obeys all of them. */

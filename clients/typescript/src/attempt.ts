@@ -1,10 +1,10 @@
 /** One attempt at a transaction: the beginning and the writes wait for its next request. */
 
-import { randomBytes } from "node:crypto";
 import * as timers from "node:timers";
 import { AftError, ConflictError, OutcomeUnknownError, invalid } from "./errors.js";
+import { randomBytes } from "./ids.js";
 import type { Entry, Once, Reply, Request, Step, StepResult, StoredResult } from "./messages.js";
-import { isolationOf } from "./options.js";
+import { fenceStep, isolationOf } from "./options.js";
 import type { Call, Sidecar } from "./sidecar.js";
 import { type Token, writeToken } from "./tokens.js";
 
@@ -28,6 +28,7 @@ export class Attempt {
   /** The attempt id, once the sidecar has begun the attempt. */
   #attempt?: string;
   #isolation: number;
+  readonly #fence?: Step;
   #branch?: Buffer;
   #hasAdded = false;
   #hasReturned = false;
@@ -49,6 +50,7 @@ export class Attempt {
     public once: Once,
   ) {
     this.#isolation = isolationOf(call.options.isolation);
+    this.#fence = fenceStep(call.options.lock);
   }
 
   /** Comes with the first reason why the attempt cannot commit. */
@@ -85,7 +87,7 @@ export class Attempt {
     const keys = [...(this.call.options.keys ?? [])];
     if (!this.once.id && keys.length === 0) return undefined;
     const reply = await this.#send(keys.length > 0 ? { get: { keys } } : undefined);
-    reply.results?.[0]?.entries?.forEach((entry, at) => this.#readAhead.set(keys[at]!, entry));
+    reply.results?.at(-1)?.entries?.forEach((entry, at) => this.#readAhead.set(keys[at]!, entry));
     return reply;
   }
 
@@ -144,7 +146,7 @@ export class Attempt {
   /** `undefined` if the work has done nothing. */
   commit(result?: StoredResult): Promise<Reply | undefined> {
     return this.#last(async () => {
-      if (!this.#attempt && this.#buffer.steps.length === 0) return undefined;
+      if (!this.#attempt && !this.#fence && this.#buffer.steps.length === 0) return undefined;
       if (!this.once.id) this.once = { ...this.once, id: this.sidecar.newId(), isGenerated: true };
       const end = { commit: { result }, once: this.once, wantsId: this.once.isGenerated };
       return this.sidecar.decide(Object.assign(this.#request(), end), this.call);
@@ -267,6 +269,7 @@ export class Attempt {
     this.#buffer = { steps: [], keys: 0, bytes: 0 };
     if (step) steps.push(step);
     if (this.#attempt) return { attempt: this.#attempt, steps, isolation: this.#isolation, branch: this.#branch };
+    if (this.#fence) steps.unshift(this.#fence);
     const begin = { waitMs: this.call.waitMs };
     return { begin, steps, once: this.once, isolation: this.#isolation, fresh: this.sidecar.freshIn(this.call) };
   }

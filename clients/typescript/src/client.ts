@@ -1,9 +1,19 @@
 /** The client: runs work until it has taken effect. */
 
-import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, listOfKeys } from "./arguments.js";
+import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, kindOf, listOfKeys } from "./arguments.js";
 import { Attempt } from "./attempt.js";
+import { invalid } from "./errors.js";
+import { Lock, type LockOptions } from "./lock.js";
 import type { Reply, Step } from "./messages.js";
-import type { ClientOptions, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions } from "./options.js";
+import type {
+  CallOptions,
+  ClientOptions,
+  Isolation,
+  Lifetime,
+  OnceOptions,
+  ReadOptions,
+  RunOptions,
+} from "./options.js";
 import { type ScanOptions, type Value, addStep, deleteStep, isolationOf, onceOf, putStep } from "./options.js";
 import { Consumer } from "./outbox.js";
 import { type Found, type Result, resultOf } from "./results.js";
@@ -11,6 +21,7 @@ import { type Work, run, runLast, runStep } from "./run.js";
 import { Call, Sidecar, ifRetryable } from "./sidecar.js";
 import { type Amount, type Sum, Transaction, sumOf } from "./transaction.js";
 import { transportFor } from "./transport.js";
+import { type PrefixWatchOptions, type WatchState, watch } from "./watch.js";
 
 export interface JoinOptions extends Omit<ReadOptions, "after"> {
   /** The transaction commits with the strongest level that one of its functions names. */
@@ -77,10 +88,10 @@ export class Client {
   /** Lists keys with their values in one transaction, as `Transaction.scan` does. A failure ends the scan. */
   async *scan(prefix = "", options: ScanOptions & ReadOptions = {}): ReturnType<Transaction["scan"]> {
     checkNoMore("scan", arguments, 2);
-    const { startAfter, limit } = checkOptions("scan", options, OPTIONS.scan);
+    const { startAfter, endBefore, reverse, limit } = checkOptions("scan", options, OPTIONS.scan);
     const attempt = new Attempt(this.#sidecar, new Call(options), {});
     try {
-      yield* new Transaction(attempt).scan(prefix, { startAfter, limit });
+      yield* new Transaction(attempt).scan(prefix, { startAfter, endBefore, reverse, limit });
     } finally {
       await attempt.abort();
     }
@@ -116,9 +127,34 @@ export class Client {
     return new Consumer(this.#sidecar, topic, group);
   }
 
-  /** Closes the connection. A further call connects again. */
-  close(): void {
-    this.#sidecar.transport.close?.();
+  /** Yields the values of all these keys: at once, and after each change. It may skip states. Each one is read-atomic. */
+  watch(keys: readonly string[], options?: CallOptions): AsyncGenerator<WatchState, void>;
+  /** Yields all keys with a prefix, and then the keys that have changed, with `undefined` for a key that is gone. */
+  watch(options: PrefixWatchOptions): AsyncGenerator<WatchState, void>;
+  async *watch(target: readonly string[] | PrefixWatchOptions, options: CallOptions = {}) {
+    if (["Array", "Set"].includes(kindOf(target))) {
+      checkNoMore("watch", arguments, 2);
+      const keys = [...(target as readonly string[])];
+      return yield* watch(this.#sidecar, { keys }, checkOptions("watch", options, OPTIONS.call));
+    }
+    const given = target as PrefixWatchOptions;
+    if (typeof given?.prefix !== "string") throw invalid("watch", "watch takes a list of keys, or { prefix }");
+    checkNoMore("watch of a prefix", arguments, 1);
+    yield* watch(this.#sidecar, { prefix: given.prefix }, checkOptions("watch", given, OPTIONS.prefixWatch));
+  }
+
+  /** Waits for a lock, and holds it until its `release`. The signal ends only the wait. */
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    checkNoMore("lock", arguments, 2);
+    return Lock.take(this.#sidecar, name, checkOptions("lock", options, OPTIONS.lock));
+  }
+
+  /**
+   * Ends all loops over messages and all watches, releases all locks, and closes the connection. It also ends the sidecar of
+   * `start`. The promise never rejects. A further call connects again.
+   */
+  close(): Promise<void> {
+    return this.#sidecar.close();
   }
 
   /** Runs a transaction of one step as one request. */

@@ -1,5 +1,6 @@
 /** The errors of this client. `docs/errors.md` says what to do after each code. */
 
+import { inspect } from "node:util";
 import { type Advice, type Reply, STATES } from "./messages.js";
 import type { Result } from "./results.js";
 
@@ -45,11 +46,16 @@ export class IdReusedError extends AftError {}
 export class InvalidRequestError extends AftError {}
 /** The token is missing, or lacks a right. */
 export class AccessError extends AftError {}
+/** Another holder has the lock, and the wait is over. */
+export class LockHeldError extends AftError {}
+/** The lock has a later holder, or was released. Nothing took effect. */
+export class LockLostError extends AftError {}
 
 // A minifier renames classes, and leaves the names of properties alone.
 // prettier-ignore
 for (const [value, kind] of Object.entries({ AftError, AbortedError, ConflictError, UnavailableError, OutcomeUnknownError,
-  AlreadyCommittedError, IdReusedError, InvalidRequestError, AccessError })) Object.defineProperty(kind, "name", { value });
+  AlreadyCommittedError, IdReusedError, InvalidRequestError, AccessError, LockHeldError, LockLostError }))
+  Object.defineProperty(kind, "name", { value });
 
 // prettier-ignore
 const CLASSES = {
@@ -57,7 +63,7 @@ const CLASSES = {
   STORE_TIMEOUT: UnavailableError, STORE_UNAVAILABLE: UnavailableError, SIDECAR_UNAVAILABLE: UnavailableError,
   OVERLOADED: UnavailableError, OUTCOME_UNKNOWN: OutcomeUnknownError, DEADLINE_EXCEEDED: OutcomeUnknownError,
   INVALID: InvalidRequestError, TOO_LARGE: InvalidRequestError, UNSUPPORTED: InvalidRequestError,
-  UNAUTHENTICATED: AccessError, FORBIDDEN: AccessError,
+  UNAUTHENTICATED: AccessError, FORBIDDEN: AccessError, LOCK_HELD: LockHeldError, LOCK_LOST: LockLostError,
   KEY_NOT_FOUND: AftError, PRECONDITION_FAILED: AftError, WRONG_NODE: AftError, INTERNAL: AftError,
 };
 
@@ -88,6 +94,13 @@ export function unconfirmed(reply: Reply, id: string | undefined, cause: unknown
 
 /** @internal Whether nothing took effect, and a new attempt may succeed. */
 export const isRetryable = (error: unknown): boolean => error instanceof AftError && error.retryable;
+
+/** @internal Reports a failure that no call can throw. */
+export function warn(message: string, cause?: unknown): void {
+  // The sidecar's errors have all their news in the message.
+  const detail = cause === undefined || cause instanceof AftError ? undefined : inspect(cause);
+  process.emitWarning(Object.assign(new Error(message, { cause }), { name: "AftWarning", detail }));
+}
 
 /** @internal */
 export function invalid(reason: string, message: string): AftError {

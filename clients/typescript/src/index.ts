@@ -3,10 +3,14 @@
 export { Client, type JoinOptions, type StepOptions } from "./client.js";
 // prettier-ignore
 export { AbortedError, AccessError, AftError, AlreadyCommittedError, ConflictError, type ErrorCode, IdReusedError,
-  InvalidRequestError, OutcomeUnknownError, UnavailableError } from "./errors.js";
+  InvalidRequestError, LockHeldError, LockLostError, OutcomeUnknownError, UnavailableError } from "./errors.js";
+export type { Lock, LockOptions } from "./lock.js";
 // prettier-ignore
-export type { CallOptions, ClientOptions, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions, ScanOptions, Value } from "./options.js";
-export type { Consumer, GroupOptions, Message, ReceiveOptions } from "./outbox.js";
+export type { CallOptions, ClientOptions, EmitOptions, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions,
+  ScanOptions, Value } from "./options.js";
+export type { Consumer, Delivery, GroupOptions, Message, MessagesOptions, ReceiveOptions } from "./outbox.js";
 export type { Result } from "./results.js";
 export type { Work } from "./run.js";
+export { type StartOptions, start } from "./start.js";
 export type { Sum, Transaction } from "./transaction.js";
+export type { PrefixWatchOptions, WatchState } from "./watch.js";

@@ -8,18 +8,39 @@ const Change = { key: [1, "string"], value: [2, "bytes"], ttlMs: [3, "uint"], de
 // prettier-ignore
 const Step = {
   get: [1, { keys: [1, "string", "repeated"] }],
-  scan: [2, { prefix: [1, "string"], startAfter: [2, "string"], limit: [3, "uint"], values: [4, "bool"] }],
+  scan: [2, { prefix: [1, "string"], startAfter: [2, "string"], limit: [3, "uint"], values: [4, "bool"],
+    endBefore: [6, "string"], reverse: [7, "bool"] }],
   put: [3, { changes: [1, Change, "repeated"] }],
   add: [5, { key: [1, "string"], amount: [2, "string"], ttlMs: [3, "uint"], expiresMs: [4, "uint"], keepTtl: [5, "bool"] }],
-  emit: [6, { topic: [1, "string"], payload: [2, "bytes"] }],
+  emit: [6, { topic: [1, "string"], payload: [2, "bytes"], key: [3, "string"], delayMs: [4, "uint"], atMs: [5, "uint"] }],
   receive: [7, { topic: [1, "string"], group: [2, "string"], acknowledge: [3, "string", "repeated"], limit: [4, "uint"],
     startAfter: [5, "string"], waitMs: [6, "uint"] }],
   declare: [8, { topic: [1, "string"], group: [2, "string"], deliveriesMax: [3, "uint"], deadLetterTopic: [4, "string"],
-    removes: [5, "bool"] }],
+    removes: [5, "bool"], shared: [6, "bool"], pauseMs: [7, "uint"], pauseMaxMs: [8, "uint"] }],
+  consume: [9, { topic: [1, "string"], group: [2, "string"], consumer: [3, "string"], limit: [4, "uint"], waitMs: [5, "uint"],
+    leaseMs: [6, "uint"], handled: [7, "string", "repeated"], failed: [8, "string", "repeated"],
+    holding: [10, "string", "repeated"], closes: [11, "bool"], endsWithConnection: [12, "bool"] }],
+  ack: [13, { topic: [1, "string"], group: [2, "string"], receipt: [3, "string"] }],
+  cancel: [14, { topic: [1, "string"], messageId: [2, "string"] }],
+  watch: [15, { keys: [1, "string", "repeated"], prefix: [2, "string"], cursor: [3, "string"], waitMs: [4, "uint"],
+    stops: [6, "bool"] }],
+  acquire: [17, { name: [1, "string"], holder: [2, "string"], ttlMs: [3, "uint"], waitMs: [4, "uint"], token: [5, "uint64"] }],
+  release: [18, { name: [1, "string"], holder: [2, "string"] }],
+  fence: [19, { name: [1, "string"], token: [2, "uint64"] }],
 } as const;
 const StoredResult = { format: [1, "uint"], value: [2, "bytes"], isOptional: [3, "bool"] } as const;
 const Retry = { pauseMs: [1, "uint"], waitMs: [2, "uint"] } as const;
-const Entry = { key: [1, "string"], value: [2, "bytes"], expiresMs: [4, "uint"] } as const;
+const Entry = { key: [1, "string"], value: [2, "bytes"], timestampNs: [3, "uint64"], expiresMs: [4, "uint"] } as const;
+const Lease = { token: [1, "uint64"], validMs: [2, "uint"], renewMs: [3, "uint"] } as const;
+// prettier-ignore
+const QueuedMessage = { id: [1, "string"], payload: [2, "bytes"], key: [3, "string"], deliveries: [4, "uint"],
+  receipt: [5, "string"] } as const;
+// prettier-ignore
+const StepResult = {
+  entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"], messageId: [4, "string"],
+  messages: [5, QueuedMessage, "repeated"], isPending: [6, "bool"], lost: [7, "string", "repeated"], cursor: [10, "string"],
+  resets: [11, "bool"], isComplete: [12, "bool"], lease: [15, Lease],
+} as const;
 
 // prettier-ignore
 export const TransactRequest = {
@@ -36,7 +57,7 @@ export const TransactRequest = {
 export const TransactResponse = {
   error: [1, { code: [1, "string"], reason: [2, "string"], detail: [3, "string"], key: [4, "string"], retry: [6, Retry] }],
   state: [2, "uint"],
-  results: [3, { entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"] }, "repeated"],
+  results: [3, StepResult, "repeated"],
   attempt: [4, "string"], id: [5, "string"], node: [6, "string"], token: [7, "bytes"], replayed: [9, "bool"],
   result: [10, StoredResult], isolation: [11, "uint"],
   limits: [12, { valueBytesMax: [1, "uint"], messageBytesMax: [2, "uint"], keysMax: [3, "uint"],
@@ -52,7 +73,8 @@ export type Once = NonNullable<Request["once"]>;
 export type Reply = Message<typeof TransactResponse>;
 export type Advice = Message<typeof Retry>;
 export type Step = Message<typeof Step>;
-export type StepResult = NonNullable<Reply["results"]>[number];
+export type StepResult = Message<typeof StepResult>;
+export type Lease = Message<typeof Lease>;
 export type Entry = Message<typeof Entry>;
 export type StoredResult = Message<typeof StoredResult>;
 

@@ -62,6 +62,8 @@ export interface RunOptions extends OnceOptions, ReadOptions {
   isolation?: Isolation;
   /** Keys that the beginning reads. A get of these keys then needs no round trip. */
   keys?: readonly string[];
+  /** The transaction commits only if this lock has no later holder, and is not released. Otherwise: `LockLostError`. */
+  lock?: { readonly name: string; readonly token: bigint };
 }
 
 export interface Lifetime {
@@ -74,10 +76,23 @@ export interface Lifetime {
 }
 
 export interface ScanOptions {
-  /** The scan begins after this key. */
+  /** The scan has only keys that are greater than this one, also in reverse. */
   startAfter?: string;
+  /** The scan has only keys that are less than this one, also in reverse. */
+  endBefore?: string;
+  /** The scan begins with the greatest key. */
+  reverse?: boolean;
   /** The most keys in the scan. */
   limit?: number;
+}
+
+export interface EmitOptions {
+  /** In a shared group, messages with the same key come in order, one at a time. At most 128 bytes. */
+  key?: string;
+  /** The message is due after this number of milliseconds, up to 366 days. */
+  delayMs?: number;
+  /** The message is due at this time. */
+  at?: Date;
 }
 
 /** @internal Checks a number, and rounds it up. The default bound is that of 32 bits. */
@@ -113,6 +128,24 @@ export function addStep(key: string, amount: number | bigint, lifetime: Lifetime
   const isExact = typeof amount === "bigint" || Number.isSafeInteger(amount);
   if (!isExact) throw invalid("amount", `${amount} is no safe integer`);
   return { add: { key, amount: String(amount), ...lifetimeOf(lifetime) } };
+}
+
+/** @internal */
+export function emitStep(topic: string, payload: Value, { key, delayMs, at }: EmitOptions): Step {
+  if (delayMs !== undefined && at !== undefined) throw invalid("delay", "emit takes delayMs or at, and got both");
+  delayMs = whole("delayMs", delayMs, 0, Number.MAX_SAFE_INTEGER);
+  // On the wire, 0 stands for a message that cannot be cancelled. A time in the past means now.
+  const timeMs = delayMs === 0 ? 0 : whole("at", at?.getTime(), -Infinity, Infinity);
+  const atMs = timeMs === undefined ? undefined : Math.max(timeMs, 1);
+  return { emit: { topic, payload: bytesOf(payload), key, delayMs, atMs } };
+}
+
+/** @internal */
+export function fenceStep(lock: RunOptions["lock"]): Step | undefined {
+  if (lock === undefined) return undefined;
+  const { name, token } = lock ?? {};
+  if (typeof token === "bigint" && token > 0n && token < 2n ** 64n) return { fence: { name, token } };
+  throw invalid("lock", "lock must be the awaited result of client.lock, or have its name and its token as a bigint");
 }
 
 /** @internal */

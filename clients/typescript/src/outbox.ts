@@ -1,6 +1,7 @@
 /** Receives the messages that transactions have emitted. */
 
 import { OPTIONS, checkOptions } from "./arguments.js";
+import { Deliveries } from "./deliveries.js";
 import { type CallOptions, whole } from "./options.js";
 import type { Sidecar } from "./sidecar.js";
 
@@ -10,10 +11,40 @@ export interface Message {
   payload: Buffer;
 }
 
+export interface GroupName {
+  topic: string;
+  group: string;
+}
+
+/** A message that a loop holds. */
+export interface Delivery extends Message, GroupName {
+  /** The `key` of the emit. */
+  key: string | undefined;
+  /** How often the group has got the message, including this time. 0 with a sidecar before 0.4.0. */
+  deliveries: number;
+  /** Names this delivery in `Transaction.ack`. */
+  receipt: string;
+}
+
 export interface GroupOptions extends CallOptions {
   /** After this number of deliveries without an acknowledgement, a message goes to `deadLetterTopic`. */
   deliveriesMax?: number;
   deadLetterTopic?: string;
+  /** The consumers share the messages. By default, one consumer gets all of them in order, and the others stand by. */
+  shared?: boolean;
+  /** The pause after the first failure of a message, in milliseconds. Each failure doubles it. The default is 1,000. */
+  pauseMs?: number;
+  /** The longest pause, in milliseconds, up to a day. The default is 300,000. */
+  pauseMaxMs?: number;
+}
+
+export interface MessagesOptions extends CallOptions {
+  /** The loop ends if no message comes for this number of milliseconds. By default, it waits for ever. */
+  waitMs?: number;
+  /** A dead consumer holds its messages for this time: 100 milliseconds to 12 hours. The default is 30,000. */
+  leaseMs?: number;
+  /** The most messages that the loop takes and holds at once, up to 1,000. The default is 1. */
+  limit?: number;
 }
 
 export interface ReceiveOptions extends CallOptions {
@@ -26,7 +57,7 @@ export interface ReceiveOptions extends CallOptions {
 /** The messages of a topic for one group. The group gets a message again until it acknowledges the message. */
 export class Consumer {
   readonly #sidecar: Sidecar;
-  readonly #name: { topic: string; group: string };
+  readonly #name: GroupName;
   /** Where the next look for messages begins. */
   #next?: string;
 
@@ -37,8 +68,15 @@ export class Consumer {
 
   /** Creates or changes the group. It gets each message that commits until the group is removed. */
   async declare(options: GroupOptions = {}): Promise<void> {
-    const { deliveriesMax, deadLetterTopic } = checkOptions("declare", options, OPTIONS.declare);
-    const declare = { ...this.#name, deliveriesMax: whole("deliveriesMax", deliveriesMax), deadLetterTopic };
+    const { deadLetterTopic, shared } = checkOptions("declare", options, OPTIONS.declare);
+    const declare = {
+      ...this.#name,
+      deadLetterTopic,
+      shared,
+      deliveriesMax: whole("deliveriesMax", options.deliveriesMax),
+      pauseMs: whole("pauseMs", options.pauseMs, 1),
+      pauseMaxMs: whole("pauseMaxMs", options.pauseMaxMs, 1),
+    };
     await this.#sidecar.take({ declare }, options);
   }
 
@@ -47,6 +85,7 @@ export class Consumer {
     await this.#sidecar.take({ declare: { ...this.#name, removes: true } }, options);
   }
 
+  /** Takes a batch, and holds it for 30 s. No lease is renewed, so prefer `messages`. */
   async receive(options: ReceiveOptions = {}): Promise<Message[]> {
     checkOptions("receive", options, OPTIONS.receive);
     const [limit, waitMs] = [whole("limit", options.limit ?? 100, 1), whole("waitMs", options.waitMs)];
@@ -65,16 +104,11 @@ export class Consumer {
     await this.#sidecar.take({ receive: { ...this.#name, acknowledge: messages.map(({ id }) => id) } }, options);
   }
 
-  /** Waits for messages until the signal comes. A message is acknowledged when the loop asks for the next one. */
-  async *messages(options: CallOptions = {}): AsyncGenerator<Message, void> {
-    checkOptions("messages", options, OPTIONS.messages);
-    for (;;) {
-      for (const message of await this.receive({ deadlineMs: Infinity, ...options, waitMs: 30_000 })) {
-        yield message;
-        // The message is handled, also if the signal has come meanwhile.
-        await this.acknowledge([message], { deadlineMs: options.deadlineMs });
-        options.signal?.throwIfAborted();
-      }
-    }
+  /**
+   * Waits for messages, and renews the lease while the loop's body runs. A message is acknowledged when the loop asks for the
+   * next one. If the body leaves the loop, its message has failed, and comes again after a pause.
+   */
+  async *messages(options: MessagesOptions = {}): AsyncGenerator<Delivery, void> {
+    yield* new Deliveries(this.#sidecar, this.#name, checkOptions("messages", options, OPTIONS.messages)).run();
   }
 }

@@ -1,9 +1,9 @@
 /** Writes and reads protobuf messages by a table of their fields. */
 
-/** A scalar type, or the table of a message. A `uint` is exact up to 2^53. A `fixed64` is given as its 8 bytes. */
+/** A scalar type, or the table of a message. A `uint` is exact up to 2^53, and a `uint64` always. A `fixed64` is given as its 8 bytes. */
 type Kind = keyof Scalars | Fields;
 export type Fields = { readonly [name: string]: readonly [number: number, kind: Kind, repeated?: "repeated"] };
-type Scalars = { string: string; bytes: Buffer; bool: boolean; uint: number; fixed64: Buffer };
+type Scalars = { string: string; bytes: Buffer; bool: boolean; uint: number; uint64: bigint; fixed64: Buffer };
 type Of<K> = K extends keyof Scalars ? Scalars[K] : K extends Fields ? Message<K> : never;
 /** The type of a message. An absent field has its default. */
 export type Message<F extends Fields> = {
@@ -34,6 +34,22 @@ function writeVarint(value: number): void {
   out[start] = value >= 128 ? (value % 128) | 128 : value;
 }
 
+function writeBigVarint(value: bigint): void {
+  if (value >= 128n) writeBigVarint(value >> 7n);
+  room(1);
+  out[start] = Number(value & 127n) | (value >= 128n ? 128 : 0);
+}
+
+/** Each half of a varint fits a `number`. */
+function bigVarint(bytes: Buffer, from: number, to: number): bigint {
+  const half = (first: number, last: number): bigint => {
+    let value = 0;
+    for (let at = last - 1; at >= first; at--) value = value * 128 + (bytes[at]! & 127);
+    return BigInt(value);
+  };
+  return half(from, Math.min(from + 5, to)) | (half(from + 5, to) << 35n);
+}
+
 function writeMessage(fields: Fields, message: Record<string, unknown>): void {
   for (const name in message) {
     const [value, field] = [message[name], fields[name]];
@@ -45,8 +61,10 @@ function writeMessage(fields: Fields, message: Record<string, unknown>): void {
 
 function writeField(number: number, kind: Kind, value: unknown): void {
   const before = out.length - start;
-  const type = kind === "bool" || kind === "uint" ? VARINT : kind === "fixed64" ? FIXED64 : DELIMITED;
-  if (type === VARINT) writeVarint(Number(value));
+  const isVarint = kind === "bool" || kind === "uint" || kind === "uint64";
+  const type = isVarint ? VARINT : kind === "fixed64" ? FIXED64 : DELIMITED;
+  if (kind === "uint64") writeBigVarint(value as bigint);
+  else if (type === VARINT) writeVarint(Number(value));
   else if (typeof kind === "object") writeMessage(kind, value as Record<string, unknown>);
   else if (kind === "string") {
     if (typeof value !== "string" || BROKEN_TEXT.test(value)) throw new TypeError("a key or an id is not valid text");
@@ -87,12 +105,14 @@ export function decode<F extends Fields>(fields: F, bytes: Buffer, at = 0, end =
   while (at < end) {
     const tag = varint();
     const [name, type] = [names[tag >>> 3], tag & 7];
+    const from = at;
     const number = type === FIXED64 ? 8 : type === FIXED32 ? 4 : varint();
     if (type !== VARINT && (at += number) > end) throw new RangeError("the message ends in a field");
     if (name === undefined) continue;
     const { 1: kind, 2: repeated } = fields[name]!;
     let value: unknown = kind === "bool" ? number !== 0 : number;
     if (kind === "string") value = bytes.toString("utf8", at - number, at);
+    else if (kind === "uint64") value = bigVarint(bytes, from, at);
     else if (typeof kind === "object") value = decode(kind, bytes, at - number, at);
     else if (type !== VARINT) value = bytes.subarray(at - number, at);
     if (repeated) ((message[name] ??= []) as unknown[]).push(value);

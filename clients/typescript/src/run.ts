@@ -1,10 +1,9 @@
 /** Runs the user's functions: until they have taken effect, or once as a part of a longer transaction. */
 
-import { inspect } from "node:util";
 import { Attempt } from "./attempt.js";
 import type { StepOptions } from "./client.js";
 import { AlreadyCommittedError, OutcomeUnknownError } from "./errors.js";
-import { alreadyCommitted, errorIn, invalid, isRetryable, unconfirmed } from "./errors.js";
+import { alreadyCommitted, errorIn, invalid, isRetryable, unconfirmed, warn } from "./errors.js";
 import type { Reply } from "./messages.js";
 import { type RunOptions, onceOf } from "./options.js";
 import { type Result, loaded, resultOf, stored } from "./results.js";
@@ -137,10 +136,16 @@ async function runPart<T>(
   options: StepOptions,
   action: (attempt: Attempt, call: Call) => Promise<T>,
 ): Promise<T> {
-  const { id, scope, operation, fingerprint, rememberMs, after, keys } = options;
+  const { id, scope, operation, fingerprint, rememberMs, after, keys, lock } = options;
   const tokens = options.tokens === undefined ? undefined : [options.tokens].flat().map(readToken);
-  if (tokens && [id, scope, operation, fingerprint, rememberMs, after, keys].some((given) => given !== undefined)) {
-    throw invalid("token", "only the first step takes an id, `after` and `keys`; later functions take its token");
+  if (
+    tokens &&
+    [id, scope, operation, fingerprint, rememberMs, after, keys, lock].some((given) => given !== undefined)
+  ) {
+    throw invalid(
+      "token",
+      "only the first step takes an id, `after`, `keys` and `lock`; later functions take its token",
+    );
   }
   const call = new Call({ ...options, traceparent: options.traceparent ?? tokens?.[0]?.traceparent });
   const attempt = new Attempt(sidecar, call, onceOf(options));
@@ -178,8 +183,7 @@ async function callBack(callbacks: Attempt["callbacks"]): Promise<void> {
     try {
       await callback();
     } catch (cause) {
-      const warning = new Error("a callback of onCommit has failed after the commit", { cause });
-      process.emitWarning(Object.assign(warning, { name: "AftWarning", detail: inspect(cause) }));
+      warn(`a callback of onCommit has failed after the commit: ${(cause as Error | undefined)?.message}`, cause);
     }
   }
 }

@@ -1,9 +1,10 @@
 /** What all requests share: the session, the repetition of a commit, and retries. */
 
-import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Activity } from "./activity.js";
 import { AftError, ConflictError, InvalidRequestError, OutcomeUnknownError } from "./errors.js";
-import { errorIn, invalid, isRetryable, unsupported } from "./errors.js";
+import { errorIn, invalid, isRetryable, lost, unsupported } from "./errors.js";
+import { randomId, timedId } from "./ids.js";
 import { type Reply, type Request, STATES, type Step, type StepResult } from "./messages.js";
 import { type ReadOptions, type RunOptions, whole } from "./options.js";
 import { Session, readToken } from "./tokens.js";
@@ -11,6 +12,8 @@ import type { Transport } from "./transport.js";
 
 /** The sidecar takes the steps of a request within 4 s, and ends a transaction within 10 s more. */
 const [STEPS_WITHIN_MS, END_WITHIN_MS] = [5000, 10_000];
+/** The default of `deadlineMs`. */
+export const DEADLINE_MS = 30_000;
 /** An id from the sidecar saves a look at the store for 30 s. */
 const NEXT_ID_FOR_MS = 20_000;
 /**
@@ -25,6 +28,32 @@ const FINAL = new Set(["ABORTED", "CONFLICT", "ID_REUSED", "ALREADY_COMMITTED", 
 const hasAge = (id = ""): boolean => id[14] === "7";
 const adviceIn = (error: unknown) => (error instanceof AftError ? error.advice : undefined);
 export const ifRetryable = (error: unknown): unknown => (isRetryable(error) ? error : undefined);
+/** A step outside of a transaction may be repeated, also if its outcome is not known. */
+export const ifRepeatable = (error: unknown): unknown =>
+  error instanceof OutcomeUnknownError ? error : ifRetryable(error);
+
+/** The feature without which a sidecar would misread a step. */
+function featureOf({ scan, emit, declare, consume, ack, cancel, watch, acquire, release, fence }: Step) {
+  if (scan?.endBefore || scan?.reverse) return "ranges";
+  if (emit?.key || emit?.delayMs || emit?.atMs) return "queue";
+  if (declare?.shared || declare?.pauseMs || declare?.pauseMaxMs) return "queue";
+  if (consume || ack || cancel) return "queue";
+  if (acquire || release || fence) return "locks";
+  return watch && "watch";
+}
+
+function featuresOf({ fresh, once, steps = [] }: Request): string[] {
+  const features = [fresh && "fresh", once?.rememberMs && "remember", ...steps.map(featureOf)];
+  return features.filter((feature) => typeof feature === "string");
+}
+
+/** How long the sidecar may take for its reply, in milliseconds. */
+function replyWithinMs({ begin, steps, commit, abort }: Request): number {
+  const { receive, consume, acquire, watch, declare, release } = steps?.[0] ?? {};
+  const writing = receive ?? consume ?? acquire ?? declare ?? release;
+  const waitMs = (begin ?? receive ?? consume ?? acquire ?? watch)?.waitMs ?? 0;
+  return STEPS_WITHIN_MS + (commit || abort || writing ? END_WITHIN_MS : 0) + Math.min(waitMs, 60_000);
+}
 
 /** One call of the user, with its retries. */
 export class Call {
@@ -41,7 +70,7 @@ export class Call {
     readonly options: RunOptions,
     defaultWaitMs = 0,
   ) {
-    this.#until = performance.now() + (whole("deadlineMs", options.deadlineMs, 0, Infinity) ?? 30_000);
+    this.#until = performance.now() + (whole("deadlineMs", options.deadlineMs, 0, Infinity) ?? DEADLINE_MS);
     this.waitMs = whole("waitMs", options.waitMs) ?? this.#leavingTime(defaultWaitMs);
     for (const token of options.after === undefined ? [] : [options.after].flat().map(readToken)) {
       if (token.attempt) throw invalid("token", "this token names a running transaction: give it to step or join");
@@ -95,6 +124,8 @@ export class Call {
 
 export class Sidecar {
   limits: Reply["limits"];
+  /** The loops and locks that `close` ends. */
+  readonly activities = new Set<Activity>();
   readonly #session = new Session();
   #nextId?: { id: string; at: number };
 
@@ -113,12 +144,19 @@ export class Sidecar {
     return reply;
   }
 
-  /** Takes a step outside of a transaction. Each such step may be repeated, also if its outcome is not known. */
-  async take(step: Step, options: ReadOptions): Promise<StepResult> {
+  /** Takes a step outside of a transaction. A function makes the step anew for each try. */
+  async take(given: Step | (() => Step), options: ReadOptions, causeOf = ifRepeatable): Promise<StepResult> {
     const call = new Call(options);
-    const request = { steps: [step], fresh: step.get && this.freshIn(call) };
-    const causeOf = (error: unknown) => (error instanceof OutcomeUnknownError ? error : ifRetryable(error));
-    return (await call.retrying(() => this.ask(request, call), causeOf)).results?.[0] ?? {};
+    const ask = (): Promise<Reply> => {
+      const step = typeof given === "function" ? given() : given;
+      return this.ask({ steps: [step], fresh: step.get && this.freshIn(call) }, call);
+    };
+    return (await call.retrying(ask, causeOf)).results?.[0] ?? {};
+  }
+
+  async close(): Promise<void> {
+    if (this.activities.size > 0) await Promise.all([...this.activities].map((activity) => activity.close()));
+    await this.transport.close?.();
   }
 
   /** The field `fresh` of a call's first request. */
@@ -145,7 +183,7 @@ export class Sidecar {
       const { code = "", reason } = cause as { code?: string; reason?: string };
       if (reason === "too_old" && request.begin && request.once?.isGenerated && !isRepeated && hasAge(id)) {
         // This process has another date than the sidecar, as under fake timers. An id without an age needs no clock.
-        request.once.id = randomUUID();
+        request.once.id = randomId();
         return this.decide(request, call);
       }
       const isFinal = !(reply instanceof Error) && (STATES[reply.state ?? 0] === "aborted" || FINAL.has(code));
@@ -163,21 +201,20 @@ export class Sidecar {
     const offered = this.#nextId;
     this.#nextId = undefined;
     if (offered && Date.now() - offered.at < NEXT_ID_FOR_MS) return offered.id;
-    // A UUID of version 7 begins with the time.
-    const time = Date.now().toString(16).padStart(12, "0");
-    return `${time.slice(0, 8)}-${time.slice(8)}-7${randomUUID().slice(15)}`;
+    return timedId();
   }
 
   /** Returns the reply, or why there is none. */
   async #exchange(request: Request, call: Call): Promise<Reply | Error> {
-    if (!request.fresh && !request.once?.rememberMs) return this.#send(request, call);
-    // An older sidecar would ignore these fields.
-    const needed = [request.fresh && "fresh", request.once?.rememberMs && "remember"];
-    const lacking = () => needed.find((feature) => feature && !this.limits?.features?.includes(feature)) || undefined;
+    const needed = featuresOf(request);
+    if (needed.length === 0) return this.#send(request, call);
+    // An older sidecar would ignore the fields of these features.
+    const lacking = () => needed.find((feature) => !this.limits?.features?.includes(feature));
     if (lacking()) {
       const probed = await this.#send({ wantsLimits: true }, call);
       if (probed instanceof Error || probed.error) return probed;
       if (lacking()) return unsupported(lacking()!);
+      if (call.options.signal?.aborted) return lost("not_sent", "the signal has come before the request");
     }
     // An older sidecar may have taken the place of the known one.
     const reply = await this.#send({ ...request, wantsLimits: true }, call);
@@ -185,10 +222,7 @@ export class Sidecar {
   }
 
   async #send(request: Request, { commits, options, tries }: Call): Promise<Reply | Error> {
-    const outbox = request.steps?.[0]?.receive ?? request.steps?.[0]?.declare;
-    const waitMs = request.begin?.waitMs ?? request.steps?.[0]?.receive?.waitMs ?? 0;
-    const ends = request.commit || request.abort || outbox;
-    const withinMs = STEPS_WITHIN_MS + (ends ? END_WITHIN_MS : 0) + Math.min(waitMs, 60_000);
+    const withinMs = replyWithinMs(request);
     if (!this.limits) request.wantsLimits = true;
     request.tries = tries || undefined;
     request.traceparent = options.traceparent;

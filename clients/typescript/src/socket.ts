@@ -82,6 +82,7 @@ class Connection {
 
 /** The socket of one sidecar. The first request connects, and so does the first one after a connection has ended. */
 export class SocketTransport implements Transport {
+  readonly keepsConnection = true;
   #connection?: Connection;
 
   /** Without a directory, the first sidecar of this machine that replies is the one. */

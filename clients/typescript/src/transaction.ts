@@ -4,8 +4,9 @@ import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, listOfKeys } from ".
 import type { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
 import type { Step } from "./messages.js";
-import type { Lifetime, ScanOptions, Value } from "./options.js";
-import { addStep, bytesOf, deleteStep, putStep, whole } from "./options.js";
+import type { EmitOptions, Lifetime, ScanOptions, Value } from "./options.js";
+import { addStep, deleteStep, emitStep, putStep, whole } from "./options.js";
+import type { Delivery } from "./outbox.js";
 
 export type Amount = number | bigint;
 /** The type of a sum: that of the amount. */
@@ -77,10 +78,33 @@ export class Transaction {
     });
   }
 
+  /** Adds a message that is due later, and returns its id for `cancel`. This takes a round trip. */
+  emit(topic: string, payload: Value, options: EmitOptions & ({ delayMs: number } | { at: Date })): Promise<string>;
   /** Adds a message to a topic of the outbox. The message exists if and only if the transaction commits. */
-  async emit(topic: string, payload: Value): Promise<void> {
-    this.#attempt.checked(() => checkNoMore("emit", arguments, 2));
-    await this.#write(() => ({ emit: { topic, payload: bytesOf(payload) } }));
+  emit(topic: string, payload: Value, options?: EmitOptions): Promise<void>;
+  async emit(topic: string, payload: Value, options: EmitOptions = {}): Promise<string | void> {
+    this.#attempt.checked(() => checkNoMore("emit", arguments, 3));
+    const step = this.#attempt.checked(() => emitStep(topic, payload, checkOptions("emit", options, OPTIONS.emit)));
+    const isDelayed = step.emit?.delayMs || step.emit?.atMs;
+    return isDelayed ? (await this.#attempt.step(step)).messageId : this.#attempt.write(step);
+  }
+
+  /** Deletes a delayed message. After the commit, no group gets it. It is no error if the message is gone. */
+  async cancel(topic: string, messageId: string): Promise<void> {
+    this.#attempt.checked(() => checkNoMore("cancel", arguments, 2));
+    await this.#write(() => ({ cancel: { topic, messageId } }));
+  }
+
+  /**
+   * Acknowledges a message with the commit, so the writes take effect once for the message. If another consumer has taken
+   * the message over, the transaction fails with the code `PRECONDITION_FAILED` and the reason `message_lost`.
+   */
+  async ack(message: Delivery): Promise<void> {
+    this.#attempt.checked(() => checkNoMore("ack", arguments, 1));
+    await this.#write(() => {
+      if (message?.receipt === undefined) throw invalid("receipt", "ack takes a message of the loop `messages`");
+      return { ack: { topic: message.topic, group: message.group, receipt: message.receipt } };
+    });
   }
 
   /**
@@ -95,12 +119,16 @@ export class Transaction {
   async *scan(prefix = "", options: ScanOptions = {}): AsyncGenerator<[key: string, value: Buffer], void> {
     checkNoMore("scan of a transaction", arguments, 2);
     checkOptions("scan of a transaction", options, OPTIONS.range);
-    let [startAfter, left] = [options.startAfter, whole("limit", options.limit, 0, Infinity) ?? Infinity];
+    const range = { startAfter: options.startAfter, endBefore: options.endBefore, reverse: options.reverse };
+    let left = whole("limit", options.limit, 0, Infinity) ?? Infinity;
+    // On the wire, an empty bound is no bound. No key is less than the empty text.
+    if (range.endBefore === "") return;
     while (left > 0) {
-      const scan = { prefix, startAfter, limit: left < 1000 ? left : undefined, values: true };
+      const scan = { prefix, ...range, limit: left < 1000 ? left : undefined, values: true };
       const { entries = [], next } = await this.#attempt.step({ scan });
       for (const { key = "", value = Buffer.of() } of entries) yield [key, value];
-      [startAfter, left] = [next, next ? left - entries.length : 0];
+      range[range.reverse ? "endBefore" : "startAfter"] = next;
+      left = next ? left - entries.length : 0;
     }
   }
 

@@ -11,8 +11,13 @@ import { SocketTransport } from "./socket.js";
 export interface Transport {
   /** Sends a request once. A refusal is a reply. */
   exchange(request: Request, withinMs: number, signal?: AbortSignal): Promise<Reply>;
-  close?(): void;
+  close?(): void | Promise<void>;
+  /** All requests go over one connection, so the sidecar may take its end for the end of this client. */
+  readonly keepsConnection?: boolean;
 }
+
+/** The option with which `start` gives a client its transport. */
+export const TRANSPORT = Symbol("transport");
 
 const HOST_AND_PORT = /^(\[[\da-f:.]+\]|[\w.-]*):\d+\/*$/i;
 const PROTOBUF = "application/x-protobuf";
@@ -22,7 +27,8 @@ const NETWORK_DELAY_MS = 4000;
 const NOT_CONNECTED =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|bad port)$|CERT|UNABLE_TO_|^ERR_SSL_WRONG/;
 
-export function transportFor(options: ClientOptions): Transport {
+export function transportFor(options: ClientOptions & { [TRANSPORT]?: Transport }): Transport {
+  if (options[TRANSPORT]) return options[TRANSPORT];
   const address = options.address?.toString() || process.env.AFT_IPC_DIR;
   if (!address) return new SocketTransport();
   const text = address.trim();

@@ -243,14 +243,14 @@ onBoth("each argument is obeyed or refused", async (client, sidecar) => {
     () => loose.delete("a", "b"),
     () => loose.get("n", AbortSignal.abort()),
     () => loose.getMany("n"),
-    () => loose.scan("", { reverse: true }).next(),
+    () => loose.scan("", { backwards: true }).next(),
     () => loose.join("token", count, { id: "event" }),
     () => loose.consumer("topic", "group").receive({ wait: 5 }),
     async () => new Client({ url: sidecar.url("http") } as never),
     async () => new loose.constructor(sidecar.url("http"), { token: "secret" }),
     inRun((transaction) => transaction.put("n", "1", 60)),
     inRun((transaction) => transaction.delete("a", "b")),
-    inRun((transaction) => transaction.emit("topic", "late", { delayMs: 5 })),
+    inRun((transaction) => transaction.emit("topic", "late", { delay: 5 })),
     inRun((transaction) => transaction.get("n", { fresh: true })),
   ];
   for (const call of calls) await assert.rejects(call(), InvalidRequestError, String(call));

@@ -1,0 +1,166 @@
+/** One loop over the messages of a group. The comment of `Consume` in the protocol has the rules. */
+
+import { clearInterval, setInterval } from "node:timers";
+import { Activity, waitUntil } from "./activity.js";
+import { AftError, InvalidRequestError, warn } from "./errors.js";
+import { randomId } from "./ids.js";
+import type { Step, StepResult } from "./messages.js";
+import { whole } from "./options.js";
+import type { Delivery, GroupName, MessagesOptions } from "./outbox.js";
+import type { Sidecar } from "./sidecar.js";
+
+const LEASE_MS = 30_000;
+
+const isOldSidecar = (error: unknown): boolean => error instanceof AftError && error.reason === "old_sidecar";
+
+export class Deliveries {
+  readonly #activity: Activity;
+  readonly #name: string;
+  readonly #consumer = randomId();
+  readonly #limit: number;
+  readonly #waitMs: number;
+  readonly #leaseMs: number;
+  /** The messages that are taken and not handled. The loop's body has the first one. */
+  #held: Delivery[] = [];
+  /** The receipts that the next request reports, until a reply has confirmed them. */
+  #handled: string[] = [];
+  #isInBody = false;
+  #renewal?: Promise<void>;
+  readonly #stopRenewal = new AbortController();
+  /** Whether the sidecar may know this consumer. */
+  #mayBeKnown = true;
+
+  constructor(
+    private readonly sidecar: Sidecar,
+    private readonly group: GroupName,
+    private readonly options: MessagesOptions,
+  ) {
+    this.#limit = whole("limit", options.limit, 1) ?? 1;
+    this.#waitMs = whole("waitMs", options.waitMs, 0, Infinity) ?? Infinity;
+    this.#leaseMs = whole("leaseMs", options.leaseMs, 1) ?? LEASE_MS;
+    this.#name = `a consumer of ${group.topic} in the group ${group.group}`;
+    this.#activity = new Activity(sidecar, this.#name, options, () => this.#leave());
+  }
+
+  async *run(): AsyncGenerator<Delivery, void> {
+    try {
+      try {
+        yield* this.#withLease();
+      } catch (error) {
+        if (!isOldSidecar(error) || this.options.leaseMs !== undefined) throw error;
+        yield* this.#withoutLease();
+      }
+    } catch (error) {
+      if (!this.#activity.isClosed) throw error;
+    } finally {
+      await this.#activity.end();
+    }
+  }
+
+  async *#withLease(): AsyncGenerator<Delivery, void> {
+    const timer = setInterval(() => this.#renewIfDue(), this.#leaseMs / 3).unref();
+    try {
+      for (let message; (message = await this.#next());) {
+        this.#isInBody = true;
+        yield message;
+        this.#isInBody = false;
+        // The consumer has ended with its client, so only the id still names the message.
+        if (this.#activity.isClosed) return await this.#acknowledgeLast(message.id);
+        this.#handled.push(this.#held.shift()!.receipt);
+        // A renewal must not overtake the next request.
+        await this.#renewal;
+      }
+    } finally {
+      clearInterval(timer);
+    }
+  }
+
+  /** Reports the last message, and gives the next one. `undefined` if none has come in time. */
+  async #next(): Promise<Delivery | undefined> {
+    const until = performance.now() + this.#waitMs;
+    const step = () => this.#step(this.#held.length > 0 ? {} : { limit: this.#limit, waitMs: waitUntil(until) });
+    for (;;) {
+      const hasAsked = this.#held.length === 0;
+      const result = await this.#activity.take(step, this.#waitMs).catch((error: unknown) => {
+        this.#mayBeKnown = !(error instanceof InvalidRequestError) || this.#activity.isClosed;
+        throw error;
+      });
+      this.#note(result);
+      this.#activity.throwIfStopped();
+      if (this.#held.length > 0) return this.#held[0];
+      if (hasAsked && !result.isPending && performance.now() >= until) return undefined;
+    }
+  }
+
+  #note({ messages = [], lost = [] }: StepResult): void {
+    if (this.#handled.some((receipt) => lost.includes(receipt))) {
+      warn(`${this.#name} has handled a message after the end of its lease, so the group may get the message again`);
+    }
+    this.#handled = [];
+    this.#held = this.#held.filter(({ receipt }) => !lost.includes(receipt));
+    for (const { id = "", payload = Buffer.of(), key, deliveries = 0, receipt = "" } of messages) {
+      this.#held.push({ ...this.group, id, payload, key, deliveries, receipt });
+    }
+  }
+
+  #step(more: Step["consume"]): Step {
+    const consume = {
+      ...this.group,
+      consumer: this.#consumer,
+      leaseMs: this.#leaseMs,
+      handled: this.#handled,
+      holding: this.#held.map(({ receipt }) => receipt),
+      endsWithConnection: this.sidecar.transport.keepsConnection,
+    };
+    return { consume: { ...consume, ...more } };
+  }
+
+  #renewIfDue(): void {
+    if (!this.#isInBody || this.#renewal || this.#activity.isClosed) return;
+    this.#renewal = this.#renew().finally(() => (this.#renewal = undefined));
+  }
+
+  async #renew(): Promise<void> {
+    const { signal } = this.#stopRenewal;
+    try {
+      await this.sidecar.take(this.#step({}), { signal, deadlineMs: this.#leaseMs / 3 });
+    } catch (error) {
+      if (!signal.aborted) warn(`${this.#name} cannot renew its lease: ${(error as Error).message}`, error);
+    }
+  }
+
+  async #leave(): Promise<void> {
+    this.#stopRenewal.abort();
+    if (!this.#mayBeKnown) return;
+    // A body that still runs when its client is closed has not failed.
+    const failed = this.#isInBody && !this.#activity.isClosed ? [this.#held[0]!.receipt] : [];
+    const consequence = this.#handled.length > 0 ? "the group may get its last message again" : undefined;
+    await this.#activity.takeLast(this.#step({ closes: true, failed, holding: [] }), consequence);
+  }
+
+  #acknowledgeLast(id: string): Promise<void> {
+    const receive = { ...this.group, acknowledge: [id] };
+    return this.#activity.takeLast({ receive }, "the group may get its last message again");
+  }
+
+  /** The loop for a sidecar before 0.4.0. Each loop begins at the oldest message. */
+  async *#withoutLease(): AsyncGenerator<Delivery, void> {
+    let startAfter: string | undefined;
+    let until = performance.now() + this.#waitMs;
+    const limit = this.options.limit === undefined ? 100 : this.#limit;
+    const step = (): Step => ({ receive: { ...this.group, limit, startAfter, waitMs: waitUntil(until) } });
+    for (;;) {
+      const { entries = [], next } = await this.#activity.take(step, this.#waitMs);
+      if (entries.length === 0 && !next && performance.now() >= until) return;
+      startAfter = next;
+      for (const { key: id = "", value: payload = Buffer.of() } of entries) {
+        yield { ...this.group, id, payload, key: undefined, deliveries: 0, receipt: "" };
+        // The message is handled, also if the signal has come meanwhile.
+        const receive = { ...this.group, acknowledge: [id] };
+        await this.sidecar.take({ receive }, { deadlineMs: this.options.deadlineMs });
+        this.#activity.throwIfStopped();
+        until = performance.now() + this.#waitMs;
+      }
+    }
+  }
+}

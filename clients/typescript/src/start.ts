@@ -1,0 +1,39 @@
+/** A client with a sidecar of its own. */
+
+import { homedir } from "node:os";
+import { resolve } from "node:path";
+import { OPTIONS, checkNoMore, checkOptions } from "./arguments.js";
+import { ChildTransport, findProgram } from "./child.js";
+import { Client } from "./client.js";
+import { invalid } from "./errors.js";
+import type { ClientOptions } from "./options.js";
+import { TRANSPORT } from "./transport.js";
+
+export interface StartOptions extends Pick<ClientOptions, "fresh"> {
+  /** The program `aft`. The default is `AFT_BIN`, then `aft` in `PATH`, then `/opt/bin/aft`. */
+  program?: string;
+  /** Further flags of `aft sidecar`. A process list shows them. */
+  flags?: readonly string[];
+}
+
+/** No error repeats the URL, which may hold a password. */
+function storeOf(url: string | URL): string {
+  const text = url instanceof URL ? url.href : url;
+  if (typeof text !== "string" || !text) throw invalid("url", "start takes the URL of a store, or a directory");
+  if (/[\r\n]/.test(text)) throw invalid("url", "the URL of the store has a carriage return or a line feed");
+  // The working directory may change before a restart.
+  return text.includes("://") ? text : resolve(text.replace(/^~(?=\/|$)/, homedir));
+}
+
+/**
+ * Runs a sidecar as a child of this process, and returns its client. `url` is `postgres://…`, `redis://…`, or a directory
+ * for the embedded store. The child ends with this process or at `close`, and is started again if it dies.
+ */
+export async function start(url: string | URL, options: StartOptions = {}): Promise<Client> {
+  checkNoMore("start", arguments, 2);
+  const { program, flags, fresh } = checkOptions("start", options, OPTIONS.start);
+  const store = storeOf(url);
+  const transport = new ChildTransport(findProgram(program), [...(flags ?? [])], store);
+  await transport.start();
+  return new Client({ fresh, [TRANSPORT]: transport } as ClientOptions);
+}

@@ -1,0 +1,80 @@
+/** Follows the states of some keys, or of all keys with a prefix. The comment of `Watch` in the protocol has the rules. */
+
+import { Activity, WAIT_MS } from "./activity.js";
+import type { AftError } from "./errors.js";
+import type { Entry, StepResult } from "./messages.js";
+import type { CallOptions } from "./options.js";
+import { type Sidecar, ifRepeatable } from "./sidecar.js";
+
+/** Keys with their values. `undefined` stands for a key without a value. */
+export type WatchState = Map<string, Buffer | undefined>;
+
+export interface PrefixWatchOptions extends CallOptions {
+  /** The watch follows the keys that begin with this text, which may be empty. */
+  prefix: string;
+}
+
+/** Turns the results of a prefix into what the user does not have yet. */
+class Changes {
+  /** The version of each key that the user has. */
+  readonly #held = new Map<string, bigint | undefined>();
+  #staged = new Map<string, Entry>();
+  #isFirst = true;
+
+  add({ entries = [], resets, isComplete }: StepResult): WatchState | undefined {
+    // After a reset, each key that the sidecar does not list again is gone.
+    if (resets) this.#staged = new Map([...this.#held.keys()].map((key) => [key, {}]));
+    for (const entry of entries) this.#staged.set(entry.key!, entry);
+    if (!isComplete) return undefined;
+    const changes = this.#applyStaged();
+    const isNews = changes.size > 0 || this.#isFirst;
+    this.#isFirst = false;
+    return isNews ? changes : undefined;
+  }
+
+  #applyStaged(): WatchState {
+    const changes: WatchState = new Map();
+    for (const [key, { value, timestampNs }] of this.#staged) {
+      if (!value) {
+        if (this.#held.delete(key)) changes.set(key, undefined);
+      } else if (!this.#held.has(key) || this.#held.get(key) !== timestampNs) {
+        this.#held.set(key, timestampNs);
+        changes.set(key, value);
+      }
+    }
+    this.#staged.clear();
+    return changes;
+  }
+}
+
+function stateOf(keys: string[], { entries = [], isComplete }: StepResult): WatchState | undefined {
+  return isComplete ? new Map(keys.map((key, at) => [key, entries[at]?.value])) : undefined;
+}
+
+/** @internal */
+export async function* watch(
+  sidecar: Sidecar,
+  target: { keys?: string[]; prefix?: string },
+  options: CallOptions,
+): AsyncGenerator<WatchState, void> {
+  let cursor: string | undefined;
+  const activity: Activity = new Activity(sidecar, "a watch", options, async () => {
+    if (cursor) await activity.takeLast({ watch: { cursor, stops: true } });
+  });
+  // A watch that has begun waits for its place, as after a restart.
+  const causeOf = (error: unknown) =>
+    !cursor && (error as AftError).reason === "too_many_watches" ? undefined : ifRepeatable(error);
+  const changes = new Changes();
+  try {
+    for (;;) {
+      const result = await activity.take(() => ({ watch: { ...target, cursor, waitMs: WAIT_MS } }), Infinity, causeOf);
+      cursor = result.cursor;
+      const state = target.keys ? stateOf(target.keys, result) : changes.add(result);
+      if (state) yield state;
+    }
+  } catch (error) {
+    if (!activity.isClosed) throw error;
+  } finally {
+    await activity.end();
+  }
+}
