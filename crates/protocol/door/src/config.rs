@@ -78,7 +78,7 @@ impl Config {
             idle_ms: millis(node.idle_max),
             result_bytes_max: RESULT_BYTES_MAX as u64,
             reads_newest: self.reads_newest,
-            features: FEATURES.map(str::to_owned).into(),
+            features: FEATURES.iter().map(|&word| word.to_owned()).collect(),
         }
     }
 }
