@@ -132,7 +132,7 @@ impl Step {
     pub(crate) fn summary(&self) -> String {
         let (what, key) = match self {
             Self::Get { keys, .. } => ("a read of", keys.first().map(|(key, _)| key.as_str())),
-            Self::Scan(scan) => ("a scan of", Some(scan.range.prefix.as_str())),
+            Self::Scan(scan) => ("a scan of", Some(scan.range.prefix())),
             Self::Put(changes) => ("a write of", changes.first().map(|change| change.key.as_str())),
             Self::Fence(fence) => ("work under the lock", Some(fence.name())),
             Self::Check(check) => ("a conditional write of", Some(check.key.as_str())),
