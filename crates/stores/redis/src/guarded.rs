@@ -167,7 +167,8 @@ impl RedisStore {
     ) -> Result<Vec<(Key, Arc<Commit>)>> {
         let mut rest = range.clone();
         loop {
-            let mut page = self.page_of_keys(&rest, PAGE_KEYS).await?;
+            let mut page =
+                self.page_of_keys(super::listing::Walk::upwards(&rest), PAGE_KEYS).await?;
             rest.after = page.keys.last().cloned();
             page.keys.retain(|key| guards.expected(key).is_none());
             let latest = self.latest_commits(&page.keys).await?.into_iter().zip(&page.keys);
