@@ -4,7 +4,7 @@
 //! the options that the test's name says.
 
 mod door;
-mod locks;
+mod features;
 
 use aft_sim::{Counts, Flaw, Options, Report, StoreKind};
 
@@ -298,7 +298,6 @@ const LONE_NODE: &[(&str, u64)] = &[
     ("client: commits update-atomic", 400),
     ("client: deletes a key", 1_300),
     ("client: lists keys", 750),
-    ("client: lists keys in reverse", 250),
     ("client: writes a value that expires", 500),
     ("event: lone scan", 60),
     ("result: conflict", 14),
@@ -565,12 +564,6 @@ fn an_update_that_a_parallel_branch_overwrites_is_caught() {
 #[test]
 fn a_key_that_is_missing_in_a_listing_is_caught() {
     let options = Options { flaw: Some(Flaw::Cursory), ..Options::default() };
-    assert_caught("what a node told of is read there", &options);
-}
-
-#[test]
-fn a_key_that_is_missing_in_a_listing_in_reverse_is_caught() {
-    let options = Options { flaw: Some(Flaw::SkipsGreatestKey), ..Options::default() };
     assert_caught("what a node told of is read there", &options);
 }
 

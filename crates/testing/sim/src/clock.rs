@@ -16,6 +16,10 @@ pub(super) const CLOCK_BOUND: Duration = Duration::from_secs(60);
 const RIGHT_NS: i64 = 20_000_000_000;
 /// [`RIGHT_NS`] as a duration.
 pub(super) const RIGHT_TO: Duration = Duration::from_secs(20);
+/// Largest error of an exact clock when it is set, in nanoseconds.
+const EXACT_NS: i64 = 5_000_000;
+/// Two exact clocks differ by less than this, with their drift.
+pub(super) const EXACT_TO: Duration = Duration::from_millis(30);
 /// Largest error of a wrong clock, in nanoseconds. [`WILD_NS`] is the largest error of a clock that is wrong
 /// by years.
 const WRONG_NS: i64 = 3_600_000_000_000;
@@ -90,9 +94,14 @@ impl World<'_> {
         let most = match (is_wrong, is_wild) {
             (_, true) => WILD_NS,
             (true, false) => WRONG_NS,
+            (false, false) if self.faults.has_exact_clocks => EXACT_NS,
             (false, false) => RIGHT_NS / 2,
         };
-        let drift = if is_wrong { 20_000 } else { 300 };
+        let drift = match is_wrong {
+            true => 20_000,
+            false if self.faults.has_exact_clocks => 10,
+            false => 300,
+        };
         let (offset, drift) = (self.rng.i64(-most..most), self.rng.i64(-drift..drift));
         let elapsed = self.elapsed;
         let clock = &mut self.sites[site].clock;

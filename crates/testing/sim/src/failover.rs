@@ -16,7 +16,7 @@ use aft_node::StoreRequest;
 use aft_storage::LogPosition;
 
 /// Largest time span that a failover loses, in milliseconds.
-const LOST_MS_MAX: u64 = 1_500;
+pub(crate) const LOST_MS_MAX: u64 = 1_500;
 
 /// The state of the store before a failover.
 pub(super) struct FailoverSnapshot {
@@ -75,7 +75,7 @@ impl World<'_> {
             self.history.lost_at.insert(lost.commit.version.clone(), self.history.failed_over);
             self.history.lost.push(lost);
         }
-        self.doors.failed_over = Some(self.elapsed);
+        self.doors.failovers.push(self.elapsed);
         let landed = std::mem::take(&mut self.history.landed);
         self.newest.clear();
         self.landed.clear();

@@ -39,6 +39,8 @@ pub(super) struct FaultProfile {
     pub(super) step_clock: f64,
     /// A wrong clock is wrong by years.
     pub(super) wild_clock: f64,
+    /// All clocks agree within milliseconds, so the judge can check leases and due times.
+    pub(super) has_exact_clocks: bool,
     /// The store has a clock, which is right.
     pub(super) store_tells_time: bool,
     /// A node cannot read the store's log when it looks for commits of others.
@@ -222,6 +224,13 @@ impl FaultProfile {
         }
     }
 
+    /// Makes all clocks exact, for the whole run.
+    pub(super) fn make_clocks_exact(&mut self) {
+        self.has_exact_clocks = true;
+        self.wrong_clock = 0.0;
+        self.step_clock = 0.0;
+    }
+
     /// Draws the probabilities of the faults that only this run's service has.
     pub(super) fn draw_further(&mut self, rng: &mut Rng, faults: &[StoreFault]) {
         let mut share = || if rng.bool() { rng.f64() * 0.05 } else { 0.0 };
@@ -238,6 +247,7 @@ impl FaultProfile {
             short_window,
             has_manager,
             has_plain_keys,
+            has_exact_clocks: self.has_exact_clocks,
             ..Self::default()
         }
     }

@@ -6,7 +6,7 @@
 //! on purpose. The judge must find these faults, or a run without violations proves nothing.
 //!
 //! In the first run of a seed, clients send events to the nodes. Every fifth seed has a second run, in which clients send the
-//! requests of `aft.v1` to a door in front of each node: see `door/mod.rs`.
+//! requests of `aft.v1` to a door in front of each node: see `door/mod.rs`. Each [`Feature`] has a further run.
 //!
 //! These things can happen:
 //! - The store is slow, or fails before or after it has executed a request. It may execute a request long
@@ -41,6 +41,7 @@ mod disturb;
 mod door;
 mod failover;
 mod fault_profile;
+mod features;
 mod flawed;
 mod forgetting;
 pub mod history;
@@ -62,6 +63,7 @@ pub mod redis {
 }
 
 pub use counts::Counts;
+pub use features::Feature;
 pub use judge::Violation;
 pub use site::SITES_MAX;
 
@@ -82,6 +84,10 @@ pub struct Options {
     /// them, too
     #[arg(long)]
     pub doors: bool,
+    /// Run only the clients of this feature. Otherwise every eleventh seed also runs those of some feature, and with --doors
+    /// each seed does
+    #[arg(long, value_enum, conflicts_with = "doors")]
+    pub feature: Option<Feature>,
     /// Number of requests in each run, over all clients
     #[arg(long, value_name = "N", default_value_t = Self::default().requests)]
     pub requests: usize,
@@ -131,6 +137,12 @@ impl Options {
         if self.doors && self.flaw.is_some_and(|flaw| !flaw.is_of_door()) {
             return Err(
                 "--doors does not go with this --canary, because its flaw is one of the other run",
+            );
+        }
+        let of_flaw = self.flaw.map(Flaw::feature);
+        if self.feature.is_some() && of_flaw.is_some_and(|feature| feature != self.feature) {
+            return Err(
+                "--feature does not go with this --canary, because its flaw is one of another run",
             );
         }
         Ok(())
@@ -265,6 +277,10 @@ pub enum Flaw {
     WrapsTokens,
     /// Transactions commit without their fences.
     IgnoresFences,
+    /// A fence is checked at its step, and not at the commit.
+    UnguardedFences,
+    /// The holder of a lock is promised a longer lease than it has.
+    LongLeases,
     /// A request for fresh reads gets what its node knows.
     IgnoresFresh,
     /// The reads behind a failure are not confirmed.
@@ -302,6 +318,7 @@ impl Default for Options {
             clients: 5,
             dag: false,
             doors: false,
+            feature: None,
             keys: 5,
             requests: 400,
             store: StoreKind::Memory,
@@ -364,22 +381,48 @@ impl Report {
         self.counts.add(&other.counts);
         self.fingerprint ^= other.fingerprint;
     }
+
+    /// Adds a further run of the same seed. The numbers stay those of the first run, so that another one cannot hide what the
+    /// first one lacks.
+    fn append(&mut self, further: Self) {
+        self.violations.extend(further.violations);
+        self.counts.add(&further.counts);
+        self.fingerprint ^= further.fingerprint;
+    }
 }
 
 /// Runs one seed. A canary has only the run that its flaw belongs to.
 pub fn run(seed: u64, options: &Options) -> Report {
-    if options.has_only_doors() {
-        return run_with_doors(seed, options);
+    if let Some(feature) = options.feature.or(options.flaw.and_then(Flaw::feature)) {
+        return run_feature(seed, options, feature);
     }
-    let mut report = run_without_doors(seed, options);
-    if options.flaw.is_none() && seed.is_multiple_of(DOORS_EACH) {
-        // The other numbers stay those of the first run, so that the second one cannot hide what the first one lacks.
-        let second = run_with_doors(seed, options);
-        report.violations.extend(second.violations);
-        report.counts.add(&second.counts);
-        report.fingerprint ^= second.fingerprint;
+    let mut report = match options.has_only_doors() {
+        true => run_with_doors(seed, options),
+        false => run_without_doors(seed, options),
+    };
+    if options.flaw.is_some() {
+        return report;
+    }
+    if !options.doors && seed.is_multiple_of(DOORS_EACH) {
+        report.append(run_with_doors(seed, options));
+    }
+    if let Some(feature) = Feature::of_seed(seed, options) {
+        report.append(run_feature(seed, options, feature));
     }
     report
+}
+
+/// The kinds in the counts of this run begin with the name of the feature.
+fn run_feature(seed: u64, options: &Options, feature: Feature) -> Report {
+    let options = Options { feature: Some(feature), ..options.clone() };
+    let mut report = match feature.has_doors() {
+        true => door::run(seed, &options),
+        false => run_without_doors(seed, &options),
+    };
+    let name = feature.name();
+    let run = format!("with --feature {name}, ");
+    report.violations.iter_mut().for_each(|broken| broken.what.insert_str(0, &run));
+    Report { counts: report.counts.with_prefix(&format!("{name}: ")), ..report }
 }
 
 /// The kinds in the counts of this run begin with `door: `.

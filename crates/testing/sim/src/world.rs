@@ -175,6 +175,9 @@ impl<'a> World<'a> {
         if workload == Workload::Door {
             options.clients = 0;
             faults.fit_doors(options.nodes);
+            if options.feature.is_some() && rng.bool() {
+                faults.make_clocks_exact();
+            }
         }
         if let Some(service) = &service {
             faults.draw_further(&mut rng, service.further_faults());

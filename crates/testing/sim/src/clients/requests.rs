@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::rereads::ORDINARY;
 use super::{Actor, Expectations, Outstanding, PATIENCE, PendingRequest, note_asked, record};
+use crate::Feature;
 use crate::history::{Floor, OperationKind, Value, deletion, is_deletion};
 use crate::judge::pages::AskedPage;
 use crate::world::{SimEvent, World, encode};
@@ -148,14 +149,19 @@ impl World<'_> {
         txn: Option<AttemptId>,
     ) {
         let after = self.rng.bool().then(|| self.any_key());
-        let before = self.rng.bool().then(|| self.any_key());
+        let before = self.varies_range(50).then(|| self.any_key());
         // Few ranges are empty.
         let is_swapped = after > before && before.is_some() && self.rng.u8(..8) > 0;
         let (after, before) = if is_swapped { (before, after) } else { (after, before) };
-        let reverse = self.rng.bool();
+        let reverse = self.varies_range(50);
         let keys_max = self.rng.usize(1..8);
         let asked = AskedPage { prefix: ORDINARY.to_owned(), after, before, reverse, keys_max };
         self.ask_range(actor, site, attempt_index, txn, asked);
+    }
+
+    /// Whether a listing gets an upper bound, or runs in reverse. Other runs than that of ranges draw nothing here.
+    pub(super) fn varies_range(&mut self, percent: u32) -> bool {
+        self.options.feature == Some(Feature::Ranges) && self.chance(percent)
     }
 
     pub(super) fn ask_range(

@@ -112,7 +112,7 @@ impl World<'_> {
         self.chance(percent).then_some(Step::RivalPuts(Target { number, ..target }))
     }
 
-    fn chance(&mut self, percent: u32) -> bool {
+    pub(super) fn chance(&mut self, percent: u32) -> bool {
         self.rng.u32(0..100) < percent
     }
 
@@ -137,9 +137,9 @@ impl World<'_> {
                     prefix: target.prefix(),
                     after: None,
                     // The bound is the neighbour that rivals write now and then.
-                    before: (target.number == 0 && self.chance(40))
+                    before: (target.number == 0 && self.varies_range(40))
                         .then(|| key_below(&target.prefix(), 1)),
-                    reverse: self.chance(40),
+                    reverse: self.varies_range(40),
                     keys_max: self.options.keys + ROOM_KEYS,
                 };
                 self.ask_range(actor, site, attempt_index, Some(id), asked);
@@ -149,7 +149,7 @@ impl World<'_> {
                 if self.newest.get(&first).is_some_and(|new| self.end_of(&first, new).is_some()) {
                     self.report.counts.note("client: lists a few keys behind deleted ones");
                 }
-                let reverse = self.chance(30);
+                let reverse = self.varies_range(30);
                 let asked = AskedPage {
                     prefix: ORDINARY.to_owned(),
                     after: None,

@@ -107,7 +107,8 @@ impl World<'_> {
         }
     }
 
-    fn respond(&mut self, number: usize, call: CallId, response: TransactResponse) {
+    fn respond(&mut self, number: usize, call: CallId, mut response: TransactResponse) {
+        self.spoil_response(&mut response);
         let ticket = Ticket(call.0);
         self.note(number, xxh3_64(&response.encode_to_vec()), &(ticket, &response));
         self.note_answered(number, RequestId(CALL_BIT | call.0));

@@ -1,12 +1,13 @@
 //! Canaries of a run with doors: flaws in what reaches a door, and in what passes between a door and its node.
 
-use aft_api::reserved::{GROUPS, MESSAGES, RESULTS, STEM};
-use aft_api::v1::TransactRequest;
+use aft_api::reserved::{GROUPS, LOCKS, MESSAGES, RESULTS, STEM};
+use aft_api::v1::step::Step;
+use aft_api::v1::{TransactRequest, TransactResponse};
 use aft_core::Key;
 use aft_node::{ClientReply, Event, Isolation, Lifetime, NewValue, StoreRequest};
 
-use crate::Flaw;
 use crate::world::World;
+use crate::{Feature, Flaw};
 
 impl Flaw {
     /// Whether this is a flaw of the run with doors.
@@ -18,8 +19,6 @@ impl Flaw {
                 | Self::IgnoresScopes
                 | Self::IgnoresIds
                 | Self::UnguardedSteps
-                | Self::WrapsTokens
-                | Self::IgnoresFences
                 | Self::LooseChains
                 | Self::EmitsBeforeCommit
                 | Self::OverlooksGroups
@@ -28,7 +27,7 @@ impl Flaw {
                 | Self::LosesDeliveries
                 | Self::IgnoresFresh
                 | Self::ConfirmsNothing
-        )
+        ) || self.feature().is_some_and(Feature::has_doors)
     }
 
     /// Whether this flaw drops a write of the door.
@@ -50,9 +49,9 @@ impl World<'_> {
             Some(Flaw::IgnoresScopes) => {
                 request.once.iter_mut().for_each(|once| once.scope.clear());
             }
-            Some(Flaw::IgnoresFences) => request
-                .steps
-                .retain(|one| !matches!(one.step, Some(aft_api::v1::step::Step::Fence(_)))),
+            Some(Flaw::IgnoresFences) => {
+                request.steps.retain(|one| !matches!(one.step, Some(Step::Fence(_))))
+            }
             Some(Flaw::IgnoresFresh) => request.fresh = false,
             Some(Flaw::ConfirmsNothing) => request.confirm = false,
             _ => {}
@@ -60,9 +59,22 @@ impl World<'_> {
     }
 
     pub(crate) fn spoil_chain(&self, request: &mut StoreRequest) {
-        if let (Some(Flaw::LooseChains), StoreRequest::Commit(batch)) = (self.options.flaw, request)
-        {
-            batch.guards.take_if(|guards| guards.is_exact);
+        let StoreRequest::Commit(batch) = request else { return };
+        let is_of_lock = |key: &Key| key.as_str().starts_with(LOCKS);
+        match self.options.flaw {
+            Some(Flaw::LooseChains) => drop(batch.guards.take_if(|guards| guards.is_exact)),
+            Some(Flaw::UnguardedFences) => {
+                let is_fenced = batch.commit.keys.iter().any(|written| !is_of_lock(&written.key));
+                batch.guards.take_if(|_| is_fenced);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn spoil_response(&self, response: &mut TransactResponse) {
+        if self.options.flaw == Some(Flaw::LongLeases) {
+            let leases = response.results.iter_mut().filter_map(|result| result.lease.as_mut());
+            leases.for_each(|lease| lease.valid_ms *= 2);
         }
     }
 

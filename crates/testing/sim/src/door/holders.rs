@@ -7,6 +7,7 @@ use aft_api::v1::step::Step;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Begin, Commit, Lease, Mark, TransactRequest};
 
+use super::audit::Audit;
 use super::line::Line;
 use super::record::Exchange;
 use super::requests::{get, with_steps};
@@ -17,7 +18,9 @@ const GUARDED: &str = "guarded";
 const HOLDERS: usize = 3;
 const TURNS: usize = 2;
 /// A waiter dies after this number of requests.
-const REQUESTS_MAX: usize = 6;
+const REQUESTS_MAX: usize = 12;
+/// The requests of the last client. With their pauses, they take longer than nodes remember a wrong clock.
+const LAST_REQUESTS_MAX: usize = 50;
 
 /// One use of the lock, as its holder saw it.
 #[derive(Debug)]
@@ -26,6 +29,10 @@ pub(crate) struct Hold {
     pub(crate) asked: Duration,
     /// When the reply with the lease came.
     pub(crate) granted: Duration,
+    /// When that lease ends.
+    pub(crate) first_lease_ends: Duration,
+    /// Until when the holder may rely on the lock: the end of its last lease, or its release.
+    pub(crate) until: Duration,
     pub(crate) token: u64,
     pub(crate) has_waited: bool,
     /// The tokens in the replies to renewals.
@@ -53,8 +60,52 @@ pub(super) fn set_out(line: &Line) {
     }
 }
 
+/// Takes the lock once more. Dead holders, dead waiters and times from wrong clocks must not keep it for ever.
+pub(super) async fn finish(Audit { line, site, expects_commits }: Audit) {
+    let name = LOCK.to_owned();
+    let step =
+        v1::Acquire { name, holder: "last".to_owned(), wait_ms: 3_000, ..Default::default() };
+    let asked = line.now();
+    for _ in 0..if expects_commits { LAST_REQUESTS_MAX } else { 1 } {
+        let request = with_steps([Step::Acquire(step.clone())]);
+        let exchange = line.ask_within(Duration::from_secs(20), site, request).await;
+        if let Some(lease) = lease_in(&exchange) {
+            let hold = Hold::new(asked, &exchange, lease, line.now());
+            line.record(|record| record.holds.push(hold));
+            return line.record(|record| record.denied = None);
+        }
+        if exchange.code() == Some(ErrorCode::Unsupported) {
+            return;
+        }
+        let pause_ms = if exchange.success().is_some() { 0..1 } else { 2_000..4_000 };
+        line.record(|record| record.denied = Some(exchange));
+        line.pause(pause_ms).await;
+    }
+}
+
+impl Hold {
+    fn new(asked: Duration, grant: &Exchange, lease: Lease, granted: Duration) -> Self {
+        let until = end_of(grant, lease);
+        Self {
+            asked,
+            granted,
+            first_lease_ends: until,
+            until,
+            token: lease.token,
+            has_waited: false,
+            renewed: Vec::new(),
+            writes: Vec::new(),
+        }
+    }
+}
+
+fn end_of(exchange: &Exchange, lease: Lease) -> Duration {
+    exchange.sent + Duration::from_millis(lease.valid_ms.into())
+}
+
 async fn use_lock(line: &Line, holder: String) {
-    let ttl_ms = line.rng().u32(100..900);
+    // A grant and a fence each wait for a scan of the log, which comes once a second.
+    let ttl_ms = line.rng().u32(300..4_000);
     let step = v1::Acquire { name: LOCK.to_owned(), holder, ttl_ms, ..v1::Acquire::default() };
     let Some(mut hold) = take(line, &step).await else { return };
     for number in 0..2 {
@@ -63,14 +114,18 @@ async fn use_lock(line: &Line, holder: String) {
         if line.chance(40) {
             let renewal = Step::Acquire(v1::Acquire { token: hold.token, ..step.clone() });
             let renewed = line.ask(line.any_site(), with_steps([renewal])).await;
-            hold.renewed.extend(lease_in(&renewed).map(|lease| lease.token));
+            if let Some(lease) = lease_in(&renewed) {
+                hold.renewed.push(lease.token);
+                hold.until = end_of(&renewed, lease);
+            }
         }
     }
-    line.record(|record| record.holds.push(hold));
     if line.chance(80) {
+        hold.until = hold.until.min(line.now());
         let release = v1::Release { name: step.name, holder: step.holder };
         line.ask(line.any_site(), with_steps([Step::Release(release)])).await;
     }
+    line.record(|record| record.holds.push(hold));
 }
 
 fn lease_in(exchange: &Exchange) -> Option<Lease> {
@@ -83,9 +138,8 @@ async fn take(line: &Line, step: &v1::Acquire) -> Option<Hold> {
         let wait_ms = if line.chance(15) { 0 } else { 1_200 };
         let request = with_steps([Step::Acquire(v1::Acquire { wait_ms, ..step.clone() })]);
         let exchange = line.ask(line.any_site(), request).await;
-        if let Some(Lease { token, .. }) = lease_in(&exchange) {
-            let (granted, renewed, writes) = (line.now(), Vec::new(), Vec::new());
-            return Some(Hold { asked, granted, token, has_waited, renewed, writes });
+        if let Some(lease) = lease_in(&exchange) {
+            return Some(Hold { has_waited, ..Hold::new(asked, &exchange, lease, line.now()) });
         }
         match exchange.code() {
             Some(ErrorCode::Unsupported) => break,

@@ -3,7 +3,7 @@
 //!
 //! - `driver` connects door and node, as the daemon's worker does. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
-//! - `holders` take turns at a lock.
+//! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
@@ -25,12 +25,12 @@ use fastrand::Rng;
 
 use self::audit::Audit;
 pub(crate) use self::driver::DoorEvent;
-use self::line::Callers;
+use self::line::{Callers, Line};
 use self::record::{COUNTER, REGISTER};
 use self::writers::Setting;
 use crate::judge::door::{Circumstances, count, judge};
 use crate::world::{Workload, World};
-use crate::{Options, Report, canary};
+use crate::{Feature, Options, Report, canary};
 
 /// A work stands for this number of [`Options::requests`].
 const REQUESTS_PER_WORK: usize = 20;
@@ -38,14 +38,14 @@ const REQUESTS_PER_WORK: usize = 20;
 /// The state of a run with doors, beside that of every run.
 pub(crate) struct DoorRun {
     callers: Callers,
-    /// Time of the store's last failover.
-    pub(crate) failed_over: Option<Duration>,
+    /// The times of the store's failovers.
+    pub(crate) failovers: Vec<Duration>,
 }
 
 impl DoorRun {
     pub(crate) fn new(seed: u64, sites: usize) -> Self {
         let callers = Callers::new(Rng::with_seed(!seed), (0..sites).collect());
-        Self { callers, failed_over: None }
+        Self { callers, failovers: Vec::new() }
     }
 }
 
@@ -55,11 +55,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
     let mut world = World::new(seed, options, Workload::Door, &consistency);
     world.note(0, 0, &"the run with doors begins");
     let line = world.doors.callers.line();
-    let setting = Setting { has_short_window: world.faults.short_window };
-    let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
-    holders::set_out(&line);
-    consumers::set_out(&line);
-    (0..options.clients).for_each(|_| line.spawn(writers::write(line.clone(), setting, works)));
+    set_out(&line, options, Setting { has_short_window: world.faults.short_window });
     world.run_callers();
 
     world.end_faults();
@@ -67,15 +63,16 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
     let roomy = (0..world.sites.len()).filter(|site| !world.sites[*site].is_tight);
     let roomy = line.rng().choice(roomy.collect::<Vec<_>>());
     let expects_commits = roomy.is_some() && !world.is_anything_ahead() && !world.is_unreadable;
-    line.spawn(
-        Audit { line: line.clone(), site: roomy.unwrap_or_default(), expects_commits }.run(),
-    );
+    finish(options, Audit { line: line.clone(), site: roomy.unwrap_or_default(), expects_commits });
     world.run_callers();
     world.doors_keep_nothing();
 
     let circumstances = Circumstances {
+        feature: options.feature,
+        has_exact_clocks: world.faults.has_exact_clocks,
         retry_window: world.retry_window(),
-        failed_over: world.doors.failed_over,
+        failed_over: world.doors.failovers.last().copied(),
+        failovers: world.doors.failovers.clone(),
         had_wild_clock: world.was_wild(),
         is_unreadable: world.is_unreadable,
         expects_commits,
@@ -89,6 +86,29 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         report.reads = record.reads.len() + record.last_reads.len();
     });
     report
+}
+
+/// Starts the clients that work under faults.
+fn set_out(line: &Line, options: &Options, setting: Setting) {
+    match options.feature {
+        Some(Feature::Locks) => holders::set_out(line),
+        Some(Feature::Ranges) | None => {
+            let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
+            consumers::set_out(line);
+            for _ in 0..options.clients {
+                line.spawn(writers::write(line.clone(), setting, works));
+            }
+        }
+    }
+}
+
+/// Starts the last client, when the faults have ended.
+fn finish(options: &Options, audit: Audit) {
+    let line = audit.line.clone();
+    match options.feature {
+        Some(Feature::Locks) => line.spawn(holders::finish(audit)),
+        Some(Feature::Ranges) | None => line.spawn(audit.run()),
+    }
 }
 
 /// One of the keys that all writers of a run with doors use.

@@ -14,14 +14,21 @@ use std::time::Duration;
 use aft_api::v1::Entry;
 
 use super::Violation;
+use crate::Feature;
 use crate::door::record::{COUNTER, Change, REGISTER, Record, Try, own_key};
+use crate::failover::LOST_MS_MAX;
 pub(crate) use coverage::count;
 
 /// The faults of a run that void promises.
 pub(crate) struct Circumstances {
+    pub(crate) feature: Option<Feature>,
+    /// All clocks agreed within [`EXACT_TO`](crate::clock::EXACT_TO).
+    pub(crate) has_exact_clocks: bool,
     pub(crate) retry_window: Duration,
     /// When the store lost confirmed commits for the last time.
     pub(crate) failed_over: Option<Duration>,
+    /// The times of all such failovers.
+    pub(crate) failovers: Vec<Duration>,
     /// A clock was wrong by years, so results and undeclared groups may have expired.
     pub(crate) had_wild_clock: bool,
     /// The store has damaged data that it cannot repair.
@@ -56,20 +63,9 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
     }
     let (effects, violations) = Default::default();
     let mut judge = Judge { record, circumstances, effects, versions, violations };
-    judge.effects = judge.tries().map(|(number, one)| judge.effect_of(number, one)).collect();
-    for work in 0..record.works.len() {
-        if !judge.is_excused(work) {
-            judge.work(work);
-        }
-    }
-    judge.locks();
-    judge.messages_have_commits();
-    // All works share the counter, the register and the topics, so one lost commit voids these promises.
-    if circumstances.failed_over.is_none() {
-        judge.all_was_read();
-        judge.counter();
-        judge.checks();
-        judge.outbox();
+    match circumstances.feature {
+        Some(Feature::Locks) => judge.locks(),
+        Some(Feature::Ranges) | None => judge.works(),
     }
     judge.violations
 }
@@ -83,6 +79,29 @@ fn shown(record: &Record) -> impl Iterator<Item = &Entry> {
 }
 
 impl<'a> Judge<'a> {
+    fn works(&mut self) {
+        self.effects = self.tries().map(|(number, one)| self.effect_of(number, one)).collect();
+        for work in 0..self.record.works.len() {
+            if !self.is_excused(work) {
+                self.work(work);
+            }
+        }
+        self.messages_have_commits();
+        // All works share the counter, the register and the topics, so one lost commit voids these promises.
+        if self.circumstances.failed_over.is_none() {
+            self.all_was_read();
+            self.counter();
+            self.checks();
+            self.outbox();
+        }
+    }
+
+    /// Whether a failover may have lost a commit that took effect between these two times.
+    fn may_be_lost(&self, from: Duration, until: Duration) -> bool {
+        let reach = Duration::from_millis(LOST_MS_MAX);
+        self.circumstances.failovers.iter().any(|at| from <= *at && *at <= until + reach)
+    }
+
     fn broken(&mut self, promise: &'static str, what: String) {
         self.violations.push(Violation { promise, what });
     }

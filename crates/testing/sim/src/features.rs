@@ -1,0 +1,51 @@
+//! Features with a run of their own. Their clients take no part in the other runs, so a new feature changes no existing run,
+//! and a seed that once showed a fault keeps its meaning.
+
+use clap::ValueEnum;
+use fastrand::Rng;
+
+use crate::{Flaw, Options};
+
+/// One in this many seeds also has the run of a feature.
+const FEATURE_EACH: u64 = 11;
+
+/// What the clients of a run use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Feature {
+    /// Transactions list keys with both bounds, and in reverse.
+    Ranges,
+    /// Holders take turns at a lock, and write under its fence.
+    Locks,
+}
+
+impl Feature {
+    /// The feature whose run follows the other runs of a seed, if there is one.
+    pub(crate) fn of_seed(seed: u64, options: &Options) -> Option<Self> {
+        let has_run = options.doors || seed % FEATURE_EACH == 1;
+        let all = Self::value_variants().iter().copied();
+        let fitting: Vec<_> = all.filter(|feature| feature.has_doors() || !options.doors).collect();
+        Rng::with_seed(seed.rotate_left(32)).choice(fitting).filter(|_| has_run)
+    }
+
+    pub(crate) fn has_doors(self) -> bool {
+        self != Self::Ranges
+    }
+
+    /// The name, as `aft sim --feature` takes it.
+    pub(crate) fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+}
+
+impl Flaw {
+    /// The feature in whose run this flaw shows.
+    pub(crate) fn feature(self) -> Option<Feature> {
+        match self {
+            Self::SkipsGreatestKey => Some(Feature::Ranges),
+            Self::WrapsTokens | Self::IgnoresFences | Self::UnguardedFences | Self::LongLeases => {
+                Some(Feature::Locks)
+            }
+            _ => None,
+        }
+    }
+}
