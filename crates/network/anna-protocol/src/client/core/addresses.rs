@@ -24,11 +24,14 @@ pub(super) struct AddressCache {
     /// All keys of `entries` in the order of the clock hand, and some keys that were removed from `entries`.
     hand: VecDeque<Arc<str>>,
     entries_max: usize,
+    /// Number of replicas of the last inserted key.
+    replicas_last: usize,
 }
 
 impl AddressCache {
     pub(super) fn new(entries_max: usize) -> Self {
-        Self { entries: HashMap::default(), hand: VecDeque::new(), entries_max: entries_max.max(1) }
+        let (entries, hand) = (HashMap::default(), VecDeque::new());
+        Self { entries, hand, entries_max: entries_max.max(1), replicas_last: 0 }
     }
 
     pub(super) fn get(&mut self, key: &str) -> Option<&Addrs> {
@@ -42,6 +45,11 @@ impl AddressCache {
     }
 
     pub(super) fn insert(&mut self, key: Arc<str>, addrs: Addrs) {
+        // While a server is out of the ring, the routing tier names fewer replicas. When it is back, Anna reports such a short
+        // route as wrong only for keys that the asked thread has seen.
+        if std::mem::replace(&mut self.replicas_last, addrs.len()) < addrs.len() {
+            self.entries.retain(|_, entry| entry.addrs.len() >= addrs.len());
+        }
         if let Some(entry) = self.entries.get_mut(&key) {
             entry.addrs = addrs;
             return;
@@ -110,6 +118,17 @@ mod tests {
             assert!(cache.len() <= 10 && cache.hand.len() <= 20);
         }
         assert!(cache.contains(&key(999)) && !cache.contains(&key(500)));
+    }
+
+    #[test]
+    fn short_routes_leave_when_a_server_is_back_in_the_ring() {
+        let route = |names: &[&str]| names.iter().map(|&name| Addr::from(name)).collect();
+        let mut cache = AddressCache::new(10);
+        cache.insert(key(0), route(&["a", "b"]));
+        cache.insert(key(1), route(&["a"]));
+        assert!(cache.contains(&key(1)));
+        cache.insert(key(2), route(&["a", "b"]));
+        assert!(cache.contains(&key(0)) && !cache.contains(&key(1)));
     }
 
     #[test]
