@@ -7,28 +7,29 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Semaphore;
 
 use aft_core::AttemptId;
 
 use crate::call::Decision;
 
-/// The commits of this process that have no answer yet.
+/// The commits of this process that have no answer yet. A semaphore wakes its waiters in their order, which a simulation can repeat.
 #[derive(Debug, Default)]
-pub(crate) struct UnderWay(Mutex<BTreeMap<AttemptId, watch::Sender<()>>>);
+pub(crate) struct UnderWay(Mutex<BTreeMap<AttemptId, Arc<Semaphore>>>);
 
 /// A commit counts as under way until this is dropped.
 pub(crate) struct Noted<'a>(&'a UnderWay, &'a AttemptId);
 
 impl Drop for Noted<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().remove(self.1);
+        let end = self.0.0.lock().remove(self.1);
+        end.inspect(|end| end.close());
     }
 }
 
 impl UnderWay {
     pub fn note<'a>(&'a self, attempt: &'a AttemptId) -> Noted<'a> {
-        self.0.lock().entry(attempt.clone()).or_default();
+        self.0.lock().entry(attempt.clone()).or_insert_with(|| Arc::new(Semaphore::new(0)));
         Noted(self, attempt)
     }
 
@@ -41,11 +42,11 @@ impl UnderWay {
         let read = exact.flat_map(|guards| &guards.reads).filter_map(|(_, read)| read.as_ref());
         let outside = read.filter(|(_, attempt)| !is_inside(attempt));
         let ends: Vec<_> = outside
-            .filter_map(|(_, attempt)| self.0.lock().get(attempt).map(watch::Sender::subscribe))
+            .filter_map(|(_, attempt)| self.0.lock().get(attempt).cloned())
             .collect();
-        for mut end in ends {
-            // Nothing is ever sent. The wait ends when the sender is dropped.
-            let _ = end.changed().await;
+        for end in ends {
+            // There is never a permit. The wait ends when the semaphore is closed.
+            let _ = end.acquire().await;
         }
     }
 }

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::select;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{Command, Connection, Fault, FaultKind, RedisOptions, Reply, Result, Target};
 use aft_storage::runtime::{Runtime, within};
@@ -25,7 +26,7 @@ const BYTES_PER_SECOND: usize = 8 << 20;
 pub(super) struct Link {
     _keeper: TaskGuard,
     options: RedisOptions,
-    state: watch::Receiver<State>,
+    state: Arc<WatchedState>,
     broken: mpsc::UnboundedSender<u64>,
 }
 
@@ -33,6 +34,31 @@ enum State {
     /// There is no connection. The text is the last error.
     Down(String),
     Up(Live),
+}
+
+/// tokio's `watch` wakes its waiters in a random order, which a simulation could not repeat.
+struct WatchedState {
+    present: Mutex<State>,
+    changed: Notify,
+}
+
+impl WatchedState {
+    fn set(&self, state: State) {
+        *self.present.lock() = state;
+        self.changed.notify_waiters();
+    }
+
+    /// Waits for a state of which `find` returns something.
+    async fn wait_for<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified();
+            let found = find(&self.present.lock());
+            match found {
+                Some(found) => return found,
+                None => changed.await,
+            }
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -47,11 +73,12 @@ struct Live {
 impl Link {
     /// Starts to connect. `changed` is notified after each connection, because another server may answer than before.
     pub fn open(options: &RedisOptions, to: Target, changed: &Arc<Notify>) -> Self {
-        let (sender, state) = watch::channel(State::Down("not connected yet".to_owned()));
+        let present = Mutex::new(State::Down("not connected yet".to_owned()));
+        let state = Arc::new(WatchedState { present, changed: Notify::new() });
         let (broken, reports) = mpsc::unbounded_channel();
         let (options, changed) = (options.clone(), changed.clone());
         let keeper =
-            Keeper { options: options.clone(), to, changed, state: sender, broken: reports };
+            Keeper { options: options.clone(), to, changed, state: state.clone(), broken: reports };
         let keeper = TaskGuard::spawn(&*options.runtime, keeper.run());
         Self { _keeper: keeper, options, state, broken }
     }
@@ -105,7 +132,7 @@ impl Link {
             runtime.sleep(pause.min(time_left())).await;
             pause = (pause * 2).min(RESEND.1);
         }
-        let last = last.unwrap_or_else(|| match &*self.state.borrow() {
+        let last = last.unwrap_or_else(|| match &*self.state.present.lock() {
             State::Down(why) => Fault::new(FaultKind::NotSent, format!("cannot connect: {why}")),
             State::Up(_) => silent(),
         });
@@ -115,27 +142,23 @@ impl Link {
 
     /// Waits until there is a connection.
     async fn live(&self) -> Live {
-        let mut state = self.state.clone();
-        if let Ok(state) = state.wait_for(|state| matches!(state, State::Up(_))).await
-            && let State::Up(live) = &*state
-        {
-            return live.clone();
-        }
-        // The runtime ends.
-        std::future::pending().await
+        let live = |state: &State| match state {
+            State::Up(live) => Some(live.clone()),
+            State::Down(_) => None,
+        };
+        self.state.wait_for(live).await
     }
 
     /// Returns when the present connection has ended. If there is none, the next one counts.
     pub async fn until_broken(&self) {
         let number = self.live().await.number;
         let is_other = |state: &State| !matches!(state, State::Up(live) if live.number == number);
-        // An error says that the runtime ends.
-        let _ = self.state.clone().wait_for(is_other).await;
+        self.state.wait_for(|state| is_other(state).then_some(())).await;
     }
 
     /// Replaces the connection, because another server may be the master by now.
     pub fn reconnect(&self) {
-        if let State::Up(live) = &*self.state.borrow() {
+        if let State::Up(live) = &*self.state.present.lock() {
             let _ = self.broken.send(live.number);
         }
     }
@@ -146,7 +169,7 @@ struct Keeper {
     options: RedisOptions,
     to: Target,
     changed: Arc<Notify>,
-    state: watch::Sender<State>,
+    state: Arc<WatchedState>,
     broken: mpsc::UnboundedReceiver<u64>,
 }
 
@@ -154,7 +177,7 @@ impl Keeper {
     async fn run(mut self) {
         for number in 1.. {
             let connection = self.connect().await;
-            self.state.send_replace(State::Up(Live {
+            self.state.set(State::Up(Live {
                 connection,
                 number,
                 replies: Arc::default(),
@@ -162,7 +185,7 @@ impl Keeper {
             self.changed.notify_one();
             while self.broken.recv().await.is_some_and(|reported| reported != number) {}
             tracing::debug!("connecting to Redis at {} again", self.options.servers);
-            self.state.send_replace(State::Down("the connection broke".to_owned()));
+            self.state.set(State::Down("the connection broke".to_owned()));
         }
     }
 
@@ -177,7 +200,7 @@ impl Keeper {
                 Some(Err(fault)) => fault.why,
                 None => format!("no connection within {timeout:?}"),
             };
-            self.state.send_replace(State::Down(why));
+            self.state.set(State::Down(why));
             runtime.sleep(pause).await;
             pause = (pause * 2).min(RECONNECT.1);
         }
