@@ -114,6 +114,12 @@ async fn conforms_new_and_opened_again() {
     store.close().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_collector_conforms() {
+    let dir = directory();
+    conformance::run_collector(Arc::new(open(dir.path())), 1).await;
+}
+
 /// A node refuses transaction ids from before this time, even if the machine's clock is set back later.
 #[tokio::test]
 async fn the_time_before_which_outcomes_were_forgotten_is_kept() {

@@ -75,6 +75,13 @@ async fn conforms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_collector_conforms() {
+    let ((url, _server), run) = (any_server(), random());
+    let options = ConnectOptions { schema: format!("collects_{run}"), ..connect_options(&url) };
+    conformance::run_collector(open_with(&options).await.expect("the store opens"), run).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn several_sidecars_conform() {
     let (url, _server) = any_server();
     // All of them find no tables, and create them at the same time.

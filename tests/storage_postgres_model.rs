@@ -160,7 +160,7 @@ impl Calls {
         self.first_id = number as i64 / 20;
         let first = self.first_id;
         self.has_groups = number >= CALLS;
-        match self.rng.u8(0..if self.has_groups { 21 } else { 17 }) {
+        match self.rng.u8(0..if self.has_groups { 25 } else { 17 }) {
             0..=4 => Call::Decide(Arc::new(self.decision())),
             5 => Call::Outcomes([self.attempt().0.transaction_id()].into()),
             6 => Call::Versions(self.versions(), self.rng.i64(0..60)),
@@ -199,6 +199,21 @@ impl Calls {
             17 | 18 => Call::DecideGroup(self.group()),
             19 => Call::Outcomes((0..3).map(|_| self.attempt().0.transaction_id()).collect()),
             20 => Call::ForgetFloors { after: Default::default(), floors_max: 1_000 },
+            21 => Call::ReadLatest((0..4).map(|_| self.name()).collect(), self.rng.i64(0..60)),
+            22 => Call::SupersededOf {
+                keys: (0..4).map(|_| self.name()).collect(),
+                before: first + self.rng.i64(0..40),
+                versions_max: self.rng.i64(1..8),
+            },
+            23 => Call::ForgetKeysOf {
+                attempts: (0..20).map(|_| self.attempt().0).collect(),
+                ended_before: first + self.rng.i64(0..60),
+            },
+            24 if self.rng.bool() => Call::CollectorState,
+            24 => Call::ReplaceCollectorState {
+                old: vec![0; self.rng.usize(0..3)].into(),
+                new: vec![0; self.rng.usize(1..3)].into(),
+            },
             _ if number > CALLS / 4 && self.rng.bool() => Call::EnableGuards,
             _ => Call::Usage,
         }
@@ -218,6 +233,10 @@ fn comparable(answer: Result<Reply, Failure>) -> Result<Reply, Failure> {
         Reply::Records { mut records, primary } => {
             records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
             Reply::Records { records, primary }
+        }
+        Reply::Latest { mut records, primary, values } => {
+            records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
+            Reply::Latest { records, primary, values }
         }
         Reply::Older { mut records, primary, collected_up_to } => {
             records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));

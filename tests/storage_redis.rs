@@ -70,6 +70,8 @@ async fn conforms() {
     // Each run needs a prefix of its own. After the last check of a run, the store refuses commits as old as
     // those of other runs.
     for prefix in [format!("{run}:"), format!("{run}a{{b}}[*]:")] {
+        let alone = RedisOptions { prefix: format!("collects-{prefix}"), ..options(&url) };
+        conformance::run_collector(open(alone).await, run).await;
         conformance::run(open(RedisOptions { prefix, ..options(&url) }).await, run).await;
     }
 }

@@ -120,7 +120,11 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::Touch => (&[&key(a), outcomes], &[&f]),
         Script::Values => (&[&key(a), &version, log], &[&(c % 40).to_string(), "12"]),
         Script::AddVersions => (&[outcomes, log, "keys", "indexed", "key"], &["2"]),
-        Script::RemoveVersions => (&["keys", late], &[&time, &f, &g]),
+        Script::RemoveVersions => (&["keys", late, &version], &[&time, &f, &g]),
+        Script::Latest => (
+            &[outcomes, log, heads, "keys", "indexed", "key"],
+            &[&(a % 3).to_string(), "12", &f, &g],
+        ),
     };
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     (owned(keys), owned(args))

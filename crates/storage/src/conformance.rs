@@ -23,6 +23,7 @@
 //!
 //! These tests depend on how the backend works.
 
+mod collector;
 mod garbage;
 mod guards;
 mod listing;
@@ -67,6 +68,9 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
     what_is_missing_is_none(&on).await;
     reads::a_read_of_values_ends_at_its_limit(&on).await;
     a_batch_that_does_not_fit_together_is_refused(&on).await;
+    if on.store.profile().index_is_cache {
+        collector::a_read_brings_the_latest_version_with_its_value(&on).await;
+    }
     if on.store.profile().collects_garbage {
         heads_are_the_newest_commits(&on).await;
         reads::an_older_version_is_the_newest_before_its_bound(&on).await;
@@ -84,6 +88,12 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
     if on.store.profile().collects_garbage {
         garbage::a_commit_does_not_come_after_its_abort_is_forgotten(&on).await;
     }
+}
+
+/// Runs the checks of the [collector](crate::collector), on an empty store that no other program uses.
+pub async fn run_collector(store: Arc<dyn Storage>, run: u64) {
+    let on = StoreUnderTest { store, run };
+    collector::the_collector_deletes_what_is_replaced_or_has_ended(&on).await;
 }
 
 /// Runs the checks for a store that several processes use at the same time. Each element of `stores` is the store as

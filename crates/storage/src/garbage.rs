@@ -1,9 +1,10 @@
 //! Garbage: what a store may delete, and how it reports its contents.
 //!
-//! A store deletes garbage in two ways:
+//! A store deletes garbage in three ways:
 //!
 //! - A node [collects](super::Storage::collect) superseded versions as soon as it knows that no running transaction can
 //!   need them.
+//! - The [collector](super::collector) follows the log, in a store behind an index that is only a cache.
 //! - A [sweep](super::Storage::sweep) walks through the whole store in small steps and deletes entries that are old
 //!   enough. The sweep finds the versions that no node collected: a node restarted, a node had evicted the key from its
 //!   version index, or the writer died.

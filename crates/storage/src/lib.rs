@@ -24,7 +24,7 @@ pub use aft_wire::anna::LatticeType;
 pub use garbage::{Garbage, Share, Superseded, Sweep, Swept, Usage};
 pub use guard::{Floors, GuardSupport, Guards};
 pub use listing::KeyPage;
-pub use lookups::{LogEnd, OlderVersion, end_of_long_log};
+pub use lookups::{LatestVersion, LogEnd, OlderVersion, end_of_long_log};
 pub use metric::StoreMetric;
 pub use profile::Profile;
 pub use together::{Together, together};
@@ -32,6 +32,7 @@ pub use together::{Together, together};
 pub mod claims;
 pub mod clock;
 pub mod codec;
+pub mod collector;
 pub mod conformance;
 pub mod format_watch;
 mod garbage;
@@ -360,6 +361,16 @@ pub trait Storage: Send + Sync + 'static {
         Err(StorageError::Refused("this store cannot look up the latest version of a key".into()))
     }
 
+    /// Like [`latest_versions`](Self::latest_versions), but may also bring values, of at most `bytes_max` in all. That saves a
+    /// round trip. The default brings none.
+    async fn read_latest(
+        &self,
+        keys: &[Key],
+        _bytes_max: usize,
+    ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
+        self.latest_versions(keys).await.map(LatestVersion::without_values)
+    }
+
     /// For each key, the newest version with a timestamp before its bound, among all acknowledged commits.
     ///
     /// A node asks this if it has evicted a key, and the latest version does not fit what a transaction has read. With the
@@ -389,6 +400,12 @@ pub trait Storage: Send + Sync + 'static {
     /// Continues the sweep: examines the next part of the store and deletes the entries that are old enough. This
     /// instance remembers where the sweep stopped.
     async fn sweep(&self, _sweep: &Sweep) -> Result<Swept, StorageError> {
+        Ok(Swept { end: true, ..Swept::default() })
+    }
+
+    /// Takes one bounded step of the [collector], unless another process is taking one. Sets [`Swept::end`] if no other step is
+    /// due. Only for stores whose [profile](Profile::index_is_cache) supports it.
+    async fn follow_log(&self, _sweep: &Sweep, _now: Timestamp) -> Result<Swept, StorageError> {
         Ok(Swept { end: true, ..Swept::default() })
     }
 

@@ -2,8 +2,26 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{LogPosition, LogScope, Storage};
 use aft_core::{Commit, Timestamp};
+
+/// The latest version of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LatestVersion {
+    /// The commit that wrote it.
+    pub commit: Arc<Commit>,
+    /// Its value. `None`: the value must be read on its own.
+    pub value: Option<Bytes>,
+}
+
+impl LatestVersion {
+    /// The latest versions that these commits wrote.
+    pub fn without_values(commits: Vec<Option<Arc<Commit>>>) -> Vec<Option<Self>> {
+        commits.into_iter().map(|commit| Some(Self { commit: commit?, value: None })).collect()
+    }
+}
 
 /// The newest version of a key before a bound.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -52,6 +52,9 @@ pub struct Profile {
     /// Whether the store as a rule decides commits in the order of their calls, and takes a commit again that
     /// [came too early](super::Guards::is_exact). A node may then send a commit before the one that it relies on is confirmed.
     pub chains_commits: bool,
+    /// Whether a node's version index is only a cache: the store finds [older versions](super::Storage::older_versions), and has a
+    /// [collector](super::Storage::follow_log) for the garbage that nodes do not see.
+    pub index_is_cache: bool,
     /// Default pause between two complete sweeps of the store. An operator can set another pause.
     pub sweep_interval: Duration,
 }
@@ -69,6 +72,7 @@ impl Default for Profile {
             lists_keys: false,
             guards: GuardSupport::Nothing("this store only keeps commits"),
             chains_commits: false,
+            index_is_cache: false,
             sweep_interval: SWEEP_INTERVAL,
         }
     }

@@ -108,6 +108,24 @@ class ClaimedVersion(_message.Message):
     timestamp: int
     def __init__(self, id: _Optional[str] = ..., timestamp: _Optional[int] = ...) -> None: ...
 
+class CollectorState(_message.Message):
+    __slots__ = ["behindSince", "leaseEnd", "outcomesDue", "outcomesPosition", "revisits", "sweptAt", "unseen"]
+    BEHINDSINCE_FIELD_NUMBER: _ClassVar[int]
+    LEASEEND_FIELD_NUMBER: _ClassVar[int]
+    OUTCOMESDUE_FIELD_NUMBER: _ClassVar[int]
+    OUTCOMESPOSITION_FIELD_NUMBER: _ClassVar[int]
+    REVISITS_FIELD_NUMBER: _ClassVar[int]
+    SWEPTAT_FIELD_NUMBER: _ClassVar[int]
+    UNSEEN_FIELD_NUMBER: _ClassVar[int]
+    behindSince: int
+    leaseEnd: int
+    outcomesDue: int
+    outcomesPosition: bytes
+    revisits: _containers.RepeatedCompositeFieldContainer[LogStretch]
+    sweptAt: int
+    unseen: LogStretch
+    def __init__(self, leaseEnd: _Optional[int] = ..., unseen: _Optional[_Union[LogStretch, _Mapping]] = ..., revisits: _Optional[_Iterable[_Union[LogStretch, _Mapping]]] = ..., outcomesPosition: _Optional[bytes] = ..., outcomesDue: _Optional[int] = ..., behindSince: _Optional[int] = ..., sweptAt: _Optional[int] = ...) -> None: ...
+
 class CommitRequest(_message.Message):
     __slots__ = ["addresses", "isolation", "responseAddress", "tid", "traceparent"]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
@@ -275,6 +293,20 @@ class LogSegment(_message.Message):
     settled: bool
     void: bool
     def __init__(self, low: _Optional[int] = ..., settled: bool = ..., records: _Optional[_Iterable[_Union[NumberedRecord, _Mapping]]] = ..., replaces: bool = ..., name: _Optional[str] = ..., void: bool = ...) -> None: ...
+
+class LogStretch(_message.Message):
+    __slots__ = ["doneBefore", "due", "first", "last", "position"]
+    DONEBEFORE_FIELD_NUMBER: _ClassVar[int]
+    DUE_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    doneBefore: int
+    due: int
+    first: int
+    last: int
+    position: bytes
+    def __init__(self, position: _Optional[bytes] = ..., doneBefore: _Optional[int] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., due: _Optional[int] = ...) -> None: ...
 
 class MetadataRequest(_message.Message):
     __slots__ = ["address", "responseAddress", "tid", "traceparent"]

@@ -18,8 +18,8 @@ pub struct GarbageCollection {
     pub collect_each: Duration,
     /// Time between two sweeps through the whole store
     ///
-    /// A sweep finds garbage that the collections missed, for instance after a restart. `auto` stands for 10 minutes, or
-    /// for a day on stores where requests cost money.
+    /// A sweep finds garbage that the collections missed, for instance after a restart. `auto` stands for 10 minutes on
+    /// Anna and in a Redis cluster, and for a day on all other stores.
     #[arg(long, value_name = "DURATION|auto", default_value = "auto", value_parser = interval_or_auto)]
     pub sweep_each: SweepInterval,
     /// Time after which values without a commit are deleted

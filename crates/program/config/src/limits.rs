@@ -41,6 +41,11 @@ pub struct Limits {
     /// The node looks other keys up in the store when a transaction reads them.
     #[arg(long, value_name = "N", default_value = "4000000")]
     pub index_keys_max: usize,
+    /// Approximate size of the version index
+    ///
+    /// Only on the embedded store, PostgreSQL and one Redis, where the index is a cache.
+    #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = bytes)]
+    pub index_bytes_max: usize,
     /// Largest number of open sockets for replies over ZeroMQ, at most 900
     ///
     /// The sidecar closes the socket that has been idle longest to make room.

@@ -13,6 +13,8 @@ use super::{Config, ConsistencyKind};
 const CLOCKS_WITHIN: Duration = Duration::from_secs(1);
 /// The node refuses a start, get, put or continue after this time, so that the refusal arrives within 4 s.
 const GIVEN_UP_AFTER: Duration = Duration::from_millis(3_800);
+/// Longest pause of the collector. A step that finds nothing to do costs one read.
+const COLLECTOR_EACH: Duration = Duration::from_secs(10);
 
 /// What the store can check for guarded commits.
 pub fn guards(config: &Config, store: &dyn Storage) -> GuardSupport {
@@ -25,6 +27,8 @@ pub fn guards(config: &Config, store: &dyn Storage) -> GuardSupport {
 /// The configuration of a node.
 pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfig {
     let address: Arc<str> = config.node_address().into();
+    let index_is_cache = store.profile().index_is_cache;
+    let collector_each = (config.garbage.collect_each * 10).min(COLLECTOR_EACH);
     NodeConfig {
         node_tag: seed,
         address,
@@ -50,6 +54,10 @@ pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfi
         cache_bytes_max: config.limits.cache_bytes_max as u64,
         collects: config.garbage.collect_garbage && store.profile().collects_garbage,
         index_keys_max: config.limits.index_keys_max,
+        index_bytes_max: if index_is_cache { config.limits.index_bytes_max } else { usize::MAX },
+        index_is_cache,
+        collector_each: index_is_cache.then_some(collector_each),
+        collector_first: collector_each,
         collect_each: config.garbage.collect_each,
         sweep_each: config.garbage.sweep_each.0.unwrap_or_else(|| store.profile().sweep_interval),
         orphans_after: config.garbage.orphans_after,

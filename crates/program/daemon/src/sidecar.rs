@@ -169,10 +169,10 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
             if let Some(reading) = store.clock().await {
                 node.store_clock(clock.now(), reading);
             }
-            // If the time cannot be read, the sweep counts as overdue.
-            if let Some(ended) = store.last_sweep().await.unwrap_or(Some(Timestamp(0))) {
-                node.note_last_sweep(clock.now(), ended);
-            }
+        }
+        // If the time cannot be read, the sweep counts as overdue.
+        if let Some(ended) = store.last_sweep().await.unwrap_or(Some(Timestamp(0))) {
+            node.note_last_sweep(clock.now(), ended);
         }
         Ok::<_, SidecarError>(loaded)
     });

@@ -26,7 +26,7 @@ use aft_storage::{StorageError, clock};
 type Question = Pin<Box<dyn Future<Output = (OpId, StoreResult, usize, Duration)> + Send>>;
 
 /// The kinds of calls, for metrics. [`kind_of`] gives positions in this list.
-const KINDS: [&str; 13] = [
+const KINDS: [&str; 14] = [
     "commit",
     "settle_aborted",
     "outcome",
@@ -40,13 +40,15 @@ const KINDS: [&str; 13] = [
     "sweep",
     "publish",
     "older_versions",
+    "follow_log",
 ];
 
 /// The kinds of calls for which no client waits, so that only the log can tell of a failure.
-const BACKGROUND: [(&str, &str); 3] = [
+const BACKGROUND: [(&str, &str); 4] = [
     ("set_latest_versions", "cannot store the latest versions of evicted keys"),
     ("collect", "cannot delete superseded versions"),
     ("sweep", "cannot sweep the store"),
+    ("follow_log", "cannot collect the garbage of old commits"),
 ];
 
 fn kind_of(request: &StoreRequest) -> usize {
@@ -58,12 +60,13 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::Keys(..) | StoreRequest::LastKeys(..) => 4,
         StoreRequest::Plain(_) => 5,
         StoreRequest::Merge(_) => 6,
-        StoreRequest::LatestVersions(_) => 7,
+        StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..) => 7,
         StoreRequest::SetLatestVersions(_) => 8,
         StoreRequest::Collect(_) => 9,
         StoreRequest::Sweep(_) => 10,
         StoreRequest::Publish { .. } => 11,
         StoreRequest::OlderVersions(_) => 12,
+        StoreRequest::FollowLog(..) => 13,
     }
 }
 

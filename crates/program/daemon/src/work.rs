@@ -106,6 +106,7 @@ fn of_result(result: &StoreResult) -> usize {
         StoreResult::Plain(Ok(values)) => values.len(),
         StoreResult::Keys(Ok(page)) => page.keys.len(),
         StoreResult::LatestVersions(Ok(heads)) => heads.len(),
+        StoreResult::Latest(Ok(heads)) => heads.len(),
         StoreResult::Merged(results) => results.len(),
         _ => 0,
     }
@@ -124,7 +125,9 @@ fn of_store_request(request: &StoreRequest) -> usize {
     match request {
         StoreRequest::Commit(batch) | StoreRequest::Publish(batch) => batch.values.len(),
         StoreRequest::Versions(wanted, _) => wanted.len(),
-        StoreRequest::Plain(keys) | StoreRequest::LatestVersions(keys) => keys.len(),
+        StoreRequest::Plain(keys)
+        | StoreRequest::ReadLatest(keys, _)
+        | StoreRequest::LatestVersions(keys) => keys.len(),
         StoreRequest::Merge(values) => values.len(),
         StoreRequest::SetLatestVersions(heads) => heads.len(),
         StoreRequest::Collect(garbage) => {

@@ -148,6 +148,7 @@ impl StoreHealth {
             StoreResult::Merged(results) => {
                 results.iter().for_each(|result| self.count_error(result));
             }
+            StoreResult::Latest(result) => self.count_error(result),
             StoreResult::LatestVersions(result) => self.count_error(result),
             StoreResult::Done(result) | StoreResult::Published(result) => self.count_error(result),
             StoreResult::OlderVersions(result) => self.count_error(result),

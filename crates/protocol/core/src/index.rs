@@ -1,6 +1,6 @@
 //! The version index: the committed versions of each key that this node knows, and what it may lack.
 //!
-//! The number of keys is bounded. A key that was not read for long may be *evicted*, after the store has recorded its
+//! The keys and their memory are bounded. A key that was not read for long may be *evicted*, after the store has recorded its
 //! latest version. From then on, a key without an entry may still have versions. A new entry, created by a commit of
 //! any node, may lack newer versions: the entry is *partial* until the node has looked up the key's latest version in
 //! the store. Versions older than this latest version may then be missing here, so they are not read. The latest
@@ -51,8 +51,8 @@ pub struct VersionIndex {
     /// The keys of results.
     results: BTreeSet<Key>,
     records: Records,
-    /// Number of keys that eviction owes because their commit records take too much memory.
-    owed_evictions: usize,
+    /// The position of the key that [`trim`](Self::trim) examines next.
+    trim_hand: usize,
     /// The position of the key that eviction examines next.
     hand: usize,
     /// The key of a result that eviction has examined last.
@@ -114,8 +114,8 @@ impl VersionIndex {
             has_gaps: false,
             has_result_gaps: false,
             results: BTreeSet::new(),
-            records: Records::default(),
-            owed_evictions: 0,
+            records: Records::new(hasher),
+            trim_hand: 0,
             hand: 0,
             result_hand: None,
             ending: BTreeSet::new(),
@@ -195,7 +195,7 @@ impl VersionIndex {
     fn raise_floor(&mut self, key: &Key, version: &Version) {
         let Some(known) = self.keys.get_mut(key) else { return };
         let below = known.commits.iter().take_while(|commit| commit.version < *version).count();
-        known.commits.take_oldest(below);
+        known.commits.take_oldest(below).iter().for_each(|old| self.records.release(old));
         self.versions -= below;
         known.floor = known.floor.max(version.timestamp);
     }
@@ -252,6 +252,7 @@ impl VersionIndex {
         }
         commits.insert(place, commit.clone());
         self.versions += 1;
+        self.records.hold(commit);
         if let Some(end) = commit.end_of(key) {
             self.ending.insert((end, key.clone()));
             self.has_known_endings = true;
@@ -284,6 +285,8 @@ impl VersionIndex {
         let has_gaps = self.has_gaps_at(key);
         let Some(known) = self.keys.get_mut(key) else { return };
         let before = known.commits.len();
+        let gone = known.commits.iter().filter(|commit| commit.version == *version);
+        gone.for_each(|gone| self.records.release(gone));
         known.commits.remove(version);
         self.versions -= before - known.commits.len();
         match &known.commits[..] {
@@ -413,6 +416,7 @@ impl VersionIndex {
         let older = older.min(known.commits.len().saturating_sub(1));
         let dropped = known.commits.take_oldest(older.min(at_most));
         self.versions -= dropped.len();
+        dropped.iter().for_each(|old| self.records.release(old));
         known.is_pruned |= !dropped.is_empty();
         known.dropped_below = known.dropped_below.max(than.timestamp);
         // If there are more versions to drop, the caller calls this function again for the same key.
@@ -483,6 +487,7 @@ impl VersionIndex {
     fn remove(&mut self, key: &Key) {
         let Some(known) = self.keys.swap_remove(key) else { return };
         self.versions -= known.commits.len();
+        known.commits.iter().for_each(|commit| self.records.release(commit));
         self.ordered.remove(key);
         self.results.remove(key);
         for end in known.commits.iter().filter_map(|commit| commit.end_of(key)) {

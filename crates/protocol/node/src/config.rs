@@ -96,6 +96,14 @@ pub struct NodeConfig {
     pub index_keys_max: usize,
     /// About how many of these keys may be results of transaction ids. Results are evicted first in any case.
     pub index_results_max: usize,
+    /// About how many bytes these keys and their commit records may take.
+    pub index_bytes_max: usize,
+    /// Whether the store [answers reads alone](aft_storage::Profile::index_is_cache).
+    pub index_is_cache: bool,
+    /// Pause of the [collector](aft_storage::collector) when it has nothing to do. `None`: the store has no collector.
+    pub collector_each: Option<Duration>,
+    /// Time from the start of the node to its first step of the collector.
+    pub collector_first: Duration,
     /// Interval at which the node looks for superseded versions.
     pub collect_each: Duration,
     /// Pause between the end of a sweep through the whole store and the start of the next sweep.
@@ -217,6 +225,10 @@ impl Default for NodeConfig {
             collects: false,
             index_keys_max: 4_000_000,
             index_results_max: usize::MAX,
+            index_bytes_max: usize::MAX,
+            index_is_cache: false,
+            collector_each: None,
+            collector_first: Duration::from_secs(10),
             collect_each: Duration::from_secs(1),
             sweep_each: Duration::from_secs(600),
             sweep_entries: 10_000,

@@ -68,6 +68,8 @@ pub enum StoreRequest {
     Merge(Vec<(Key, LatticeType, Bytes)>),
     /// Look up the latest versions of keys.
     LatestVersions(Vec<Key>),
+    /// The same, with values of at most this number of bytes in all.
+    ReadLatest(Vec<Key>, usize),
     /// Look up the newest version of each key before its bound.
     OlderVersions(Vec<(Key, Timestamp)>),
     /// Make sure that later look-ups find these commits, or newer ones, as the latest versions.
@@ -76,6 +78,8 @@ pub enum StoreRequest {
     Collect(Arc<Garbage>),
     /// Run one step of a sweep, which deletes old garbage in a part of the store.
     Sweep(Sweep),
+    /// Take one step of the collector, at this time.
+    FollowLog(Sweep, Timestamp),
     /// Publish the values of a commit under their plain keys.
     Publish(CommitBatch),
 }

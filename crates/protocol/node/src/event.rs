@@ -260,12 +260,14 @@ pub enum StoreResult {
     /// Result of [`StoreRequest::LatestVersions`](super::StoreRequest::LatestVersions): one commit for each key, in
     /// order. `None` if the store knows no committed version of the key.
     LatestVersions(Result<Vec<Option<Arc<Commit>>>, StorageError>),
+    /// Result of [`StoreRequest::ReadLatest`](super::StoreRequest::ReadLatest), in the same way.
+    Latest(Result<Vec<Option<aft_storage::LatestVersion>>, StorageError>),
     /// Result of [`StoreRequest::OlderVersions`](super::StoreRequest::OlderVersions): one answer for each key, in order.
     OlderVersions(Result<Vec<OlderVersion>, StorageError>),
     /// Result of [`StoreRequest::SetLatestVersions`](super::StoreRequest::SetLatestVersions) and
     /// [`StoreRequest::Collect`](super::StoreRequest::Collect).
     Done(Result<(), StorageError>),
-    /// Result of [`StoreRequest::Sweep`](super::StoreRequest::Sweep).
+    /// Result of [`StoreRequest::Sweep`](super::StoreRequest::Sweep) and of `FollowLog`.
     Swept(Result<Swept, StorageError>),
     /// Result of [`StoreRequest::Publish`](super::StoreRequest::Publish).
     Published(Result<(), StorageError>),
@@ -281,6 +283,7 @@ impl StoreResult {
             Self::Keys(result) => result.as_ref().err(),
             Self::Plain(result) => result.as_ref().err(),
             Self::LatestVersions(result) => result.as_ref().err(),
+            Self::Latest(result) => result.as_ref().err(),
             Self::OlderVersions(result) => result.as_ref().err(),
             Self::Done(result) | Self::Published(result) => result.as_ref().err(),
             Self::Swept(result) => result.as_ref().err(),

@@ -31,6 +31,9 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         StoreRequest::LatestVersions(keys) => {
             StoreResult::LatestVersions(store.latest_versions(&keys).await)
         }
+        StoreRequest::ReadLatest(keys, bytes_max) => {
+            StoreResult::Latest(store.read_latest(&keys, bytes_max).await)
+        }
         StoreRequest::OlderVersions(wanted) => {
             StoreResult::OlderVersions(store.older_versions(&wanted).await)
         }
@@ -39,6 +42,9 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         }
         StoreRequest::Collect(garbage) => StoreResult::Done(store.collect(&garbage).await),
         StoreRequest::Sweep(sweep) => StoreResult::Swept(store.sweep(&sweep).await),
+        StoreRequest::FollowLog(sweep, now) => {
+            StoreResult::Swept(store.follow_log(&sweep, now).await)
+        }
         StoreRequest::Publish(batch) => StoreResult::Published(store.publish_commit(&batch).await),
     }
 }
@@ -59,6 +65,7 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::LastKeys(..)
             | StoreRequest::Plain(_)
             | StoreRequest::LatestVersions(_)
+            | StoreRequest::ReadLatest(..)
             | StoreRequest::OlderVersions(_)
     )
 }
@@ -78,11 +85,12 @@ pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
             StoreResult::Merged(values.iter().map(|_| Err(error())).collect())
         }
         StoreRequest::LatestVersions(_) => StoreResult::LatestVersions(Err(error())),
+        StoreRequest::ReadLatest(..) => StoreResult::Latest(Err(error())),
         StoreRequest::OlderVersions(_) => StoreResult::OlderVersions(Err(error())),
         StoreRequest::SetLatestVersions(_) | StoreRequest::Collect(_) => {
             StoreResult::Done(Err(error()))
         }
-        StoreRequest::Sweep(_) => StoreResult::Swept(Err(error())),
+        StoreRequest::Sweep(_) | StoreRequest::FollowLog(..) => StoreResult::Swept(Err(error())),
         StoreRequest::Publish { .. } => StoreResult::Published(Err(error())),
     }
 }

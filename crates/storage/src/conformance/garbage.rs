@@ -258,7 +258,7 @@ fn superseded(
     }
 }
 
-fn remains_of(batch: &CommitBatch) -> Outcome {
+pub(super) fn remains_of(batch: &CommitBatch) -> Outcome {
     let commit = &batch.commit;
     let remains = Commit::new(commit.version.clone(), Vec::new(), commit.replica.clone());
     Outcome::Committed(Arc::new(remains))

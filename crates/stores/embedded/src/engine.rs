@@ -8,6 +8,7 @@
 //! | `state`    | `batch` and the store's id                      | a [`BatchHeader`]              |
 //! | `state`    | `forgotten`                                     | see [`Engine::forgotten_before`]; 8 bytes big endian |
 //! | `state`    | `newest`                                        | see [`Newest`]; twice 8 bytes big endian |
+//! | `state`    | `collector`                                     | a `CollectorState` |
 //! | `state`    | `guarded`                                       | see [`Engine::guarded_up_to`]; 8 bytes big endian |
 //!
 //! When a commit is collected, the store deletes its log entry and keeps its outcome unchanged. The last log
@@ -35,6 +36,8 @@ const FORGOTTEN: &[u8] = b"forgotten";
 const GUARDED: &[u8] = b"guarded";
 /// Key in `state` of the greatest timestamp of a commit.
 const NEWEST: &[u8] = b"newest";
+/// Key in `state` of the state of the collector.
+const COLLECTOR: &[u8] = b"collector";
 /// Number of deletions at which a part is full. Commits in the same batch wait for the deletions.
 const DELETIONS_AT_ONCE: usize = 128;
 const PAGE_COMMITS_MAX: usize = 1024;
@@ -155,7 +158,7 @@ impl Engine {
 
     /// The number that a commit's log entry has or had. `None` if the id has no outcome, or an outcome
     /// without a log entry.
-    fn entry_of(&self, commit: &Commit) -> Result<Option<u64>, StorageError> {
+    pub fn entry_of(&self, commit: &Commit) -> Result<Option<u64>, StorageError> {
         let id = commit.version.writer.transaction_id();
         let stored = self.tables.get(Table::Outcomes, id.as_str().as_bytes())?;
         Ok(stored.and_then(|stored| OutcomeRecord::read(stored).entry))
@@ -293,6 +296,11 @@ impl Engine {
         };
         let timestamp = Timestamp(u64::from_be_bytes(*timestamp));
         Ok(Newest { timestamp, next_entry: u64::from_be_bytes(*next_entry) })
+    }
+
+    /// The state of the collector. Empty if there is none.
+    pub fn collector_state(&self) -> Result<Bytes, StorageError> {
+        Ok(self.tables.get(Table::State, COLLECTOR)?.unwrap_or_default())
     }
 
     /// Extends `newest` to the whole log.
@@ -435,6 +443,8 @@ pub(super) struct Deletions {
     pub forgotten_before: Timestamp,
     /// What a read of the log has found, for a writer that does not know the greatest timestamp.
     pub newest: Option<Newest>,
+    /// The new state of the collector.
+    pub collector_state: Option<Bytes>,
 }
 
 impl Deletions {
@@ -529,6 +539,10 @@ impl Batch<'_> {
     pub fn newest(&mut self, newest: Newest) {
         let stored = [newest.timestamp.0.to_be_bytes(), newest.next_entry.to_be_bytes()].concat();
         self.0.insert(Table::State, NEWEST, &stored);
+    }
+
+    pub fn collector_state(&mut self, state: &[u8]) {
+        self.0.insert(Table::State, COLLECTOR, state);
     }
 
     /// Writes the batch. Returns when it is on the disk.

@@ -86,6 +86,7 @@ use self::space::DiskSpace;
 use self::threads::Threads;
 use self::writer::{Proposal, WriteReply, WriteRequest, WriterHandle};
 use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
+use aft_storage::collector::{Collector, SWEEP_INTERVAL};
 use aft_storage::late::{self, LateCommitFence};
 use aft_storage::runtime::{Runtime, TokioRuntime};
 use aft_storage::snapshot::Snapshot;
@@ -95,6 +96,7 @@ use aft_storage::{
 };
 
 mod ack_watermark;
+mod collector;
 mod directory;
 mod engine;
 pub mod fjall_format;
@@ -247,6 +249,7 @@ pub struct EmbeddedStore {
     /// Resolves when the writer has ended.
     ended: Mutex<Option<oneshot::Receiver<()>>>,
     sweep: Mutex<sweep::Cursor>,
+    collector: Collector,
     late: LateCommitFence,
     /// The outcomes of ids that were made before this time may have been forgotten before this process
     /// started. See [`Storage::forgotten_before`].
@@ -300,6 +303,7 @@ impl EmbeddedStore {
             workers: RwLock::new(Some(Arc::new(workers))),
             ended: Mutex::default(),
             sweep: Mutex::default(),
+            collector: Collector::default(),
             collected_up_to: AtomicU64::new(TokioRuntime.wall_ns()),
             late: LateCommitFence::default(),
             forgotten_before,
@@ -346,6 +350,7 @@ impl EmbeddedStore {
             workers: RwLock::new(Some(workers)),
             ended: Mutex::new(Some(ended)),
             sweep: Mutex::default(),
+            collector: Collector::default(),
             late: LateCommitFence::default(),
             forgotten_before: forgotten.unwrap_or_default(),
             forgets_before: AtomicU64::new(forgotten.unwrap_or_default().0),
@@ -450,6 +455,8 @@ impl Storage for EmbeddedStore {
             lists_keys: true,
             guards: GuardSupport::KeysAndRanges,
             chains_commits: true,
+            index_is_cache: true,
+            sweep_interval: SWEEP_INTERVAL,
             ..Profile::default()
         }
     }
@@ -579,23 +586,20 @@ impl Storage for EmbeddedStore {
     }
 
     async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
+        let cursor = self.sweep.lock().clone();
+        let (swept, next) = self.sweep_from(cursor, sweep).await?;
+        *self.sweep.lock() = next;
+        self.collector.note_sweep(sweep, &swept);
+        Ok(swept)
+    }
+
+    async fn follow_log(&self, sweep: &Sweep, now: Timestamp) -> Result<Swept, StorageError> {
         self.late.follow(sweep);
-        let (cursor, sweep, now_ns) = (self.sweep.lock().clone(), *sweep, self.runtime.wall_ns());
-        let found = self.read(move |engine| sweep::go_on(engine, cursor, &sweep, now_ns)).await?;
-        let mut deletions = found.deletions;
-        if !deletions.versions.is_empty() {
-            self.collected_up_to.fetch_max(sweep.superseded_before.0, Ordering::SeqCst);
-        }
-        if !deletions.outcomes.is_empty() {
-            self.late.raise(&sweep);
-            // The clock may have been set back since the last sweep, so the stored time never decreases.
-            let before = sweep.outcomes_before.0;
-            let latest = self.forgets_before.fetch_max(before, Ordering::SeqCst).max(before);
-            deletions.forgotten_before = Timestamp(latest);
-        }
-        self.delete(deletions.split()).await?;
-        *self.sweep.lock() = found.next;
-        Ok(found.swept)
+        self.collector.step(self, sweep, now).await
+    }
+
+    async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
+        self.collector.last_sweep(self).await.map(Some)
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

@@ -7,11 +7,12 @@
 //! Versions never exist without their commit, so there are no orphans to find.
 
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 
 use super::engine::{Deletions, Engine};
-use super::names;
 use super::outcome_record::OutcomeRecord;
-use aft_core::{Key, TransactionId, Version};
+use super::{EmbeddedStore, names};
+use aft_core::{Key, Timestamp, TransactionId, Version};
 use aft_storage::{StorageError, Sweep, Swept, remains};
 
 /// Largest expected difference between the clocks of nodes, in nanoseconds. Ids of other nodes may be this
@@ -35,14 +36,40 @@ pub(super) enum Cursor {
 }
 
 /// The findings of one call, and the position of the next one.
-pub(super) struct SweepStep {
+struct SweepStep {
     pub deletions: Deletions,
     pub swept: Swept,
     pub next: Cursor,
 }
 
-/// Continues the sweep at `cursor`. `wall_ns` is the current time in nanoseconds since the Unix epoch.
-pub(super) fn go_on(
+impl EmbeddedStore {
+    /// Continues a sweep at `cursor`, and deletes what it finds. Returns where the next call begins.
+    pub(super) async fn sweep_from(
+        &self,
+        cursor: Cursor,
+        sweep: &Sweep,
+    ) -> Result<(Swept, Cursor), StorageError> {
+        self.late.follow(sweep);
+        let (sweep, now_ns) = (*sweep, self.runtime.wall_ns());
+        let found = self.read(move |engine| go_on(engine, cursor, &sweep, now_ns)).await?;
+        let mut deletions = found.deletions;
+        if !deletions.versions.is_empty() {
+            self.collected_up_to.fetch_max(sweep.superseded_before.0, Ordering::SeqCst);
+        }
+        if !deletions.outcomes.is_empty() {
+            self.late.raise(&sweep);
+            // The clock may have been set back since the last sweep, so the stored time never decreases.
+            let before = sweep.outcomes_before.0;
+            let latest = self.forgets_before.fetch_max(before, Ordering::SeqCst).max(before);
+            deletions.forgotten_before = Timestamp(latest);
+        }
+        self.delete(deletions.split()).await?;
+        Ok((found.swept, found.next))
+    }
+}
+
+/// Finds the garbage behind `cursor`. `wall_ns` is the current time in nanoseconds since the Unix epoch.
+fn go_on(
     engine: &Engine,
     cursor: Cursor,
     sweep: &Sweep,

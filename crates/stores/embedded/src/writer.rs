@@ -530,6 +530,7 @@ impl Writer {
             let entries = deletions.entries.iter().filter(|entry| *entry + 1 != header.next_entry);
             entries.for_each(|entry| batch.delete_entry(*entry));
             deletions.outcomes.iter().for_each(|id| batch.delete_outcome(id));
+            deletions.collector_state.iter().for_each(|state| batch.collector_state(state));
             if deletions.forgotten_before.0 > 0 {
                 batch.forgets(deletions.forgotten_before);
             }

@@ -54,7 +54,9 @@ pub enum Call {
     /// Reads the records of the commits that wrote the latest versions of keys, which are named as stored. The answer
     /// is [`Reply::Records`], in the same order.
     LatestVersions(Arc<[Bytes]>),
-    /// The same for the newest version of each key before a timestamp. The answer is [`Reply::Older`].
+    /// The same with the values of the first keys, as many as fit into this number of bytes. The answer is [`Reply::Latest`].
+    ReadLatest(Arc<[Bytes]>, i64),
+    /// Reads the records for the newest version of each key before a timestamp. The answer is [`Reply::Older`].
     OlderVersions(Arc<[(Bytes, i64)]>),
     /// Lists the first keys of a range in order. The answer is [`Reply::Found`] with whole keys.
     Keys {
@@ -83,6 +85,15 @@ pub enum Call {
         /// Number of versions that are examined, at least 2.
         versions_max: i64,
     },
+    /// Finds superseded versions of keys, newest first for each key. The answer is [`Reply::Superseded`].
+    SupersededOf {
+        /// The keys, named as stored.
+        keys: Arc<[Bytes]>,
+        /// A version is superseded if a newer version of its key has a timestamp before this time.
+        before: i64,
+        /// Most versions in the answer.
+        versions_max: i64,
+    },
     /// Deletes those of these versions that a newer version supersedes, and the log entries of commits without any
     /// other version. The number is the greatest timestamp of a version that supersedes them. The answer is [`Reply::Deleted`].
     Collect(Arc<[StoredVersion]>, i64),
@@ -95,6 +106,22 @@ pub enum Call {
         ended_before: i64,
         /// Number of commits that are examined.
         commits_max: i32,
+    },
+    /// The same for some commits. The answer is [`Reply::Deleted`].
+    ForgetKeysOf {
+        /// The attempts of the commits.
+        attempts: Arc<[AttemptId]>,
+        /// Commits and values that ended before this time are deleted.
+        ended_before: i64,
+    },
+    /// Reads the state of the collector. The answer is [`Reply::Found`], with the state if there is one.
+    CollectorState,
+    /// Stores a state of the collector. The answer is [`Reply::Done`], or [`Reply::Busy`] if the stored state is another one.
+    ReplaceCollectorState {
+        /// The state that must be stored. Empty: none.
+        old: Bytes,
+        /// The new state.
+        new: Bytes,
     },
     /// Forgets outcomes. The answer is [`Reply::Forgotten`].
     Forget {
@@ -205,7 +232,7 @@ pub enum Reply {
     NoGuards,
     /// For each commit of a group, the answer that [`Call::Decide`] would give. `None`: only that call can tell.
     Group(Vec<Option<Reply>>),
-    /// The group had no effect, because other commits keep the store busy.
+    /// The call had no effect, because other processes keep the store busy.
     Busy,
     /// The call took effect.
     Done,
@@ -219,6 +246,15 @@ pub enum Reply {
         records: Vec<Option<StoredRecord>>,
         /// The server, if it has synchronous standbys. The standbys may lack the outcomes.
         primary: Option<Primary>,
+    },
+    /// Latest versions.
+    Latest {
+        /// The records. `None` in the place of a key without a version.
+        records: Vec<Option<StoredRecord>>,
+        /// The server, if it has synchronous standbys. The standbys may lack the commits.
+        primary: Option<Primary>,
+        /// One value for each key. `None` if it does not exist or fit.
+        values: Vec<Option<Bytes>>,
     },
     /// The commits that wrote older versions.
     Older {

@@ -41,9 +41,8 @@ impl UnderWay {
         let exact = group.iter().filter_map(|one| one.guards()).filter(|guards| guards.is_exact);
         let read = exact.flat_map(|guards| &guards.reads).filter_map(|(_, read)| read.as_ref());
         let outside = read.filter(|(_, attempt)| !is_inside(attempt));
-        let ends: Vec<_> = outside
-            .filter_map(|(_, attempt)| self.0.lock().get(attempt).cloned())
-            .collect();
+        let ends: Vec<_> =
+            outside.filter_map(|(_, attempt)| self.0.lock().get(attempt).cloned()).collect();
         for end in ends {
             // There is never a permit. The wait ends when the semaphore is closed.
             let _ = end.acquire().await;

@@ -37,6 +37,7 @@ use aft_core::{
     Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version, WrittenKey,
     refuse_newer,
 };
+use aft_storage::collector::{Collector, SWEEP_INTERVAL};
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::histories::Histories;
 use aft_storage::runtime::Runtime;
@@ -51,6 +52,7 @@ pub mod call;
 mod chains;
 #[cfg(feature = "client")]
 pub mod client;
+mod collector;
 mod gather;
 mod groups;
 mod guards;
@@ -102,6 +104,7 @@ pub struct PostgresStore {
     status: Mutex<Status>,
     format: FormatWatch,
     walk: tokio::sync::Mutex<sweep::Walk>,
+    collector: Collector,
     histories: Histories,
 }
 
@@ -122,6 +125,7 @@ impl PostgresStore {
             status: Mutex::default(),
             format: FormatWatch::default(),
             walk: tokio::sync::Mutex::default(),
+            collector: Collector::default(),
             histories: Histories::default(),
         }
     }
@@ -284,6 +288,8 @@ impl Storage for PostgresStore {
             lists_keys: true,
             guards: GuardSupport::KeysAndRanges,
             chains_commits: true,
+            index_is_cache: true,
+            sweep_interval: SWEEP_INTERVAL,
             ..Profile::default()
         }
     }
@@ -418,6 +424,14 @@ impl Storage for PostgresStore {
         Ok(found)
     }
 
+    async fn read_latest(
+        &self,
+        keys: &[Key],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<aft_storage::LatestVersion>>, StorageError> {
+        self.latest_with_values(keys, bytes_max).await
+    }
+
     async fn older_versions(
         &self,
         wanted: &[(Key, Timestamp)],
@@ -437,7 +451,17 @@ impl Storage for PostgresStore {
     }
 
     async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
-        self.walk.lock().await.go_on(self, sweep).await
+        let swept = self.walk.lock().await.go_on(self, sweep).await?;
+        self.collector.note_sweep(sweep, &swept);
+        Ok(swept)
+    }
+
+    async fn follow_log(&self, sweep: &Sweep, now: Timestamp) -> Result<Swept, StorageError> {
+        self.collector.step(self, sweep, now).await
+    }
+
+    async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
+        self.collector.last_sweep(self).await.map(Some)
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use aft_core::{Commit, Key, Timestamp};
-use aft_storage::{OlderVersion, StorageError, codec};
+use aft_storage::{LatestVersion, OlderVersion, StorageError, codec, sizes};
 
 use crate::call::{Call, Primary, Reply, StoredRecord};
 use crate::repeat::mismatch;
@@ -23,6 +23,26 @@ impl PostgresStore {
             Reply::Records { records, primary } => self.confirmed(records, primary).await,
             _ => Err(mismatch()),
         }
+    }
+
+    /// See [`Storage::read_latest`](aft_storage::Storage::read_latest).
+    pub(crate) async fn latest_with_values(
+        &self,
+        keys: &[Key],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
+        let (mut all, mut room) = (Vec::with_capacity(keys.len()), bytes_max);
+        for some in keys.chunks(VERSIONS_AT_ONCE) {
+            let named = some.iter().map(names::key).collect();
+            let call = Call::ReadLatest(named, i64::try_from(room).unwrap_or(i64::MAX));
+            let Reply::Latest { records, primary, values } = self.server.ask(call).await? else {
+                return Err(mismatch());
+            };
+            room = room.saturating_sub(sizes::total(&values));
+            let found = decode(self.confirmed(records, primary).await?)?.into_iter().zip(values);
+            all.extend(found.map(|(commit, value)| Some(LatestVersion { commit: commit?, value })));
+        }
+        Ok(all)
     }
 
     /// See [`Storage::older_versions`](aft_storage::Storage::older_versions).

@@ -114,7 +114,7 @@ async fn delete_ended(
 }
 
 /// Forgets some old outcomes. Returns whether no others are left.
-async fn forget(
+pub(crate) async fn forget(
     store: &PostgresStore,
     sweep: &Sweep,
     swept: &mut Swept,
@@ -135,7 +135,7 @@ async fn forget(
 }
 
 /// Deletes the old floors in one part of the store. Returns where the next part begins.
-async fn forget_floors(
+pub(crate) async fn forget_floors(
     store: &PostgresStore,
     sweep: &Sweep,
     after: (Bytes, i64),

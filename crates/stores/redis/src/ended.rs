@@ -26,6 +26,11 @@ const FORGOTTEN_AT_ONCE: usize = 100;
 pub(super) struct EndedKeys(Pending);
 
 impl EndedKeys {
+    /// The caller has made sure that each version is the only one of its key.
+    pub fn of(versions: Pending) -> Self {
+        Self(versions)
+    }
+
     pub fn is_full(&self) -> bool {
         self.0.len() >= KEYS_MAX
     }

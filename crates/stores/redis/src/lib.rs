@@ -37,7 +37,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
 use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
+use aft_storage::LatestVersion;
 use aft_storage::claims::Claimant;
+use aft_storage::collector::{Collector, SWEEP_INTERVAL};
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::histories::Histories;
 use aft_storage::log_failure::LogReadFailure;
@@ -52,6 +54,7 @@ use aft_storage::{
 mod claims;
 #[cfg(feature = "client")]
 mod client;
+mod collector;
 mod command;
 mod commit;
 mod ended;
@@ -65,6 +68,7 @@ mod latest_versions;
 mod link;
 mod listing;
 mod log;
+mod lookups;
 mod names;
 mod open;
 mod original;
@@ -164,6 +168,8 @@ pub struct RedisStore {
     has_listed: AtomicBool,
     /// The same for the set of all versions.
     keeps_versions: AtomicBool,
+    answers_without_log: AtomicBool,
+    collector: Collector,
 }
 
 impl RedisStore {
@@ -207,6 +213,8 @@ impl RedisStore {
             repair: repair::Repair::default(),
             has_listed: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
+            answers_without_log: AtomicBool::new(false),
+            collector: Collector::default(),
         })
     }
 
@@ -270,6 +278,7 @@ pub async fn probe(options: &RedisOptions) -> Result<String, OpenError> {
 #[async_trait]
 impl Storage for RedisStore {
     fn profile(&self) -> Profile {
+        let (index_is_cache, usual) = (self.only_partition().is_some(), Profile::default());
         Profile {
             is_shared: true,
             log_is_in_order: self.names.partitions().len() == 1,
@@ -279,7 +288,9 @@ impl Storage for RedisStore {
             guards: self.guard_support(),
             // Commits that wait for replicas use several connections, on which they overtake each other.
             chains_commits: self.names.partitions().len() == 1 && self.options.wait == 0,
-            ..Profile::default()
+            index_is_cache,
+            sweep_interval: if index_is_cache { SWEEP_INTERVAL } else { usual.sweep_interval },
+            ..usual
         }
     }
 
@@ -390,7 +401,16 @@ impl Storage for RedisStore {
         &self,
         keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
-        Ok(self.latest_commits(keys).await?)
+        let found = self.look_up(keys, 0).await?.into_iter();
+        Ok(found.map(|latest| Some(latest?.commit)).collect())
+    }
+
+    async fn read_latest(
+        &self,
+        keys: &[Key],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
+        Ok(self.look_up(keys, bytes_max).await?)
     }
 
     async fn older_versions(
@@ -420,7 +440,23 @@ impl Storage for RedisStore {
         if let Some(claimant) = &self.claimant {
             claimant.forget_late(|timestamp| timestamp < sweep.late_before);
         }
-        Ok(self.walk.lock().await.go_on(self, sweep).await?)
+        let swept = self.walk.lock().await.go_on(self, sweep).await?;
+        self.collector.note_sweep(sweep, &swept);
+        Ok(swept)
+    }
+
+    async fn follow_log(&self, sweep: &Sweep, now: Timestamp) -> Result<Swept, StorageError> {
+        match self.only_partition() {
+            Some(_) => self.collector.step(self, sweep, now).await,
+            None => Ok(Swept { end: true, ..Swept::default() }),
+        }
+    }
+
+    async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
+        match self.only_partition() {
+            Some(_) => self.collector.last_sweep(self).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {

@@ -177,11 +177,7 @@ impl Keeper {
     async fn run(mut self) {
         for number in 1.. {
             let connection = self.connect().await;
-            self.state.set(State::Up(Live {
-                connection,
-                number,
-                replies: Arc::default(),
-            }));
+            self.state.set(State::Up(Live { connection, number, replies: Arc::default() }));
             self.changed.notify_one();
             while self.broken.recv().await.is_some_and(|reported| reported != number) {}
             tracing::debug!("connecting to Redis at {} again", self.options.servers);

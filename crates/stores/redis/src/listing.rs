@@ -150,12 +150,13 @@ impl RedisStore {
 
     /// Adds the keys of new commits, if this process lists keys.
     pub(super) async fn index_new_keys(&self) -> Result<()> {
-        match self.names.partitions() {
-            [only] if self.has_listed.load(Ordering::Relaxed) => {
-                self.list(only, &Walk::everything(), 0).await.map(drop)
-            }
-            _ => Ok(()),
-        }
+        if self.has_listed.load(Ordering::Relaxed) { self.index_log().await } else { Ok(()) }
+    }
+
+    /// Adds the keys of new commits, and raises their latest versions.
+    pub(super) async fn index_log(&self) -> Result<()> {
+        let Some(only) = self.only_partition() else { return Ok(()) };
+        self.list(only, &Walk::everything(), 0).await.map(drop)
     }
 
     /// Keeps the set up to date from now on, if the store is large.

@@ -16,6 +16,7 @@
 //! | `<prefix>{<tag>}:versions` | sorted set | all versions by key, see `version_set`. Only on one server, when a node needs it |
 //! | `<prefix>{<tag>}:versions-indexed` | string | as `indexed`, for `versions`; with `versions-indexed-partly` |
 //! | `<prefix>{<tag>}:collected` | string | no later version (20 digits) has superseded a version that was deleted. Only on one server |
+//! | `<prefix>{<tag>}:collector` | hash | the field `state` has a `CollectorState`. Only on one server |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
 //! | `<prefix>{<tag>}:claims` | hash | for each user key, its `KeyClaims`. Only in a cluster with isolation levels |
 //!
@@ -45,6 +46,7 @@ pub(super) struct Partition {
     pub version_set: String,
     pub versions_indexed: String,
     pub collected: String,
+    pub collector: String,
     pub floors: String,
     pub claims: String,
 }
@@ -72,6 +74,7 @@ impl Names {
                 version_set: name("versions"),
                 versions_indexed: name("versions-indexed"),
                 collected: name("collected"),
+                collector: name("collector"),
                 floors: name("floors"),
                 claims: name("claims"),
             }

@@ -34,13 +34,15 @@ pub enum Script {
     Values,
     /// Adds the versions of new commits to the set of all versions.
     AddVersions,
-    /// Removes versions from that set before they are deleted.
+    /// Deletes versions, also from that set.
     RemoveVersions,
+    /// Reads latest versions with their records and small values.
+    Latest,
 }
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Commit,
         Self::Guarded,
         Self::Claim,
@@ -56,6 +58,7 @@ impl Script {
         Self::Values,
         Self::AddVersions,
         Self::RemoveVersions,
+        Self::Latest,
     ];
 
     /// The script in Lua. Functions that several scripts use are in front of it.
@@ -118,6 +121,13 @@ impl Script {
                 include_str!("lua/add_versions.lua")
             ),
             Self::RemoveVersions => include_str!("lua/remove_versions.lua"),
+            Self::Latest => concat!(
+                include_str!("lua/raise.lua"),
+                include_str!("lua/names.lua"),
+                include_str!("lua/record.lua"),
+                include_str!("lua/index.lua"),
+                include_str!("lua/latest.lua")
+            ),
         }
     }
 }

@@ -18,7 +18,8 @@ use super::ended::EndedKeys;
 use super::scan::{KeyScan, scan_hash};
 use super::successors::SupersededVersion;
 use super::{
-    Fault, FaultKind, Pending, RedisStore, Result, Script, latest_versions, names, outcomes,
+    Fault, FaultKind, Partition, Pending, RedisStore, Result, Script, latest_versions, names,
+    outcomes,
 };
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version, WrittenKey};
 use aft_storage::{Sweep, Swept, codec, remains};
@@ -32,7 +33,7 @@ const FORGOTTEN_AT_ONCE: usize = 100;
 /// The sweep handles about this many bytes of outcomes at once. It shares its thread with the requests of clients.
 const BYTES_AT_ONCE: usize = 32 << 10;
 /// Most outcomes that one request reads. Their sizes are not known before.
-const OUTCOMES_AT_ONCE: usize = 256;
+pub(super) const OUTCOMES_AT_ONCE: usize = 256;
 /// Most names of versions that one request lists.
 const VERSIONS_AT_ONCE: usize = 1_000;
 /// Most commit records that the search for orphans holds in memory.
@@ -140,23 +141,14 @@ impl Step<'_> {
             else {
                 continue;
             };
-            let before = sweep.outcomes_before;
-            match (outcome, at) {
-                (Outcome::Committed(commit), _) if !commit.keys.is_empty() => commits.push(commit),
-                (_, Some(at)) if !remains::is_recorded_before(&id, at, before) => {}
-                (outcome, None) if !remains::is_old(&id, &outcome, before) => {}
-                _ => forgotten.push((id, stored)),
+            match outcome {
+                _ if is_forgettable(&id, &outcome, at, sweep) => forgotten.push((id, stored)),
+                Outcome::Committed(commit) if !commit.keys.is_empty() => commits.push(commit),
+                _ => {}
             }
         }
         self.commits(&commits).await?;
-        for some in forgotten.chunks(FORGOTTEN_AT_ONCE) {
-            let mut call = store.server.call(Script::Expire, &[hash, &partition.late]);
-            call = call.arg(names::time(sweep.late_before));
-            for (id, stored) in some {
-                call = call.arg(id.as_str()).arg(stored);
-            }
-            self.swept.outcomes += store.server.ask::<u64>(call).await?;
-        }
+        self.swept.outcomes += store.expire(partition, &forgotten, sweep).await?;
         let partition = position.partition + usize::from(cursor == 0);
         Ok(SweepPosition::Outcomes(HashPosition { partition, cursor }))
     }
@@ -317,6 +309,41 @@ impl Step<'_> {
         self.swept.looked_at += looked_at;
         let partition = position.partition + usize::from(cursor == 0);
         Ok(Some(SweepPosition::Claims(HashPosition { partition, cursor })))
+    }
+}
+
+impl RedisStore {
+    /// Deletes old outcomes, each given with its stored bytes. Returns how many of them were unchanged.
+    pub(super) async fn expire(
+        &self,
+        of: &Partition,
+        outcomes: &[(TransactionId, Bytes)],
+        sweep: &Sweep,
+    ) -> Result<u64> {
+        let mut deleted = 0;
+        for some in outcomes.chunks(FORGOTTEN_AT_ONCE) {
+            let mut call = self.server.call(Script::Expire, &[&of.outcomes, &of.late]);
+            call = call.arg(names::time(sweep.late_before));
+            for (id, stored) in some {
+                call = call.arg(id.as_str()).arg(stored);
+            }
+            deleted += self.server.ask::<u64>(call).await?;
+        }
+        Ok(deleted)
+    }
+}
+
+/// Whether an outcome that was recorded `at` a time is old enough to be forgotten, and names no version.
+pub(super) fn is_forgettable(
+    id: &TransactionId,
+    outcome: &Outcome,
+    at: Option<Timestamp>,
+    sweep: &Sweep,
+) -> bool {
+    match (outcome, at) {
+        (Outcome::Committed(commit), _) if !commit.keys.is_empty() => false,
+        (_, Some(at)) => remains::is_recorded_before(id, at, sweep.outcomes_before),
+        (_, None) => remains::is_old(id, outcome, sweep.outcomes_before),
     }
 }
 

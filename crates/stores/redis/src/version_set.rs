@@ -58,7 +58,7 @@ impl RedisStore {
         self.keeps_versions.store(true, Ordering::Relaxed);
         self.add_versions(u64::MAX).await?;
         let asked: Vec<_> =
-            wanted.iter().map(|(key, bound)| newest_before(only, key, *bound)).collect();
+            wanted.iter().map(|(key, bound)| newest_before(only, key, *bound, 1)).collect();
         let members = self.server.ask_each::<Vec<Bytes>>(asked.into_iter()).await?;
         let found = members.iter().map(|members| members.first().map(|one| parse(one)).transpose());
         let found: Vec<_> = found.collect::<Result<_>>()?;
@@ -92,19 +92,37 @@ impl RedisStore {
         gone: &[(Key, Version)],
         up_to: Timestamp,
     ) -> Result<u64> {
-        self.remove_members(gone, up_to).await?;
-        self.delete(self.names_of(gone)).await
+        let Some(only) = self.only_partition() else {
+            return self.delete(self.names_of(gone)).await;
+        };
+        let mut deleted = 0;
+        for some in gone.chunks(MEMBERS_AT_ONCE) {
+            let values = self.names_of(some);
+            let keys = [&only.version_set, &only.collected].into_iter().chain(&values);
+            let keys: Vec<_> = keys.map(String::as_str).collect();
+            let call = self.server.call(Script::RemoveVersions, &keys);
+            let members: Vec<_> = some.iter().map(|(key, version)| member(key, version)).collect();
+            deleted += self.server.ask::<u64>(call.arg(names::time(up_to)).args(members)).await?;
+        }
+        Ok(deleted)
     }
 
-    async fn remove_members(&self, gone: &[(Key, Version)], up_to: Timestamp) -> Result<()> {
-        let Some(only) = self.only_partition() else { return Ok(()) };
-        for some in gone.chunks(MEMBERS_AT_ONCE) {
-            let call =
-                self.server.call(Script::RemoveVersions, &[&only.version_set, &only.collected]);
-            let members: Vec<_> = some.iter().map(|(key, version)| member(key, version)).collect();
-            self.server.ask::<u64>(call.arg(names::time(up_to)).args(members)).await?;
-        }
-        Ok(())
+    /// For each key, its newest versions before `bound`, at most `each`, newest first.
+    pub(super) async fn versions_before(
+        &self,
+        keys: &[Key],
+        bound: Timestamp,
+        each: usize,
+    ) -> Result<Vec<Vec<Version>>> {
+        let Some(only) = self.only_partition() else { return Ok(Vec::new()) };
+        let asked: Vec<_> = keys.iter().map(|key| newest_before(only, key, bound, each)).collect();
+        let lists = self.server.ask_each::<Vec<Bytes>>(asked.into_iter()).await?;
+        // A key with a damaged member is left to a sweep.
+        let versions = |members: &Vec<Bytes>| {
+            let versions = members.iter().map(|one| Ok(parse(one)?.1));
+            self.readable(versions.collect()).unwrap_or_default()
+        };
+        Ok(lists.iter().map(versions).collect())
     }
 
     /// Removes old members without a value from the part of the set behind `after`. Returns the number of examined members, and
@@ -122,7 +140,7 @@ impl RedisStore {
         old.retain(|(_, version)| version.timestamp < sweep.superseded_before);
         let mut exist = self.exist(&old).await?.into_iter();
         old.retain(|_| exist.next() == Some(false));
-        self.remove_members(&old, sweep.superseded_before).await?;
+        self.delete_versions(&old, sweep.superseded_before).await?;
         let next = members.last().filter(|_| members.len() == MEMBERS_AT_ONCE).cloned();
         Ok((members.len() as u64, next))
     }
@@ -145,14 +163,14 @@ impl RedisStore {
     }
 }
 
-/// The command that finds the member of the newest version before `bound`.
-fn newest_before(of: &Partition, key: &Key, bound: Timestamp) -> Command {
+/// The command that finds the members of the newest versions before `bound`, at most `max`.
+fn newest_before(of: &Partition, key: &Key, bound: Timestamp, max: usize) -> Command {
     let key = key.as_str().as_bytes();
     // This lies behind all members with the timestamp of the bound.
     let first = [&b"("[..], &framed(key, &names::time(bound))[..]].concat();
     let last = [&b"("[..], key, &[SEPARATOR, SEPARATOR][..]].concat();
     let list = Command::new("ZRANGEBYLEX").arg(&of.version_set).arg(first).arg(last);
-    list.arg("LIMIT").number(0).number(1)
+    list.arg("LIMIT").number(0).number(max as u64)
 }
 
 fn member(key: &Key, version: &Version) -> Vec<u8> {

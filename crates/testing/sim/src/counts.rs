@@ -126,7 +126,7 @@ fn of_result(result: &StoreResult) -> &'static str {
         StoreResult::Keys(Ok(_)) => "result: keys",
         StoreResult::Keys(Err(_)) => "result: keys not told",
         StoreResult::Plain(Ok(_)) => "result: plain",
-        StoreResult::LatestVersions(Ok(_)) => "result: heads",
+        StoreResult::LatestVersions(Ok(_)) | StoreResult::Latest(Ok(_)) => "result: heads",
         StoreResult::OlderVersions(Ok(found)) => match found.first() {
             Some(aft_storage::OlderVersion::Committed(_)) => "result: older version",
             Some(aft_storage::OlderVersion::Never) => "result: no older version",
@@ -140,7 +140,9 @@ fn of_result(result: &StoreResult) -> &'static str {
         StoreResult::Outcome(Err(_)) => "result: outcome not told",
         StoreResult::Versions(Err(_)) => "result: versions not told",
         StoreResult::Plain(Err(_)) => "result: plain not told",
-        StoreResult::LatestVersions(Err(_)) => "result: heads not told",
+        StoreResult::LatestVersions(Err(_)) | StoreResult::Latest(Err(_)) => {
+            "result: heads not told"
+        }
         StoreResult::Done(Err(_)) => "result: not done",
         StoreResult::Swept(Err(_)) => "result: not swept",
         StoreResult::Published(Err(_)) => "result: not published",
@@ -171,7 +173,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         StoreRequest::LastKeys(..) => "ask: last keys",
         StoreRequest::Plain(_) => "ask: plain",
         StoreRequest::Merge(_) => "ask: merge",
-        StoreRequest::LatestVersions(_) => "ask: heads",
+        StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..) => "ask: heads",
         StoreRequest::OlderVersions(_) => "ask: older versions",
         StoreRequest::SetLatestVersions(_) => "ask: set heads",
         StoreRequest::Collect(garbage)
@@ -181,6 +183,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         }
         StoreRequest::Collect(_) => "ask: collect versions",
         StoreRequest::Sweep(_) => "ask: sweep",
+        StoreRequest::FollowLog(..) => "ask: follow log",
         StoreRequest::Publish { .. } => "ask: publish",
     }
 }

@@ -39,6 +39,8 @@ const RETRY_WINDOW: Duration = Duration::from_secs(7200);
 /// Shorter than the sleep of some clients. Half of it is still more than the difference of two right clocks.
 const SHORT_RETRY_WINDOW: Duration = Duration::from_secs(50);
 const SWEPT_EACH: Duration = Duration::from_secs(5);
+/// So much shorter that the collector finds most garbage before a sweep does.
+const COLLECTOR_EACH: Duration = Duration::from_millis(700);
 const NEVER: Duration = Duration::from_secs(1_000_000);
 const TRANSACTION_LIFE: Duration = Duration::from_secs(8);
 
@@ -212,6 +214,7 @@ impl World<'_> {
         self.sites[number].is_tight = tight;
         // The outbox lists keys. If the store cannot do that, the node must know all keys.
         let may_evict = self.workload == Workload::Node || profile.lists_keys;
+        let hoards = self.options.flaw == Some(Flaw::Hoarding);
         let config = NodeConfig {
             address: address(number),
             incarnation: incarnation.to_string().into(),
@@ -254,7 +257,16 @@ impl World<'_> {
             },
             index_results_max: if small { 1 } else { usize::MAX },
             collect_each: Duration::from_millis(100),
-            sweep_each: if self.options.flaw == Some(Flaw::Hoarding) { NEVER } else { SWEPT_EACH },
+            // So small that the older versions of a key leave the index.
+            index_bytes_max: if has_little_memory && profile.index_is_cache {
+                1
+            } else {
+                usize::MAX
+            },
+            index_is_cache: profile.index_is_cache,
+            collector_each: (profile.index_is_cache && !hoards).then_some(COLLECTOR_EACH),
+            collector_first: COLLECTOR_EACH,
+            sweep_each: if hoards { NEVER } else { SWEPT_EACH },
             retry_window: self.retry_window(),
             // So small that bursts exceed them.
             gossip_batch_max: if small { 4 } else { 512 },

@@ -179,6 +179,9 @@ impl World<'_> {
             StoreRequest::LatestVersions(keys) => {
                 StoreResult::LatestVersions(self.latest_versions(&keys))
             }
+            StoreRequest::ReadLatest(..) | StoreRequest::FollowLog(..) => {
+                unreachable!("the profile of the store in memory offers neither")
+            }
             StoreRequest::OlderVersions(wanted) => {
                 StoreResult::OlderVersions(Ok(self.store.older_versions_now(&wanted)))
             }

@@ -612,6 +612,48 @@ pub struct GraveBucket {
     #[prost(bool, tag = "2")]
     pub closed: bool,
 }
+/// What the collector has done, on the embedded store, PostgreSQL and one Redis. All times are in nanoseconds since 1970.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CollectorState {
+    /// Until this time, one process takes a step. 0 between two steps.
+    #[prost(fixed64, tag = "1")]
+    pub lease_end: u64,
+    /// The part of the log that the collector has not seen.
+    #[prost(message, optional, tag = "2")]
+    pub unseen: ::core::option::Option<LogStretch>,
+    /// The parts with values that had not ended when the collector saw them, in the order of the log.
+    #[prost(message, repeated, tag = "3")]
+    pub revisits: ::prost::alloc::vec::Vec<LogStretch>,
+    /// Where the search for old outcomes goes on, and when.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub outcomes_position: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "5")]
+    pub outcomes_due: u64,
+    /// Since when each step has left work undone. 0 if the last step has left none.
+    #[prost(fixed64, tag = "6")]
+    pub behind_since: u64,
+    /// When the last sweep of the whole store has ended.
+    #[prost(fixed64, tag = "7")]
+    pub swept_at: u64,
+}
+/// A part of the commit log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogStretch {
+    /// The position of its first page.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub position: ::prost::bytes::Bytes,
+    /// The commits on that page with a smaller timestamp are done.
+    #[prost(fixed64, tag = "2")]
+    pub done_before: u64,
+    /// The smallest and the greatest timestamp of its commits. Only in a revisit.
+    #[prost(fixed64, tag = "3")]
+    pub first: u64,
+    #[prost(fixed64, tag = "4")]
+    pub last: u64,
+    /// The stretch has no garbage until this time is older than all transactions.
+    #[prost(fixed64, tag = "5")]
+    pub due: u64,
+}
 /// The state of a commit in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

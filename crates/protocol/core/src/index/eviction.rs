@@ -9,10 +9,15 @@ use crate::{Commit, Key, Version};
 /// Number of keys that eviction examines for each key that it may evict.
 const LOOKS_PER_EVICTION: usize = 16;
 
-/// The records from look-ups may name this many keys even if the index is small.
-const RECORD_KEYS_MIN: usize = 200_000;
-/// If the records name too many keys, this part of the index is evicted.
-const EVICTED_PART: usize = 4;
+/// Number of keys that one call of [`VersionIndex::trim`] examines.
+const TRIMMED_AT_ONCE: usize = 1_024;
+
+/// Memory of a key in the index, without its record, in bytes.
+const ENTRY_BYTES: usize = 96;
+/// An index with gaps may use this memory for each key that it may hold. One key can keep a large record in memory.
+const BYTES_PER_KEY: usize = 512;
+/// It may use this much however few keys it may hold.
+const BYTES_MIN: usize = 16 << 20;
 
 /// How much the index may hold.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +26,8 @@ pub struct IndexLimits {
     pub keys: usize,
     /// Most keys of [results](Key::is_result).
     pub results: usize,
+    /// Most bytes of keys and commit records.
+    pub bytes: usize,
 }
 
 impl Versions {
@@ -36,20 +43,47 @@ impl Versions {
 }
 
 impl VersionIndex {
+    /// Approximate memory of the keys and their commit records, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.keys.len() * ENTRY_BYTES + self.records.bytes()
+    }
+
+    /// By how many bytes the index exceeds its limits.
+    fn surplus_bytes(&self, limits: IndexLimits) -> usize {
+        let by_keys = limits.keys.saturating_mul(BYTES_PER_KEY).max(BYTES_MIN);
+        let most = if self.has_gaps { limits.bytes.min(by_keys) } else { limits.bytes };
+        self.memory_bytes().saturating_sub(most)
+    }
+
+    /// Forgets the older versions of some keys, if such versions fill the index. Only for a store that can look them up. A version
+    /// replaces others here only if it `is_confirmed`.
+    pub fn trim(&mut self, limits: IndexLimits, is_confirmed: impl Fn(&Version) -> bool) {
+        if self.versions <= 2 * self.keys.len() || self.surplus_bytes(limits) == 0 {
+            return;
+        }
+        for _ in 0..TRIMMED_AT_ONCE.min(self.keys.len()) {
+            self.trim_hand = (self.trim_hand + 1) % self.keys.len();
+            let Some((key, known)) = self.keys.get_index_mut(self.trim_hand) else { return };
+            let mut newer = known.commits.iter().skip(1).map(|commit| &commit.version);
+            if let Some(newest) = newer.rfind(|version| is_confirmed(version)).cloned() {
+                known.is_pruned = true;
+                let key = key.clone();
+                self.raise_floor(&key, &newest);
+            }
+        }
+    }
+
     /// Selects keys to evict if the index exceeds its limits. Returns at most `max` keys, each with its only version. The keys stay
     /// in the index until the caller passes each of them to [`evict`](Self::evict).
     pub fn to_evict(&mut self, limits: IndexLimits, max: usize) -> Vec<(Key, Arc<Commit>)> {
-        let surplus = self.keys.len().saturating_sub(limits.keys);
+        let key_bytes = self.memory_bytes() / self.keys.len().max(1);
+        let too_large = self.surplus_bytes(limits).div_ceil(key_bytes.max(1));
+        let surplus = self.keys.len().saturating_sub(limits.keys).max(too_large);
         let results = self.results.len();
         let surplus_results = surplus.max(results.saturating_sub(limits.results));
         let mut found = self.select_results(surplus_results.min(max));
         // Other keys leave only if they alone exceed the limit.
-        let others = surplus.saturating_sub(results);
-        if self.records.count_exceeds(limits.keys.saturating_mul(2).max(RECORD_KEYS_MIN)) {
-            self.owed_evictions = self.keys.len().div_ceil(EVICTED_PART);
-        }
-        let others = others.max(self.owed_evictions).min(max - found.len());
-        self.owed_evictions = self.owed_evictions.saturating_sub(others);
+        let others = surplus.saturating_sub(results).min(max - found.len());
         found.extend(self.select_any(others));
         found
     }

@@ -1,47 +1,84 @@
-//! The large commit records that look-ups have brought.
+//! The memory of the commit records in the index.
 //!
-//! The store sends the whole record for each key that the node looks up. Without this table, each key of a commit would keep a copy
-//! of its own. And one key in the index keeps the whole record in memory, so the records need a limit of their own.
+//! One key in the index keeps its whole record in memory, and the store sends the whole record for each key that the node looks up.
+//! This table counts a large record once, and lets its keys share one copy.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
 
-use crate::{Commit, Version};
+use foldhash::fast::FixedState;
 
-/// A copy of a record with fewer keys costs about as much as an entry of this table.
+use crate::{Commit, Map, Version};
+
+/// A copy of a record with fewer keys costs about as much as an entry of this table. Such a record counts for each of its keys.
 const SHARED_KEYS_MIN: usize = 4;
-/// The table is counted again when this part of the limit has been added.
-const COUNTS_PER_LIMIT: usize = 16;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Records {
-    known: BTreeMap<Version, Weak<Commit>>,
-    /// Number of keys in the records that were added since the last count.
-    added_keys: usize,
+    /// For the address of each large record, the number of keys that hold it.
+    holders: Map<usize, usize>,
+    /// For each version, a record that is held.
+    shared: Map<Version, Shared>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Shared {
+    commit: Arc<Commit>,
+    /// Whether the store has the same write set. A message of another node may name other keys.
+    is_verified: bool,
 }
 
 impl Records {
-    /// The copy of a stored commit that is in memory already, or else `commit` itself.
-    pub(super) fn share(&mut self, commit: &Arc<Commit>) -> Arc<Commit> {
-        if commit.keys.len() < SHARED_KEYS_MIN {
-            return commit.clone();
-        }
-        let known = self.known.entry(commit.version.clone()).or_default();
-        known.upgrade().unwrap_or_else(|| {
-            *known = Arc::downgrade(commit);
-            self.added_keys += commit.keys.len();
-            commit.clone()
-        })
+    pub(super) fn new(hasher: &FixedState) -> Self {
+        let (holders, shared) =
+            (Map::with_hasher(hasher.clone()), Map::with_hasher(hasher.clone()));
+        Self { holders, shared, bytes: 0 }
     }
 
-    /// Counts the keys of the records in memory if that is due. Returns whether it has found more than `keys_max`.
-    pub(super) fn count_exceeds(&mut self, keys_max: usize) -> bool {
-        if self.added_keys < keys_max / COUNTS_PER_LIMIT {
-            return false;
+    /// Approximate memory of all held records.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The copy of a stored commit that the index holds already, or else `stored` itself.
+    pub(super) fn share(&mut self, stored: &Arc<Commit>) -> Arc<Commit> {
+        let Some(known) = self.shared.get_mut(&stored.version) else { return stored.clone() };
+        known.is_verified = known.is_verified || known.commit.keys == stored.keys;
+        if known.is_verified { known.commit.clone() } else { stored.clone() }
+    }
+
+    /// Notes that one more key holds a record.
+    pub(super) fn hold(&mut self, commit: &Arc<Commit>) {
+        if commit.keys.len() >= SHARED_KEYS_MIN {
+            let holders = self.holders.entry(Arc::as_ptr(commit).addr()).or_default();
+            *holders += 1;
+            if *holders > 1 {
+                return;
+            }
+            let shared = Shared { commit: commit.clone(), is_verified: false };
+            self.shared.insert(commit.version.clone(), shared);
         }
-        self.added_keys = 0;
-        self.known.retain(|_, record| record.strong_count() > 0);
-        let records = self.known.values().filter_map(Weak::upgrade);
-        records.map(|record| record.keys.len()).sum::<usize>() > keys_max
+        self.bytes += commit.memory_bytes();
+    }
+
+    /// Notes that a key no longer holds a record.
+    pub(super) fn release(&mut self, commit: &Arc<Commit>) {
+        if commit.keys.len() >= SHARED_KEYS_MIN {
+            let Entry::Occupied(mut holders) = self.holders.entry(Arc::as_ptr(commit).addr())
+            else {
+                return;
+            };
+            *holders.get_mut() -= 1;
+            if *holders.get() > 0 {
+                return;
+            }
+            holders.remove();
+            if self.shared.get(&commit.version).is_some_and(|one| Arc::ptr_eq(&one.commit, commit))
+            {
+                self.shared.remove(&commit.version);
+            }
+        }
+        self.bytes -= commit.memory_bytes();
     }
 }

@@ -28,6 +28,9 @@ use aft_core::{AttemptId, Commit, Key, Map, ReadSet, Timestamp, Version, Write};
 use aft_storage::PlainValue;
 use aft_storage::StorageError;
 
+/// Most bytes of values that come with a look-up. They are outside of the budget for fetches.
+const BROUGHT_ALONG_BYTES_MAX: u64 = 64 << 10;
+
 /// A get that has not chosen its versions yet.
 #[derive(Debug)]
 pub(crate) struct Get {
@@ -317,12 +320,13 @@ impl Reads {
     ) {
         txns.replication.begin_look_up(&keys);
         let within = Some(self.config.time_left(turn.now, get.asked_at));
-        self.store_ops.send(
-            turn,
-            StoreRequest::LatestVersions(keys),
-            ReadContinuation::LatestVersions { get },
-            within,
-        );
+        // Values that come along wait in the cache for the choice.
+        let room = self.config.cache_bytes_max.min(BROUGHT_ALONG_BYTES_MAX) as usize;
+        let request = match self.config.index_is_cache && room > 0 {
+            true => StoreRequest::ReadLatest(keys, room),
+            false => StoreRequest::LatestVersions(keys),
+        };
+        self.store_ops.send(turn, request, ReadContinuation::LatestVersions { get }, within);
     }
 
     /// Handles the latest versions that a get needs.

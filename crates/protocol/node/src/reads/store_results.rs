@@ -104,6 +104,14 @@ impl Reads {
                 StoreResult::LatestVersions(Ok(found)),
             ) => self.latest_versions_found(turn, txns, get, asked, found),
             (
+                ReadContinuation::LatestVersions { get },
+                StoreRequest::ReadLatest(asked, _),
+                StoreResult::Latest(Ok(found)),
+            ) => {
+                let found = txns.replication.cache_values(&asked, found);
+                self.latest_versions_found(turn, txns, get, asked, found);
+            }
+            (
                 ReadContinuation::OlderVersions { get },
                 StoreRequest::OlderVersions(asked),
                 StoreResult::OlderVersions(Ok(found)),
@@ -167,7 +175,8 @@ impl Reads {
     /// Handles the deadline of the client request behind a store request.
     pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>, replication: &mut Replication, id: OpId) {
         let Some(op) = self.store_ops.close(turn, id) else { return };
-        if let StoreRequest::LatestVersions(keys) = &op.request {
+        if let StoreRequest::LatestVersions(keys) | StoreRequest::ReadLatest(keys, _) = &op.request
+        {
             replication.latest_versions.end(keys);
         }
         if let ReadContinuation::Fetch(fetch) = &op.continuation {

@@ -9,8 +9,8 @@
 //! - the node that made the commit, because the commit record may be in the log of that node;
 //! - if that node is not live, a node that is chosen by a hash of the commit's attempt id.
 //!
-//! Nodes may disagree about which nodes are live, and a node may die. Sweeps find the garbage that is missed for these
-//! reasons.
+//! Nodes may disagree about which nodes are live, and a node may die. The store's [collector](aft_storage::collector) or
+//! a sweep finds the garbage that is missed for these reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::store_ops::StoreOps;
 use crate::timers::Timer;
 use crate::{NodeConfig, StoreRequest, Turn};
 use aft_core::timers::TimerId;
-use aft_core::{Commit, Key, Version};
+use aft_core::{Commit, Key, Timestamp, Version};
 use aft_storage::{Garbage, Share, StorageError, Superseded, Swept};
 
 /// Most keys whose superseded versions are dropped in one step. The bound keeps requests from waiting for long.
@@ -50,6 +50,7 @@ pub(crate) struct GarbageCollector {
     stage: Stage,
     pub(crate) grace_periods: GracePeriods,
     sweeps: Sweeps,
+    collector: Option<Sweeps>,
     /// Progress for commits whose versions are dropped in several steps: the position of the first key that is still
     /// needed. The keys before this position need no second check.
     needed: BTreeMap<Version, usize>,
@@ -82,6 +83,8 @@ pub(crate) enum Upkeep {
     Collect,
     /// Run one step of a sweep.
     Sweep,
+    /// Take one step of the collector.
+    FollowLog,
     /// Record the latest versions of keys, and then evict the keys from the version index.
     Evict,
 }
@@ -106,7 +109,7 @@ pub struct GarbageCounts {
     pub heads: u64,
     /// Number of transactions that were aborted because a version that they had to read was gone.
     pub gone: u64,
-    /// What the sweeps of this node have examined and deleted.
+    /// What the sweeps of this node and its steps of the collector have examined and deleted.
     pub swept: Swept,
 }
 
@@ -116,6 +119,7 @@ impl GarbageCollector {
             stage: Stage::default(),
             grace_periods: GracePeriods::new(config.clone()),
             sweeps: Sweeps::new(config.clone()),
+            collector: Sweeps::of_collector(config.clone()),
             needed: BTreeMap::new(),
             store_ops: StoreOps::new(hasher),
             is_running: false,
@@ -147,6 +151,7 @@ impl GarbageCollector {
             self.is_running = true;
             turn.timers.set(turn.now.elapsed + self.config.collect_each, Timer::Collect);
             self.sweeps.start(turn.now.elapsed);
+            self.collector.iter_mut().for_each(|steps| steps.start(turn.now.elapsed));
         }
     }
 
@@ -174,6 +179,7 @@ impl GarbageCollector {
         };
         self.drop_ended(turn, replication);
         self.sweep(turn, replication);
+        self.follow_log(turn, replication);
         let pause = if is_more { PART_PAUSE } else { self.config.collect_each };
         turn.timers.set(turn.now.elapsed + pause, Timer::Collect);
     }
@@ -304,6 +310,7 @@ impl GarbageCollector {
             other => self.stage = other,
         }
         self.sweep(turn, replication);
+        self.follow_log(turn, replication);
     }
 
     /// Drops deleted and expired keys from the index when no transaction can need them. The next sweep deletes them from
@@ -335,6 +342,7 @@ impl GarbageCollector {
     /// last sweep to refuse late commits.
     pub(crate) fn sweep_soon(&mut self, now: Duration) {
         self.sweeps.hurry(now);
+        self.collector.iter_mut().for_each(|steps| steps.hurry(now));
     }
 
     /// Starts the next step of the sweep if it is due.
@@ -344,7 +352,7 @@ impl GarbageCollector {
             return;
         }
         if replication.clock_off(now).is_some() || !replication.knows_whom_to_ask(now) {
-            return self.swept(turn, replication, None);
+            return self.swept(turn, replication, Upkeep::Sweep, None);
         }
         let share = self.share(&replication.live(now.elapsed));
         let ended_before = replication.keys_forgotten_before(now);
@@ -353,18 +361,44 @@ impl GarbageCollector {
         self.store_ops.send(turn, StoreRequest::Sweep(sweep), Upkeep::Sweep, None);
     }
 
-    /// Handles the end of a step of the sweep. `swept` is none if the step failed or could not start.
-    fn swept(&mut self, turn: &mut Turn<'_>, replication: &mut Replication, swept: Option<Swept>) {
-        if let Some(before) = self.sweeps.may_have_deleted(swept) {
+    /// Starts the next step of the collector if it is due. Its distance from the end of the log needs no word of other nodes.
+    fn follow_log(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
+        let now = turn.now;
+        let is_due = |steps: &&mut Sweeps| steps.is_due(now.elapsed) && !self.is_draining;
+        let Some(steps) = self.collector.as_mut().filter(is_due) else { return };
+        if replication.clock_off(now).is_some() {
+            return self.swept(turn, replication, Upkeep::FollowLog, None);
+        }
+        let ended_before = replication.keys_forgotten_before(now);
+        let sweep =
+            self.config.sweep(now.wall_ns, replication.age_by(now), ended_before, Share::ALL);
+        steps.step_started(now.elapsed, sweep.outcomes_before);
+        let request = StoreRequest::FollowLog(sweep, Timestamp(now.wall_ns));
+        self.store_ops.send(turn, request, Upkeep::FollowLog, None);
+    }
+
+    /// Handles the end of a step of the sweep or of the collector. `swept` is none if the step failed or could not start.
+    fn swept(
+        &mut self,
+        turn: &mut Turn<'_>,
+        replication: &mut Replication,
+        of: Upkeep,
+        swept: Option<Swept>,
+    ) {
+        let steps = match &mut self.collector {
+            Some(steps) if of == Upkeep::FollowLog => steps,
+            _ => &mut self.sweeps,
+        };
+        if let Some(before) = steps.may_have_deleted(swept) {
             replication.note_outcomes_deleted(before);
         }
         self.counts.swept += swept.unwrap_or_default();
-        if let Some(next) = self.sweeps.step_ended(turn.now.elapsed, swept) {
+        if let Some(next) = steps.step_ended(turn.now.elapsed, swept) {
             turn.timers.set(next, Timer::CollectPart);
         }
     }
 
-    /// Starts to evict keys if the version index holds more than `index_keys_max`.
+    /// Starts to evict keys if the version index exceeds its limits.
     pub(crate) fn make_room(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
         if self.is_evicting {
             return;
@@ -402,7 +436,9 @@ impl GarbageCollector {
         match (op.request, result) {
             (StoreRequest::Collect(_), _) => self.deleted(turn),
             (StoreRequest::SetLatestVersions(evicted), _) => self.evict(replication, &evicted),
-            (_, StoreResult::Swept(Ok(swept))) => self.swept(turn, replication, Some(swept)),
+            (_, StoreResult::Swept(Ok(swept))) => {
+                self.swept(turn, replication, op.continuation, Some(swept))
+            }
             _ => {}
         }
     }
@@ -418,9 +454,9 @@ impl GarbageCollector {
         let is_hopeless = matches!(error, StorageError::Forgotten(_) | StorageError::Unsuitable(_));
         match op.continuation {
             // Not repeated: the sweep schedules its next step itself.
-            Upkeep::Sweep => {
+            step @ (Upkeep::Sweep | Upkeep::FollowLog) => {
                 self.store_ops.close(turn, id);
-                self.swept(turn, replication, None);
+                self.swept(turn, replication, step, None);
             }
             // A sweep will delete this garbage.
             Upkeep::Collect if is_hopeless || op.failures + 1 >= COLLECT_TRIES => {

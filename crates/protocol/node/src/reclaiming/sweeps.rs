@@ -1,4 +1,5 @@
-//! Sweeps: a sweep walks through the whole store step by step, and deletes garbage that no node collected.
+//! Sweeps: a sweep walks through the whole store step by step, and deletes garbage that no node collected. The steps of
+//! the [collector](aft_storage::collector) are scheduled in the same way.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,8 @@ const FIRST_PAUSE_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Sweeps {
     config: Arc<NodeConfig>,
+    /// Pause after a step that has reached the end.
+    each: Duration,
     /// Start time of the running step; none if no step runs.
     asked: Option<Duration>,
     next: Option<Duration>,
@@ -41,6 +44,7 @@ impl Sweeps {
         let outcomes_before = Timestamp::default();
         let (first_pause, may_forget_from) = (config.sweep_each, Duration::ZERO);
         Self {
+            each: config.sweep_each,
             config,
             asked: None,
             next: None,
@@ -49,6 +53,12 @@ impl Sweeps {
             failures: 0,
             outcomes_before,
         }
+    }
+
+    /// The schedule of the collector, if the store has one.
+    pub(super) fn of_collector(config: Arc<NodeConfig>) -> Option<Self> {
+        let (each, first_pause) = (config.collector_each?, config.collector_first);
+        Some(Self { each, first_pause, ..Self::new(config) })
     }
 
     /// Notes, before the start, how long ago the last sweep of the store has ended.
@@ -60,7 +70,10 @@ impl Sweeps {
     /// Schedules the first step.
     pub(super) fn start(&mut self, now: Duration) {
         self.next = Some(now + self.first_pause);
-        self.may_forget_from = now + self.config.retry_window * 2 + FIRST_PAUSE_MAX;
+        // A collector forgets outcomes without a sweep.
+        if self.config.collector_each.is_none() {
+            self.may_forget_from = now + self.config.retry_window * 2 + FIRST_PAUSE_MAX;
+        }
     }
 
     /// Makes the next step due now.
@@ -84,14 +97,14 @@ impl Sweeps {
         let Some(swept) = swept else {
             let pause = FAILURE_PAUSE * 2_u32.saturating_pow(self.failures);
             self.failures += 1;
-            self.next = Some(now + pause.min(FAILURE_PAUSE_MAX).min(self.config.sweep_each));
+            self.next = Some(now + pause.min(FAILURE_PAUSE_MAX).min(self.each));
             return None;
         };
         self.failures = 0;
         if swept.end {
             // A node that is replaced daily may have no other chance to let outcomes be forgotten.
             let early = Some(self.may_forget_from).filter(|from| *from > now);
-            self.next = Some((now + self.config.sweep_each).min(early.unwrap_or(Duration::MAX)));
+            self.next = Some((now + self.each).min(early.unwrap_or(Duration::MAX)));
             return None;
         }
         let pause = (took * SWEEP_PAUSES).max(PART_PAUSE).min(self.config.collect_each);

@@ -10,6 +10,7 @@ use super::Replication;
 use super::absent::Absent;
 use crate::Turn;
 use aft_core::{Commit, Key, Map, Timestamp, Version};
+use aft_storage::LatestVersion;
 
 /// Most entries of [`LatestVersions::collected`]. Without its entry, a deleted key costs one more aborted transaction.
 const COLLECTED_MAX: usize = 65_536;
@@ -131,6 +132,22 @@ impl Replication {
     pub(crate) fn newest_confirmed(&self, key: &Key) -> Option<Arc<Commit>> {
         let mut known = self.index.known(key).versions.iter().rev();
         known.find(|commit| self.unconfirmed_commits.get(&commit.version).is_none()).cloned()
+    }
+
+    /// Caches the values that have come with a look-up of keys. Returns the commits.
+    pub(crate) fn cache_values(
+        &mut self,
+        keys: &[Key],
+        found: Vec<Option<LatestVersion>>,
+    ) -> Vec<Option<Arc<Commit>>> {
+        let commits = keys.iter().zip(found).map(|(key, latest)| {
+            let LatestVersion { commit, value } = latest?;
+            if let Some(value) = value {
+                self.values.insert(key.clone(), commit.version.clone(), value);
+            }
+            Some(commit)
+        });
+        commits.collect()
     }
 
     /// Handles the latest version of a key in the store.

@@ -59,7 +59,11 @@ impl Replication {
         let limits = IndexLimits {
             keys: self.config.index_keys_max,
             results: self.config.index_results_max,
+            bytes: self.config.index_bytes_max,
         };
+        if self.config.index_is_cache {
+            self.index.trim(limits, |version| self.unconfirmed_commits.get(version).is_none());
+        }
         // `evict` would keep a key that is looked up, and the caller would select it again at once.
         let must_stay = |(key, only): &(Key, Arc<Commit>)| {
             self.unconfirmed_commits.get(&only.version).is_some()

@@ -14,6 +14,7 @@ use crate::call::{Call, Failure, Reply, Server};
 
 mod address;
 mod certificates;
+mod collector;
 mod decisions;
 mod fault;
 mod name_constraints;

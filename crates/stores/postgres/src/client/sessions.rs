@@ -84,7 +84,9 @@ impl Sessions {
             Call::Decide(_) | Call::DecideGroup(_) | Call::Confirm => &self.commits,
             Call::Collect(..)
             | Call::Superseded { .. }
+            | Call::SupersededOf { .. }
             | Call::ForgetKeys { .. }
+            | Call::ForgetKeysOf { .. }
             | Call::Forget { .. }
             | Call::ForgetFloors { .. }
             | Call::Usage => &self.background,

@@ -12,6 +12,7 @@ use tokio_postgres::{Client, Row, SimpleQueryMessage};
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
 
+use super::collector::CollectorStatements;
 use super::decisions::{decide, decide_group};
 use super::fault::{Fault, Remedy};
 use crate::call::{Call, Failure, Primary, Reply, Status, StoredRecord};
@@ -50,6 +51,33 @@ macro_rules! waits_for_standbys {
         ) <> ''"
     };
 }
+
+/// The steps that delete what the commits in `part` have written and what has ended before `$2`, unless a key has an older version.
+macro_rules! delete_ended {
+    () => {
+        "locked AS MATERIALIZED (
+        SELECT attempt FROM part JOIN aft.outcomes ON id = split_part(attempt, '.', 1) COLLATE \"C\"
+        WHERE first_end < $2 FOR NO KEY UPDATE OF outcomes SKIP LOCKED
+    ), deleted AS (
+        DELETE FROM aft.versions AS one
+        WHERE one.attempt = ANY (ARRAY(SELECT attempt FROM locked)) AND one.expires < $2 AND one.timestamp < $2
+            AND NOT EXISTS (
+                SELECT FROM aft.versions AS older
+                WHERE older.key = one.key AND (older.timestamp, older.attempt) < (one.timestamp, one.attempt)
+            )
+        RETURNING one.attempt
+    ), changed AS (
+        UPDATE aft.outcomes SET
+            versions = versions - less.count,
+            entry = CASE WHEN versions > less.count THEN entry END,
+            write_set = CASE WHEN versions > less.count THEN write_set END
+        FROM (SELECT split_part(attempt, '.', 1) COLLATE \"C\" AS id, count(*)::integer FROM deleted GROUP BY 1) AS less
+        WHERE outcomes.id = less.id
+        RETURNING outcomes.versions
+    )"
+    };
+}
+pub(super) use delete_ended;
 
 /// The first statement of each session.
 pub(super) const ABOUT_SERVER: &str = concat!(
@@ -113,6 +141,17 @@ const LATEST_VERSIONS: &str = concat!(
     FROM unnest($1) WITH ORDINALITY AS wanted (key, place)
     LEFT JOIN LATERAL (
         SELECT attempt FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
+    ) AS latest ON true
+    LEFT JOIN aft.outcomes ON id = split_part(latest.attempt, '.', 1) COLLATE \"C\"
+    ORDER BY place"
+);
+const READ_LATEST: &str = concat!(
+    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+    primary_with_standbys!(),
+    ", CASE WHEN sum(octet_length(value)) OVER (ORDER BY place) <= $2 THEN value END
+    FROM unnest($1) WITH ORDINALITY AS wanted (key, place)
+    LEFT JOIN LATERAL (
+        SELECT attempt, value FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
     ) AS latest ON true
     LEFT JOIN aft.outcomes ON id = split_part(latest.attempt, '.', 1) COLLATE \"C\"
     ORDER BY place"
@@ -211,37 +250,21 @@ const COLLECT: &str = "
     SELECT * FROM aft.collect($1, $2, $3)";
 /// The part also ends with the commit of its 2,000th version, and then counts as full. Commits that another process has locked are
 /// left to the next sweep. A lost deletion is repeated by a sweep, so the reply need not wait for the disk.
-const FORGET_KEYS: &str = "
-    WITH cut AS MATERIALIZED (
+const FORGET_KEYS: &str = concat!(
+    "WITH cut AS MATERIALIZED (
         SELECT attempt FROM aft.versions WHERE expires IS NOT NULL AND attempt > $1 ORDER BY attempt OFFSET 2000 LIMIT 1
     ), part AS MATERIALIZED (
         SELECT attempt, min(expires) AS first_end FROM aft.versions
         WHERE expires IS NOT NULL AND attempt > $1 AND attempt <= coalesce((SELECT attempt FROM cut), '~')
         GROUP BY attempt ORDER BY attempt LIMIT $3
-    ), locked AS MATERIALIZED (
-        SELECT attempt FROM part JOIN aft.outcomes ON id = split_part(attempt, '.', 1) COLLATE \"C\"
-        WHERE first_end < $2 FOR NO KEY UPDATE OF outcomes SKIP LOCKED
-    ), deleted AS (
-        DELETE FROM aft.versions AS one
-        WHERE one.attempt = ANY (ARRAY(SELECT attempt FROM locked)) AND one.expires < $2 AND one.timestamp < $2
-            AND NOT EXISTS (
-                SELECT FROM aft.versions AS older
-                WHERE older.key = one.key AND (older.timestamp, older.attempt) < (one.timestamp, one.attempt)
-            )
-        RETURNING one.attempt
-    ), changed AS (
-        UPDATE aft.outcomes SET
-            versions = versions - less.count,
-            entry = CASE WHEN versions > less.count THEN entry END,
-            write_set = CASE WHEN versions > less.count THEN write_set END
-        FROM (SELECT split_part(attempt, '.', 1) COLLATE \"C\" AS id, count(*)::integer FROM deleted GROUP BY 1) AS less
-        WHERE outcomes.id = less.id
-        RETURNING outcomes.versions
-    )
+    ), ",
+    delete_ended!(),
+    "
     SELECT (SELECT count(*) FROM deleted), (SELECT count(*) FROM changed WHERE versions = 0),
         CASE WHEN EXISTS (SELECT FROM cut) THEN $3::bigint ELSE (SELECT count(*) FROM part) END,
         (SELECT max(attempt) FROM part)
-    WHERE set_config('synchronous_commit', 'off', true) <> ''";
+    WHERE set_config('synchronous_commit', 'off', true) <> ''"
+);
 const FORGET: &str = "SELECT aft.forget($1, $2, $3)";
 /// Returns where the next part begins, or no row. A `late_before` in the future is from a wrong clock.
 const FORGET_FLOORS: &str = "
@@ -290,6 +313,7 @@ pub(crate) struct Statements {
     outcomes: String,
     versions: String,
     latest_versions: String,
+    read_latest: String,
     older_versions: String,
     keys: String,
     last_keys: String,
@@ -299,6 +323,7 @@ pub(crate) struct Statements {
     forget_keys: String,
     forget: String,
     forget_floors: String,
+    collector: CollectorStatements,
     usage: String,
     status: String,
 }
@@ -320,6 +345,7 @@ impl Statements {
             outcomes: text(OUTCOMES),
             versions: text(VERSIONS),
             latest_versions: text(LATEST_VERSIONS),
+            read_latest: text(READ_LATEST),
             older_versions: text(OLDER_VERSIONS),
             keys: text(KEYS),
             last_keys: text(LAST_KEYS),
@@ -329,6 +355,7 @@ impl Statements {
             forget_keys: text(FORGET_KEYS),
             forget: text(FORGET),
             forget_floors: text(FORGET_FLOORS),
+            collector: CollectorStatements::new(schema),
             usage: text(USAGE),
             status: text(STATUS),
         }
@@ -361,6 +388,9 @@ impl Statements {
                 let rows = client.query_typed(&self.latest_versions, &parameters).await?;
                 let (records, primary) = records(&rows)?;
                 Ok(Reply::Records { records, primary })
+            }
+            Call::ReadLatest(keys, bytes_max) => {
+                latest(client, &self.read_latest, keys, bytes_max).await
             }
             Call::OlderVersions(wanted) => older(client, &self.older_versions, wanted).await,
             Call::Keys { range, keys_max, reverse } => {
@@ -419,6 +449,16 @@ impl Statements {
                     [(&&key[..], Type::BYTEA), (floor, Type::INT8), (floors_max, Type::INT8)];
                 floors(&client.query_typed(&self.forget_floors, &parameters).await?)
             }
+            Call::SupersededOf { keys, before, versions_max } => {
+                self.collector.superseded_of(client, keys, before, versions_max).await
+            }
+            Call::ForgetKeysOf { attempts, ended_before } => {
+                self.collector.forget_keys_of(client, attempts, ended_before).await
+            }
+            Call::CollectorState => self.collector.state(client).await,
+            Call::ReplaceCollectorState { old, new } => {
+                self.collector.replace_state(client, old, new).await
+            }
             Call::Usage => usage(&only(client.query_typed(&self.usage, &[]).await?)?),
             Call::Status => status(&only(client.query_typed(&self.status, &[]).await?)?),
         }
@@ -440,7 +480,7 @@ fn attempt(text: &str) -> Result<AttemptId, Fault> {
     AttemptId::parse(text).map_err(|why| Fault::unexpected(&why.to_string()))
 }
 
-fn slices(of: &[Bytes]) -> Vec<&[u8]> {
+pub(super) fn slices(of: &[Bytes]) -> Vec<&[u8]> {
     of.iter().map(|bytes| &bytes[..]).collect()
 }
 
@@ -463,7 +503,7 @@ async fn version_query(
     Ok(client.query_typed(statement, &parameters).await?)
 }
 
-fn found(rows: &[Row]) -> Result<Reply, Fault> {
+pub(super) fn found(rows: &[Row]) -> Result<Reply, Fault> {
     rows.iter().map(|row| bytes(row, 0)).collect::<Result<_, _>>().map(Reply::Found)
 }
 
@@ -474,6 +514,20 @@ fn confirmed(messages: &[SimpleQueryMessage]) -> Result<Reply, Fault> {
     });
     let started = started.ok_or_else(|| Fault::unexpected("the table \"store\" has no row"))?;
     Ok(Reply::Confirmed(Primary(started)))
+}
+
+async fn latest(
+    client: &Client,
+    statement: &str,
+    keys: &[Bytes],
+    bytes_max: &i64,
+) -> Result<Reply, Fault> {
+    let keys = slices(keys);
+    let parameters: [Parameter<'_>; 2] = [(&keys, Type::BYTEA_ARRAY), (bytes_max, Type::INT8)];
+    let rows = client.query_typed(statement, &parameters).await?;
+    let values = rows.iter().map(|row| bytes(row, 3)).collect::<Result<_, _>>()?;
+    let (records, primary) = records(&rows)?;
+    Ok(Reply::Latest { records, primary, values })
 }
 
 async fn older(client: &Client, statement: &str, wanted: &[(Bytes, i64)]) -> Result<Reply, Fault> {
@@ -541,15 +595,16 @@ fn log(rows: &[Row]) -> Result<Reply, Fault> {
     Ok(Reply::Log { now, last_entry, primary: primary.map(Primary), rows: commits, is_cut })
 }
 
+/// The version that the first three columns name.
+pub(super) fn stored_version(row: &Row) -> Result<StoredVersion, Fault> {
+    let (key, attempt) = (bytes(row, 0)?.unwrap_or_default(), attempt(row.try_get(2)?)?);
+    Ok(StoredVersion { key, timestamp: row.try_get(1)?, attempt })
+}
+
 fn superseded(rows: &[Row], versions_max: i64) -> Result<Reply, Fault> {
     let (mut versions, mut examined, mut next) = (Vec::new(), 0, None);
     for row in rows {
-        let attempt = attempt(row.try_get(2)?)?;
-        let version = StoredVersion {
-            key: bytes(row, 0)?.unwrap_or_default(),
-            timestamp: row.try_get(1)?,
-            attempt,
-        };
+        let version = stored_version(row)?;
         if row.try_get(3)? {
             versions.push(version.clone());
         }
@@ -593,6 +648,6 @@ pub(super) fn bytes(row: &Row, column: usize) -> Result<Option<Bytes>, Fault> {
 }
 
 /// A number that is never negative.
-fn number(row: &Row, column: usize) -> Result<u64, Fault> {
+pub(super) fn number(row: &Row, column: usize) -> Result<u64, Fault> {
     Ok(row.try_get::<_, i64>(column)?.max(0).cast_unsigned())
 }

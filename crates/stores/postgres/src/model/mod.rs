@@ -3,7 +3,7 @@
 //! The simulator runs the store on this model. `tests/storage_postgres_model.rs` compares the answers of the model with
 //! those of a real server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -38,6 +38,7 @@ pub struct Tables {
     last_written: i64,
     late_before: i64,
     collected_up_to: i64,
+    collector_state: Option<Bytes>,
     primary: Primary,
     has_standby: bool,
 }
@@ -89,6 +90,7 @@ impl Tables {
             last_written: 0,
             late_before: 0,
             collected_up_to: 0,
+            collector_state: None,
             primary: Primary(1),
             has_standby: false,
         }
@@ -135,13 +137,8 @@ impl Tables {
                 let values = wanted.iter().map(|version| self.value(version)).collect();
                 Reply::Found(sizes::first_within(values, *bytes_max as usize))
             }
-            Call::LatestVersions(keys) => {
-                let writers = keys.iter().map(|key| {
-                    let ((_, attempt), _) = self.versions.get(key)?.last_key_value()?;
-                    Some(attempt.transaction_id())
-                });
-                self.records(writers)
-            }
+            Call::LatestVersions(keys) => self.latest_records(keys),
+            Call::ReadLatest(keys, bytes_max) => self.latest(keys, *bytes_max as usize),
             Call::OlderVersions(wanted) => self.older(wanted),
             Call::Keys { range, keys_max, reverse } => {
                 let mut keys: Vec<_> = self.keys_in(range).into_iter().collect();
@@ -171,6 +168,23 @@ impl Tables {
                 }
                 Reply::Floors(None)
             }
+            Call::SupersededOf { keys, before, versions_max } => {
+                self.superseded_of(keys, *before, *versions_max as usize)
+            }
+            Call::ForgetKeysOf { attempts, ended_before } => {
+                let (versions, records) = self.delete_ended(attempts, *ended_before);
+                Reply::Deleted { versions, records }
+            }
+            Call::CollectorState => {
+                Reply::Found(self.collector_state.iter().cloned().map(Some).collect())
+            }
+            Call::ReplaceCollectorState { old, new } => {
+                if self.collector_state.clone().unwrap_or_default() != *old {
+                    return Ok(Reply::Busy);
+                }
+                self.collector_state = Some(new.clone());
+                Reply::Done
+            }
             Call::Usage => Reply::Usage(self.usage()),
             Call::Status => {
                 Reply::Status(Status { wall_ns: now_ns.cast_unsigned(), ..Status::default() })
@@ -196,6 +210,28 @@ impl Tables {
         });
         let primary = self.has_standby.then_some(self.primary);
         Reply::Records { records: records.collect(), primary }
+    }
+
+    fn latest_records(&self, keys: &[Bytes]) -> Reply {
+        self.records(keys.iter().map(|key| {
+            let ((_, attempt), _) = self.versions.get(key)?.last_key_value()?;
+            Some(attempt.transaction_id())
+        }))
+    }
+
+    fn latest(&self, keys: &[Bytes], bytes_max: usize) -> Reply {
+        let mut bytes = 0;
+        let values = keys.iter().map(|key| {
+            let (_, stored) = self.versions.get(key)?.last_key_value()?;
+            bytes += stored.value.len();
+            (bytes <= bytes_max).then(|| stored.value.clone())
+        });
+        match self.latest_records(keys) {
+            Reply::Records { records, primary } => {
+                Reply::Latest { records, primary, values: values.collect() }
+            }
+            other => other,
+        }
     }
 
     fn older(&self, wanted: &[(Bytes, i64)]) -> Reply {
@@ -343,6 +379,20 @@ impl Tables {
         Reply::Superseded { versions, examined: part.len() as u64, next }
     }
 
+    fn superseded_of(&self, keys: &[Bytes], before: i64, versions_max: usize) -> Reply {
+        let superseded = keys.iter().flat_map(|key| {
+            let places = self.versions.get(key).into_iter().flat_map(BTreeMap::keys);
+            let old = places.rev().filter(move |(timestamp, _)| *timestamp < before).skip(1);
+            old.cloned().map(|(timestamp, attempt)| StoredVersion {
+                key: key.clone(),
+                timestamp,
+                attempt,
+            })
+        });
+        let versions: Vec<_> = superseded.take(versions_max).collect();
+        Reply::Superseded { examined: versions.len() as u64, versions, next: None }
+    }
+
     fn collect(&mut self, versions: &[StoredVersion]) -> Reply {
         let (mut deleted, mut records) = (0, 0);
         for version in versions {
@@ -374,34 +424,28 @@ impl Tables {
         ended_before: i64,
         commits_max: usize,
     ) -> Reply {
-        let mut ending: BTreeMap<&AttemptId, Vec<Bytes>> = BTreeMap::new();
-        for (key, of_key) in &self.versions {
-            for ((_, attempt), _) in of_key.iter().filter(|(_, stored)| stored.expires.is_some()) {
-                if Some(attempt) > after {
-                    ending.entry(attempt).or_default().push(key.clone());
-                }
+        let all = self.versions.values().flatten();
+        let ending =
+            all.filter(|((_, attempt), stored)| stored.expires.is_some() && Some(attempt) > after);
+        let ending: BTreeSet<_> = ending.map(|((_, attempt), _)| attempt.clone()).collect();
+        let mut part: Vec<_> = ending.into_iter().take(commits_max).collect();
+        let (versions, records) = self.delete_ended(&part, ended_before);
+        Reply::Ended { versions, records, examined: part.len() as u64, last: part.pop() }
+    }
+
+    /// Deletes the ended versions of commits that are the oldest of their keys. Returns the numbers of versions and of records.
+    fn delete_ended(&mut self, attempts: &[AttemptId], before: i64) -> (u64, u64) {
+        let mut gone = Vec::new();
+        for of_key in self.versions.values_mut() {
+            let Some(oldest) = of_key.first_entry() else { continue };
+            let (timestamp, attempt) = oldest.key();
+            let has_ended = oldest.get().expires.is_some_and(|expires| expires < before);
+            if has_ended && *timestamp < before && attempts.contains(attempt) {
+                gone.push(oldest.remove_entry().0.1);
             }
         }
-        let part: Vec<_> = ending.into_iter().take(commits_max).collect();
-        let (examined, last) =
-            (part.len() as u64, part.last().map(|(attempt, _)| (*attempt).clone()));
-        let is_over = |attempt: &AttemptId, key: &Bytes| {
-            let oldest = self.versions.get(key).and_then(BTreeMap::first_key_value);
-            oldest.is_some_and(|((timestamp, oldest), stored)| {
-                let has_ended = stored.expires.is_some_and(|expires| expires < ended_before);
-                oldest == attempt && *timestamp < ended_before && has_ended
-            })
-        };
-        let all = part
-            .into_iter()
-            .flat_map(|(attempt, keys)| keys.into_iter().map(move |key| (attempt.clone(), key)));
-        let gone: Vec<_> = all.filter(|(attempt, key)| is_over(attempt, key)).collect();
-        let (versions, mut records) = (gone.len() as u64, 0);
-        for (attempt, key) in gone {
-            self.versions.entry(key).or_default().pop_first();
-            records += u64::from(self.count_deleted_version(&attempt));
-        }
-        Reply::Ended { versions, records, examined, last }
+        let records = gone.iter().filter(|attempt| self.count_deleted_version(attempt)).count();
+        (gone.len() as u64, records as u64)
     }
 
     fn forget(&mut self, settled_before: i64, late_before: i64, most: usize, now_ns: i64) -> u64 {

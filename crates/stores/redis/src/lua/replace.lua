@@ -5,8 +5,8 @@
 -- empty.
 --
 -- KEYS: a hash.
--- ARGV: field, the value that it must have, the new value.
-if redis.call('HGET', KEYS[1], ARGV[1]) ~= ARGV[2] then
+-- ARGV: field, the value that it must have (empty: none), the new value.
+if (redis.call('HGET', KEYS[1], ARGV[1]) or '') ~= ARGV[2] then
     return 0
 end
 redis.call('HDEL', KEYS[1], '')

@@ -101,8 +101,13 @@ impl Servers {
                 self.catch_up();
             }
         }
-        let is_deletion =
-            matches!(call, Call::Collect(..) | Call::ForgetKeys { .. } | Call::Forget { .. });
+        let is_deletion = matches!(
+            call,
+            Call::Collect(..)
+                | Call::ForgetKeys { .. }
+                | Call::ForgetKeysOf { .. }
+                | Call::Forget { .. }
+        );
         if is_deletion && self.lag.is_some() {
             // The judge must find the versions of a commit when the standby gets the commit.
             return Err(Failure::NotDone("a lock is not available".to_owned()));
@@ -144,7 +149,10 @@ impl Servers {
             (Some(Flaw::TrustsUnwrittenNumbers), Reply::Log { now, last_entry, .. }) => {
                 *last_entry = Some(now.end - 1);
             }
-            (Some(Flaw::ReadsWithoutStandby), Reply::Records { primary, .. }) => *primary = None,
+            (
+                Some(Flaw::ReadsWithoutStandby),
+                Reply::Records { primary, .. } | Reply::Latest { primary, .. },
+            ) => *primary = None,
             (Some(Flaw::FollowsWithoutStandby), Reply::Log { primary, .. }) => *primary = None,
             _ => {}
         }

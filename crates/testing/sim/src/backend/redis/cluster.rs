@@ -46,7 +46,10 @@ impl Lag {
 /// Whether a command deletes versions, commit records, outcomes or latest versions.
 pub(super) fn deletes(command: &Command) -> bool {
     command.words().next() == Some(b"UNLINK".as_slice())
-        || matches!(command.script, Some(Script::Forget | Script::ForgetKeys | Script::Expire))
+        || matches!(
+            command.script,
+            Some(Script::RemoveVersions | Script::Forget | Script::ForgetKeys | Script::Expire)
+        )
 }
 
 /// The reply to a command that was not executed, and may be sent again.
