@@ -2,7 +2,8 @@
 
 use crate::common::redis::RedisServer;
 use crate::storage_redis::{open, options, random, sweep};
-use aft_storage::{Storage, conformance};
+use aft_core::KeyRange;
+use aft_storage::{Storage, StorageError, conformance};
 use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
 const DOCS: &str = include_str!("../docs/stores/redis.md");
@@ -55,6 +56,19 @@ async fn the_rights_in_the_docs_are_enough_for_a_cluster_and_for_replicas() {
     assert_nothing_was_denied(&server);
 }
 
+/// A user that was made for an earlier release lacks this right.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_listing_in_reverse_needs_its_right_and_names_it() {
+    let mut rights = documented();
+    rights.retain(|word| word != "+zrevrangebylex");
+    let server = RedisServer::start(&[]);
+    let store = open(make_user(&server, "aft", &rights)).await;
+    store.keys(&KeyRange::default(), 10).await.expect("a listing upwards");
+    let refused = store.last_keys(&KeyRange::default(), None, 10).await;
+    let Err(StorageError::Refused(why)) = &refused else { panic!("{refused:?}") };
+    assert!(why.to_string().contains("+zrevrangebylex"), "{why}");
+}
+
 /// A start without one of the rights fails with the name of the right.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_right_is_named_at_the_start() {
@@ -63,7 +77,8 @@ async fn a_missing_right_is_named_at_the_start() {
     let all = documented();
     // These rights are for clusters, replicas and sentinels.
     let of_clusters = ["+cluster|slots", "+ping", "+asking", "+readonly"];
-    let granted = all.iter().filter(|word| word.starts_with('+') && *word != "+role");
+    let is_tried = |word: &&String| !["+role", "+zrevrangebylex"].contains(&word.as_str());
+    let granted = all.iter().filter(|word| word.starts_with('+')).filter(is_tried);
     for right in granted {
         let rest: Vec<_> = all.iter().filter(|word| *word != right).cloned().collect();
         let server = if of_clusters.contains(&right.as_str()) { &cluster } else { &server };
