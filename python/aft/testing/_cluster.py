@@ -142,6 +142,10 @@ class Versions:
         latest = {key: versions[-1].stored.at(time_ms) for key, versions in self._by_key.items()}
         return {key: value for key, value in latest.items() if value is not None}
 
+    def expiries_ms(self) -> list[int]:
+        """List when the users' keys lose their values."""
+        return [kept[-1].stored.expires_ms for key, kept in self._by_key.items() if not is_reserved(key)]
+
     def latest(self, key: str) -> Stored | None:
         """Give what the last commit of a key has stored."""
         return self._by_key[key][-1].stored if key in self._by_key else None

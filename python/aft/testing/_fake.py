@@ -296,13 +296,21 @@ class FakeAft:
             is_patient = has_company and time.monotonic() < seconds.began_s + min(
                 seconds.left_s, PATIENCE_S
             )
-            # A wait without an end cannot pass: all values with a lifetime would expire.
-            if is_patient or seconds.left_s in (0, math.inf):
+            # Beside other threads, a wait without an end cannot pass: their values would expire.
+            if is_patient or not seconds.left_s or (has_company and seconds.left_s == math.inf):
                 return min(seconds, POLL_S)
-            with self._lock:
-                seconds = min(seconds.left_s, self._outbox.next_due_s())
+            if (passing_s := min(seconds.left_s, self._next_event_s())) == math.inf:
+                return min(seconds, POLL_S)
+            seconds = passing_s
         self.advance(seconds)
         return 0.0
+
+    def _next_event_s(self) -> float:
+        """Give the time until a message is due or a value expires."""
+        with self._lock:
+            now_ms = self._cluster.now_ms()
+            times_ms = (*self._outbox.due_times_ms(), *self._cluster.versions.expiries_ms())
+        return min((at_ms - now_ms for at_ms in times_ms if at_ms > now_ms), default=math.inf) / 1000
 
 
 class _InMemory(Transport):

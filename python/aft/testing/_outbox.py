@@ -5,14 +5,14 @@ from __future__ import annotations
 import collections
 import itertools
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from aft._protocol.arguments import RESERVED
 from aft._wire import v1_pb2 as v1
 from aft.ids import escaped
 from aft.testing._checks import Refusal, check_amount
-from aft.testing._cluster import Cluster, Range, Stored
+from aft.testing._cluster import Cluster, Stored
 
 GROUP_LIFETIME_MS = 7 * 86_400_000
 """For so long, messages wait for a group that was not declared and does not consume."""
@@ -41,8 +41,6 @@ class _Message:
 class _Delivery:
     count: int = 0
     receipt: str = ""
-    #: Empty if no consumer holds the message.
-    consumer: str = ""
     paused_until_ms: int = 0
 
 
@@ -54,6 +52,8 @@ class _Group:
     last_request_ms: int = 0
     acknowledged: set[str] = field(default_factory=set)
     deliveries: dict[str, _Delivery] = field(default_factory=lambda: collections.defaultdict(_Delivery))
+    #: The consumer of each message that is held, by the id of the message.
+    holders: dict[str, str] = field(default_factory=dict)
     #: The end of each consumer's lease. Unless the group is shared, the first consumer is active.
     leases: dict[str, int] = field(default_factory=dict)
 
@@ -65,6 +65,10 @@ def _key_of(topic: str, message_id: str) -> str:
     return f"{RESERVED}messages/{escaped(topic)}/{message_id}"
 
 
+def _id_in(receipt: str) -> str:
+    return receipt.rpartition("~")[0]
+
+
 class Outbox:
     """The groups of all topics."""
 
@@ -74,8 +78,11 @@ class Outbox:
         self._numbers = itertools.count()
         #: By topic, then by name.
         self._groups: dict[str, dict[str, _Group]] = collections.defaultdict(dict)
-        #: By their keys, also those that have not committed.
-        self._messages: dict[str, _Message] = {}
+        #: The committed messages by topic, then by id, in the order of their due times.
+        self._messages: dict[str, dict[str, _Message]] = collections.defaultdict(dict)
+        #: By topic: the messages whose emit or cancellation has not been seen to commit.
+        self._emitted: dict[str, list[_Message]] = collections.defaultdict(list)
+        self._cancelled: dict[str, set[str]] = collections.defaultdict(set)
         #: The acknowledgements that wait for the commit of an attempt.
         self.acks: dict[str, list[v1.Ack]] = {}
 
@@ -88,40 +95,42 @@ class Outbox:
         due_ms = max(now_ms + emit.delay_ms, emit.at_ms)
         check_amount("the message is due in {} ms", due_ms - now_ms, DELAY_MAX_MS, "delay")
         message_id = self._new_id() + (_DELAYED if emit.delay_ms or emit.at_ms else "")
-        key = _key_of(emit.topic, message_id)
-        self._messages[key] = _Message(message_id, emit.payload, emit.key, due_ms)
-        return message_id, v1.Change(key=key, value=emit.payload)
+        self._emitted[emit.topic].append(_Message(message_id, emit.payload, emit.key, due_ms))
+        return message_id, v1.Change(key=_key_of(emit.topic, message_id), value=emit.payload)
 
     def cancellation(self, cancel: v1.Cancel) -> v1.Change:
         """Give the write that cancels a message."""
         if not cancel.message_id.endswith(_DELAYED):
             raise Refusal("INVALID", "message_id", "only a message with a delay can be cancelled")
+        self._cancelled[cancel.topic].add(cancel.message_id)
         return v1.Change(key=_key_of(cancel.topic, cancel.message_id), deletes=True)
 
-    def _stored(self, topic: str) -> list[_Message]:
-        """List the committed messages in the order of their due times."""
-        versions = self._cluster.versions
-        keys = versions.keys_in(Range(_key_of(topic, ""), "", ""))
-        found = [
-            self._messages[key]
-            for key in keys
-            if (versions.latest(key) or Stored(None)).value is not None
-        ]
-        return sorted(found, key=lambda message: message.due_ms)
+    def _stored(self, topic: str) -> dict[str, _Message]:
+        """Give the committed messages by their ids, in the order of their due times."""
+
+        def latest(message_id: str) -> Stored | None:
+            return self._cluster.versions.latest(_key_of(topic, message_id))
+
+        if new := [message for message in self._emitted[topic] if latest(message.id)]:
+            self._emitted[topic] = [one for one in self._emitted[topic] if not latest(one.id)]
+            ordered = sorted((*self._messages[topic].values(), *new), key=lambda one: one.due_ms)
+            self._messages[topic] = {message.id: message for message in ordered}
+        for message_id in [one for one in self._cancelled[topic] if latest(one) == Stored(None)]:
+            self._cancelled[topic].remove(message_id)
+            self._messages[topic].pop(message_id, None)
+        return self._messages[topic]
 
     def _add(self, topic: str, message: _Message) -> None:
-        self._messages[_key_of(topic, message.id)] = message
+        self._emitted[topic].append(message)
         self._cluster.versions.commit({_key_of(topic, message.id): message.payload})
 
     def _remove(self, topic: str, message: _Message) -> None:
         self._cluster.versions.forget(_key_of(topic, message.id))
-        del self._messages[_key_of(topic, message.id)]
+        del self._messages[topic][message.id]
 
-    def next_due_s(self) -> float:
-        """Give the time until the next delayed message is due."""
-        now_ms = self._cluster.now_ms()
-        later = [one.due_ms - now_ms for one in self._messages.values() if one.due_ms > now_ms]
-        return min(later, default=float("inf")) / 1000
+    def due_times_ms(self) -> list[int]:
+        """List when the messages are due."""
+        return [message.due_ms for topic in self._groups for message in self._stored(topic).values()]
 
     def declare(self, declare: v1.Declare) -> None:
         """Create, change or remove a group."""
@@ -147,10 +156,23 @@ class Outbox:
         group.last_request_ms = now_ms = self._cluster.now_ms()
         group.leases[consume.consumer] = now_ms + consume.lease_ms
         result = v1.StepResult()
+        reported = self._take_report(group, consume, result)
+        if consume.limit:
+            self._end_leases(group, now_ms)
+            self._deliver(group, consume, result)
+        # A look at all messages for each delivery would make a long loop slow.
+        stored, groups = self._stored(consume.topic), self._living(consume.topic)
+        for message_id in reported if result.messages else list(stored):
+            if message_id in stored and not any(one.wants(stored[message_id]) for one in groups):
+                self._remove(consume.topic, stored[message_id])
+        return result
+
+    def _take_report(self, group: _Group, consume: v1.Consume, result: v1.StepResult) -> list[str]:
+        """Note what a consumer has done with its messages. Gives their ids."""
         for receipt in consume.handled:
             if (message := self._delivered(group, receipt)) is not None:
                 group.acknowledged.add(message.id)
-            elif receipt not in self._current_receipts(group):
+            elif group.deliveries[_id_in(receipt)].receipt != receipt:
                 result.lost.append(receipt)
         for receipt in consume.failed:
             if (message := self._delivered(group, receipt)) is not None:
@@ -158,31 +180,26 @@ class Outbox:
         if consume.closes:
             del group.leases[consume.consumer]
             for message in self._held_by(group, consume.consumer):
-                group.deliveries[message.id].consumer = ""
+                del group.holders[message.id]
                 group.deliveries[message.id].count -= 1
-        if consume.limit:
-            self._end_leases(group, now_ms)
-            self._deliver(group, consume, result)
-        groups = self._living(consume.topic)
-        for message in self._stored(consume.topic):
-            if not any(one.wants(message) for one in groups):
-                self._remove(consume.topic, message)
-        return result
+        return [_id_in(receipt) for receipt in (*consume.handled, *consume.failed)]
 
-    def _current_receipts(self, group: _Group) -> set[str]:
-        return {delivery.receipt for delivery in group.deliveries.values()}
+    def _unhandled(self, group: _Group) -> Iterator[_Message]:
+        return filter(group.wants, self._stored(group.settings.topic).values())
 
-    def _unhandled(self, group: _Group) -> list[_Message]:
-        return list(filter(group.wants, self._stored(group.settings.topic)))
+    def _unhandled_with(self, group: _Group, message_id: str) -> _Message | None:
+        message = self._stored(group.settings.topic).get(message_id)
+        return message if message is not None and group.wants(message) else None
 
     def _delivered(self, group: _Group, receipt: str) -> _Message | None:
         """Find the unhandled message whose last delivery has a receipt."""
-        return next(
-            (one for one in self._unhandled(group) if group.deliveries[one.id].receipt == receipt), None
-        )
+        is_last = group.deliveries[_id_in(receipt)].receipt == receipt
+        return self._unhandled_with(group, _id_in(receipt)) if is_last else None
 
     def _held_by(self, group: _Group, consumer: str) -> list[_Message]:
-        return [one for one in self._unhandled(group) if group.deliveries[one.id].consumer == consumer]
+        found = {message_id: self._unhandled_with(group, message_id) for message_id in group.holders}
+        group.holders = {one: holder for one, holder in group.holders.items() if found[one]}
+        return [one for one in found.values() if one and group.holders[one.id] == consumer]
 
     def _end_leases(self, group: _Group, now_ms: int) -> None:
         for consumer in [one for one, ends_ms in group.leases.items() if ends_ms <= now_ms]:
@@ -193,7 +210,7 @@ class Outbox:
     def _fail(self, group: _Group, message: _Message, pauses: bool) -> None:
         """End a delivery without an acknowledgement. After the last one, make a dead letter."""
         settings, delivery, now_ms = group.settings, group.deliveries[message.id], self._cluster.now_ms()
-        delivery.consumer = ""
+        group.holders.pop(message.id, None)
         if 0 < settings.deliveries_max <= delivery.count:
             dead = _Message(
                 f"{message.id}-{escaped(settings.group)}", message.payload, message.key, now_ms
@@ -225,9 +242,10 @@ class Outbox:
             blocked.add(lane)
             if delivery.paused_until_ms > now_ms:
                 pauses_ms.append(delivery.paused_until_ms - now_ms)
-            elif not delivery.consumer:
+            elif message.id not in group.holders:
+                group.holders[message.id] = consume.consumer
                 delivery.count += 1
-                delivery.consumer, delivery.receipt = consume.consumer, self._new_id()
+                delivery.receipt = f"{message.id}~{next(self._numbers)}"
                 result.messages.append(_shown(message, delivery))
                 return
         if pauses_ms:
@@ -243,14 +261,15 @@ class Outbox:
 
     def _dead_letters(self, group: _Group) -> list[_Message]:
         names = group.settings.topic, group.settings.group
-        return [one for one in self._stored(group.settings.dead_letter_topic) if one.failed_in == names]
+        stored = self._stored(group.settings.dead_letter_topic)
+        return [message for message in stored.values() if message.failed_in == names]
 
     def groups(self, asked: v1.Groups) -> v1.StepResult:
         """List groups with their counts."""
         result, now_ms = v1.StepResult(), self._cluster.now_ms()
         for topic in [asked.topic] if asked.topic else sorted(self._groups):
             for group in sorted(self._living(topic), key=lambda one: one.settings.group):
-                unhandled = self._unhandled(group)
+                unhandled = list(self._unhandled(group))
                 due = [message for message in unhandled if message.due_ms <= now_ms]
                 result.groups.add(
                     topic=topic,
@@ -259,7 +278,7 @@ class Outbox:
                     oldest_age_ms=now_ms - due[0].due_ms if due else 0,
                     dead_letters=len(self._dead_letters(group)),
                     delayed=len(unhandled) - len(due),
-                    held=sum(bool(group.deliveries[message.id].consumer) for message in due),
+                    held=sum(message.id in group.holders for message in due),
                     shared=group.settings.shared,
                 )
         return result
