@@ -7,7 +7,7 @@ import enum
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Generic, Literal, TypeVar, overload
 
@@ -346,7 +346,7 @@ class Transaction(Generic[V]):
         payload: Value,
         *,
         key: str | None = None,
-        delay: float | None = None,
+        delay: float | timedelta | None = None,
         at: datetime | None = None,
     ) -> str:
         """Send a message if the transaction commits. `Client.consume` receives the message.

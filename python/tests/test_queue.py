@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import math
+import threading
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -50,6 +51,18 @@ def test_a_delayed_message_blocks_no_other_and_can_be_cancelled(world: World) ->
     client.run(lambda txn: txn.cancel("orders", cancelled))
     with contextlib.closing(client.consume("orders", "mail", wait=30)) as messages:
         assert [next(messages).payload for _ in range(2)] == [b"now", b"soon"]
+
+
+def test_a_wait_without_an_end_reaches_the_next_due_time_of_the_fake(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Earlier tests may have left threads, which the fake would wait for.
+    monkeypatch.setattr(threading, "active_count", lambda: 1)
+    client = FakeAft().client()
+    client.run(lambda txn: txn.emit("orders", b"1", delay=timedelta(days=3)))
+    client.put("offer", b"", ttl=2 * 86_400)
+    assert next(client.consume("orders", "mail", wait=math.inf)).payload == b"1"
+    assert client.get("offer") is None
 
 
 def test_an_ack_takes_effect_once(world: World) -> None:
@@ -112,6 +125,28 @@ def test_a_loop_outlasts_an_outage_and_a_lost_reply(caplog: pytest.LogCaptureFix
     fake.fail_next("scan", Fault.LOSE_ANSWER)
     assert next(fake.client().consume("orders", "mail", wait=math.inf)).deliveries == 1
     assert caplog.text.count("waits for the sidecar") == 1
+
+
+def test_a_short_wait_outlasts_a_longer_outage_but_not_every_one() -> None:
+    fake = FakeAft()
+    client = fake.client()
+    emit(client, b"1")
+    fake.fail_next("scan", Fault.STORE_DOWN, times=100)
+    assert [message.payload for message in client.consume("orders", "mail", wait=1)] == [b"1"]
+    fake.fail_next("scan", Fault.STORE_DOWN, times=1000)
+    for wait in (None, 1):
+        with pytest.raises(aft.StoreUnavailable):
+            next(client.consume("orders", "mail", wait=wait))
+
+
+def test_a_closed_client_renews_no_lease() -> None:
+    fake = FakeAft()
+    emit(fake.client(), b"1")
+    with fake.client() as closed:
+        forgotten = closed.consume("orders", "mail")
+        next(forgotten)
+    fake.advance(31)
+    assert payloads(fake.client()) == [b"1"]
 
 
 def test_closing_the_client_acknowledges_the_last_message(world: World) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import os
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -13,7 +15,7 @@ import aft
 import aft.aio
 from aft._wire import v1_pb2 as v1
 from aft.testing import FakeAft, Fault, _node
-from tests.responder import Responder
+from tests.responder import Responder, until
 from tests.world import World
 
 
@@ -85,6 +87,36 @@ def test_a_task_wakes_and_can_be_cancelled(world: World) -> None:
         return waiting.cancelled()
 
     assert world.awaited(use)
+
+
+@pytest.mark.parametrize("world", ["call"], indirect=True)
+def test_many_watches_and_waiters_need_few_connections(world: World) -> None:
+    def descriptors() -> int:
+        return len(os.listdir("/proc/self/fd"))
+
+    async def take_turn(client: aft.aio.AsyncClient) -> None:
+        async with client.lock("job") as lock:
+            await client.run(lambda txn: txn.increment("a"), lock=lock)
+
+    async def use(client: aft.aio.AsyncClient) -> None:
+        await client.info()
+        before = descriptors()
+        watches = [client.watch(["a"]) for _ in range(200)]
+        await asyncio.gather(*map(anext, watches))
+        woken = asyncio.gather(*map(anext, watches))
+        await client.put("a", b"0")
+        assert await woken == [{"a": b"0"}] * 200
+        assert descriptors() - before < 20
+        await asyncio.gather(*(take_turn(client) for _ in range(5)))
+        assert await anext(watches[-1]) == {"a": b"5"}
+        await asyncio.gather(*map(anext, watches[:-1]))
+        ended = asyncio.gather(*(anext(watch, None) for watch in watches))
+        await asyncio.wait([ended], timeout=0.05)
+        await client.aclose()
+        assert await ended == [None] * 200
+
+    world.awaited(use)
+    until(lambda: "aft-replies" not in [thread.name for thread in threading.enumerate()])
 
 
 def test_wrong_watches_and_older_sidecars_are_refused(client: aft.Client, responder: Responder) -> None:

@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import math
 import os
+import sys
 import time
+import weakref
 
 from aft import _telemetry
 from aft._flows import retries
 from aft._flows.messages import Message, message_of
 from aft._flows.settings import Settings
-from aft._flows.waiting import LAST_WORD_S, Closed, Line, Wait, checked_seconds, is_passing
+from aft._flows.waiting import (
+    LAST_WORD_S,
+    Closed,
+    Line,
+    Wait,
+    checked_seconds,
+    is_passing,
+    learn_features,
+)
 from aft._process import PerProcess, pid
 from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Flow, Poll, Request
-from aft._transport.background import Stop
-from aft._transport.driver import Transport
+from aft._transport.background import Stop, Waits
+from aft._transport.driver import Driver, Transport
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, InvalidRequest, quoted
 
@@ -31,6 +42,9 @@ BUSY_PAUSE_S = Poll(0.001)
 
 _leaving: PerProcess[list[tuple[str, str]]] = PerProcess(list)
 """The topics and groups of the loops that are giving their messages back."""
+
+_on_network: weakref.WeakSet[Consumer] = weakref.WeakSet()
+"""The consumers whose leases do not end with their connections."""
 
 
 class Loop:
@@ -52,10 +66,16 @@ class Loop:
         self.lease_s = None if lease is None else checked_seconds(lease, "lease", *LEASE_BOUNDS_S)
         self.what = f"the consumer of {quoted(topic)} in the group {quoted(group)}"
 
+    def new_wait(self, settings: Settings) -> Wait:
+        """Begin the wait for a message."""
+        wait = Wait(settings, self.wait_s)
+        wait.begins_again = self.wait_s > 0
+        return wait
+
     def prepare(
-        self, settings: Settings, transport: Transport, has_tasks: bool
-    ) -> Flow[type[Consumer | Receiver]]:
-        """Choose the kind of consumer that the sidecar can serve."""
+        self, settings: Settings, transport: Transport, waits: Waits, has_tasks: bool
+    ) -> Flow[type[Consumer | Receiver] | None]:
+        """Choose the kind of consumer that the sidecar can serve. ``None`` if the client was closed."""
         if has_tasks:
             # asyncio closes a dropped loop in a task that begins two turns later. Until that loop has
             # given its message back, the group seems empty.
@@ -64,10 +84,14 @@ class Loop:
         until = time.monotonic() + LAST_WORD_S
         while (self.topic, self.group) in _leaving.get() and time.monotonic() < until:
             yield BUSY_PAUSE_S
+        # A sidecar that lacked the feature may have been upgraded since.
+        if "queue" not in transport.features:
+            try:
+                yield from learn_features(settings, transport, waits, self.new_wait(settings), self.what)
+            except Closed:
+                return None
         if self.lease_s is not None:
             yield from retries.require(settings, transport, "queue")
-        elif transport.limits is None and "queue" not in transport.features:
-            yield from retries.ask_patiently(settings, Request(wants_limits=True))
         return Consumer if "queue" in transport.features else Receiver
 
 
@@ -85,6 +109,8 @@ class Consumer:
         #: The receipts of the handled messages that the sidecar has not confirmed.
         self._handled: list[str] = []
         self._begin_in_this_process()
+        if not (line.transport.is_local or line.transport.is_in_memory):
+            _on_network.add(self)
 
     def _begin_in_this_process(self) -> None:
         self._pid = pid()
@@ -107,13 +133,13 @@ class Consumer:
             self._begin_in_this_process()
         if self._held:
             self._handled, self._held = [self._held], ""
-        wait, step = Wait(line.settings, loop.wait_s), self._step()
+        wait, step = loop.new_wait(line.settings), self._step()
         # Only the socket `call` stays open for as long as the loop runs.
         step.consume.limit, step.consume.ends_with_connection = 1, line.transport.is_local
         while True:
-            step.consume.wait_ms, step.consume.handled[:] = wait.request_ms, self._handled
+            step.consume.handled[:] = self._handled
             try:
-                result = yield from line.ask(step, wait, step.consume.wait_ms)
+                result = yield from line.ask(step, wait)
             except Closed:
                 return None
             self._handled = []
@@ -129,6 +155,9 @@ class Consumer:
                 yield from line.idle(wait)
 
     def _renew(self) -> Flow[float | None]:
+        if self._line.waits.is_closed:
+            # Otherwise a loop that never goes on would hold its message until the process ends.
+            return None
         settings, step = self._line.settings, self._step()
         self._is_renewing = True
         try:
@@ -146,7 +175,7 @@ class Consumer:
     def leave(self) -> Flow[None]:
         """End the loop. A message whose body has not ended counts as failed."""
         # A forked process drops its copy of the loop, and the parent goes on.
-        if self._pid != pid():
+        if self._pid != pid() or sys.is_finalizing():
             return
         step, names = self._step(), (self._loop.topic, self._loop.group)
         step.consume.closes, step.consume.handled[:] = True, self._handled
@@ -159,12 +188,23 @@ class Consumer:
             until = time.monotonic() + LAST_WORD_S
             while self._is_renewing and time.monotonic() < until:
                 yield BUSY_PAUSE_S
-            yield from retries.ask(Request(steps=[step]), LAST_WORD_S)
+            yield from self._line.say_last(step)
         except AftError as error:
             _telemetry.logger().info("%s ends with its lease: %s", self._loop.what, error.message)
         finally:
             _leaving.get().remove(names)
             self._renewing.close()
+
+    def leave_at_exit(self) -> None:
+        """Give back the message of a loop that is still open, so that it does not wait for the lease."""
+        if self._held:
+            Driver(self._line.transport).drive(self.leave())
+
+
+@atexit.register
+def _leave_all() -> None:
+    for consumer in list(_on_network):
+        consumer.leave_at_exit()
 
 
 class Receiver:
@@ -179,12 +219,11 @@ class Receiver:
     def take(self) -> Flow[Message | None]:
         """Do what `Consumer.take` does."""
         line, receive = self._line, self._receive
-        wait = Wait(line.settings, self._loop.wait_s)
+        wait = self._loop.new_wait(line.settings)
         receive.acknowledge[:] = self._held
         while True:
-            receive.wait_ms = wait.request_ms
             try:
-                result = yield from line.ask(v1.Step(receive=receive), wait, receive.wait_ms)
+                result = yield from line.ask(v1.Step(receive=receive), wait)
             except Closed:
                 return None
             receive.start_after, receive.acknowledge[:] = result.next, []
@@ -194,13 +233,13 @@ class Receiver:
                 return Message(entry.key, receive.topic, entry.value, group=receive.group)
             if not result.next and not wait.left_s:
                 return None
-            if not result.next and line.settings.clock() < line.sent_s + receive.wait_ms / 2000:
+            if not result.next and line.settings.clock() < line.sent_s + line.waited_s / 2:
                 # This sidecar cannot wait.
                 yield wait.poll(self._loop.poll_s)
 
     def leave(self) -> Flow[None]:
         """Acknowledge the last handled message, if closing the client has kept `take` from it."""
         if self._receive.acknowledge and self._line.waits.is_closed:
-            self._receive.limit = self._receive.wait_ms = 0
+            self._receive.limit = 0
             with contextlib.suppress(AftError):
-                yield Request(steps=[v1.Step(receive=self._receive)]), LAST_WORD_S
+                yield from self._line.say_last(v1.Step(receive=self._receive))

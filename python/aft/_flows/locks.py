@@ -77,9 +77,8 @@ class Holder:
     def wait_for_turn(self, line: Line, wait: Wait) -> Flow[None]:
         """Ask until the holder has the lock. At the end of the wait, the sidecar refuses."""
         while True:
-            self._acquire.wait_ms = waits_ms = wait.request_ms
             try:
-                result = yield from line.ask(v1.Step(acquire=self._acquire), wait, waits_ms)
+                result = yield from line.ask(v1.Step(acquire=self._acquire), wait)
             except Closed:
                 raise InvalidRequest(f"the client was closed while it waited for {self.what}") from None
             if self._note_lease(result, line.sent_s):

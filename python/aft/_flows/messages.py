@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from aft._flows import autocommit, retries
 from aft._flows.settings import Settings
@@ -82,7 +82,7 @@ def message_of(topic: str, group: str, queued: v1.QueuedMessage) -> Message:
 
 
 def emit_step(
-    topic: str, payload: Value, key: str | None, delay: float | None, at: datetime | None
+    topic: str, payload: Value, key: str | None, delay: float | timedelta | None, at: datetime | None
 ) -> v1.Step:
     """Check the arguments of an emit."""
     emit = v1.Emit(topic=checked_name(topic, "topic"), payload=bytes(encoded(BYTES, topic, payload)))
@@ -90,6 +90,8 @@ def emit_step(
         emit.key = checked_name(key, "key")
     if delay is not None and at is not None:
         raise InvalidRequest("a message takes delay or at, not both")
+    if isinstance(delay, timedelta):
+        delay = delay.total_seconds()
     if delay is not None:
         # A computed delay of 0 still makes a message that can be cancelled.
         emit.delay_ms = max(math.ceil(checked_seconds(delay, "delay", 0, DELAY_MAX_S) * 1000), 1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 import time
 
 from aft import _telemetry
@@ -34,11 +35,20 @@ class Closed(Exception):
 
 
 class Wait:
-    """The time for which a user waits."""
+    """The time for which a user waits. One request waits for at most ``request_s``."""
 
-    def __init__(self, settings: Settings, seconds: float) -> None:
+    begins_again = False
+    """Whether the wait outlasts any outage as it does a restart, and begins again after the outage."""
+
+    def __init__(self, settings: Settings, seconds: float, request_s: float = REQUEST_WAIT_S) -> None:
         self._clock = settings.clock
-        self._until = settings.clock() + seconds
+        self._seconds = seconds
+        self._request_s = request_s
+        self.begin()
+
+    def begin(self) -> None:
+        """Let the whole wait count from now."""
+        self._until = self._clock() + self._seconds
         self._began_s = time.monotonic()
 
     @property
@@ -49,7 +59,7 @@ class Wait:
     @property
     def request_ms(self) -> int:
         """How long the next request waits."""
-        return math.ceil(min(self.left_s, REQUEST_WAIT_S) * 1000)
+        return math.ceil(min(self.left_s, self._request_s) * 1000)
 
     def poll(self, seconds: float) -> Poll:
         """Make the pause before the next request to a sidecar that cannot wait."""
@@ -68,51 +78,98 @@ class Line:
         self._what = what
         #: When the last request was sent.
         self.sent_s = 0.0
+        #: For how long the last request could wait, in seconds.
+        self.waited_s = 0.0
 
-    def ask(self, step: v1.Step, wait: Wait, waits_ms: int) -> Flow[v1.StepResult]:
-        """Take a step that waits for ``waits_ms``. An outage is outlasted until the end of ``wait``."""
-        settings, has_failed = self.settings, False
-        restart_until = math.inf
+    def ask(self, step: v1.Step, wait: Wait) -> Flow[v1.StepResult]:
+        """Take a step that has ``wait_ms``. An outage is outlasted until the end of ``wait``."""
+        settings = self.settings
+        restart_until = wait_until = None
         while True:
             try:
-                reply = yield from self._send(step, waits_ms)
+                reply = yield from self._send(step, wait.request_ms)
             except AftError as error:
-                if not has_failed:
-                    restart_until = settings.clock() + settings.restart_deadline_s
-                left_s = max(wait.left_s, restart_until - settings.clock() if error.is_restart else 0)
+                is_first, now_s = restart_until is None, settings.clock()
+                if restart_until is None or wait_until is None:
+                    restart_until, wait_until = now_s + settings.restart_deadline_s, now_s + wait.left_s
+                is_like_restart = error.is_restart or wait.begins_again
+                left_s = (max(wait_until, restart_until) if is_like_restart else wait_until) - now_s
                 if not (is_passing(error) and left_s > 0) or _is_first_watch_refused(step, error):
                     raise
-                if not has_failed:
-                    _telemetry.logger().warning(
-                        "%s waits for the sidecar: %s", self._what, error.message
-                    )
-                has_failed = True
+                if is_first:
+                    _log_outage(self._what, error)
             else:
-                if has_failed:
+                if restart_until is not None:
                     _telemetry.logger().info("%s goes on", self._what)
                 return reply.results[0]
             yield min(retries.poll_pause_s(settings.draw()), left_s)
+            if wait.begins_again:
+                wait.begin()
 
-    def _send(self, step: v1.Step, waits_ms: int) -> Flow[Reply]:
+    def _send(self, step: v1.Step, wait_ms: int) -> Flow[Reply]:
+        getattr(step, str(step.WhichOneof("step"))).wait_ms = wait_ms
         request, session = Request(steps=[step]), self.settings.session
         if session.news is not session.seen:
             request.MergeFromString(session.fields(self.transport.is_local))
+        self.sent_s, self.waited_s = self.settings.clock(), wait_ms / 1000
         with self.waits.interrupted_by(self.transport.interrupt):
             if self.waits.is_closed:
                 raise Closed
-            self.sent_s = self.settings.clock()
             try:
-                return (yield from retries.ask(request, self.settings.deadline_s + waits_ms / 1000))
+                return (yield from retries.ask(request, self.settings.deadline_s + self.waited_s))
             except (AftError, ValueError):
                 # gRPC raises a `ValueError` for a channel that was closed just before the call.
                 if self.waits.is_closed:
                     raise Closed from None
                 raise
+            except BaseException:
+                # The thread that serves a cancelled task would go on waiting, and could take a message.
+                if not self.transport.is_local:
+                    self.transport.interrupt()
+                raise
+
+    def say_last(self, step: v1.Step) -> Flow[None]:
+        """Take the step that ends a loop or a watch, also for a closed client."""
+        # At its very end, Python drops open loops, and can neither import nor start a thread.
+        if sys.is_finalizing():
+            return
+        request = Request(steps=[step])
+        try:
+            yield from retries.ask(request, LAST_WORD_S)
+        except (SidecarUnavailable, ValueError):
+            if not self.waits.is_closed:
+                raise
+            # The interruption of the last wait may have hit this request.
+            yield from retries.ask(request, LAST_WORD_S)
 
     def idle(self, wait: Wait) -> Flow[None]:
         """Pause after a reply without news. Only the fake needs that: its requests do not wait."""
         if self.transport.is_in_memory:
             yield wait.poll(REQUEST_WAIT_S)
+
+
+def learn_features(
+    settings: Settings, transport: Transport, waits: Waits, wait: Wait, what: str
+) -> Flow[None]:
+    """Greet the sidecar before a wait. A restart may take the whole wait, but no sidecar is an error."""
+    until = settings.clock() + max(wait.left_s, settings.restart_deadline_s)
+    has_waited = False
+    while True:
+        try:
+            yield from retries.ask(Request(wants_limits=True), settings.deadline_s)
+            return
+        except AftError as error:
+            if waits.is_closed:
+                raise Closed from None
+            pause_s = retries.restart_pause_s(settings, error, until, has_waited=True)
+            if not has_waited:
+                _log_outage(what, error)
+        has_waited = True
+        yield pause_s
+
+
+def _log_outage(what: str, error: AftError) -> None:
+    _telemetry.logger().warning("%s waits for the sidecar: %s", what, error.message)
 
 
 def is_passing(error: AftError) -> bool:

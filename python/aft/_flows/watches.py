@@ -8,13 +8,24 @@ from collections.abc import Iterable
 from typing import Any
 
 from aft._flows import retries
-from aft._flows.waiting import LAST_WORD_S, Closed, Line, Wait
+from aft._flows.settings import Settings
+from aft._flows.waiting import Closed, Line, Wait, learn_features
 from aft._process import pid
 from aft._protocol.arguments import checked_prefix, distinct_keys
-from aft._protocol.flow import Flow, Request
+from aft._protocol.flow import Flow
 from aft._protocol.replies import values_of
+from aft._transport.background import Waits
+from aft._transport.driver import Transport
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, InvalidRequest
+
+WHAT = "a watch"
+
+LOCAL_WAIT_S = 60.0
+"""How long one request waits, in seconds. An idle watch costs one request in this time."""
+
+NETWORK_WAIT_S = 20.0
+"""The same on the network, where a connection can go silent, and proxies end long requests."""
 
 
 class Watcher:
@@ -36,16 +47,20 @@ class Watcher:
         self._staged: dict[str, v1.Entry] = {}
         self._is_first = True
 
+    def prepare(self, settings: Settings, transport: Transport, waits: Waits) -> Flow[None]:
+        """Raise ``Unsupported`` if the sidecar has no watches."""
+        if "watch" not in transport.features:
+            with contextlib.suppress(Closed):
+                yield from learn_features(settings, transport, waits, Wait(settings, math.inf), WHAT)
+                yield from retries.require(settings, transport, "watch")
+
     def next_state(self, line: Line) -> Flow[dict[str, Any] | None]:
         """Wait for what the user sees next. ``None`` if the client was closed."""
         settings, watch = line.settings, self._watch
-        wait = Wait(settings, math.inf)
-        if self._is_first:
-            yield from retries.require(settings, line.transport, "watch")
+        wait = Wait(settings, math.inf, LOCAL_WAIT_S if line.transport.is_local else NETWORK_WAIT_S)
         while True:
-            watch.wait_ms = wait.request_ms
             try:
-                result = yield from line.ask(v1.Step(watch=watch), wait, watch.wait_ms)
+                result = yield from line.ask(v1.Step(watch=watch), wait)
             except Closed:
                 return None
             watch.cursor, self._pid = result.cursor or watch.cursor, pid()
@@ -70,12 +85,12 @@ class Watcher:
         self._is_first = False
         return [staged[key] for key in self._watch.keys] if self._watch.keys else news
 
-    def stop(self) -> Flow[None]:
+    def stop(self, line: Line) -> Flow[None]:
         """Free the watch's place in the sidecar. Without this, the sidecar frees it a little later."""
         if self._watch.cursor and self._pid == pid():
             step = v1.Step(watch=v1.Watch(cursor=self._watch.cursor, stops=True))
             with contextlib.suppress(AftError):
-                yield Request(steps=[step]), LAST_WORD_S
+                yield from line.say_last(step)
 
 
 def _version_of(entry: v1.Entry) -> int | None:

@@ -15,6 +15,9 @@ Step: TypeAlias = Callable[[], "float | None"]
 
 Stop: TypeAlias = Callable[[], object]
 
+INTERRUPT_PAUSE_S = 0.05
+"""Pause between two interruptions of the waits of a closed client."""
+
 
 def repeat_in_thread(step: Step, first_pause_s: float) -> Stop:
     """Call a step again and again. A thread goes on while the user's code blocks an event loop."""
@@ -26,9 +29,9 @@ def repeat_in_thread(step: Step, first_pause_s: float) -> Stop:
             while pause_s is not None and not stopped.wait(pause_s):
                 pause_s = step()
         except Exception:
-            _telemetry.logger().exception("the renewal of a lease has ended")
+            _telemetry.logger().exception("the background work of a client has failed")
 
-    threading.Thread(target=repeat, name="aft-renewal", daemon=True).start()
+    threading.Thread(target=repeat, name="aft-background", daemon=True).start()
     return stopped.set
 
 
@@ -52,6 +55,17 @@ class Waits:
     def close(self) -> None:
         """End the waits of this process."""
         self.is_closed = True
-        for interrupt, owner in self._interrupts.copy().items():
-            if owner == pid():
-                interrupt()
+        if self._interrupt_all():
+            # Python starts no thread while it exits.
+            with contextlib.suppress(RuntimeError):
+                repeat_in_thread(self._interrupt_again, INTERRUPT_PAUSE_S)
+
+    def _interrupt_all(self) -> bool:
+        own = [interrupt for interrupt, owner in self._interrupts.copy().items() if owner == pid()]
+        for interrupt in own:
+            interrupt()
+        return bool(own)
+
+    def _interrupt_again(self) -> float | None:
+        """Interrupt the requests that had not connected yet at the last interruption."""
+        return INTERRUPT_PAUSE_S if self._interrupt_all() else None

@@ -55,6 +55,10 @@ class Transport(Stepwise):
         """Make a transport to the same sidecar, with connections of its own."""
         raise NotImplementedError
 
+    def for_waiting(self) -> Transport:
+        """Make a transport for one watch or waiter, which may share a socket with other waits."""
+        return self.another()
+
     def interrupt(self) -> None:
         """Let the requests in progress fail, from any thread. Later requests connect again."""
 
@@ -134,9 +138,10 @@ class Driver:
                 _telemetry.report_failed_callback(callback)
 
     @contextlib.contextmanager
-    def apart(self) -> Iterator[Driver]:
+    def apart(self, may_share: bool = False) -> Iterator[Driver]:
         """Lend a driver with connections of its own, so that long waits hold up no other call."""
-        own = Driver(self.transport.another(), self._sleep)
+        transport = self.transport.for_waiting() if may_share else self.transport.another()
+        own = Driver(transport, self._sleep)
         try:
             yield own
         finally:

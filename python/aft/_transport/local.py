@@ -40,6 +40,7 @@ from aft.errors import AftError, InvalidRequest, SidecarUnavailable
 
 if TYPE_CHECKING:
     from aft._older.steps import Limits, SingleStep
+    from aft._transport.multiplexed import Multiplexer
 
 T = TypeVar("T")
 Channel: TypeAlias = CallChannel | ZmqChannel
@@ -50,6 +51,10 @@ CHANNELS_MAX = 128
 
 IDLE_CHANNELS_MAX = 16
 """How many idle channels stay open."""
+
+
+UNSHARED_WAITS_MAX = 8
+"""How many watches and waiters have connections of their own, which wake faster. Others share one."""
 
 
 POLL_PAUSES_S = (0.0005, 0.02)
@@ -145,6 +150,9 @@ class LocalTransport(Transport):
         self._channels = PerProcess(lambda: Channels(directory), Channels.release_after_fork)
         #: The channels that an event loop has opened in the place of this transport.
         self.lent: weakref.WeakSet[CallChannel] = weakref.WeakSet()
+        #: What `for_waiting` has made, for as long as it is in use.
+        self._unshared: weakref.WeakSet[LocalTransport] = weakref.WeakSet()
+        self._multiplexer: Callable[[], Multiplexer | None] = lambda: None
         _open_transports.add(self)
 
     @property
@@ -166,6 +174,17 @@ class LocalTransport(Transport):
         other._batching, other._older = self._batching, self._older
         other.limits, other.features = self.limits, self.features
         return other
+
+    def for_waiting(self) -> Transport:
+        if len(self._unshared) < UNSHARED_WAITS_MAX:
+            self._unshared.add(own := self.another())
+            return own
+        # Most programs have few waits, and should not wait for this import.
+        from aft._transport.multiplexed import MultiplexedTransport, Multiplexer
+
+        multiplexer = self._multiplexer() or Multiplexer(self.directory)
+        self._multiplexer = weakref.ref(multiplexer)
+        return MultiplexedTransport(multiplexer)
 
     def interrupt(self) -> None:
         for channel in (*self._channels.get().all_open(), *self.lent):

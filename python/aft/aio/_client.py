@@ -26,7 +26,7 @@ from aft._flows.options import Options
 from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_deadline, settings_for
 from aft._flows.waiting import Line, check_is_open
-from aft._flows.watches import Watcher
+from aft._flows.watches import WHAT, Watcher
 from aft._functions.calls import given
 from aft._functions.streams import renewing_partial
 from aft._maps import AsyncMap
@@ -447,14 +447,16 @@ class AsyncClient(AsyncRunner[V]):
         return self._watch(Watcher(keys, prefix))
 
     async def _watch(self, watcher: Watcher) -> AsyncGenerator[dict[str, V | None], None]:
-        check_is_open(self._driver.waits)
-        with self._driver.apart() as own:
-            line = Line(self._settings, own.transport, self._driver.waits, "a watch")
+        driver, settings = self._driver, self._settings
+        check_is_open(driver.waits)
+        await driver.drive(watcher.prepare(settings, driver.transport, driver.waits))
+        with driver.apart(may_share=True) as own:
+            line = Line(settings, own.transport, driver.waits, WHAT)
             try:
                 while (state := await own.drive(watcher.next_state(line))) is not None:
                     yield state
             finally:
-                await own.drive(watcher.stop())
+                await own.drive(watcher.stop(line))
 
     def consume(
         self,
@@ -479,16 +481,22 @@ class AsyncClient(AsyncRunner[V]):
         exists from its first request until 7 days after its last one.
 
         The iteration ends when the client is closed, or when no message has come for ``wait`` seconds
-        and none is paused; by default at once. The wait outlasts restarts of the sidecar and the store.
-        With ``poll`` it has no end by default, and asks a sidecar that cannot wait after this number of
-        seconds.
+        and none is paused; by default at once. A loop that waits outlasts restarts of the sidecar and
+        the store, and then begins its wait again.
+
+        With ``poll``, the wait has no end by default. The loop then asks a sidecar that cannot wait
+        after this number of seconds.
         """
         return self._consume(Loop(topic, group, poll, wait, lease))
 
     async def _consume(self, loop: Loop) -> AsyncGenerator[Message, None]:
         driver, settings = self._driver, self._settings
         check_is_open(driver.waits)
-        kind = await driver.drive(loop.prepare(settings, driver.transport, driver.has_tasks))
+        kind = await driver.drive(
+            loop.prepare(settings, driver.transport, driver.waits, driver.has_tasks)
+        )
+        if kind is None:
+            return
         with driver.apart() as own:
             consumer = kind(loop, Line(settings, own.transport, driver.waits, loop.what))
             try:

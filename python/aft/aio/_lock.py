@@ -75,7 +75,7 @@ class AsyncLock:
         driver, wait = self._driver, Wait(self._settings, self._wait_s)
         if await driver.drive(holder.take_if_free(driver.transport, wait)):
             return
-        with driver.apart() as own:
+        with driver.apart(may_share=True) as own:
             line = Line(self._settings, own.transport, driver.waits, holder.what)
             await own.drive(holder.wait_for_turn(line, wait))
 

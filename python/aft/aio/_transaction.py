@@ -6,7 +6,7 @@ import enum
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import Any, Generic, Literal, NoReturn, TypeVar, overload
 
@@ -349,7 +349,7 @@ class AsyncTransaction(Generic[V]):
         payload: Value,
         *,
         key: str | None = None,
-        delay: float | None = None,
+        delay: float | timedelta | None = None,
         at: datetime | None = None,
     ) -> str:
         """Send a message if the transaction commits. `AsyncClient.consume` receives the message.

@@ -22,7 +22,7 @@ from aft._functions.calls import call_coroutine_function
 from aft._process import PerProcess
 from aft._protocol.encoding import Encoded, Sendable, parsed, serialized
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
-from aft._protocol.replies import undo
+from aft._protocol.replies import away, undo
 from aft._protocol.sidecar import too_large
 from aft._transport.background import Waits
 from aft._transport.call_channel import CONNECT_RETRY_S, CallChannel, parts_of
@@ -30,6 +30,7 @@ from aft._transport.driver import HELLO, TURN_WAIT_S, UNDO_S, Driver, Transport
 from aft._transport.failures import is_from_signal_handler, not_answered, not_sent
 from aft._transport.frames import TRANSACT
 from aft._transport.local import CHANNELS_MAX, IDLE_CHANNELS_MAX, LocalTransport, explain, is_stale
+from aft._transport.multiplexed import MultiplexedTransport
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable
 
 T = TypeVar("T")
@@ -118,6 +119,8 @@ class AsyncDriver:
             return answer
         if self._is_closed:
             raise InvalidRequest("the client is closed")
+        if isinstance(transport, MultiplexedTransport):
+            return await _reply_within(transport.submit(request), within_s)
         channels = self._channels_of_loop()
         try:
             if not await _acquire(channels.turns, until):
@@ -189,9 +192,10 @@ class AsyncDriver:
         return None
 
     @contextlib.contextmanager
-    def apart(self) -> Iterator[AsyncDriver]:
+    def apart(self, may_share: bool = False) -> Iterator[AsyncDriver]:
         """Lend a driver with connections of its own, so that long waits hold up no other call."""
-        own = AsyncDriver(self.transport.another(), self._sleep)
+        transport = self.transport.for_waiting() if may_share else self.transport.another()
+        own = AsyncDriver(transport, self._sleep)
         try:
             yield own
         finally:
@@ -284,6 +288,17 @@ def _release_after_fork(inherited: list[_Channels]) -> None:
 
 def _too_many() -> SidecarUnavailable:
     return not_sent(f"{CHANNELS_MAX} other requests were under way all the time", None)
+
+
+async def _reply_within(submitted: Future[Reply], within_s: float) -> Reply:
+    reply = asyncio.wrap_future(submitted)
+    try:
+        await asyncio.wait({reply}, timeout=within_s)
+        if not reply.done():
+            raise away(not_answered(within_s, None))
+        return reply.result()
+    finally:
+        reply.cancel()
 
 
 async def _connect(transport: LocalTransport, request: Sendable, until: float) -> CallChannel | None:
