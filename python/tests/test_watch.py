@@ -43,6 +43,14 @@ def test_a_prefix_shows_changes_deletions_and_expiries(world: World) -> None:
         assert {"k/2": None} in itertools.islice(changes, 2)
 
 
+def test_large_values_arrive_on_own_and_shared_connections(world: World) -> None:
+    values = {"k/1": b"1" * 200_000, "k/2": b"2"}
+    world.client.put_many(values)
+    with contextlib.ExitStack() as stack:
+        for chosen in [{"prefix": "k/"}, {"keys": list(values)}] * 5:
+            assert next(stack.enter_context(contextlib.closing(world.client.watch(**chosen)))) == values
+
+
 def test_a_watch_outlasts_an_outage_and_misses_no_deletion(caplog: pytest.LogCaptureFixture) -> None:
     fake = FakeAft({"k/1": b"1", "k/2": b"2"})
     changes = fake.client().watch(prefix="k/")

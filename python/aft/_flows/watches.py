@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from aft._flows import retries
 from aft._flows.settings import Settings
@@ -26,6 +26,12 @@ LOCAL_WAIT_S = 60.0
 
 NETWORK_WAIT_S = 20.0
 """The same on the network, where a connection can go silent, and proxies end long requests."""
+
+
+class _State(NamedTuple):
+    """A state to show. A `StepResult` cannot hold the stand-in for an entry with a large value."""
+
+    entries: list[v1.Entry]
 
 
 class Watcher:
@@ -68,7 +74,7 @@ class Watcher:
                 self._staged = {key: v1.Entry(key=key) for key in self._held}
             self._staged.update((entry.key, entry) for entry in result.entries)
             if result.is_complete and (state := self._complete()) is not None:
-                return values_of(v1.StepResult(entries=state), settings.codec)
+                return values_of(_State(state), settings.codec)
             yield from line.idle(wait)
 
     def _complete(self) -> list[v1.Entry] | None:

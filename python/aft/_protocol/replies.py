@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, Protocol
 
 from aft._protocol.flow import Reply, Request
 from aft._version import VERSION
@@ -54,6 +55,13 @@ _EXCEPTIONS: dict[str, type[AftError]] = {
     "WRONG_NODE": TransactionAborted,
     "INTERNAL": AftError,
 }
+
+
+class HasEntries(Protocol):
+    """The result of a step, or a state of a watch."""
+
+    @property
+    def entries(self) -> Iterable[v1.Entry]: ...
 
 
 def error_of(reply: Reply, id: str | None, attempt: str | None = None) -> AftError:  # noqa: A002
@@ -119,7 +127,7 @@ def undo(request: Request, reply: Reply) -> Request | None:
     return None
 
 
-def values_of(result: v1.StepResult, codec: Codec[Any] = BYTES) -> dict[str, Any]:
+def values_of(result: HasEntries, codec: Codec[Any] = BYTES) -> dict[str, Any]:
     """Give the values that a get has read, by key."""
     found: dict[str, Any] = {}
     for entry in result.entries:
