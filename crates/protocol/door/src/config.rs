@@ -21,7 +21,7 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest time for which work may ask to be remembered.
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// The fields of a request that some releases ignore.
-const FEATURES: &[&str] = &["confirm", "fresh", "locks", "ranges", "remember", "watch"];
+const FEATURES: &[&str] = &["confirm", "fresh", "locks", "queue", "ranges", "remember", "watch"];
 
 /// What the door needs to know beside the configuration of its node.
 #[derive(Debug, Clone)]

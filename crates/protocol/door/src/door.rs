@@ -17,7 +17,7 @@ use crate::config::WAITING_BYTES_MAX;
 use crate::contest::Contest;
 use crate::failure::refused;
 use crate::log_scans::LogScans;
-use crate::outbox::{self, Topics};
+use crate::outbox::{self, Queues};
 use crate::plan::{End, Once, Plan, Target, level_of};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
@@ -27,9 +27,7 @@ use aft_api::ErrorCode;
 use aft_api::v1::{Failure, TransactRequest, TransactResponse};
 use aft_core::timers::Timers;
 use aft_core::{AttemptId, Map, TransactionId};
-use aft_node::{
-    AttemptEnd, Branch, ClientReply, Effect, Event, Node, Now, PeerMessage, Refusal, RequestId,
-};
+use aft_node::{Branch, ClientReply, Effect, Event, Node, Now, Refusal, RequestId};
 
 /// Identifies a request until its response. The driver chooses the number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -135,7 +133,7 @@ impl Door {
             lock_waiters: Default::default(),
             answers: Map::with_hasher(hasher.clone()),
             turns: Turns::new(),
-            topics: Topics::default(),
+            queues: Queues::new(seed),
             watches: Default::default(),
             log_scans: LogScans::default(),
         };
@@ -282,15 +280,8 @@ impl Door {
         let state = || self.shared.state.lock();
         crate::locks::before(&self.shared, event);
         match event {
-            Event::CommitsInLog(commits) => state().note_messages(commits),
-            Event::Peer(PeerMessage::Commits(batch)) => state().note_messages(&batch.commits),
-            Event::Peer(PeerMessage::RecoveredCommits(found)) => {
-                state().note_messages(&found.commits);
-            }
             Event::LogScanStarted => state().log_scan_started(node),
             Event::LogScanFinished => state().log_scan_finished(),
-            // The skipped commits may have messages.
-            Event::LogSkipped => state().wake_consumers(),
             Event::Drain => {
                 let mut state = state();
                 state.is_draining = true;
@@ -305,13 +296,15 @@ impl Door {
     pub fn after(&mut self, effect: &Effect) {
         let Effect::Ended { attempt, end } = effect else { return };
         let mut state = self.shared.state.lock();
-        if let AttemptEnd::Committed(commit) = end {
-            state.note_messages(std::slice::from_ref(commit));
-        }
         state.attempt_ended(attempt);
         state.note_end_for_locks(end);
         drop(state);
         self.forget(attempt);
+    }
+
+    /// Notes that a connection has closed. Its waiting consumers take no message, and leases that depend on it end.
+    pub fn closed(&mut self, connection: u64) {
+        self.shared.state.lock().connection_closed(connection);
     }
 
     /// Whether the reply to a request of the node belongs to the door. The driver keeps its own ids below 2^62.
@@ -350,11 +343,11 @@ impl Door {
                 drop(state);
                 self.poll(task);
             } else {
-                let topic = state.topics.next_to_tidy()?;
+                let job = state.queues.next_job()?;
                 drop(state);
                 let task = self.new_task(now.elapsed);
                 self.spawn(task.id, None, async move {
-                    outbox::tidy(task, topic).await;
+                    outbox::run(task, job).await;
                     Done::default()
                 });
             }
@@ -473,7 +466,7 @@ impl Door {
             && state.turns.is_empty()
             && state.lock_waiters.is_empty()
             && state.answers.is_empty()
-            && state.topics.is_empty()
+            && state.queues.is_empty()
             && state.watches.is_empty()
             && state.log_scans.is_empty()
     }

@@ -276,10 +276,12 @@ fn target(
             false => malformed("a watch is no part of a transaction"),
         };
     }
-    if let Some(asked) = outbox::Request::take(&mut request.steps, caller)? {
+    if let Some(asked) = outbox::Request::take(&mut request.steps, caller, shared.node.guards)? {
         return match is_alone && request.end.is_none() && once.id.is_none() {
             true => Ok(Target::Outbox(asked)),
-            false => malformed("receive and declare are no parts of a transaction"),
+            false => malformed(
+                "consume, receive, declare, groups, peek and redrive are no parts of a transaction",
+            ),
         };
     }
     if let Some(asked) = locks::Request::take(&mut request.steps, caller)? {

@@ -42,11 +42,7 @@ pub(crate) enum Step {
         amount: Amount,
         change: Change,
     },
-    /// The keys of the topic's messages begin with `prefix`.
-    Emit {
-        prefix: String,
-        payload: Bytes,
-    },
+    Outbox(outbox::Step),
 }
 
 pub(crate) struct Scan {
@@ -68,8 +64,9 @@ pub(crate) struct Change {
 impl Step {
     /// Whether the node can do these steps as one event without an attempt.
     pub(crate) fn need_no_attempt(steps: &[Self]) -> bool {
-        let is_blind = |step: &Self| {
-            matches!(step, Self::Put(_) | Self::Emit { .. }) && !step.keeps_lifetime()
+        let is_blind = |step: &Self| match step {
+            Self::Outbox(step) => step.is_blind(),
+            _ => matches!(step, Self::Put(_)) && !step.keeps_lifetime(),
         };
         matches!(steps, [Self::Get { .. } | Self::Scan(_)]) || steps.iter().all(is_blind)
     }
@@ -80,7 +77,7 @@ impl Step {
     }
 
     pub(crate) fn writes(&self) -> bool {
-        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Emit { .. })
+        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Outbox(_))
     }
 
     /// Whether this step shows stored values to the client.
@@ -119,7 +116,8 @@ impl Step {
     /// The lowest level at which the commit guards all keys that the steps rely on.
     pub(crate) fn isolation_of(steps: &[Self]) -> Isolation {
         let mut guarded: BTreeSet<_> = steps.iter().filter_map(Self::guarded_key).collect();
-        if guarded.is_empty() {
+        let acknowledges = |step: &Self| matches!(step, Self::Outbox(step) if !step.is_blind());
+        if guarded.is_empty() && !steps.iter().any(acknowledges) {
             return Isolation::ReadAtomic;
         }
         for change in steps.iter().flat_map(Self::changes) {
@@ -137,7 +135,10 @@ impl Step {
             Self::Fence(fence) => ("work under the lock", Some(fence.name())),
             Self::Check(check) => ("a conditional write of", Some(check.key.as_str())),
             Self::Add { change, .. } => ("an increment of", Some(change.key.as_str())),
-            Self::Emit { prefix, .. } => ("a message below", Some(prefix.as_str())),
+            Self::Outbox(step) => {
+                let (what, about) = step.summary();
+                return format!("{what} {:?}", abbreviated(&about));
+            }
         };
         format!("{what} {:?}", abbreviated(key.unwrap_or_default()))
     }
@@ -212,9 +213,13 @@ impl<'a> Steps<'a> {
                 let change = v1::Change { key, ttl_ms, expires_ms, keep_ttl, ..Default::default() };
                 Step::Add { amount: Amount::parse(&amount)?, change: self.change(change)? }
             }
-            Some(Sent::Emit(v1::Emit { topic, payload, .. })) => {
-                let prefix = outbox::messages_of(&topic, self.caller)?;
-                Step::Emit { prefix, payload: self.detached(payload) }
+            Some(Sent::Emit(emit)) => {
+                let emit = v1::Emit { payload: self.detached(emit.payload), ..emit };
+                Step::Outbox(outbox::Step::emit(emit, self.caller)?)
+            }
+            Some(Sent::Cancel(cancel)) => Step::Outbox(outbox::Step::cancel(&cancel, self.caller)?),
+            Some(Sent::Ack(ack)) => {
+                Step::Outbox(outbox::Step::ack(&ack, self.caller, self.guards)?)
             }
             _ => {
                 return Err(invalid(
@@ -393,10 +398,8 @@ impl<'a> Work<'a> {
                         Some(&read),
                     );
                 }
-                Step::Emit { prefix, payload } => {
-                    result.message_id = self.task.state().new_message_id();
-                    let key = outbox::key(&[prefix, &result.message_id])?;
-                    self.writes.push((key, payload.clone().into()));
+                Step::Outbox(step) => {
+                    result = Box::pin(step.take(self.task, self.txn, &mut self.writes)).await?;
                 }
             }
             self.count(&result)?;

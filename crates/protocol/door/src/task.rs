@@ -13,7 +13,7 @@ use crate::failure::{mismatch, refused};
 use crate::locks::Waiters;
 use crate::log_scans::LogScans;
 use crate::losses::Losses;
-use crate::outbox::Topics;
+use crate::outbox::Queues;
 use crate::turns::Turns;
 use crate::watch::Watches;
 use crate::{Caller, Config};
@@ -61,7 +61,7 @@ pub(crate) struct State {
     pub(crate) lock_waiters: Waiters,
     pub(crate) answers: Map<TaskId, Answer>,
     pub(crate) turns: Turns,
-    pub(crate) topics: Topics,
+    pub(crate) queues: Queues,
     pub(crate) watches: Watches,
     pub(crate) log_scans: LogScans,
 }

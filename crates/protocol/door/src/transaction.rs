@@ -63,6 +63,13 @@ pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
     if let Some(lost) = result.as_ref().err().and_then(locks::as_lost) {
         result = Box::pin(request.lose_lock(lost)).await;
     }
+    // An earlier copy of the request may be what has handled the message.
+    if let Err(lost) = &result
+        && lost.reason == outbox::MESSAGE_LOST
+        && plan.is_whole()
+    {
+        result = Box::pin(request.lose_lock(lost.clone())).await;
+    }
     let Request { task, mut reply, mut left, contest, .. } = request;
     match &mut left {
         Some(left) => left.contest = contest,

@@ -67,4 +67,76 @@ pub struct Declaration {
     /// The topic of the dead letters, escaped as the name of an id is.
     #[prost(string, tag = "2")]
     pub dead_letter_topic: ::prost::alloc::string::String,
+    /// The consumers share the messages.
+    #[prost(bool, tag = "3")]
+    pub shared: bool,
+    /// The pause after the first failure, and the longest pause. 0 for the defaults.
+    #[prost(uint32, tag = "4")]
+    pub pause_ms: u32,
+    #[prost(uint32, tag = "5")]
+    pub pause_max_ms: u32,
+}
+/// Who holds which messages of a group: the value of `_aft.groups/.state/TOPIC/GROUP`. Times are nanoseconds since the Unix epoch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupState {
+    #[prost(message, repeated, tag = "1")]
+    pub consumers: ::prost::alloc::vec::Vec<Consumer>,
+    /// A node begins its search for messages at this time. Earlier messages are handled, and their transactions are over.
+    #[prost(fixed64, tag = "2")]
+    pub floor_ns: u64,
+    /// The time of the oldest unhandled message that the writer knew. A running transaction may still commit an older one.
+    #[prost(fixed64, tag = "3")]
+    pub head_ns: u64,
+}
+/// A consumer that holds messages, or is the active one of its group.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Consumer {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// When its last request came, and the length of its lease. The length is 0 after its connection has closed.
+    #[prost(fixed64, tag = "2")]
+    pub seen_ns: u64,
+    #[prost(uint32, tag = "3")]
+    pub lease_ms: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub held: ::prost::alloc::vec::Vec<Delivery>,
+    /// A random number of the door that it uses, and its connection there. `door` is 0 for a Receive over the network.
+    #[prost(fixed64, tag = "5")]
+    pub door: u64,
+    #[prost(uint64, tag = "6")]
+    pub connection: u64,
+    /// The consumer is a loop of Receive steps.
+    #[prost(bool, tag = "7")]
+    pub is_receive: bool,
+    /// The loop has gone on without acknowledging a message, so paused messages do not hold it up.
+    #[prost(bool, tag = "8")]
+    pub skips_paused: bool,
+}
+/// A message that a consumer holds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Delivery {
+    #[prost(string, tag = "1")]
+    pub message_id: ::prost::alloc::string::String,
+    /// The `ended` of the message's history when the delivery began. The receipt has this number.
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// How often the group has got the message, including this time.
+    #[prost(uint32, tag = "3")]
+    pub count: u32,
+}
+/// The deliveries of a message that have ended without an acknowledgement: the value of
+/// `_aft.acknowledged/TOPIC/ID/GROUP.deliveries`. Releases before 0.4.0 store only `count`, as decimal text.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct History {
+    /// The deliveries that have reached a consumer.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// All of them, including returned ones.
+    #[prost(uint32, tag = "2")]
+    pub ended: u32,
+    /// When the last one failed, and the pause from then on.
+    #[prost(fixed64, tag = "3")]
+    pub failed_ns: u64,
+    #[prost(uint32, tag = "4")]
+    pub pause_ms: u32,
 }

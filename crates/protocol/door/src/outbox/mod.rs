@@ -1,185 +1,108 @@
-//! The outbox: messages that transactions emit, and the groups that consume them.
+//! The outbox: messages that transactions emit, and the groups that consume them as queues.
 //!
 //! Everything is a key, so a message exists if and only if its transaction has committed:
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `_aft.messages/TOPIC/ID` | the payload. Ids sort by the time of the emit |
+//! | `_aft.messages/TOPIC/ID` | the payload. [Ids](ids) sort by the time at which the message is due |
 //! | `_aft.groups/TOPIC/GROUP` | none; the group exists while the key does |
-//! | `_aft.groups/TOPIC.declared/GROUP` | the [`Declaration`] |
+//! | `_aft.groups/TOPIC.declared/GROUP` | the [`Declaration`](crate::records::Declaration) |
+//! | `_aft.groups/.state/TOPIC/GROUP` | the [`GroupState`](crate::records::GroupState): consumers, and the messages that they hold |
 //! | `_aft.acknowledged/TOPIC/ID/GROUP` | none; the group has handled the message |
-//! | `_aft.acknowledged/TOPIC/ID/GROUP.deliveries` | how often the group got the message, if it has a limit |
+//! | `_aft.acknowledged/TOPIC/ID/GROUP.deliveries` | the [`History`](crate::records::History) of a message that has come back |
 //!
-//! Topics and groups are escaped, so they have neither a dot nor a slash. `receive` hands messages out, `removal` deletes those
-//! that all groups have handled, and `topics` lets both wait.
+//! Topics and groups are escaped, so they have neither a dot nor a slash. The keys of a delayed message have `TOPIC.delayed` in
+//! place of `TOPIC`.
+//!
+//! - `request` checks the steps of consumers and operators. `steps` has those of transactions.
+//! - The requests of consumers wait in the `registry`. One `dispatcher` for each group serves all of them in a `round`, which
+//!   ends in one guarded `change`.
+//! - The `reader` finds unhandled messages, and keeps them in its `window`.
+//! - `removal` deletes the messages that all groups have handled.
+//! - `inspection` and `dead_letters` serve operators.
 
-mod receive;
+mod change;
+mod dead_letters;
+mod dispatcher;
+mod group;
+mod ids;
+mod inspection;
+mod reader;
+mod registry;
 mod removal;
-mod topics;
+mod request;
+mod round;
+mod steps;
+mod window;
 
-use std::time::Duration;
-
+use bytes::Bytes;
 use prost::Message;
 
-use crate::failure::{invalid, too_large};
-use crate::records::Declaration;
+use crate::failure::{invalid, refused};
 use crate::task::Task;
-use crate::{Caller, plan};
-use aft_api::ids::escaped;
-use aft_api::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
-use aft_api::v1::step::Step as Sent;
-use aft_api::v1::{self, Failure, StepResult};
-use aft_core::key::KEY_BYTES_MAX;
+use aft_api::v1::{Failure, StepResult};
 use aft_core::{Key, KeyRange};
 use aft_node::NewValue;
 
-pub(crate) use removal::tidy;
-pub(crate) use topics::Topics;
+use registry::Job;
+
+pub(crate) use registry::Queues;
+pub(crate) use request::Request;
+pub(crate) use steps::{MESSAGE_LOST, Step};
 
 /// The most messages in one request or result.
 const MESSAGES_MAX: usize = 1_000;
-
-/// A request of a consumer that is valid and allowed.
-pub(crate) struct Request {
-    group: Group,
-    asked: Asked,
-}
-
-enum Asked {
-    Receive { acknowledge: Vec<String>, limit: usize, start_after: String, wait: Duration },
-    Declare(Declaration),
-    Remove,
-}
-
-/// A group of a topic, with both names escaped.
-struct Group {
-    topic: String,
-    name: String,
-}
-
-impl Request {
-    /// Takes the step of a consumer out of a request, if it has one.
-    pub(crate) fn take(
-        steps: &mut Vec<v1::Step>,
-        caller: &Caller,
-    ) -> Result<Option<Self>, Failure> {
-        let is_consumer =
-            |step: &v1::Step| matches!(step.step, Some(Sent::Receive(_) | Sent::Declare(_)));
-        if !steps.iter().any(is_consumer) {
-            return Ok(None);
-        }
-        match steps.pop().filter(|_| steps.is_empty()).and_then(|step| step.step) {
-            Some(Sent::Receive(receive)) => Self::receive(receive, caller).map(Some),
-            Some(Sent::Declare(declare)) => Self::declare(&declare, caller).map(Some),
-            _ => Err(invalid("request", "receive and declare are the only step of their request")),
-        }
-    }
-
-    fn receive(receive: v1::Receive, caller: &Caller) -> Result<Self, Failure> {
-        let v1::Receive { topic, group, acknowledge, limit, start_after, wait_ms } = receive;
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        if limit.max(acknowledge.len()) > MESSAGES_MAX {
-            let why = format!("a request takes or acknowledges at most {MESSAGES_MAX} messages");
-            return Err(too_large("too_many_messages", why));
-        }
-        if acknowledge.iter().any(|id| id.is_empty() || id.contains('/')) {
-            return Err(invalid("message_id", "acknowledge takes the ids of received messages"));
-        }
-        let asked = Asked::Receive { acknowledge, limit, start_after, wait: plan::wait(wait_ms)? };
-        Ok(Self { group: Group::of(&topic, &group, caller)?, asked })
-    }
-
-    fn declare(declare: &v1::Declare, caller: &Caller) -> Result<Self, Failure> {
-        let group = Group::of(&declare.topic, &declare.group, caller)?;
-        let (deliveries_max, dead) = (declare.deliveries_max, &declare.dead_letter_topic);
-        let refused = |why| Err(invalid("dead_letter", why));
-        let asked = match (deliveries_max, dead.is_empty(), declare.removes) {
-            (0, true, true) => Asked::Remove,
-            (0, true, false) => Asked::Declare(Declaration::default()),
-            (_, _, true) => return refused("the removal of a group takes no settings"),
-            (0, ..) | (_, true, _) => {
-                return refused("a limit of deliveries and a dead-letter topic need each other");
-            }
-            _ if *dead == declare.topic => {
-                return refused("a topic is not its own dead-letter topic");
-            }
-            _ => {
-                messages_of(dead, caller)?;
-                Asked::Declare(Declaration { deliveries_max, dead_letter_topic: escaped(dead) })
-            }
-        };
-        Ok(Self { group, asked })
-    }
-}
-
-impl Group {
-    fn of(topic: &str, name: &str, caller: &Caller) -> Result<Self, Failure> {
-        messages_of(topic, caller)?;
-        Ok(Self { topic: escaped(topic), name: checked(name, "group")? })
-    }
-
-    fn key(&self) -> Result<Key, Failure> {
-        key(&[GROUPS, &self.topic, "/", &self.name])
-    }
-
-    fn declaration_key(&self) -> Result<Key, Failure> {
-        key(&[GROUPS, &self.topic, ".declared/", &self.name])
-    }
-
-    fn deliveries_key(&self, id: &str) -> Result<Key, Failure> {
-        key(&[ACKNOWLEDGED, &self.topic, "/", id, "/", &self.name, ".deliveries"])
-    }
-}
-
-fn message_key(topic: &str, id: &str) -> Result<Key, Failure> {
-    key(&[MESSAGES, topic, "/", id])
-}
-
-fn acknowledgement_key(topic: &str, id: &str, group: &str) -> Result<Key, Failure> {
-    key(&[ACKNOWLEDGED, topic, "/", id, "/", group])
-}
-
-pub(crate) fn key(parts: &[&str]) -> Result<Key, Failure> {
-    Key::parse(&parts.concat()).map_err(|why| invalid("key", why))
-}
-
-/// The prefix of a topic's messages. The right to write these keys is the right to emit and to consume.
-pub(crate) fn messages_of(topic: &str, caller: &Caller) -> Result<String, Failure> {
-    let prefix = format!("{MESSAGES}{}/", checked(topic, "topic")?);
-    caller.may_write(&prefix).map(|()| prefix)
-}
-
-/// Escapes the name of a topic or group. Two names and an id must fit into a key.
-fn checked(name: &str, what: &str) -> Result<String, Failure> {
-    const BYTES_MAX: usize = KEY_BYTES_MAX / 16;
-    if name.is_empty() || name.len() > BYTES_MAX {
-        let why = format!("the {what} must not be empty, and has at most {BYTES_MAX} bytes");
-        return Err(invalid(what, why));
-    }
-    Ok(escaped(name))
-}
+const NS_PER_MS: u64 = 1_000_000;
 
 pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResult, Failure> {
-    let group = &request.group;
-    let (own, declared) = (group.key()?, group.declaration_key()?);
-    match &request.asked {
-        Asked::Receive { acknowledge, limit, start_after, wait } => {
-            let consumer = receive::Consumer::join(task, group).await?;
-            consumer.acknowledge(task, acknowledge).await?;
-            return consumer.receive(task, *limit, start_after, *wait).await;
+    match request {
+        Request::Consume(group, call) => return dispatcher::ask(task, group, call).await,
+        Request::Groups { topic, start_after } => {
+            return inspection::groups(task, topic, start_after).await;
         }
-        Asked::Declare(declaration) => {
-            removal::look_for_leftovers(task, &group.topic).await?;
-            let declaration = bytes::Bytes::from(declaration.encode_to_vec());
-            task.put(None, vec![(own, bytes::Bytes::new().into()), (declared, declaration.into())])
-                .await?;
+        Request::Peek(group, peek) => return inspection::peek(task, group, peek).await,
+        Request::Redrive(group, redrive) => {
+            return dead_letters::redrive(task, group, redrive).await;
         }
-        Asked::Remove => {
-            task.put(None, vec![(own, NewValue::DELETION), (declared, NewValue::DELETION)]).await?;
+        Request::Declare(group, declaration) => {
+            let own = (group.key()?, Bytes::new().into());
+            let declared = (group.declaration_key()?, value_of(declaration).into());
+            task.put(None, vec![own, declared]).await?;
+            task.state().queues.untidy.walk(&group.topic);
+        }
+        Request::Remove(group) => {
+            let keys = [group.key()?, group.declaration_key()?, group.state_key()?];
+            task.put(None, keys.map(|key| (key, NewValue::DELETION)).into()).await?;
             removal::forget_group(task, group).await?;
         }
     }
     Ok(StepResult::default())
+}
+
+/// Does background work.
+pub(crate) async fn run(task: Task, job: Job) {
+    match job {
+        Job::Dispatch(group) => dispatcher::run(task, group).await,
+        Job::Tidy(topic) => removal::tidy(task, topic).await,
+    }
+}
+
+fn key(parts: &[&str]) -> Result<Key, Failure> {
+    Key::parse(&parts.concat()).map_err(|why| invalid("key", why))
+}
+
+fn value_of(record: &impl Message) -> Bytes {
+    record.encode_to_vec().into()
+}
+
+/// A record, or its defaults if the key has no value.
+fn record_in<T: Message + Default>(value: Option<&Bytes>) -> T {
+    value.and_then(|bytes| T::decode(bytes.clone()).ok()).unwrap_or_default()
+}
+
+/// The time by which leases, pauses and delays end, in nanoseconds since the Unix epoch.
+async fn time(task: &Task) -> Result<u64, Failure> {
+    task.consult(|now, node| node.agreed_time(now)).await.map_err(|why| refused(&why))
 }
 
 /// One page of the keys below a prefix, without the prefix, and the text after which the next page begins.
@@ -189,8 +112,22 @@ async fn list(
     after: &str,
     keys_max: usize,
 ) -> Result<(Vec<String>, Option<String>), Failure> {
+    list_up_to(task, prefix, after, None, keys_max).await
+}
+
+async fn list_up_to(
+    task: &Task,
+    prefix: &str,
+    after: &str,
+    up_to: Option<&str>,
+    keys_max: usize,
+) -> Result<(Vec<String>, Option<String>), Failure> {
+    if up_to.is_some_and(|up_to| up_to <= after) {
+        return Ok((Vec::new(), None));
+    }
     let after = (!after.is_empty()).then(|| key(&[prefix, after])).transpose()?;
-    let range = KeyRange { prefix: prefix.to_owned(), after, up_to: None };
+    let up_to = up_to.map(|up_to| key(&[prefix, up_to])).transpose()?;
+    let range = KeyRange { prefix: prefix.to_owned(), after, up_to };
     let (keys, next) = task.scan(None, range, keys_max, false).await?;
     let rest = |key: &Key| key.as_str().strip_prefix(prefix).unwrap_or_default().to_owned();
     Ok((keys.iter().map(|(key, _)| rest(key)).collect(), next.as_ref().map(rest)))

@@ -4,14 +4,15 @@
 //! groups that are older than the message. A node that shares its store knows them after a scan of the store's log that began
 //! when the node had seen the message. Any other node knows them always.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Group, MESSAGES_MAX, acknowledgement_key, key, list, message_key, split_by_value};
+use super::change::Change;
+use super::group::{DECLARED, DELAYED, Group, message_key};
+use super::{MESSAGES_MAX, key, list, split_by_value};
 use crate::task::Task;
-use crate::turns::Subject;
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS};
 use aft_api::v1::Failure;
 use aft_core::Key;
@@ -23,6 +24,67 @@ const TIDY_EACH: Duration = Duration::from_secs(1);
 const LOG_WAIT_MAX: Duration = Duration::from_secs(600);
 /// About the most keys in one commit that removes messages.
 const KEYS_AT_ONCE: usize = 1_000;
+/// The most messages of a topic that wait for their removal. A later request of a consumer finds the others again.
+const UNTIDY_MAX: usize = 65_536;
+
+/// What waits for its removal, for each topic that has a task for that or is about to get one.
+#[derive(Default)]
+pub(super) struct Untidy {
+    topics: BTreeMap<String, Work>,
+    without_task: Vec<String>,
+}
+
+#[derive(Default)]
+struct Work {
+    /// Messages that may be removable.
+    ids: BTreeSet<String>,
+    /// How far the acknowledgements are walked through, by folder.
+    walks: BTreeMap<&'static str, String>,
+}
+
+impl Untidy {
+    pub(super) fn is_empty(&self) -> bool {
+        self.topics.is_empty()
+    }
+
+    /// Notes messages that a group has handled, or that are gone.
+    pub(super) fn note(&mut self, topic: &str, ids: Vec<String>) {
+        if !ids.is_empty() {
+            let noted = &mut self.of(topic).ids;
+            noted.extend(ids.into_iter().take(UNTIDY_MAX - noted.len()));
+        }
+    }
+
+    /// Asks for a walk through the oldest acknowledgements. One of them outlives its message if its group has expired, or if it
+    /// was repeated on a node that died before it could tidy. The others may be of messages that only a former group held up.
+    pub(super) fn walk(&mut self, topic: &str) {
+        for folder in ["", DELAYED] {
+            self.of(topic).walks.insert(folder, String::new());
+        }
+    }
+
+    /// A topic that needs a task for [`tidy`].
+    pub(super) fn next_topic(&mut self) -> Option<String> {
+        self.without_task.pop()
+    }
+
+    fn of(&mut self, topic: &str) -> &mut Work {
+        self.topics.entry(topic.to_owned()).or_insert_with(|| {
+            self.without_task.push(topic.to_owned());
+            Work::default()
+        })
+    }
+
+    /// `None` ends the task of the topic.
+    fn take(&mut self, topic: &str) -> Option<Work> {
+        let work = std::mem::take(self.topics.get_mut(topic)?);
+        if work.ids.is_empty() && work.walks.is_empty() {
+            self.topics.remove(topic);
+            return None;
+        }
+        Some(work)
+    }
+}
 
 /// A message whose acknowledgements can be deleted.
 struct Removal {
@@ -32,53 +94,36 @@ struct Removal {
     is_handled: bool,
 }
 
-/// Notes that a group has handled messages, in one commit with `writes`.
+/// Adds to a change that a group has handled messages. Returns those that must be [noted](Untidy::note) after the commit.
 pub(super) async fn acknowledge(
     task: &Task,
     group: &Group,
-    ids: &[String],
-    mut writes: Vec<(Key, NewValue)>,
-) -> Result<(), Failure> {
-    let Group { topic, name } = group;
-    let acknowledgements = |ids: &[String]| {
-        let write = |id: &String| Ok((acknowledgement_key(topic, id, name)?, Bytes::new().into()));
-        ids.iter().map(write).collect::<Result<Vec<_>, Failure>>()
-    };
-    if task.shared.node.shares_store {
-        writes.extend(acknowledgements(ids)?);
-        task.put(None, writes).await?;
-        task.state().topics.tidy_later(topic, ids.to_vec());
-        return Ok(());
+    mut ids: Vec<String>,
+    change: &mut Change,
+) -> Result<Vec<String>, Failure> {
+    if !task.shared.node.shares_store && !ids.is_empty() {
+        let groups = groups(task, &group.topic).await?;
+        let mut done;
+        (done, ids) = sort_out(task, &group.topic, ids, &groups, Some(group)).await?;
+        ids.extend(done.drain(done.len().min(messages_at_once(&groups))..).map(|one| one.id));
+        for key in deletions(&group.topic, &done, &groups)? {
+            change.write(key, NewValue::DELETION);
+        }
     }
-    // Of two groups that acknowledge at the same time, the second one must see the first.
-    let turn =
-        task.take_turn(vec![Subject::Key(key(&[GROUPS, topic])?)], task.last_round_at()).await;
-    let done = async {
-        let groups = groups(task, topic).await?;
-        let (mut done, mut open) = sort_out(task, topic, ids.to_vec(), &groups, Some(name)).await?;
-        open.extend(done.drain(done.len().min(messages_at_once(&groups))..).map(|one| one.id));
-        writes.extend(acknowledgements(&open)?);
-        writes.extend(deletions(topic, &done, &groups)?);
-        task.put(None, writes).await.map(drop)
-    };
-    let done = done.await;
-    task.state().leave(turn);
-    done
+    for id in &ids {
+        change.write(group.acknowledgement_key(id)?, Bytes::new().into());
+    }
+    Ok(ids)
 }
 
-/// Removes the messages of a topic that were [noted](super::Topics::tidy_later), until none are left.
-pub(crate) async fn tidy(mut task: Task, topic: String) {
+/// Removes what was noted of a topic, until nothing is left.
+pub(super) async fn tidy(mut task: Task, topic: String) {
     loop {
-        let Some(ids) = task.state().topics.take_untidy(&topic) else { return };
-        let knows_groups = if task.shared.node.shares_store {
-            task.read_log(LOG_WAIT_MAX).await
-        } else {
-            !task.wait(task.now().elapsed + TIDY_EACH, |_| false).await
-        };
-        if !knows_groups || task.state().is_draining {
+        let Some(work) = task.state().queues.untidy.take(&topic) else { return };
+        if task.state().is_draining {
             continue;
         }
-        if let Err(failure) = remove(&mut task, &topic, ids).await {
+        if let Err(failure) = tidy_once(&mut task, &topic, work).await {
             tracing::warn!(
                 event = "outbox.not_tidied",
                 code = failure.code,
@@ -90,58 +135,97 @@ pub(crate) async fn tidy(mut task: Task, topic: String) {
     }
 }
 
-/// Notes the oldest acknowledgements of a topic, as `ID/GROUP`. One of them outlives its message if its group has expired, or if
-/// it was repeated on a node that died before it could tidy. No search for messages finds such a key.
-pub(super) async fn look_for_leftovers(task: &Task, topic: &str) -> Result<(), Failure> {
-    let (oldest, _) = list(task, &format!("{ACKNOWLEDGED}{topic}/"), "", MESSAGES_MAX).await?;
-    task.state().topics.tidy_later(topic, oldest);
-    Ok(())
-}
-
-async fn remove_leftovers(task: &mut Task, topic: &str, noted: &[String]) -> Result<(), Failure> {
-    for noted in noted.chunks(KEYS_AT_ONCE) {
+async fn tidy_once(task: &mut Task, topic: &str, work: Work) -> Result<(), Failure> {
+    let Work { mut ids, walks } = work;
+    let mut pages = Vec::new();
+    for (folder, after) in walks {
         task.restart_deadline();
-        let message = |rest: &str| message_key(topic, rest.split('/').next().unwrap_or_default());
-        let (_, left) = split_by_value(task, noted.to_vec(), message).await?;
-        let deletion =
-            |rest: &String| Ok((key(&[ACKNOWLEDGED, topic, "/", rest])?, NewValue::DELETION));
-        task.put(None, left.iter().map(deletion).collect::<Result<_, Failure>>()?).await?;
+        let prefix = [ACKNOWLEDGED, topic, folder, "/"].concat();
+        let (names, next) = list(task, &prefix, &after, MESSAGES_MAX).await?;
+        ids.extend(names.iter().map(|name| id_in(name).to_owned()));
+        pages.push((folder, names, next));
     }
-    Ok(())
-}
-
-async fn remove(task: &mut Task, topic: &str, noted: Vec<String>) -> Result<(), Failure> {
-    let (leftovers, ids): (Vec<_>, Vec<_>) = noted.into_iter().partition(|one| one.contains('/'));
-    remove_leftovers(task, topic, &leftovers).await?;
-    task.restart_deadline();
-    let groups = groups(task, topic).await?;
-    if groups.is_empty() {
-        return Ok(());
+    let mut removed = 0;
+    if !ids.is_empty() {
+        if !knows_groups(task).await {
+            return Ok(());
+        }
+        removed = remove(task, topic, ids.into_iter().collect()).await?;
     }
-    for ids in ids.chunks(MESSAGES_MAX) {
-        task.restart_deadline();
-        let (done, _) = sort_out(task, topic, ids.to_vec(), &groups, None).await?;
-        for done in done.chunks(messages_at_once(&groups)) {
-            task.restart_deadline();
-            task.put(None, deletions(topic, done, &groups)?).await?;
+    for (folder, names, next) in pages {
+        // The walk ends where messages are still needed.
+        let next = next.filter(|_| removed > 0 || names.is_empty());
+        remove_leftovers(task, topic, folder, names).await?;
+        if let Some(next) = next {
+            task.state().queues.untidy.of(topic).walks.entry(folder).or_insert(next);
         }
     }
     Ok(())
 }
 
-fn messages_at_once(groups: &BTreeSet<String>) -> usize {
+/// Waits until the node knows all groups that exist now. The wait also collects further messages for the next commit.
+async fn knows_groups(task: &Task) -> bool {
+    let knows = match task.shared.node.shares_store {
+        true => task.read_log(LOG_WAIT_MAX).await,
+        false => !task.wait(task.now().elapsed + TIDY_EACH, |_| false).await,
+    };
+    knows && !task.state().is_draining
+}
+
+/// The message of an acknowledgement with the name `ID/GROUP`.
+fn id_in(name: &str) -> &str {
+    name.split('/').next().unwrap_or_default()
+}
+
+/// Deletes those acknowledgements and histories whose messages are gone.
+async fn remove_leftovers(
+    task: &mut Task,
+    topic: &str,
+    folder: &str,
+    names: Vec<String>,
+) -> Result<(), Failure> {
+    task.restart_deadline();
+    let key_of = |name: &str| key(&[ACKNOWLEDGED, topic, folder, "/", name]);
+    let (names, _) = split_by_value(task, names, key_of).await?;
+    let (_, left) = split_by_value(task, names, |name| message_key(topic, id_in(name))).await?;
+    delete(task, left.iter().map(|name| key_of(name)).collect::<Result<_, _>>()?).await
+}
+
+/// Returns the number of messages that are gone.
+async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<usize, Failure> {
+    task.restart_deadline();
+    let groups = groups(task, topic).await?;
+    let mut removed = 0;
+    for ids in ids.chunks(MESSAGES_MAX).filter(|_| !groups.is_empty()) {
+        task.restart_deadline();
+        let (done, _) = sort_out(task, topic, ids.to_vec(), &groups, None).await?;
+        for done in done.chunks(messages_at_once(&groups)) {
+            task.restart_deadline();
+            delete(task, deletions(topic, done, &groups)?).await?;
+        }
+        removed += done.len();
+    }
+    Ok(removed)
+}
+
+async fn delete(task: &Task, keys: Vec<Key>) -> Result<(), Failure> {
+    task.put(None, keys.into_iter().map(|key| (key, NewValue::DELETION)).collect()).await.map(drop)
+}
+
+fn messages_at_once(groups: &BTreeSet<Group>) -> usize {
     (KEYS_AT_ONCE / (1 + groups.len())).max(1)
 }
 
 /// All groups of a topic.
-async fn groups(task: &Task, topic: &str) -> Result<BTreeSet<String>, Failure> {
+async fn groups(task: &Task, topic: &str) -> Result<BTreeSet<Group>, Failure> {
     let mut groups = BTreeSet::new();
-    for prefix in [format!("{GROUPS}{topic}/"), format!("{GROUPS}{topic}.declared/")] {
+    for folder in ["", DECLARED] {
+        let prefix = [GROUPS, topic, folder, "/"].concat();
         let mut after = Some(String::new());
         while let Some(start) = after {
             let page;
             (page, after) = list(task, &prefix, &start, MESSAGES_MAX).await?;
-            groups.extend(page);
+            groups.extend(page.iter().map(|name| Group::new(topic, name)));
         }
     }
     Ok(groups)
@@ -152,52 +236,74 @@ async fn sort_out(
     task: &Task,
     topic: &str,
     mut done: Vec<String>,
-    groups: &BTreeSet<String>,
-    handled_by: Option<&String>,
+    groups: &BTreeSet<Group>,
+    handled_by: Option<&Group>,
 ) -> Result<(Vec<Removal>, Vec<String>), Failure> {
     let mut open = Vec::new();
     for group in groups.iter().filter(|group| Some(*group) != handled_by) {
-        let needed;
-        (done, needed) =
-            split_by_value(task, done, |id| acknowledgement_key(topic, id, group)).await?;
+        let own = done.extract_if(.., |id| group.gets(id)).collect();
+        let (handled, needed) =
+            split_by_value(task, own, |id| group.acknowledgement_key(id)).await?;
+        done.extend(handled);
         open.extend(needed);
     }
-    // A message that was delivered twice may be acknowledged after its removal.
+    // A message may be cancelled, or be acknowledged again after its removal.
     let (open, removed) = split_by_value(task, open, |id| message_key(topic, id)).await?;
     let done = done.into_iter().map(|id| Removal { id, is_handled: true });
-    let removed = removed.into_iter().map(|id| Removal { id, is_handled: false });
+    let mut removed: Vec<_> =
+        removed.into_iter().map(|id| Removal { id, is_handled: false }).collect();
+    if handled_by.is_none() {
+        retain_acknowledged(task, &mut removed, groups).await?;
+    }
     Ok((done.chain(removed).collect(), open))
 }
 
-/// The deletions of messages and of their acknowledgements.
+/// Leaves out the messages that another node has removed already.
+async fn retain_acknowledged(
+    task: &Task,
+    removals: &mut Vec<Removal>,
+    groups: &BTreeSet<Group>,
+) -> Result<(), Failure> {
+    let mut clean: Vec<_> = removals.iter().map(|removal| removal.id.clone()).collect();
+    for group in groups {
+        (_, clean) = split_by_value(task, clean, |id| group.acknowledgement_key(id)).await?;
+    }
+    let clean: BTreeSet<_> = clean.into_iter().collect();
+    removals.retain(|removal| !clean.contains(&removal.id));
+    Ok(())
+}
+
+/// The keys of messages and of their acknowledgements.
 fn deletions(
     topic: &str,
     removals: &[Removal],
-    groups: &BTreeSet<String>,
-) -> Result<Vec<(Key, NewValue)>, Failure> {
+    groups: &BTreeSet<Group>,
+) -> Result<Vec<Key>, Failure> {
     let mut keys = Vec::new();
     for Removal { id, is_handled } in removals {
         keys.extend(is_handled.then(|| message_key(topic, id)));
-        keys.extend(groups.iter().map(|group| acknowledgement_key(topic, id, group)));
+        keys.extend(groups.iter().map(|group| group.acknowledgement_key(id)));
     }
-    keys.into_iter().map(|key| Ok((key?, NewValue::DELETION))).collect()
+    keys.into_iter().collect()
 }
 
-/// Deletes what a removed group has noted of messages. The messages that it has held up go with the next request of a consumer.
+/// Deletes what a removed group has noted of messages, and then the messages that only this group has held up.
 pub(super) async fn forget_group(task: &mut Task, group: &Group) -> Result<(), Failure> {
-    let prefix = format!("{ACKNOWLEDGED}{}/", group.topic);
     let is_own = |rest: &&String| {
         let name = rest.rsplit('/').next().unwrap_or_default();
         name.split('.').next() == Some(group.name.as_str())
     };
-    let mut after = Some(String::new());
-    while let Some(start) = after {
-        task.restart_deadline();
-        let page;
-        (page, after) = list(task, &prefix, &start, MESSAGES_MAX).await?;
-        let own =
-            page.iter().filter(is_own).map(|rest| Ok((key(&[&prefix, rest])?, NewValue::DELETION)));
-        task.put(None, own.collect::<Result<_, Failure>>()?).await?;
+    for folder in ["", DELAYED] {
+        let prefix = [ACKNOWLEDGED, &group.topic, folder, "/"].concat();
+        let mut after = Some(String::new());
+        while let Some(start) = after {
+            task.restart_deadline();
+            let page;
+            (page, after) = list(task, &prefix, &start, MESSAGES_MAX).await?;
+            let own = page.iter().filter(is_own).map(|rest| key(&[&prefix, rest]));
+            delete(task, own.collect::<Result<_, _>>()?).await?;
+        }
     }
+    task.state().queues.untidy.walk(&group.topic);
     Ok(())
 }

@@ -259,7 +259,7 @@ impl State {
 
     /// Ends the abandoned watches, and tells the others what has changed in the node. This must run before each task.
     pub(crate) fn update_watches(&mut self, node: &mut Node) {
-        if self.watches.all.is_empty() && !self.watches.is_subscribed {
+        if self.watches.all.is_empty() && !self.watches.is_subscribed && !self.queues.wants_news() {
             return;
         }
         while let Some(&(_, id)) =
@@ -267,8 +267,9 @@ impl State {
         {
             self.remove_watch(id);
         }
-        self.watches.is_subscribed = !self.watches.all.is_empty();
+        self.watches.is_subscribed = !self.watches.all.is_empty() || self.queues.wants_news();
         let Some(news) = node.take_news(self.watches.is_subscribed) else { return };
+        self.note_for_queues(&news, &node.config().address);
         if news.has_gap {
             self.watches.all.values_mut().for_each(Watch::reset);
             self.watches.backlog_bytes = 0;

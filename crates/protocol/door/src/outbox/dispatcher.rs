@@ -1,0 +1,241 @@
+//! Serves the consumers of one group on this node. A round takes all requests that have come, so they share one commit.
+
+use std::time::Duration;
+
+use super::MESSAGES_MAX;
+use super::change::{Tries, unconfirmed};
+use super::group::Group;
+use super::reader::Reader;
+use super::registry::{Binding, Departure, Queue, Waiting};
+use super::request::{Call, LOOP};
+use super::round::{self, Batch, Outcome, Reply, Ticket};
+use crate::failure::refused;
+use crate::task::{State, Task};
+use aft_api::v1::{Entry, Failure, StepResult};
+use aft_node::Refusal;
+
+/// A request without a wait still waits so long for a paused message.
+const PAUSE_WAIT: Duration = Duration::from_secs(2);
+/// The `next` of a Receive whose loop has nothing yet, and must ask again.
+const ASK_AGAIN: &str = "again";
+
+/// Serves a Consume or a Receive.
+pub(super) async fn ask(task: &Task, group: &Group, call: &Call) -> Result<StepResult, Failure> {
+    let mut call = call.clone();
+    if call.begins_loop {
+        call.consumer = format!("{LOOP}{:016x}", task.state().random.u64(..));
+    }
+    let deadline = task.asked_at + call.wait + task.shared.node.request_timeout;
+    task.state().line_up_call(group, task.id, call);
+    task.wait(deadline, |state| state.queues.results.contains_key(&task.id)).await;
+    let queues = &mut task.state().queues;
+    queues.results.remove(&task.id).unwrap_or_else(|| {
+        queues.of(group).waiting.remove(&task.id);
+        Err(unconfirmed("undecided"))
+    })
+}
+
+/// Runs rounds until no request waits.
+pub(super) async fn run(mut task: Task, group: Group) {
+    let mut reader = {
+        let mut state = task.state();
+        let queue = state.queues.of(&group);
+        queue.dispatcher = Some(task.id);
+        queue.reader.take().unwrap_or_default()
+    };
+    loop {
+        let Some(batch) = next_batch(task.state().queues.of(&group)) else { break };
+        task.restart_deadline();
+        let outcome = serve(&task, &group, &mut reader, &batch).await;
+        let has_looked = outcome.is_ok() && batch.has_taker();
+        let next_round = match outcome {
+            Ok(outcome) => task.state().settle(&group, &batch, outcome),
+            Err(failure) => task.state().fail(&group, &batch, &failure),
+        };
+        if has_looked && second_pass(&mut task, &group, &mut reader).await {
+            continue;
+        }
+        if let Some(until) = next_round {
+            task.wait_for_news(until, |state| state.queues.has_news(&group)).await;
+        }
+    }
+    let mut state = task.state();
+    let queue = state.queues.of(&group);
+    queue.reader = Some(reader);
+    queue.dispatcher = None;
+    queue.is_served = false;
+}
+
+/// The work of the next round. `None` if there is none.
+fn next_batch(queue: &mut Queue) -> Option<Batch> {
+    queue.has_news = false;
+    let mut tickets = Vec::new();
+    let mut ends = 0;
+    for (task, waiting) in &queue.waiting {
+        let is_new = waiting.reported_at.is_none();
+        // The size of a commit is limited.
+        if is_new && ends >= MESSAGES_MAX {
+            queue.has_news = true;
+            break;
+        }
+        ends += if is_new { waiting.call.reports.ends() } else { 0 };
+        let takes = waiting.call.limit > 0 && !waiting.is_abandoned;
+        tickets.push(Ticket { task: *task, call: waiting.call.clone(), is_new, takes });
+    }
+    let departures = std::mem::take(&mut queue.departures);
+    (!tickets.is_empty() || !departures.is_empty()).then_some(Batch { tickets, departures })
+}
+
+async fn serve(
+    task: &Task,
+    group: &Group,
+    reader: &mut Reader,
+    batch: &Batch,
+) -> Result<Outcome, Failure> {
+    let mut tries = Tries::default();
+    loop {
+        let outcome = round::run(task, group, reader, batch, &mut tries).await;
+        if let Some(outcome) = tries.end(task, outcome).await? {
+            return Ok(outcome);
+        }
+    }
+}
+
+/// Returns whether the pass has found a message.
+async fn second_pass(task: &mut Task, group: &Group, reader: &mut Reader) -> bool {
+    if task.state().is_draining {
+        return false;
+    }
+    task.restart_deadline();
+    reader.second_pass(task, group).await.unwrap_or_else(|failure| {
+        tracing::debug!(group = group.name, "no look at old messages: {}", failure.detail);
+        false
+    })
+}
+
+impl State {
+    /// Answers the requests that need not wait. Returns when the others need the next round at the latest.
+    fn settle(&mut self, group: &Group, batch: &Batch, outcome: Outcome) -> Option<Duration> {
+        self.queues.of(group).bound.retain(|name, _| outcome.consumers.contains(name));
+        let mut next_round = None;
+        for (ticket, reply) in batch.tickets.iter().zip(outcome.replies) {
+            let is_known = outcome.consumers.contains(&ticket.call.consumer);
+            let until = self.settle_one(group, ticket, reply, is_known);
+            next_round = next_round.into_iter().chain(until).min();
+        }
+        next_round.map(|until| outcome.next_change.map_or(until, |at| at.min(until)))
+    }
+
+    /// Returns the end of the request's wait, unless it is answered. `is_known`: the group's state has the consumer.
+    fn settle_one(
+        &mut self,
+        group: &Group,
+        ticket: &Ticket,
+        mut reply: Reply,
+        is_known: bool,
+    ) -> Option<Duration> {
+        let now = self.now.elapsed;
+        let queue = self.queues.of(group);
+        let Some(mut waiting) = queue.waiting.remove(&ticket.task) else {
+            queue.abandon(&ticket.call, &mut reply, false);
+            return None;
+        };
+        if waiting.is_abandoned {
+            queue.abandon(&ticket.call, &mut reply, waiting.is_disconnected && is_known);
+        } else if is_known && ticket.is_new || !reply.messages.is_empty() {
+            queue.bind(&ticket.call);
+        }
+        waiting.reported_at.get_or_insert(now);
+        waiting.lost.append(&mut reply.lost);
+        let Some(until) = waits_until(&waiting, &reply).filter(|until| now < *until) else {
+            // Only the wait has kept this consumer active, if its lease is over.
+            queue.has_news |= is_known && !ticket.is_new && reply.messages.is_empty();
+            self.answer(ticket, Ok(result_of(waiting, reply, is_known)));
+            return None;
+        };
+        if self.is_draining {
+            self.answer(ticket, Err(refused(&Refusal::Draining)));
+            return None;
+        }
+        self.queues.of(group).waiting.insert(ticket.task, waiting);
+        Some(until)
+    }
+
+    fn fail(&mut self, group: &Group, batch: &Batch, failure: &Failure) -> Option<Duration> {
+        if !batch.departures.is_empty() {
+            tracing::warn!(
+                event = "outbox.not_released",
+                code = failure.code,
+                topic = group.topic,
+                "the messages of a disconnected consumer come again when its lease ends: {}",
+                failure.detail
+            );
+        }
+        for ticket in &batch.tickets {
+            if self.queues.of(group).waiting.remove(&ticket.task).is_some() {
+                self.answer(ticket, Err(failure.clone()));
+            }
+        }
+        None
+    }
+
+    fn answer(&mut self, ticket: &Ticket, result: Result<StepResult, Failure>) {
+        self.queues.results.insert(ticket.task, result);
+        self.ready.push_back(ticket.task);
+    }
+}
+
+impl Queue {
+    fn bind(&mut self, call: &Call) {
+        if call.is_bound {
+            let binding = Binding { connection: call.connection, is_receive: call.is_receive };
+            self.bound.insert(call.consumer.clone(), binding);
+        } else if call.limit > 0 {
+            self.bound.remove(&call.consumer);
+        }
+    }
+
+    /// Gives back what a reply had that nobody reads.
+    fn abandon(&mut self, call: &Call, reply: &mut Reply, is_disconnected: bool) {
+        reply.messages.clear();
+        reply.is_unfinished = true;
+        let ends_lease = is_disconnected && call.is_bound && !call.is_receive;
+        if ends_lease || !reply.receipts.is_empty() {
+            let (consumer, connection) = (call.consumer.clone(), call.connection);
+            let unseen = std::mem::take(&mut reply.receipts);
+            self.departures.push(Departure { consumer, connection, unseen, ends_lease });
+            self.has_news = true;
+        }
+    }
+}
+
+/// The end of a request's wait. `None` if the reply is complete.
+fn waits_until(waiting: &Waiting, reply: &Reply) -> Option<Duration> {
+    if waiting.call.limit == 0 || !reply.messages.is_empty() || reply.is_unfinished {
+        return None;
+    }
+    match reply.is_blocked && waiting.call.wait.is_zero() {
+        true => waiting.reported_at.map(|at| at + PAUSE_WAIT),
+        false => Some(waiting.until),
+    }
+}
+
+/// `is_known`: the group's state has the consumer.
+fn result_of(waiting: Waiting, reply: Reply, is_known: bool) -> StepResult {
+    let Waiting { call, lost, .. } = waiting;
+    let is_pending = reply.messages.is_empty() && (reply.is_blocked || reply.is_unfinished);
+    if !call.is_receive {
+        return StepResult { messages: reply.messages, is_pending, lost, ..StepResult::default() };
+    }
+    let next = match (is_pending, is_known) {
+        (true, false) => ASK_AGAIN.to_owned(),
+        (false, _) if reply.messages.is_empty() && call.limit > 0 => String::new(),
+        _ => call.consumer.clone(),
+    };
+    let entries = reply.messages.into_iter().map(|message| Entry {
+        key: message.id,
+        value: Some(message.payload),
+        ..Entry::default()
+    });
+    StepResult { entries: entries.collect(), next, ..StepResult::default() }
+}

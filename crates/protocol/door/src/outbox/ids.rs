@@ -1,0 +1,102 @@
+//! The ids of messages. An id says all about its message but the payload, so a listing of ids is enough to plan deliveries.
+//!
+//! An id begins with the due time in nanoseconds, as 20 digits, and ends with 8 random hexadecimal digits. Tags may stand in
+//! between, each behind a `~`:
+//!
+//! | tag | meaning |
+//! | --- | --- |
+//! | `d` | the message is delayed |
+//! | `kTEXT` | the key of the emit, in Base64 for URLs |
+//! | `fDIGEST`, `nCOUNT` | a dead letter: its group, and its deliveries there |
+//! | `oDIGEST` | only this group gets the message |
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use crate::task::State;
+
+const TIME_DIGITS: usize = 20;
+const RANDOM_DIGITS: usize = 8;
+
+/// What a new id says.
+#[derive(Default)]
+pub(super) struct Tags<'a> {
+    /// The end of the delay. A time in the past means now.
+    pub(super) due_ns: Option<u64>,
+    /// The result of [`lane_of`] or [`lane`].
+    pub(super) lane: Option<&'a str>,
+    /// The digest of a dead letter's group, and the deliveries there.
+    pub(super) failed_in: Option<(&'a str, u32)>,
+    pub(super) only_for: Option<&'a str>,
+}
+
+impl State {
+    /// The ids of one node sort in the order of their emits, even if its clock is set back.
+    pub(super) fn new_message_id(&mut self, tags: &Tags<'_>) -> String {
+        let at = self.now.wall_ns.max(self.queues.last_emit_ns + 1);
+        self.queues.last_emit_ns = at;
+        let start = match tags.due_ns {
+            Some(0) => format!("{at:020}-{at:020}~d"),
+            Some(due) => format!("{due:020}-{at:020}~d"),
+            None => format!("{at:020}-{:06}", self.random.u32(..1_000_000)),
+        };
+        let more = [
+            tags.lane.map(|lane| format!("~k{lane}")),
+            tags.failed_in.map(|(digest, count)| format!("~f{digest}~n{count}")),
+            tags.only_for.map(|digest| format!("~o{digest}")),
+        ];
+        let id: String = std::iter::once(start).chain(more.into_iter().flatten()).collect();
+        let separator = if id.contains('~') { '~' } else { '-' };
+        format!("{id}{separator}{:08x}", self.random.u32(..))
+    }
+}
+
+fn tag(id: &str, name: char) -> Option<&str> {
+    let (tags, random) = id.rsplit_once('~')?;
+    // Release 0.3.0 names a dead letter by appending the group to the id. The tags of that id do not hold for the dead letter.
+    if random.len() != RANDOM_DIGITS {
+        return None;
+    }
+    tags.split('~').skip(1).find_map(|tag| tag.strip_prefix(name))
+}
+
+pub(super) fn due_ns(id: &str) -> u64 {
+    id.get(..TIME_DIGITS).and_then(|digits| digits.parse().ok()).unwrap_or(0)
+}
+
+/// A text that sorts before the ids of this time, and behind all earlier ones.
+pub(super) fn position(time_ns: u64) -> String {
+    if time_ns == 0 { String::new() } else { format!("{time_ns:020}") }
+}
+
+pub(super) fn is_delayed(id: &str) -> bool {
+    tag(id, 'd').is_some()
+}
+
+/// The key of a message, as its id has it. Messages of one lane come in order.
+pub(super) fn lane(id: &str) -> Option<&str> {
+    tag(id, 'k')
+}
+
+pub(super) fn lane_of(key: &str) -> Option<String> {
+    (!key.is_empty()).then(|| URL_SAFE_NO_PAD.encode(key))
+}
+
+/// The key of the emit. Empty if the message has none.
+pub(super) fn emit_key(id: &str) -> String {
+    let bytes = lane(id).and_then(|lane| URL_SAFE_NO_PAD.decode(lane).ok());
+    bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default()
+}
+
+pub(super) fn failed_in(id: &str) -> Option<&str> {
+    tag(id, 'f')
+}
+
+/// The deliveries of a dead letter in the group in which it has failed.
+pub(super) fn failed_deliveries(id: &str) -> u32 {
+    tag(id, 'n').and_then(|count| count.parse().ok()).unwrap_or(0)
+}
+
+pub(super) fn only_for(id: &str) -> Option<&str> {
+    tag(id, 'o')
+}

@@ -1,0 +1,294 @@
+//! What the door keeps in memory of groups: the requests that wait, and what saves work in the next round. The store has all that
+//! promises depend on.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::group::{DECLARED, DELAYED, Group, Receipt, STATES};
+use super::ids;
+use super::reader::Reader;
+use super::removal::Untidy;
+use super::request::Call;
+use crate::task::{State, TaskId};
+use aft_api::reserved::{GROUPS, MESSAGES};
+use aft_api::v1::{Failure, StepResult};
+use aft_core::{Commit, Timestamp};
+use aft_node::News;
+
+/// The most new messages that a group remembers by id between two rounds.
+const ARRIVALS_MAX: usize = 1_024;
+/// The door forgets an idle group after this time, or earlier if it has this number of groups.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+const GROUPS_MAX: usize = 1_024;
+
+/// Background work that needs a task.
+pub(crate) enum Job {
+    Dispatch(Group),
+    Tidy(String),
+}
+
+pub(crate) struct Queues {
+    /// Tells this door from all others. Never 0.
+    pub(super) door: u64,
+    /// The time of the last emit.
+    pub(super) last_emit_ns: u64,
+    groups: BTreeMap<Group, Queue>,
+    without_dispatcher: Vec<Group>,
+    /// The results that their requests have not fetched yet.
+    pub(super) results: BTreeMap<TaskId, Result<StepResult, Failure>>,
+    pub(super) untidy: Untidy,
+    next_cleaning: Duration,
+}
+
+/// One group on this node.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// The requests, oldest first.
+    pub(super) waiting: BTreeMap<TaskId, Waiting>,
+    pub(super) departures: Vec<Departure>,
+    /// The connections that show whether consumers live, by consumer.
+    pub(super) bound: BTreeMap<String, Binding>,
+    /// Whether another round may have another result.
+    pub(super) has_news: bool,
+    /// Whether a dispatcher runs or is about to.
+    pub(super) is_served: bool,
+    pub(super) dispatcher: Option<TaskId>,
+    /// The dispatcher has the reader while it runs.
+    pub(super) reader: Option<Box<Reader>>,
+    arrivals: Arrivals,
+    used_at: Duration,
+}
+
+pub(super) struct Waiting {
+    pub(super) call: Arc<Call>,
+    /// The end of the wait that the request has asked for.
+    pub(super) until: Duration,
+    /// When a round took the request's reports. `None` before that.
+    pub(super) reported_at: Option<Duration>,
+    pub(super) lost: Vec<String>,
+    /// Nobody reads the reply: the connection has closed, or the consumer has sent a newer request.
+    pub(super) is_abandoned: bool,
+    pub(super) is_disconnected: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Binding {
+    pub(super) connection: u64,
+    pub(super) is_receive: bool,
+}
+
+/// A consumer that this node can no longer reach on a connection.
+pub(super) struct Departure {
+    pub(super) consumer: String,
+    pub(super) connection: u64,
+    /// The deliveries that have not reached the consumer.
+    pub(super) unseen: Vec<Receipt>,
+    pub(super) ends_lease: bool,
+}
+
+/// The messages that have committed since a reader last asked.
+#[derive(Default)]
+pub(super) struct Arrivals {
+    pub(super) ids: Vec<String>,
+    /// The earliest due time of the messages for which `ids` had no room.
+    pub(super) dropped_from_ns: Option<u64>,
+    /// What the reader knows may be wrong.
+    pub(super) has_gap: bool,
+}
+
+impl Arrivals {
+    fn push(&mut self, id: &str) {
+        if self.ids.len() < ARRIVALS_MAX {
+            return self.ids.push(id.to_owned());
+        }
+        let due_ns = ids::due_ns(id);
+        self.dropped_from_ns = Some(self.dropped_from_ns.map_or(due_ns, |ns| ns.min(due_ns)));
+    }
+}
+
+impl Queue {
+    fn wake(&mut self, ready: &mut VecDeque<TaskId>) {
+        if !std::mem::replace(&mut self.has_news, true) {
+            ready.extend(self.dispatcher);
+        }
+    }
+}
+
+impl Queues {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            door: seed.max(1),
+            last_emit_ns: 0,
+            groups: BTreeMap::new(),
+            without_dispatcher: Vec::new(),
+            results: BTreeMap::new(),
+            untidy: Untidy::default(),
+            next_cleaning: Duration::ZERO,
+        }
+    }
+
+    /// Whether no request and no background work is left. Idle groups do not count.
+    pub(crate) fn is_empty(&self) -> bool {
+        let is_served = self.groups.values().any(|queue| queue.is_served);
+        !is_served && self.results.is_empty() && self.untidy.is_empty()
+    }
+
+    pub(crate) fn wants_news(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    pub(crate) fn next_job(&mut self) -> Option<Job> {
+        let dispatch = self.without_dispatcher.pop().map(Job::Dispatch);
+        dispatch.or_else(|| self.untidy.next_topic().map(Job::Tidy))
+    }
+
+    pub(super) fn of(&mut self, group: &Group) -> &mut Queue {
+        self.groups.entry(group.clone()).or_default()
+    }
+
+    pub(super) fn has_news(&self, group: &Group) -> bool {
+        self.groups.get(group).is_some_and(|queue| queue.has_news)
+    }
+
+    pub(super) fn take_arrivals(&mut self, group: &Group) -> Arrivals {
+        std::mem::take(&mut self.of(group).arrivals)
+    }
+
+    /// The groups of a topic.
+    fn of_topic<'a>(
+        &'a mut self,
+        topic: &'a str,
+    ) -> impl Iterator<Item = (&'a Group, &'a mut Queue)> {
+        let first = Group { topic: topic.to_owned(), name: String::new(), digest: String::new() };
+        self.groups.range_mut(first..).take_while(move |(group, _)| group.topic == topic)
+    }
+
+    fn forget_idle(&mut self, now: Duration) {
+        let is_full = self.groups.len() > GROUPS_MAX;
+        if now < self.next_cleaning {
+            return;
+        }
+        self.next_cleaning = now + Duration::from_secs(1);
+        self.groups.retain(|_, queue| {
+            let is_needed = queue.is_served || !queue.bound.is_empty();
+            is_needed || !is_full && now < queue.used_at + IDLE_MAX
+        });
+    }
+}
+
+impl State {
+    /// Puts a request in line for the next round of its group.
+    pub(super) fn line_up_call(&mut self, group: &Group, task: TaskId, call: Call) {
+        let now = self.now.elapsed;
+        self.queues.forget_idle(now);
+        let queue = self.queues.of(group);
+        if call.limit > 0 || call.closes {
+            let is_earlier = |other: &Call| other.consumer == call.consumer && other.limit > 0;
+            let earlier = queue.waiting.values_mut().filter(|one| is_earlier(&one.call));
+            earlier.for_each(|waiting| waiting.is_abandoned = true);
+        }
+        let waiting = Waiting {
+            until: now + call.wait,
+            call: Arc::new(call),
+            reported_at: None,
+            lost: Vec::new(),
+            is_abandoned: false,
+            is_disconnected: false,
+        };
+        queue.waiting.insert(task, waiting);
+        queue.used_at = now;
+        queue.wake(&mut self.ready);
+        if !std::mem::replace(&mut queue.is_served, true) {
+            self.queues.without_dispatcher.push(group.clone());
+        }
+    }
+
+    /// Ends the waits and the leases that depend on a connection.
+    pub(crate) fn connection_closed(&mut self, connection: u64) {
+        // The consumers outlive this sidecar, and go on at the next one.
+        if self.is_draining {
+            return;
+        }
+        for (group, queue) in &mut self.queues.groups {
+            let mut is_concerned = false;
+            for waiting in queue.waiting.values_mut() {
+                if waiting.call.connection == connection {
+                    waiting.is_abandoned = true;
+                    waiting.is_disconnected = true;
+                    is_concerned = true;
+                }
+            }
+            queue.bound.retain(|consumer, binding| {
+                // Released clients close idle connections while the body of a loop runs.
+                if binding.connection == connection && !binding.is_receive {
+                    let consumer = consumer.clone();
+                    let unseen = Vec::new();
+                    queue.departures.push(Departure {
+                        consumer,
+                        connection,
+                        unseen,
+                        ends_lease: true,
+                    });
+                    is_concerned = true;
+                }
+                binding.connection != connection
+            });
+            if is_concerned {
+                queue.wake(&mut self.ready);
+                if !std::mem::replace(&mut queue.is_served, true) {
+                    self.queues.without_dispatcher.push(group.clone());
+                }
+            }
+        }
+    }
+
+    /// Tells the groups of new messages, and of changes by other nodes.
+    pub(crate) fn note_for_queues(&mut self, news: &News, own_address: &str) {
+        if news.has_gap {
+            self.queues.groups.values_mut().for_each(|queue| queue.arrivals.has_gap = true);
+            return self.wake_consumers();
+        }
+        if self.queues.wants_news() {
+            news.commits.iter().for_each(|commit| self.note_commit(commit, own_address));
+        }
+    }
+
+    fn note_commit(&mut self, commit: &Commit, own_address: &str) {
+        for written in &commit.keys {
+            let (key, is_deleted) = (written.key.as_str(), written.expires == Timestamp(0));
+            if let Some(rest) = key.strip_prefix(MESSAGES).filter(|_| !is_deleted) {
+                self.note_message(rest);
+            } else if let Some(rest) = key.strip_prefix(GROUPS) {
+                match rest.strip_prefix(STATES) {
+                    // The dispatcher knows what its own rounds have written.
+                    Some(_) if *commit.replica == *own_address => {}
+                    Some(names) => self.note_group(names, false),
+                    None => self.note_group(rest, is_deleted),
+                }
+            }
+        }
+    }
+
+    fn note_message(&mut self, topic_and_id: &str) {
+        let Some((folder, id)) = topic_and_id.split_once('/') else { return };
+        let topic = folder.strip_suffix(DELAYED).unwrap_or(folder);
+        for (_, queue) in self.queues.of_topic(topic).filter(|(group, _)| group.gets(id)) {
+            queue.arrivals.push(id);
+            queue.wake(&mut self.ready);
+        }
+    }
+
+    fn note_group(&mut self, names: &str, is_removed: bool) {
+        let Some((folder, name)) = names.split_once('/') else { return };
+        let topic = folder.strip_suffix(DECLARED).unwrap_or(folder);
+        if let Some(queue) = self.queues.groups.get_mut(&Group::new(topic, name)) {
+            queue.arrivals.has_gap |= is_removed;
+            queue.wake(&mut self.ready);
+        }
+    }
+
+    pub(crate) fn wake_consumers(&mut self) {
+        self.queues.groups.values_mut().for_each(|queue| queue.wake(&mut self.ready));
+    }
+}

@@ -1,0 +1,255 @@
+//! Checks the steps of consumers and operators.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::MESSAGES_MAX;
+use super::group::{Group, Receipt, checked, readable, writable};
+use crate::failure::{invalid, too_large};
+use crate::records::Declaration;
+use crate::{Caller, plan};
+use aft_api::ErrorCode;
+use aft_api::v1::step::Step as Sent;
+use aft_api::v1::{self, Failure};
+use aft_storage::GuardSupport;
+
+const CONSUMER_BYTES_MAX: usize = 64;
+const LEASE_MS: RangeInclusive<u32> = 100..=43_200_000;
+const DEFAULT_LEASE_MS: u32 = 30_000;
+const PAUSE_MS_MAX: u32 = 86_400_000;
+/// The name of a loop of Receive steps begins with this text. The loop gets the name as `next`.
+pub(super) const LOOP: &str = "loop-";
+
+/// A request of a consumer or an operator that is valid and allowed.
+pub(crate) enum Request {
+    Consume(Group, Box<Call>),
+    Declare(Group, Declaration),
+    Remove(Group),
+    /// `topic` is escaped, and empty for all topics.
+    Groups {
+        topic: String,
+        start_after: String,
+    },
+    Peek(Group, v1::Peek),
+    Redrive(Group, v1::Redrive),
+}
+
+/// A Consume or a Receive.
+#[derive(Clone, Default)]
+pub(crate) struct Call {
+    /// Empty in a Receive that continues no loop.
+    pub(super) consumer: String,
+    pub(super) is_receive: bool,
+    /// The Receive begins a loop, which replaces earlier ones.
+    pub(super) begins_loop: bool,
+    pub(super) limit: usize,
+    pub(super) wait: Duration,
+    pub(super) lease_ms: u32,
+    pub(super) closes: bool,
+    pub(super) connection: u64,
+    /// The connection shows whether the consumer lives.
+    pub(super) is_bound: bool,
+    pub(super) reports: Arc<Reports>,
+}
+
+/// What a consumer says about its messages.
+#[derive(Default)]
+pub(super) struct Reports {
+    pub(super) handled: Vec<Receipt>,
+    pub(super) failed: Vec<Receipt>,
+    pub(super) returned: Vec<Receipt>,
+    pub(super) holding: Vec<Receipt>,
+    /// The ids of a Receive.
+    pub(super) acknowledged: Vec<String>,
+}
+
+impl Reports {
+    pub(super) fn receipts(&self) -> impl Iterator<Item = &Receipt> {
+        [&self.handled, &self.failed, &self.returned, &self.holding].into_iter().flatten()
+    }
+
+    /// The number of messages whose deliveries end.
+    pub(super) fn ends(&self) -> usize {
+        self.handled.len() + self.failed.len() + self.returned.len() + self.acknowledged.len()
+    }
+}
+
+impl Request {
+    /// Takes the step of a consumer or an operator out of a request, if it has one.
+    pub(crate) fn take(
+        steps: &mut Vec<v1::Step>,
+        caller: &Caller,
+        guards: GuardSupport,
+    ) -> Result<Option<Self>, Failure> {
+        let is_ours = |step: &v1::Step| {
+            use Sent::{Consume, Declare, Groups, Peek, Receive, Redrive};
+            matches!(
+                step.step,
+                Some(Receive(_) | Declare(_) | Consume(_) | Groups(_) | Peek(_) | Redrive(_))
+            )
+        };
+        if !steps.iter().any(is_ours) {
+            return Ok(None);
+        }
+        let request = match steps.pop().filter(|_| steps.is_empty()).and_then(|step| step.step) {
+            Some(Sent::Receive(receive)) => Self::receive(receive, caller),
+            Some(Sent::Consume(consume)) => Self::consume(consume, caller),
+            Some(Sent::Declare(declare)) => Self::declare(&declare, caller, guards),
+            Some(Sent::Groups(groups)) => Self::groups(groups, caller),
+            Some(Sent::Peek(peek)) => Self::peek(peek, caller),
+            Some(Sent::Redrive(redrive)) => Self::redrive(redrive, caller),
+            _ => Err(invalid(
+                "request",
+                "consume, receive, declare, groups, peek and redrive are the only step of their request",
+            )),
+        };
+        request.map(Some)
+    }
+
+    fn receive(receive: v1::Receive, caller: &Caller) -> Result<Self, Failure> {
+        let v1::Receive { topic, group, acknowledge, limit, start_after, wait_ms } = receive;
+        let limit = counted(limit, &[&acknowledge])?;
+        let group = Group::writable(&topic, &group, caller)?;
+        if !acknowledge.iter().all(|id| group.is_id(id)) {
+            return Err(invalid("message_id", "acknowledge takes the ids of received messages"));
+        }
+        let continues = start_after.starts_with(LOOP) && start_after.len() <= CONSUMER_BYTES_MAX;
+        let call = Call {
+            consumer: if continues { start_after } else { String::new() },
+            is_receive: true,
+            begins_loop: !continues && limit > 0,
+            limit,
+            wait: plan::wait(wait_ms)?,
+            lease_ms: DEFAULT_LEASE_MS,
+            closes: false,
+            connection: caller.connection,
+            is_bound: !caller.is_remote,
+            reports: Arc::new(Reports { acknowledged: acknowledge, ..Reports::default() }),
+        };
+        Ok(Self::Consume(group, Box::new(call)))
+    }
+
+    fn consume(consume: v1::Consume, caller: &Caller) -> Result<Self, Failure> {
+        let v1::Consume { handled, failed, returned, holding, closes, .. } = &consume;
+        let limit = counted(consume.limit, &[handled, failed, returned, holding])?;
+        let group = Group::writable(&consume.topic, &consume.group, caller)?;
+        if !(1..=CONSUMER_BYTES_MAX).contains(&consume.consumer.len()) {
+            let why = format!("the name of a consumer has 1 to {CONSUMER_BYTES_MAX} bytes");
+            return Err(invalid("consumer", why));
+        }
+        let lease_ms = if consume.lease_ms == 0 { DEFAULT_LEASE_MS } else { consume.lease_ms };
+        if !LEASE_MS.contains(&lease_ms) {
+            let (min, max) = LEASE_MS.into_inner();
+            let why = format!("lease_ms is {lease_ms}; allowed are {min} to {max}");
+            return Err(invalid("lease", why));
+        }
+        if *closes && limit > 0 {
+            return Err(invalid("limit", "a consumer that closes takes no messages"));
+        }
+        let receipts = |texts: &[String]| -> Result<Vec<Receipt>, Failure> {
+            texts.iter().map(|text| group.receipt(text)).collect()
+        };
+        let reports = Reports {
+            handled: receipts(handled)?,
+            failed: receipts(failed)?,
+            returned: receipts(returned)?,
+            holding: receipts(holding)?,
+            acknowledged: Vec::new(),
+        };
+        let call = Call {
+            is_receive: false,
+            begins_loop: false,
+            limit,
+            wait: plan::wait(consume.wait_ms)?,
+            lease_ms,
+            closes: *closes,
+            connection: caller.connection,
+            is_bound: consume.ends_with_connection,
+            reports: Arc::new(reports),
+            consumer: consume.consumer,
+        };
+        Ok(Self::Consume(group, Box::new(call)))
+    }
+
+    fn declare(
+        declare: &v1::Declare,
+        caller: &Caller,
+        guards: GuardSupport,
+    ) -> Result<Self, Failure> {
+        let group = Group::writable(&declare.topic, &declare.group, caller)?;
+        let v1::Declare { deliveries_max, shared, pause_ms, pause_max_ms, .. } = *declare;
+        let dead_letter_topic = declare.dead_letter_topic.clone();
+        let mut declaration =
+            Declaration { deliveries_max, dead_letter_topic, shared, pause_ms, pause_max_ms };
+        if declare.removes {
+            return match declaration == Declaration::default() {
+                true => Ok(Self::Remove(group)),
+                false => Err(invalid("dead_letter", "the removal of a group takes no settings")),
+            };
+        }
+        declaration.dead_letter_topic = dead_letter_topic_of(declare, caller)?;
+        check_pauses(pause_ms, pause_max_ms)?;
+        if let (true, GuardSupport::Nothing(why)) = (shared, guards) {
+            let why = format!("a shared group needs a store with isolation levels: {why}");
+            return Err(Failure::new(ErrorCode::Unsupported, "not_guarded", why));
+        }
+        Ok(Self::Declare(group, declaration))
+    }
+
+    fn groups(groups: v1::Groups, caller: &Caller) -> Result<Self, Failure> {
+        let v1::Groups { topic, start_after } = groups;
+        let topic = if topic.is_empty() { topic } else { readable(&topic, caller)? };
+        Ok(Self::Groups { topic, start_after })
+    }
+
+    fn peek(peek: v1::Peek, caller: &Caller) -> Result<Self, Failure> {
+        counted(peek.limit, &[])?;
+        let group = Group::new(&readable(&peek.topic, caller)?, &checked(&peek.group, "group")?);
+        Ok(Self::Peek(group, peek))
+    }
+
+    fn redrive(redrive: v1::Redrive, caller: &Caller) -> Result<Self, Failure> {
+        counted(0, &[&redrive.message_ids])?;
+        let group = Group::writable(&redrive.topic, &redrive.group, caller)?;
+        if !redrive.message_ids.iter().all(|id| group.is_id(id)) {
+            return Err(invalid("message_id", "redrive takes the ids of dead letters"));
+        }
+        Ok(Self::Redrive(group, redrive))
+    }
+}
+
+/// Checks the numbers of messages in a step, and returns its limit.
+fn counted(limit: u32, lists: &[&Vec<String>]) -> Result<usize, Failure> {
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    if limit > MESSAGES_MAX || lists.iter().any(|list| list.len() > MESSAGES_MAX) {
+        let why = format!("a request takes or acknowledges at most {MESSAGES_MAX} messages");
+        return Err(too_large("too_many_messages", why));
+    }
+    Ok(limit)
+}
+
+/// The escaped topic. Empty if the group has no limit of deliveries.
+fn dead_letter_topic_of(declare: &v1::Declare, caller: &Caller) -> Result<String, Failure> {
+    let topic = &declare.dead_letter_topic;
+    let refused = |why| Err(invalid("dead_letter", why));
+    match (declare.deliveries_max, topic.is_empty()) {
+        (0, true) => Ok(String::new()),
+        (0, _) | (_, true) => {
+            refused("a limit of deliveries and a dead-letter topic need each other")
+        }
+        _ if *topic == declare.topic => refused("a topic is not its own dead-letter topic"),
+        _ => writable(topic, caller),
+    }
+}
+
+fn check_pauses(pause_ms: u32, pause_max_ms: u32) -> Result<(), Failure> {
+    if pause_ms.max(pause_max_ms) > PAUSE_MS_MAX {
+        return Err(invalid("pause", format!("a pause has at most {PAUSE_MS_MAX} milliseconds")));
+    }
+    if (1..pause_ms).contains(&pause_max_ms) {
+        let why = format!("pause_max_ms is {pause_max_ms}, which is less than pause_ms");
+        return Err(invalid("pause", why));
+    }
+    Ok(())
+}

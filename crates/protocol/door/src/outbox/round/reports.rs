@@ -1,0 +1,230 @@
+//! Takes what consumers say about their messages, and keeps their leases.
+
+use std::collections::BTreeSet;
+
+use super::messages::End;
+use super::{Batch, Reply, Round, Ticket};
+use crate::outbox::group::{Receipt, is_far_ahead};
+use crate::outbox::registry::Departure;
+use crate::outbox::request::Call;
+use crate::outbox::{MESSAGES_MAX, NS_PER_MS};
+use crate::records::{Consumer, Delivery, History};
+use aft_api::v1::Failure;
+
+impl Consumer {
+    pub(super) fn place_of(&self, receipt: &Receipt) -> Option<usize> {
+        let is_it = |one: &Delivery| one.message_id == receipt.id && one.number == receipt.number;
+        self.held.iter().position(is_it)
+    }
+
+    pub(in crate::outbox) fn lease_end_ns(&self) -> u64 {
+        match self.lease_ms {
+            0 => 0,
+            lease_ms => self.seen_ns.saturating_add(u64::from(lease_ms) * NS_PER_MS),
+        }
+    }
+}
+
+impl Delivery {
+    fn has_history(&self) -> bool {
+        self.number > 0 || self.count > 1
+    }
+}
+
+impl Round<'_> {
+    pub(super) fn consumer(&mut self, name: &str) -> Option<&mut Consumer> {
+        self.state.consumers.iter_mut().find(|consumer| consumer.name == name)
+    }
+
+    /// Takes a delivery away from a consumer, if the consumer holds it.
+    pub(super) fn release(&mut self, name: &str, receipt: &Receipt) -> Option<Delivery> {
+        let consumer = self.consumer(name)?;
+        Some(consumer.held.remove(consumer.place_of(receipt)?))
+    }
+
+    async fn end_receipts(
+        &mut self,
+        name: &str,
+        receipts: &[Receipt],
+        end: End,
+    ) -> Result<(), Failure> {
+        let ended = receipts.iter().filter_map(|receipt| self.release(name, receipt)).collect();
+        self.end_all(ended, end).await
+    }
+
+    /// Removes consumers from the state, and ends their deliveries.
+    async fn remove(
+        &mut self,
+        mut is_removed: impl FnMut(&Consumer) -> bool,
+        end: End,
+    ) -> Result<(), Failure> {
+        let removed = self.state.consumers.extract_if(.., |consumer| is_removed(consumer));
+        let ended = removed.flat_map(|consumer| consumer.held).collect();
+        self.end_all(ended, end).await
+    }
+
+    /// Renews the lease of a consumer that the state has.
+    pub(super) fn renew(&mut self, call: &Call) {
+        let now_ns = self.now_ns;
+        let is_anonymous = call.is_receive && !call.is_bound;
+        let door = if is_anonymous { 0 } else { self.task.state().queues.door };
+        let Some(consumer) = self.consumer(&call.consumer) else { return };
+        consumer.seen_ns = now_ns;
+        consumer.lease_ms = call.lease_ms;
+        if call.limit > 0 || call.is_bound {
+            consumer.door = door;
+            consumer.connection = call.connection;
+        }
+    }
+
+    pub(super) async fn depart(&mut self, departure: &Departure) -> Result<(), Failure> {
+        let door = self.task.state().queues.door;
+        let Some(consumer) = self.consumer(&departure.consumer) else { return Ok(()) };
+        // The consumer may have gone on with another connection.
+        if consumer.connection != departure.connection || ![0, door].contains(&consumer.door) {
+            return Ok(());
+        }
+        if departure.ends_lease {
+            consumer.lease_ms = 0;
+        }
+        self.end_receipts(&departure.consumer, &departure.unseen, End::Returned).await
+    }
+
+    pub(super) async fn report(
+        &mut self,
+        ticket: &Ticket,
+        reply: &mut Reply,
+    ) -> Result<(), Failure> {
+        let call = &*ticket.call;
+        let (name, reports) = (&call.consumer, &call.reports);
+        self.renew(call);
+        self.acknowledge_ids(&reports.acknowledged).await?;
+        for receipt in &reports.handled {
+            if !self.acknowledge_receipt(name, receipt).await? {
+                reply.lost.push(self.group.receipt_text(&receipt.id, receipt.number));
+            }
+        }
+        self.end_receipts(name, &reports.failed, End::Failed).await?;
+        self.end_receipts(name, &reports.returned, End::Returned).await?;
+        for receipt in &reports.holding {
+            let is_held = self.consumer(name).is_some_and(|own| own.place_of(receipt).is_some());
+            if !is_held && self.is_taken_over(receipt).await? {
+                reply.lost.push(self.group.receipt_text(&receipt.id, receipt.number));
+            }
+        }
+        if call.closes {
+            self.remove(|consumer| consumer.name == *name, End::Returned).await?;
+        }
+        if call.begins_loop && ticket.takes {
+            self.replace_loops(call).await?;
+        }
+        Ok(())
+    }
+
+    /// Acknowledges messages, whoever holds them.
+    async fn acknowledge_ids(&mut self, ids: &[String]) -> Result<(), Failure> {
+        let mut unheld: BTreeSet<&String> = ids.iter().collect();
+        let mut released = Vec::new();
+        for consumer in self.state.consumers.iter_mut().filter(|_| !ids.is_empty()) {
+            released.extend(consumer.held.extract_if(.., |one| unheld.remove(&one.message_id)));
+        }
+        for delivery in released {
+            self.acknowledge(&delivery.message_id, delivery.has_history())?;
+        }
+        self.load_progress(unheld.iter().map(|id| (*id).clone()).collect()).await?;
+        for id in unheld {
+            let has_history = self.progress_of(id).await?.history != History::default();
+            self.acknowledge(id, has_history)?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the consumer has lost the message.
+    async fn acknowledge_receipt(
+        &mut self,
+        name: &str,
+        receipt: &Receipt,
+    ) -> Result<bool, Failure> {
+        let id = &receipt.id;
+        if let Some(delivery) = self.release(name, receipt) {
+            self.acknowledge(id, delivery.has_history())?;
+            return Ok(true);
+        }
+        let mut deliveries = self.state.consumers.iter().flat_map(|consumer| &consumer.held);
+        if deliveries.any(|delivery| delivery.message_id == *id) {
+            return Ok(!self.is_taken_over(receipt).await?);
+        }
+        // The request is repeated, or it is late and nobody has taken the message over.
+        if !self.progress_of(id).await?.is_handled {
+            self.acknowledge(id, true)?;
+        }
+        Ok(true)
+    }
+
+    /// Whether the group gets the message of an ended delivery again.
+    async fn is_taken_over(&mut self, receipt: &Receipt) -> Result<bool, Failure> {
+        let id = &receipt.id;
+        if self.open_payload(id).await?.is_some() {
+            return Ok(true);
+        }
+        // This node may lack the message only because it is behind.
+        let mut deliveries = self.state.consumers.iter().flat_map(|consumer| &consumer.held);
+        let is_held = deliveries.any(|delivery| delivery.message_id == *id);
+        Ok(is_held && !self.progress_of(id).await?.is_handled)
+    }
+
+    /// Ends the earlier loops of Receive steps, unless they are on another open connection.
+    async fn replace_loops(&mut self, call: &Call) -> Result<(), Failure> {
+        let shares_store = self.task.shared.node.shares_store;
+        let (door, bound) = {
+            let queues = &mut self.task.state().queues;
+            (queues.door, queues.of(self.group).bound.clone())
+        };
+        let began_ns = self.now_ns;
+        let is_replaced = move |earlier: &Consumer| {
+            let is_open = match earlier.door {
+                0 => false,
+                other if other != door => shares_store,
+                _ => bound.get(&earlier.name).is_some_and(|one| one.connection != call.connection),
+            };
+            // A loop with a request in this round lives.
+            earlier.is_receive && !is_open && earlier.seen_ns != began_ns
+        };
+        self.remove(is_replaced, End::Failed).await
+    }
+
+    /// Takes the messages away from consumers whose leases have ended. A consumer whose request waits here lives.
+    pub(super) async fn end_leases(&mut self, batch: &Batch) -> Result<(), Failure> {
+        let takers = batch.tickets.iter().filter(|ticket| ticket.takes);
+        let present: BTreeSet<&String> = takers.map(|ticket| &ticket.call.consumer).collect();
+        let now_ns = self.now_ns;
+        for consumer in &mut self.state.consumers {
+            if is_far_ahead(consumer.seen_ns, now_ns) {
+                consumer.seen_ns = now_ns;
+            }
+        }
+        // The size of a commit is limited. The next round comes at once for the rest.
+        let mut ended = 0;
+        let has_ended = |consumer: &Consumer| {
+            let is_over = consumer.lease_end_ns() <= now_ns && !present.contains(&consumer.name);
+            let ends = is_over && ended < MESSAGES_MAX;
+            ended += if ends { consumer.held.len() } else { 0 };
+            ends
+        };
+        self.remove(has_ended, End::Expired).await?;
+        if ended >= MESSAGES_MAX {
+            self.expect_change_at(now_ns);
+        }
+        Ok(())
+    }
+
+    /// Drops the consumers without messages, except for the active one of a group that is not shared.
+    pub(super) fn drop_idle_consumers(&mut self) {
+        let has_active = !self.stored.declaration.shared && self.state.consumers.len() == 1;
+        self.state.consumers.retain(|consumer| {
+            // Nothing tells when a loop of Receive steps ends.
+            let goes_on = !consumer.is_receive || consumer.skips_paused;
+            !consumer.held.is_empty() || has_active && goes_on && consumer.lease_ms > 0
+        });
+    }
+}

@@ -1,0 +1,182 @@
+//! The steps of the outbox that are parts of transactions: emit, cancel and ack.
+
+use bytes::Bytes;
+
+use super::group::{Group, Receipt, message_key, messages_of, writable};
+use super::ids::{self, Tags};
+use super::{NS_PER_MS, time};
+use crate::Caller;
+use crate::failure::{invalid, mismatch, refused};
+use crate::records::History;
+use crate::task::Task;
+use aft_api::ErrorCode;
+use aft_api::v1::{self, Failure, StepResult};
+use aft_core::{AttemptId, Key};
+use aft_node::{Demands, NewValue, ReadValue, Refusal, ValueSource};
+use aft_storage::GuardSupport;
+
+/// The reason of the failure of an ack.
+pub(crate) const MESSAGE_LOST: &str = "message_lost";
+const EMIT_KEY_BYTES_MAX: usize = 128;
+const DELAY_MS_MAX: u64 = 366 * 86_400_000;
+
+pub(crate) enum Step {
+    Emit(Emit),
+    Cancel(Key),
+    Ack(Ack),
+}
+
+pub(crate) struct Emit {
+    topic: String,
+    payload: Bytes,
+    lane: Option<String>,
+    delay_ms: u64,
+    at_ms: u64,
+}
+
+pub(crate) struct Ack {
+    group: Group,
+    receipt: Receipt,
+}
+
+impl Step {
+    pub(crate) fn emit(emit: v1::Emit, caller: &Caller) -> Result<Self, Failure> {
+        let v1::Emit { topic, payload, key, delay_ms, at_ms } = emit;
+        let topic = writable(&topic, caller)?;
+        if key.len() > EMIT_KEY_BYTES_MAX {
+            let why = format!("the key of a message has at most {EMIT_KEY_BYTES_MAX} bytes");
+            return Err(invalid("key", why));
+        }
+        if delay_ms > 0 && at_ms > 0 {
+            return Err(invalid("delay", "a message has delay_ms or at_ms, and not both"));
+        }
+        check_delay(delay_ms)?;
+        Ok(Self::Emit(Emit { topic, payload, lane: ids::lane_of(&key), delay_ms, at_ms }))
+    }
+
+    pub(crate) fn cancel(cancel: &v1::Cancel, caller: &Caller) -> Result<Self, Failure> {
+        let (topic, id) = (writable(&cancel.topic, caller)?, &cancel.message_id);
+        if !ids::is_delayed(id) || id.contains('/') {
+            return Err(invalid("message_id", "only a message with a delay can be cancelled"));
+        }
+        message_key(&topic, id).map(Self::Cancel)
+    }
+
+    pub(crate) fn ack(
+        ack: &v1::Ack,
+        caller: &Caller,
+        guards: GuardSupport,
+    ) -> Result<Self, Failure> {
+        let group = Group::writable(&ack.topic, &ack.group, caller)?;
+        if let GuardSupport::Nothing(why) = guards {
+            let why = format!("an ack in a transaction needs a store with isolation levels: {why}");
+            return Err(Failure::new(ErrorCode::Unsupported, "not_guarded", why));
+        }
+        Ok(Self::Ack(Ack { receipt: group.receipt(&ack.receipt)?, group }))
+    }
+
+    /// Whether the step only writes. Otherwise the commit must be update-atomic.
+    pub(crate) fn is_blind(&self) -> bool {
+        !matches!(self, Self::Ack(_))
+    }
+
+    /// A few words that name the step in a refusal, and the text that they are about.
+    pub(crate) fn summary(&self) -> (&'static str, String) {
+        match self {
+            Self::Emit(emit) => ("a message below", messages_of(&emit.topic, "")),
+            Self::Cancel(key) => ("the cancellation of", key.to_string()),
+            Self::Ack(ack) => ("the acknowledgement of", ack.receipt.id.clone()),
+        }
+    }
+
+    /// Takes the step, and adds what it writes to `writes`.
+    pub(crate) async fn take(
+        &self,
+        task: &Task,
+        txn: Option<&AttemptId>,
+        writes: &mut Vec<(Key, NewValue)>,
+    ) -> Result<StepResult, Failure> {
+        let mut result = StepResult::default();
+        match self {
+            Self::Emit(emit) => {
+                let due_ns = emit.due_ns(task).await?;
+                let tags = Tags { due_ns, lane: emit.lane.as_deref(), ..Tags::default() };
+                result.message_id = task.state().new_message_id(&tags);
+                let key = message_key(&emit.topic, &result.message_id)?;
+                writes.push((key, emit.payload.clone().into()));
+            }
+            Self::Cancel(key) => writes.push((key.clone(), NewValue::DELETION)),
+            Self::Ack(ack) => {
+                writes.extend(Box::pin(ack.take(task, txn.ok_or_else(mismatch)?)).await?);
+            }
+        }
+        Ok(result)
+    }
+}
+
+fn check_delay(delay_ms: u64) -> Result<(), Failure> {
+    if delay_ms > DELAY_MS_MAX {
+        let why = format!("the message is due in {delay_ms} ms; at most 366 days are allowed");
+        return Err(invalid("delay", why));
+    }
+    Ok(())
+}
+
+impl Emit {
+    /// `None` for a message without a delay, and 0 if the delay is over.
+    async fn due_ns(&self, task: &Task) -> Result<Option<u64>, Failure> {
+        if self.delay_ms == 0 && self.at_ms == 0 {
+            return Ok(None);
+        }
+        let now_ns = time(task).await?;
+        if self.at_ms == 0 {
+            return Ok(Some(now_ns.saturating_add(self.delay_ms * NS_PER_MS)));
+        }
+        let delay_ms = self.at_ms.saturating_sub(now_ns / NS_PER_MS);
+        check_delay(delay_ms)?;
+        Ok(Some(if delay_ms == 0 { 0 } else { self.at_ms.saturating_mul(NS_PER_MS) }))
+    }
+}
+
+impl Ack {
+    /// Reads and writes the acknowledgement and the history, so the commit guards both. Each other end of the delivery writes one
+    /// of them. A renewal of the lease writes neither.
+    async fn take(&self, task: &Task, txn: &AttemptId) -> Result<[(Key, NewValue); 2], Failure> {
+        let (group, id) = (&self.group, &self.receipt.id);
+        let acknowledgement = group.acknowledgement_key(id)?;
+        let history = group.history_key(id)?;
+        let message = message_key(&group.topic, id)?;
+        let keys = vec![acknowledgement.clone(), history.clone(), message.clone()];
+        if !self.is_held(&task.get(Some(txn), keys.clone()).await?) {
+            // Another node may have made the delivery, or earlier reads may bind the attempt to older versions.
+            task.refresh().await?;
+            return Err(match self.is_held(&task.get(None, keys).await?) {
+                true => refused(&Refusal::Conflict(message)),
+                false => self.lost(),
+            });
+        }
+        if ids::is_delayed(id) {
+            // A cancellation writes only the message.
+            let (txn, guarded) = (txn.clone(), [message].into());
+            let demands = Demands { guarded, ..Demands::default() };
+            task.consult(move |_, node| drop(node.demand(&txn, demands))).await;
+        }
+        Ok([(acknowledgement, Bytes::new().into()), (history, NewValue::DELETION)])
+    }
+
+    fn is_held(&self, reads: &[ReadValue]) -> bool {
+        let [acknowledgement, history, message] = reads else { return false };
+        if acknowledgement.value.is_some() {
+            return acknowledgement.source == ValueSource::OwnWrite;
+        }
+        message.value.is_some() && History::of(history.value.as_ref()).ended == self.receipt.number
+    }
+
+    fn lost(&self) -> Failure {
+        let why = format!(
+            "the consumer has lost the message {}: it is taken over, handled or cancelled",
+            aft_core::abbreviated(&self.receipt.id)
+        );
+        Failure::new(ErrorCode::PreconditionFailed, MESSAGE_LOST, why)
+    }
+}
