@@ -11,11 +11,11 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import uuid
 from pathlib import Path
 from typing import ClassVar
 
-from daemon import until
 from ports import free_port
 
 #: Credentials that the test server accepts.
@@ -82,11 +82,21 @@ class Ministack:
             "S3_DATA_DIR": str(self.place / "s3"),
             "LOG_LEVEL": "WARNING",
         }
+        for _ in range(3):
+            if self._comes_up({**os.environ, **environment}):
+                return
+            self.kill()
+        raise AssertionError(f"the server does not answer: {(self.place / 'log').read_text()}")
+
+    def _comes_up(self, environment: dict[str, str]) -> bool:
         with (self.place / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                [_program()], stdout=log, stderr=log, env={**os.environ, **environment}
-            )
-        until(self._answers, 60)
+            self.process = subprocess.Popen([_program()], stdout=log, stderr=log, env=environment)
+        deadline = time.monotonic() + 90
+        while self.process.poll() is None and time.monotonic() < deadline:
+            if self._answers():
+                return True
+            time.sleep(0.2)
+        return False
 
     def _answers(self) -> bool:
         """The first request loads the service. A busy machine needs longer than a sidecar waits."""
