@@ -34,8 +34,8 @@ pub(super) const SEPARATE_FROM_BYTES: u32 = 16 << 10;
 const GARBAGE_MAX: f32 = 0.5;
 /// Largest size of a memtable in bytes. With smaller memtables, a start after a kill is faster, because more
 /// of the journal is in data files. But merges then write more bytes per commit.
-const VERSIONS_MEMTABLE_BYTES: u64 = 32 << 20;
-const RECORDS_MEMTABLE_BYTES: u64 = 8 << 20;
+const VERSIONS_MEMTABLE_BYTES: u64 = 16 << 20;
+const RECORDS_MEMTABLE_BYTES: u64 = 4 << 20;
 /// Limit in bytes for all finished journals. Above it, fjall writes to data files what only the oldest
 /// journal holds. fjall accepts no smaller limit, and finishes a journal when it holds 64 MB.
 const JOURNALS_BYTES_MAX: u64 = 64 << 20;
@@ -179,6 +179,12 @@ impl Tables for FjallTables {
     }
 
     fn wait_for_background(&self) -> Result<(), WriteError> {
+        // fjall keeps the limits with which a store was created, and those of older releases are twice as large.
+        for (table, keyspace) in Table::ALL.into_iter().zip(&self.keyspaces) {
+            if keyspace.tree.active_memtable().size() > memtable_bytes(table) / 8 * 9 {
+                keyspace.rotate_memtable().map_err(write_error)?;
+            }
+        }
         self.wait_while(|keyspace| {
             keyspace.sealed_memtable_count() > UNFLUSHED_MEMTABLES_MAX
                 || keyspace.tree.l0_run_count() > UNMERGED_RUNS_MAX
@@ -343,8 +349,13 @@ fn database(path: &Path, options: &EmbeddedOptions, threads: usize) -> fjall::Re
         .open()
 }
 
+fn memtable_bytes(table: Table) -> u64 {
+    if table == Table::Versions { VERSIONS_MEMTABLE_BYTES } else { RECORDS_MEMTABLE_BYTES }
+}
+
 fn keyspace_options(table: Table) -> KeyspaceCreateOptions {
     let options = KeyspaceCreateOptions::default().manual_journal_persist(true);
+    let options = options.max_memtable_size(memtable_bytes(table));
     if table == Table::Versions {
         // Clients often compress values themselves.
         let values = KvSeparationOptions::default()
@@ -354,11 +365,10 @@ fn keyspace_options(table: Table) -> KeyspaceCreateOptions {
             // Considers all separate files for cleaning, not only the oldest.
             .age_cutoff(1.0);
         options
-            .max_memtable_size(VERSIONS_MEMTABLE_BYTES)
             .data_block_compression_policy(CompressionPolicy::disabled())
             .with_kv_separation(Some(values))
     } else {
-        options.max_memtable_size(RECORDS_MEMTABLE_BYTES)
+        options
     }
 }
 

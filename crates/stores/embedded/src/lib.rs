@@ -148,7 +148,7 @@ pub struct EmbeddedOptions {
 
 impl Default for EmbeddedOptions {
     fn default() -> Self {
-        Self { block_cache_bytes: 32 << 20, disk_reserve_bytes: 16 << 20 }
+        Self { block_cache_bytes: 12 << 20, disk_reserve_bytes: 16 << 20 }
     }
 }
 

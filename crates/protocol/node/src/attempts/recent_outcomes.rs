@@ -16,6 +16,8 @@ use aft_core::{AttemptId, Map, TransactionId};
 
 /// Memory for each kind of recent outcomes, in bytes.
 const BYTES_MAX: usize = 32 << 20;
+/// Most decided ids. The store has their outcomes, too, so they only save a request.
+const DECIDED_MAX: usize = 14_000;
 /// Memory of an entry in the map and in the order, without its texts, in bytes.
 const ENTRY_BYTES: usize = 160;
 
@@ -63,7 +65,7 @@ impl Decided {
 impl RecentOutcomes {
     pub(crate) fn new(entries_max: usize, hasher: &FixedState) -> Self {
         Self {
-            decided: Recent::new(entries_max, hasher),
+            decided: Recent::new(entries_max.min(DECIDED_MAX), hasher),
             aborted: Recent::new(entries_max, hasher),
             read_only: Recent::new(entries_max, hasher),
         }
