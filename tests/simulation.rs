@@ -3,6 +3,7 @@
 //! `AFT_SIM_SEEDS` sets the number of seeds. To examine a failed seed, run `aft sim --seed S --trace` with
 //! the options that the test's name says.
 
+mod cache;
 mod door;
 mod features;
 

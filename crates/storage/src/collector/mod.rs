@@ -32,6 +32,8 @@ pub const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const OUTCOMES_ROUND_NS: u64 = 600 * SECOND_NS;
 /// Pause after a part of that search has found few outcomes.
 const OUTCOMES_PART_NS: u64 = 5 * SECOND_NS;
+/// Both pauses are shorter if outcomes are kept for less than this many of them.
+const ROUNDS_MIN: u64 = 8;
 /// The search goes on at once if it has deleted one in this many outcomes. So its work is in proportion to the garbage.
 const WORTHWHILE_ONE_IN: u64 = 10;
 /// A step examines this part of [`Sweep::entries_max`] for each of its duties. It may run between the calls of a function.
@@ -213,6 +215,8 @@ impl Step<'_> {
             false if swept.outcomes * WORTHWHILE_ONE_IN >= swept.looked_at => 0,
             false => OUTCOMES_PART_NS,
         };
+        let kept_for = self.now.0.saturating_sub(self.sweep.outcomes_before.0);
+        let pause = pause.min(kept_for / ROUNDS_MIN);
         self.state.outcomes_position = next;
         self.state.outcomes_due = self.now.0.saturating_add(pause);
         self.swept += swept;

@@ -69,6 +69,7 @@ impl VersionIndex {
                 known.is_pruned = true;
                 let key = key.clone();
                 self.raise_floor(&key, &newest);
+                self.note_gap_at(&key);
             }
         }
     }

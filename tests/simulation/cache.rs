@@ -1,0 +1,17 @@
+//! Stores behind an index that is only a cache. Half of the nodes have room for two keys, and many start without the log.
+
+use aft_sim::{Options, StoreKind};
+
+use super::{on, seeds, unbroken_in_any_weather};
+
+#[test]
+fn a_tiny_index_refuses_reads_as_rarely_as_a_full_one() {
+    for store in [StoreKind::Embedded, StoreKind::Postgres, StoreKind::Redis] {
+        let total = unbroken_in_any_weather(seeds() / 40, |_| Options { fair: true, ..on(store) });
+        for kind in ["ask: older versions", "ask: follow log"] {
+            assert!(total.counts.of(kind) > 0, "{store:?}: {kind}");
+        }
+        assert_eq!(total.gone, 0, "{store:?}");
+        assert!(total.forgot * 1_000 < total.reads, "{store:?}: {total:?}");
+    }
+}
