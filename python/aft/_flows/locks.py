@@ -142,10 +142,17 @@ class Holder:
         )
         within_s = settings.deadline_s if self.token else LAST_WORD_S
         until = min(self._valid_until, settings.clock() + settings.restart_deadline_s)
-        try:
-            yield from retries.outlasting(settings, lambda: retries.ask(request, within_s), until)
-        except AftError as error:
-            if self.token:
-                _telemetry.logger().warning(
-                    "%s stays until its lease ends: %s", self.what, error.message
-                )
+        while True:
+            try:
+                yield from retries.ask(request, within_s)
+                return
+            except AftError as error:
+                # The next holder would wait for the rest of the lease, so a short outage is outlasted.
+                if not (is_passing(error) and settings.clock() < until):
+                    self._log_unreleased(error)
+                    return
+            yield retries.poll_pause_s(settings.draw())
+
+    def _log_unreleased(self, error: AftError) -> None:
+        if self.token:
+            _telemetry.logger().warning("%s stays until its lease ends: %s", self.what, error.message)

@@ -19,8 +19,9 @@ from aft._older.records import RESULT_LIFETIME_MS, parse_record, record_of, resu
 from aft._older.steps import Abort, Commit, Put, Status, transaction_id_of
 from aft._protocol.arguments import DELETION, PREFIXES, Lifetime, is_reserved
 from aft._protocol.flow import NeedsId, Reply, Request
-from aft._protocol.replies import UNKNOWN_EXPIRY
+from aft._protocol.replies import UNKNOWN_EXPIRY, away
 from aft._transport.driver import UNDO_S
+from aft._transport.failures import not_sent
 from aft._version import VERSION
 from aft._wire import anna_pb2 as anna
 from aft._wire import v1_pb2 as v1
@@ -59,6 +60,13 @@ _PEEK = "look"
 """A commit of the attempt ``<id>.look`` returns the id's outcome. An open id stays open."""
 
 
+_FEATURES = {
+    **dict.fromkeys(("consume", "groups", "peek", "redrive", "ack", "cancel"), "queue"),
+    **dict.fromkeys(("acquire", "release", "fence"), "locks"),
+    "watch": "watch",
+}
+
+
 _NUMBER = re.compile(rb"-?[0-9]{1,1000}")
 
 
@@ -82,6 +90,18 @@ def spell_out(sidecar: Stepwise, request: Request, within_s: float) -> Reply:
     return reply
 
 
+def _feature_of(step: v1.Step) -> str | None:
+    """Name the feature that a step needs, if single steps cannot spell it out."""
+    if step.scan.reverse or step.scan.end_before:
+        return "ranges"
+    emit, declare = step.emit, step.declare
+    if any(
+        (emit.key, emit.delay_ms, emit.at_ms, declare.shared, declare.pause_ms, declare.pause_max_ms)
+    ):
+        return "queue"
+    return _FEATURES.get(step.WhichOneof("step") or "")
+
+
 class Spelling(Keys):
     """One request, with the reply that it has so far."""
 
@@ -94,7 +114,9 @@ class Spelling(Keys):
 
     def serve(self) -> None:
         request, end = self._request, self._request.WhichOneof("end")
-        if request.HasField("begin"):
+        if (newer := next(filter(None, map(_feature_of, request.steps)), None)) is not None:
+            self._refuse(newer)
+        elif request.HasField("begin"):
             self._begin_and_go_on()
         elif request.attempt:
             self._name_attempt(request.attempt, self._id or id_of_attempt(request.attempt))
@@ -109,6 +131,17 @@ class Spelling(Keys):
             self._serve_alone(request.steps[0])
         else:
             self._tell_limits()
+
+    def _refuse(self, feature: str) -> None:
+        """Fail a request that needs a newer sidecar. Such a sidecar may be restarting."""
+        self._tell_limits()
+        version = self.reply.limits.version
+        if [int(part) for part in re.findall(r"\d+", version)[:2]] < [0, 4]:
+            raise Unsupported(f"the sidecar is too old for the option {feature} [client {VERSION}]")
+        # The sidecar has come back since the transport looked for it.
+        error = not_sent("the sidecar is restarting", None)
+        error.is_restart = True
+        raise away(error)
 
     def _name_attempt(self, text: str, id: str | None) -> None:  # noqa: A002
         self.attempt = AttemptId(text, id)
