@@ -81,6 +81,25 @@ def test_an_ack_takes_effect_once(world: World) -> None:
     assert (payloads(client), client.get("n")) == ([], b"1")
 
 
+def test_a_message_that_was_given_back_takes_no_ack(world: World) -> None:
+    emit(world.client, b"1")
+    message = next(world.client.consume("orders", "mail"))
+    with pytest.raises(aft.UnexpectedValue) as raised:
+        world.client.run(lambda txn: txn.ack(message))
+    assert raised.value.reason == "message_lost"
+
+
+def test_a_key_stays_busy_until_the_body_ends(world: World) -> None:
+    client = world.client
+    client.declare_group("orders", "mail", shared=True)
+    client.run(lambda txn: [txn.emit("orders", payload, key="a") for payload in (b"1", b"2")])
+    with contextlib.closing(client.consume("orders", "mail")) as messages:
+        first = next(messages)
+        client.run(lambda txn: txn.ack(first))
+        assert payloads(client) == []
+    assert payloads(client) == [b"2"]
+
+
 def test_a_lease_is_renewed_and_a_paused_consumer_cannot_commit() -> None:
     fake = FakeAft()
     client = fake.client()
@@ -112,7 +131,8 @@ def test_dead_letters_are_listed_and_sent_again(world: World) -> None:
     assert [(one.group, one.backlog, one.dead_letters) for one in client.groups("orders")] == [
         ("mail", 1, 1)
     ]
-    assert [one.payload for one in client.peek("orders", "mail", dead_letters=True)] == [b"bad"]
+    (dead,) = client.peek("orders", "mail", dead_letters=True)
+    assert (dead.payload, dead.deliveries) == (b"bad", 1)
     assert (client.redrive("orders", "mail", []), client.redrive("orders", "mail")) == (0, 1)
     assert payloads(client) == [b"good", b"bad"]
 

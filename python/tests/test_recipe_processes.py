@@ -48,20 +48,25 @@ def test_a_paused_leader_is_replaced(world: World, ipc_dir: Path) -> None:
 def test_reservations_time_out_once_while_mailers_are_killed(world: World, ipc_dir: Path) -> None:
     client, mails = world.client, {}
     reservations.declare(client)
-    for batch in ("abc", "def"):
+    client.put("stock", b"20")
+    client.run(functools.partial(reservations.reserve, order="paid", seconds=900))
+    client.run(functools.partial(reservations.pay, order="paid"))
+    for batch in ("abcdef", "ghijkl"):
         with running(ipc_dir, "reservations.py") as one, running(ipc_dir, "reservations.py") as two:
             for order in batch:
                 client.run(functools.partial(reservations.reserve, order=order, seconds=0.1))
+            # The mailers die while the later orders time out.
             until(lambda first=batch[0]: client.get(f"order/{first}") == b"expired")
             for mailer in (one, two):
                 mailer.kill()
-                mails.update(line.split(" ", 1) for line in mailer.stdout if line.endswith("\n"))
+                mails.update(line[:-1].split(" ", 1) for line in mailer.stdout if line.endswith("\n"))
 
     def is_done() -> bool:
         reservations.end_reservations(client, wait=0)
         reservations.send_mails(client, mails.__setitem__, wait=0)
-        return len(mails) >= 12
+        return not any(group.backlog or group.delayed for group in client.groups())
 
     until(is_done)
-    expected = [f"{order} {state}" for order in "abcdef" for state in ("has expired", "is reserved")]
-    assert (sorted(text.strip() for text in mails.values()), client.get("stock")) == (expected, b"0")
+    expected = [f"{order} {end}" for order in "abcdefghijkl" for end in ("has expired", "is reserved")]
+    assert sorted(mails.values()) == [*expected, "paid is paid", "paid is reserved"]
+    assert client.get("stock") == b"19"

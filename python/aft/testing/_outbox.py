@@ -35,12 +35,16 @@ class _Message:
     only_for: str = ""
     #: Of a dead letter: the topic and the group in which it has failed.
     failed_in: tuple[str, str] | None = None
+    #: Of a dead letter: its deliveries in that group.
+    failed_deliveries: int = 0
 
 
 @dataclass
 class _Delivery:
     count: int = 0
     receipt: str = ""
+    #: Messages of one lane come in order, one at a time.
+    lane: str = ""
     paused_until_ms: int = 0
 
 
@@ -52,7 +56,7 @@ class _Group:
     last_request_ms: int = 0
     acknowledged: set[str] = field(default_factory=set)
     deliveries: dict[str, _Delivery] = field(default_factory=lambda: collections.defaultdict(_Delivery))
-    #: The consumer of each message that is held, by the id of the message.
+    #: The consumer of each held message, by id. After an Ack, it holds on until its next request.
     holders: dict[str, str] = field(default_factory=dict)
     #: The end of each consumer's lease. Unless the group is shared, the first consumer is active.
     leases: dict[str, int] = field(default_factory=dict)
@@ -177,10 +181,12 @@ class Outbox:
         for receipt in consume.failed:
             if (message := self._delivered(group, receipt)) is not None:
                 self._fail(group, message, pauses=True)
+        for receipt in (*consume.handled, *consume.failed):
+            if group.deliveries[_id_in(receipt)].receipt == receipt:
+                group.holders.pop(_id_in(receipt), None)
         if consume.closes:
             del group.leases[consume.consumer]
-            for message in self._held_by(group, consume.consumer):
-                del group.holders[message.id]
+            for message in self._take_from(group, consume.consumer):
                 group.deliveries[message.id].count -= 1
         return [_id_in(receipt) for receipt in (*consume.handled, *consume.failed)]
 
@@ -197,25 +203,30 @@ class Outbox:
         return self._unhandled_with(group, _id_in(receipt)) if is_last else None
 
     def _held_by(self, group: _Group, consumer: str) -> list[_Message]:
-        found = {message_id: self._unhandled_with(group, message_id) for message_id in group.holders}
-        group.holders = {one: holder for one, holder in group.holders.items() if found[one]}
-        return [one for one in found.values() if one and group.holders[one.id] == consumer]
+        held = [message_id for message_id, holder in group.holders.items() if holder == consumer]
+        return [message for one in held if (message := self._unhandled_with(group, one))]
+
+    def _take_from(self, group: _Group, consumer: str) -> list[_Message]:
+        """End all holds of a consumer. Gives the messages that it has not handled."""
+        messages = self._held_by(group, consumer)
+        group.holders = {one: holder for one, holder in group.holders.items() if holder != consumer}
+        return messages
 
     def _end_leases(self, group: _Group, now_ms: int) -> None:
         for consumer in [one for one, ends_ms in group.leases.items() if ends_ms <= now_ms]:
             del group.leases[consumer]
-            for message in self._held_by(group, consumer):
+            for message in self._take_from(group, consumer):
                 self._fail(group, message, pauses=False)
 
     def _fail(self, group: _Group, message: _Message, pauses: bool) -> None:
         """End a delivery without an acknowledgement. After the last one, make a dead letter."""
         settings, delivery, now_ms = group.settings, group.deliveries[message.id], self._cluster.now_ms()
-        group.holders.pop(message.id, None)
         if 0 < settings.deliveries_max <= delivery.count:
             dead = _Message(
                 f"{message.id}-{escaped(settings.group)}", message.payload, message.key, now_ms
             )
             dead.failed_in = settings.topic, settings.group
+            dead.failed_deliveries = delivery.count
             self._add(settings.dead_letter_topic, dead)
             group.acknowledged.add(message.id)
         elif pauses:
@@ -231,10 +242,9 @@ class Outbox:
         if not group.settings.shared and next(iter(group.leases)) != consume.consumer:
             return
         now_ms = self._cluster.now_ms()
-        blocked: set[str] = set()
+        blocked = {group.deliveries[message_id].lane for message_id in group.holders}
         pauses_ms = []
         for message in self._unhandled(group):
-            # Messages of one lane come in order, one at a time.
             lane = (message.key or message.id) if group.settings.shared else ""
             delivery = group.deliveries[message.id]
             if message.due_ms > now_ms or lane in blocked:
@@ -243,7 +253,7 @@ class Outbox:
             if delivery.paused_until_ms > now_ms:
                 pauses_ms.append(delivery.paused_until_ms - now_ms)
             elif message.id not in group.holders:
-                group.holders[message.id] = consume.consumer
+                group.holders[message.id], delivery.lane = consume.consumer, lane
                 delivery.count += 1
                 delivery.receipt = f"{message.id}~{next(self._numbers)}"
                 result.messages.append(_shown(message, delivery))
@@ -257,7 +267,9 @@ class Outbox:
         """Give a group's acknowledged ids, and the id to add. ``None`` if the message is lost."""
         group = self._groups[ack.topic].get(ack.group)
         message = None if group is None else self._delivered(group, ack.receipt)
-        return None if group is None or message is None else (group.acknowledged, message.id)
+        if group is None or message is None or message.id not in group.holders:
+            return None
+        return group.acknowledged, message.id
 
     def _dead_letters(self, group: _Group) -> list[_Message]:
         names = group.settings.topic, group.settings.group
@@ -288,7 +300,9 @@ class Outbox:
         result = v1.StepResult()
         if (group := self._groups[peek.topic].get(peek.group)) is not None:
             for message in self._dead_letters(group) if peek.dead_letters else self._unhandled(group):
-                result.messages.append(_shown(message, _Delivery(group.deliveries[message.id].count)))
+                count = group.deliveries[message.id].count
+                shown = _Delivery(message.failed_deliveries if peek.dead_letters else count)
+                result.messages.append(_shown(message, shown))
         return result
 
     def redrive(self, redrive: v1.Redrive) -> v1.StepResult:
