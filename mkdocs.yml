@@ -19,6 +19,9 @@ nav:
       - Python: python/README.md
       - TypeScript: docs/typescript.md
       - Rust: docs/rust.md
+      - Messages: docs/messages.md
+      - Watch: docs/watch.md
+      - Locks: docs/locks.md
       - DAGs: docs/dags.md
       - Recipes: docs/recipes.md
       - The API: docs/api.md
