@@ -72,6 +72,20 @@ groups:
         annotations:
           summary: "Transactions on {{ $labels.instance }} are aborted, because versions were deleted too early."
           runbook: Check that all nodes know each other and that their clocks are right, see docs/operations.md#garbage.
+      - alert: AftQueueBacklogOld
+        expr: max by (job, topic, group) (aft_queue_oldest_message_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A message of the topic {{ $labels.topic }} has waited over 10 minutes for the group {{ $labels.group }}."
+          runbook: Check that the group's consumers run and keep up. aft queue show prints the first message and its deliveries, see docs/operations.md#the-queue.
+      - alert: AftQueueDeadLetters
+        expr: max by (job, topic, group) (aft_queue_dead_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The group {{ $labels.group }} has given up messages of the topic {{ $labels.topic }}."
+          runbook: Read them with aft queue show --dead-letters, repair the consumer, and send them again with aft queue redrive.
       - alert: AftFilesExhausted
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) aft_build_info
         for: 5m

@@ -41,6 +41,11 @@ pub(super) fn number(value: f64) -> String {
     text.trim_end_matches(".0").to_owned()
 }
 
+/// A count, with a plus sign if it is a lower bound above 0.
+pub(super) fn at_least(count: u64, is_lower_bound: bool) -> String {
+    format!("{count}{}", if is_lower_bound && count > 0 { "+" } else { "" })
+}
+
 /// A size such as `1.5 MiB`.
 pub(super) fn bytes(count: u64) -> String {
     bytesize::ByteSize(count).to_string()

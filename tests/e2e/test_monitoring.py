@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import aft
 import pytest
 import yaml
 
@@ -42,7 +43,10 @@ def metrics_after_work(daemon: Daemon) -> str:
     with Raw(daemon.ipc) as raw:
         raw.write({"k": b"v"})
         raw.abort(raw.start().id)
-    until(lambda: "aft_store_reachable" in daemon.admin("/metrics"), 60)
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.declare_group('a "topic"\n', "a \\group")
+    for name in ("aft_store_reachable", "aft_queue_backlog_messages"):
+        until(lambda: name in daemon.admin("/metrics"), 60)  # noqa: B023
     return daemon.admin("/metrics")
 
 
@@ -114,6 +118,11 @@ CASES = {
     "AftRequestsLate": {"aft_requests_late_total": ("7x30", "0+1x30")},
     "AftTransactionOld": {"aft_oldest_transaction_seconds": ("20x30", "400x30")},
     "AftVersionsGone": {"aft_versions_gone_total": ("9x30", "0+1x30")},
+    "AftQueueBacklogOld": {
+        'aft_queue_oldest_message_seconds{instance="a",topic="t",group="g"}': ("20x30", "0+60x30"),
+        'aft_queue_oldest_message_seconds{instance="b",topic="t",group="g"}': ("20x30", "0+60x30"),
+    },
+    "AftQueueDeadLetters": {'aft_queue_dead_letters{topic="t",group="g"}': ("0x30", "1x30")},
     "AftFilesExhausted": {
         "aft_build_info": ("1x30", "1x30"),
         "process_max_fds": ("1024x30", "1024x30"),

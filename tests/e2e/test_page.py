@@ -139,6 +139,16 @@ def test_the_page_follows_a_sidecar(page: Page, daemon: Daemon) -> None:
         assert len(backgrounds) == 2
 
 
+def test_the_page_shows_the_groups_of_the_queue(page: Page, daemon: Daemon) -> None:
+    show(page, daemon)
+    expect(panel(page, "Queue")).to_have_text("No group consumes a topic.")
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.declare_group("orders", "<img src=x>")
+        client.run(lambda txn: [txn.emit("orders", b"hush") for _ in range(7)])
+    expect(panel(page, "Queue")).to_contain_text("orders<img src=x>7")
+    assert page.locator("img").count() == 0
+
+
 def test_the_keyboard_pauses_the_page(page: Page, daemon: Daemon) -> None:
     show(page, daemon)
     for key in ("Tab", "Tab", "Enter"):

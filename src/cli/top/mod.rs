@@ -30,7 +30,7 @@ const PRINTED: Rect = Rect::new(0, 0, 120, 44);
 /// Watch a sidecar, a manager or a load balancer in the terminal.
 ///
 /// The screen shows what the page at --admin shows: transactions per second, latencies, aborts, cache hits, the store, garbage,
-/// other nodes, running transactions, hot keys and recent errors. Keys: q ends, p pauses.
+/// other nodes, running transactions, hot keys, the queue and recent errors. Keys: q ends, p pauses.
 ///
 /// If the output is no terminal, the command prints one screen and ends.
 #[derive(Args)]

@@ -1,7 +1,7 @@
 //! Draws a view: a headline, charts, and tables.
 
 use aft_ops::admin::SECONDS;
-use aft_ops::admin::overview::{NodeRow, Sample};
+use aft_ops::admin::overview::{GroupRow, NodeRow, QueueCounts, Sample};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Constraint::{Fill, Length};
 use ratatui::layout::{Layout, Rect};
@@ -49,8 +49,15 @@ impl View {
         let recent = self.recent(RECENT);
         // A small terminal leaves out the charts.
         let chart_rows = if area.height >= 30 { 8 } else { 0 };
-        let rows = [Length(chart_rows), Length(9), Fill(2), Fill(2), Fill(2)];
-        let [charts, facts, running, keys, errors] = Layout::vertical(rows).areas(area);
+        let queue = self.overview.queue.as_ref().filter(|queue| !queue.rows.is_empty());
+        // The frame and the names of the columns take three rows.
+        let queue_rows =
+            queue.map_or(0, |queue| (queue.rows.len() as u16 + 3).min(area.height / 4));
+        let rows = [Length(chart_rows), Length(9), Length(queue_rows), Fill(2), Fill(2), Fill(2)];
+        let [charts, facts, groups, running, keys, errors] = Layout::vertical(rows).areas(area);
+        if let Some(queue) = queue {
+            queue_table(queue, groups, screen);
+        }
         let [left, right] = halves(charts);
         self.chart("Transactions per second", ended, left, screen);
         self.heat_map(right, screen);
@@ -154,6 +161,26 @@ impl View {
         let rows: Vec<_> = HEAT_ROWS.iter().enumerate().map(row).collect();
         Paragraph::new(rows).block(frame("Requests by duration")).render(area, screen);
     }
+}
+
+fn queue_table(queue: &QueueCounts, area: Rect, screen: &mut Buffer) {
+    let row = |row: &GroupRow| {
+        let count = |count| text::at_least(count, row.is_partial);
+        [
+            count(row.backlog),
+            text::millis(row.oldest_age_ms),
+            count(row.held),
+            count(row.delayed),
+            count(row.dead_letters),
+            row.topic.clone(),
+            row.group.clone(),
+        ]
+    };
+    // The names come last, so that a long one hides no number.
+    let head = ["backlog", "oldest", "held", "delayed", "dead letters", "topic", "group"];
+    let title =
+        format!("Groups of the queue: {}", text::at_least(queue.groups as u64, queue.is_partial));
+    table(&title, headed(head, queue.rows.iter().map(row)), area, screen);
 }
 
 /// The cell for the requests of a sample whose duration is above `start` and up to `end`.

@@ -26,6 +26,7 @@ def lines(root):
             yield f"metric {name}"
             yield from (f"metric {name}{{{label}}}" for label in re.findall(r'"(\w+)" =>', labels))
         yield from (f"metric {name}" for name in re.findall(r'let name = "(process_\w+)"', code))
+        yield from (f"metric {name}" for name in re.findall(r'"(aft_queue_\w+)"', code))
     for path in root.glob("python/aft*/**/*.py"):
         yield from (f"variable {name}" for name in re.findall(r'"(AFT_[A-Z_]+)"', path.read_text()))
         for flag in re.findall(r'(?:add_argument|addoption)\(\s*"(--[\w-]+)"', path.read_text()):

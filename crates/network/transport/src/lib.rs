@@ -274,6 +274,12 @@ impl Sockets {
         }
     }
 
+    /// The [ids](RequestHandle::connection_id) of the plain Unix socket's connections that have closed since the last call.
+    /// The owner of the socket must call this regularly, because the list has no limit.
+    pub fn take_closed_connections(&mut self) -> Vec<u64> {
+        self.unix_server.as_mut().map(UnixServer::take_closed).unwrap_or_default()
+    }
+
     /// The number of clients of the plain Unix socket.
     pub fn unix_clients(&self) -> usize {
         self.unix_server.as_ref().map_or(0, UnixServer::clients)

@@ -10,6 +10,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::counters::{self, SocketStatus};
+use super::group_counts::GroupCounter;
+use super::group_metrics;
 use super::peer_health;
 use super::sampler::Sampler;
 use super::store_metrics;
@@ -45,6 +47,7 @@ pub(super) struct SidecarHealth {
     /// Counting reads the whole store, so only one count runs at a time.
     pub(super) counting: tokio::sync::Mutex<()>,
     pub(super) sampler: Mutex<Sampler>,
+    pub(super) groups: Arc<GroupCounter>,
 }
 
 /// Waits for an answer of the worker.
@@ -147,7 +150,13 @@ impl HealthSource for SidecarHealth {
         if let Ok(seen) = seen {
             self.sampler.lock().fill(&mut overview, seen);
         }
+        overview.queue = self.groups.show();
         overview
+    }
+
+    async fn refresh_for_viewer(&self) -> bool {
+        self.groups.refresh().await;
+        self.groups.has_news()
     }
 
     async fn transactions(&self, max: usize) -> Option<Vec<RunningTransaction>> {
@@ -195,10 +204,12 @@ impl HealthSource for SidecarHealth {
     }
 
     async fn publish(&self) -> String {
+        self.groups.refresh().await;
         store_metrics::publish(&self.store.storage.metrics());
         let Ok((node, sockets)) = self.worker_status().await else { return String::new() };
         counters::publish(&node, &sockets);
         let channels = self.channels.as_ref().map(Channels::metrics);
-        peer_health::render(&node) + &channels.unwrap_or_default()
+        let groups = self.groups.latest(usize::MAX).as_ref().map(group_metrics::render);
+        peer_health::render(&node) + &channels.unwrap_or_default() + &groups.unwrap_or_default()
     }
 }

@@ -8,6 +8,8 @@ mod clock_behind;
 pub mod counters;
 mod drain;
 mod gateway;
+mod group_counts;
+mod group_metrics;
 mod health;
 pub mod history;
 mod hot_keys;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
 use super::drain;
 use super::gateway;
+use super::group_counts::GroupCounter;
 use super::health::SidecarHealth;
 use super::history::HistoryWriter;
 use super::log_pace::LogPace;
@@ -249,6 +250,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         channels,
         counting: tokio::sync::Mutex::default(),
         sampler: parking_lot::Mutex::default(),
+        groups: GroupCounter::new(handle.clone(), store.clone()),
     });
     if let Some((listener, _)) = admin {
         runtime.spawn(admin::serve(listener, health.clone(), prometheus, admin_access));

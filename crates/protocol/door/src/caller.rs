@@ -20,6 +20,9 @@ pub trait Service: Send + Sync {
         caller: Caller,
         request: TransactRequest,
     ) -> Pin<Box<dyn Future<Output = TransactResponse> + Send>>;
+
+    /// Says that the [connection](Caller::connection) with this number has ended, after all of its requests.
+    fn closed(&self, connection: u64);
 }
 
 /// The sender of a request.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attempts::{Attempt, Phase};
 use super::{Node, Parts};
-use aft_core::{AttemptId, Commit, Key};
+use aft_core::{AttemptId, Commit, Key, KeyRange};
 
 /// One running attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +45,11 @@ pub(crate) enum ReadWait {
 }
 
 impl Node {
+    /// The first key of a range in the version index. `None` also if the index does not list keys.
+    pub fn first_indexed_key(&self, range: &KeyRange) -> Option<Key> {
+        self.parts.transactions.replication.index().first_keys(range, 1)?.0.pop()
+    }
+
     /// The oldest running attempts, oldest first, at most `max`.
     pub fn oldest_transactions(&self, max: usize) -> Vec<RunningTransaction> {
         let Parts { transactions, reads, .. } = &self.parts;

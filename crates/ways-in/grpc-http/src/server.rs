@@ -66,6 +66,18 @@ enum Way {
     Routed(Router, Request<Body>),
 }
 
+/// Tells the door that a connection has ended, also if the connection's task is aborted.
+struct CloseNotice<'a> {
+    door: &'a dyn aft_door::Service,
+    connection: u64,
+}
+
+impl Drop for CloseNotice<'_> {
+    fn drop(&mut self) {
+        self.door.closed(self.connection);
+    }
+}
+
 /// One port with its routes.
 pub(crate) struct Port {
     shared: Arc<Shared>,
@@ -145,6 +157,7 @@ impl Port {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let _notice = CloseNotice { door: &*self.door, connection: usage.number };
         let service = service_fn(|request| self.answer(request, &usage));
         let connection = self.http.serve_connection(TokioIo::new(Checked::new(stream)), service);
         let mut connection = std::pin::pin!(connection);

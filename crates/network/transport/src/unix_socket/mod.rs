@@ -119,6 +119,8 @@ pub(super) struct UnixServer {
     message_bytes_max: usize,
     limits: OutboxLimits,
     connections: HashMap<u64, Connection>,
+    /// The ids of closed connections that the owner has not taken yet.
+    closed: Vec<u64>,
     /// The id of the next connection.
     next: u64,
     /// Connections that may have requests, in the order of their turns.
@@ -163,6 +165,7 @@ impl UnixServer {
             message_bytes_max,
             limits,
             connections: HashMap::default(),
+            closed: Vec::new(),
             // Connection ids start at random, so that log lines about clients of different processes can be told apart.
             next: u64::from(Rng::new().u32(1..)) << 32,
             ready: VecDeque::new(),
@@ -418,6 +421,7 @@ impl UnixServer {
 
     fn close(&mut self, id: u64) {
         let Some(connection) = self.connections.remove(&id) else { return };
+        self.closed.push(id);
         self.queued_bytes -= connection.queued_bytes();
         self.held_bytes -= connection.held_bytes();
         self.waiting.remove(&id);
@@ -425,6 +429,10 @@ impl UnixServer {
         if self.accept_at.is_some() {
             self.accept_at = Some(self.elapsed);
         }
+    }
+
+    pub(super) fn take_closed(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.closed)
     }
 
     /// Sets the time since when the requests of this round may have waited because this process stood still.

@@ -19,6 +19,13 @@ use aft_unix_zeromq::{RequestKind, client_number, reply_to_transact};
 /// Sets the numbers of network connections apart from those of the socket `call`.
 const NETWORK_BIT: u64 = 1 << 63;
 
+/// What the gateway hands over. One queue has both kinds, so the end of a connection never overtakes its requests.
+pub(super) enum FromNetwork {
+    Call(Box<NetworkCall>),
+    /// The connection with this number has ended.
+    Closed(u64),
+}
+
 /// A request from the gateway.
 pub(super) struct NetworkCall {
     pub(super) at: Duration,
@@ -41,7 +48,7 @@ struct Open {
 /// The requests that are in the door.
 pub(super) struct Calls {
     /// The gateway bounds its requests, so the queue needs no bound of its own.
-    network: (Sender<NetworkCall>, Receiver<NetworkCall>),
+    network: (Sender<FromNetwork>, Receiver<FromNetwork>),
     open: Map<CallId, Open>,
     last: u64,
     /// The door's events that the node has not answered, with the connection behind each. Metrics count them as requests.
@@ -55,7 +62,7 @@ impl Calls {
         Self { network: unbounded(), open, last: 0, asked, reads_traceparents }
     }
 
-    pub(super) fn sender(&self) -> Sender<NetworkCall> {
+    pub(super) fn sender(&self) -> Sender<FromNetwork> {
         self.network.0.clone()
     }
 
@@ -75,14 +82,32 @@ impl Worker {
         }
         self.begin_share();
         while self.has_share() {
-            let Ok(NetworkCall { at, mut caller, request, reply }) =
-                self.calls.network.1.try_recv()
-            else {
-                break;
-            };
-            caller.connection |= NETWORK_BIT;
-            self.take(self.clock.now(), at, caller, request, Route::Network(reply));
+            match self.calls.network.1.try_recv() {
+                Ok(FromNetwork::Call(call)) => {
+                    let NetworkCall { at, mut caller, request, reply } = *call;
+                    caller.connection |= NETWORK_BIT;
+                    self.take(self.clock.now(), at, caller, request, Route::Network(reply));
+                }
+                Ok(FromNetwork::Closed(connection)) => self.closed(connection | NETWORK_BIT),
+                Err(_) => break,
+            }
         }
+    }
+
+    /// Tells the door of the connections of the socket `call` that have ended.
+    pub(super) fn serve_closed_connections(&mut self) {
+        for connection in self.sockets.take_closed_connections() {
+            self.closed(connection);
+        }
+    }
+
+    fn closed(&mut self, connection: u64) {
+        let now = self.clock.now();
+        self.work.add(work::MESSAGE);
+        self.guarded(|worker| {
+            worker.door.closed(connection);
+            worker.serve_door(now);
+        });
     }
 
     pub(super) fn take_local(

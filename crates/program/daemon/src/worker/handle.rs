@@ -9,7 +9,7 @@ use crossbeam::channel::Sender;
 use crossbeam::queue::SegQueue;
 use tokio::sync::{Notify, oneshot};
 
-use super::calls::NetworkCall;
+use super::calls::{FromNetwork, NetworkCall};
 use crate::counters::SocketStatus;
 use crate::sampler::Observation;
 use aft_api::ErrorCode;
@@ -57,7 +57,7 @@ pub(crate) enum Command {
 #[derive(Clone)]
 pub(crate) struct Handle {
     pub(super) commands: Arc<SegQueue<Command>>,
-    pub(super) calls: Sender<NetworkCall>,
+    pub(super) calls: Sender<FromNetwork>,
     pub(super) wake: Arc<Wake>,
     pub(super) log_scan_wish: Arc<Notify>,
     pub(super) urgent_log_scan: Arc<Notify>,
@@ -71,18 +71,21 @@ impl Service for Handle {
         caller: Caller,
         request: TransactRequest,
     ) -> Pin<Box<dyn Future<Output = TransactResponse> + Send>> {
-        let (reply, receiver) = oneshot::channel();
         self.requests.fetch_add(1, Ordering::Relaxed);
-        let may_commit = may_commit(&request);
-        let call = NetworkCall { at: self.clock.elapsed(), caller, request, reply };
-        let is_sent = self.calls.send(call).is_ok();
+        Box::pin(self.call(caller, request))
+    }
+
+    fn closed(&self, connection: u64) {
+        // A worker that has ended holds nothing for the connection.
+        let _ = self.calls.send(FromNetwork::Closed(connection));
         self.wake.wake();
-        Box::pin(async move { receiver.await.unwrap_or_else(|_| ended(is_sent && may_commit)) })
     }
 }
 
 fn may_commit(request: &TransactRequest) -> bool {
-    let reads = |step: &Step| matches!(step.step, Some(step::Step::Get(_) | step::Step::Scan(_)));
+    use step::Step::{Get, Groups, Peek, Scan, Watch};
+    let reads =
+        |step: &Step| matches!(step.step, Some(Get(_) | Scan(_) | Watch(_) | Groups(_) | Peek(_)));
     let is_own = request.begin.is_none() && request.attempt.is_empty();
     matches!(request.end, Some(End::Commit(_))) || is_own && !request.steps.iter().all(reads)
 }
@@ -104,6 +107,24 @@ impl Handle {
     /// The door, for the gateway.
     pub(crate) fn service(&self) -> Arc<dyn Service> {
         Arc::new(self.clone())
+    }
+
+    /// Hands a request of the sidecar itself to the door. A sidecar with only such requests counts as idle.
+    pub(crate) async fn own_request(&self, request: TransactRequest) -> TransactResponse {
+        self.call(Caller::default(), request).await
+    }
+
+    fn call(
+        &self,
+        caller: Caller,
+        request: TransactRequest,
+    ) -> impl Future<Output = TransactResponse> + Send + use<> {
+        let (reply, receiver) = oneshot::channel();
+        let may_commit = may_commit(&request);
+        let call = NetworkCall { at: self.clock.elapsed(), caller, request, reply };
+        let is_sent = self.calls.send(FromNetwork::Call(Box::new(call))).is_ok();
+        self.wake.wake();
+        async move { receiver.await.unwrap_or_else(|_| ended(is_sent && may_commit)) }
     }
 
     pub(crate) fn send(&self, command: Command) {

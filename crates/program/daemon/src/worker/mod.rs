@@ -196,6 +196,7 @@ impl Worker {
         // Poll once with wake-ups disarmed, because store calls submitted in this round signal when they start.
         self.serve_commands();
         self.serve_network();
+        self.serve_closed_connections();
         self.serve_store();
         self.wake.may_sleep();
         let is_busy = self.serve_store()

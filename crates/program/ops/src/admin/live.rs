@@ -1,6 +1,6 @@
 //! Takes an overview each second, and sends it to all viewers as server-sent events.
 //!
-//! Viewers cause no work in the daemon's worker: all of them get the same bytes. A slow viewer misses overviews, and a viewer
+//! Further viewers cause no work in the daemon's worker: all of them get the same bytes. A slow viewer misses overviews, and a viewer
 //! that reads nothing loses its stream.
 
 use std::convert::Infallible;
@@ -32,6 +32,7 @@ const STREAM_FOR: Duration = Duration::from_secs(600);
 
 /// The latest overview, and the samples before it.
 pub(super) struct Live {
+    daemon: Arc<dyn HealthSource>,
     /// The latest overview as JSON. Empty before the first one.
     latest: watch::Sender<Bytes>,
     history: Mutex<History>,
@@ -44,22 +45,27 @@ impl Live {
     /// Takes overviews until the runtime ends.
     pub(super) fn start(daemon: Arc<dyn HealthSource>) -> Arc<Self> {
         let live = Arc::new(Self {
+            daemon,
             latest: watch::Sender::default(),
             history: Mutex::default(),
             history_event: Mutex::default(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
         });
-        tokio::spawn(live.clone().sample(daemon));
+        tokio::spawn(live.clone().sample());
         live
     }
 
-    async fn sample(self: Arc<Self>, daemon: Arc<dyn HealthSource>) {
+    async fn sample(self: Arc<Self>) {
         let (clock, mut before) = (Clock::start(), Duration::ZERO);
         let mut ticks = interval(SAMPLE_EACH);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
-            let mut overview = daemon.overview().await;
+            if self.streams.available_permits() < STREAMS_MAX {
+                let daemon = self.daemon.clone();
+                tokio::spawn(async move { daemon.refresh_for_viewer().await });
+            }
+            let mut overview = self.daemon.overview().await;
             let now = clock.now();
             let period = now.elapsed.saturating_sub(std::mem::replace(&mut before, now.elapsed));
             overview.sample.at_ms = now.wall_ns / 1_000_000;
@@ -73,6 +79,17 @@ impl Live {
         }
     }
 
+    /// The first overview for a new viewer, and the way to further ones.
+    async fn subscribe(&self) -> Option<(Bytes, watch::Receiver<Bytes>)> {
+        let has_news = self.daemon.refresh_for_viewer().await;
+        let mut latest = self.latest.subscribe();
+        if has_news {
+            latest.changed().await.ok()?;
+        }
+        let json = latest.wait_for(|json| !json.is_empty()).await.ok()?.clone();
+        Some((json, latest))
+    }
+
     fn history_event(&self) -> Bytes {
         let build = || {
             let history = self.history.lock();
@@ -84,8 +101,7 @@ impl Live {
 
     /// Feeds one stream. `None` when the viewer has gone or stalls.
     async fn feed(&self, viewer: mpsc::Sender<Bytes>, _place: OwnedSemaphorePermit) -> Option<()> {
-        let mut latest = self.latest.subscribe();
-        let mut json = latest.wait_for(|json| !json.is_empty()).await.ok()?.clone();
+        let (mut json, mut latest) = self.subscribe().await?;
         viewer.send(self.history_event()).await.ok()?;
         loop {
             viewer.send_timeout(event("overview", &json), STALLED_AFTER).await.ok()?;
@@ -104,8 +120,7 @@ fn event(name: &str, json: &[u8]) -> Bytes {
 }
 
 pub(super) async fn overview(_: Operator, State(admin): State<Admin>) -> Response {
-    let mut latest = admin.live.latest.subscribe();
-    let json = latest.wait_for(|json| !json.is_empty()).await.map(|json| json.clone());
+    let json = admin.live.subscribe().await.map(|(json, _)| json);
     ([(CONTENT_TYPE, "application/json")], json.unwrap_or_default()).into_response()
 }
 

@@ -57,6 +57,11 @@ pub trait HealthSource: Send + Sync + 'static {
     async fn status(&self) -> Option<serde_json::Value>;
     /// The state of the daemon, and what has happened since the last call. One task calls this, once a second.
     async fn overview(&self) -> Overview;
+    /// Updates the parts of the overview that cost calls to the store, if they are due. Takes at most about a second. Returns
+    /// whether the next overview has news.
+    async fn refresh_for_viewer(&self) -> bool {
+        false
+    }
     /// Counts the contents of the daemon's store. `None` if the daemon has no store or has ended.
     async fn inspect(&self) -> Option<serde_json::Value> {
         None

@@ -32,6 +32,8 @@ pub struct Overview {
     pub hot_keys: Vec<HotKey>,
     /// The latest error of each kind in the last hour, newest first.
     pub errors: Vec<RecentError>,
+    /// The latest count of the queue's groups. `None` if the daemon has no count, or if the latest one has failed.
+    pub queue: Option<QueueCounts>,
 }
 
 impl Overview {
@@ -144,6 +146,42 @@ pub struct NodeRow {
     pub commits: Option<u64>,
     /// Number of running transactions on the node.
     pub running: Option<u64>,
+}
+
+/// What waits for the groups of the queue. All sidecars of a store count the same groups.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QueueCounts {
+    /// The most urgent groups: first by the age of the oldest message in minutes, then by dead letters, then by backlog.
+    pub rows: Vec<GroupRow>,
+    /// Number of the groups that were counted.
+    pub groups: usize,
+    /// Whether the store may have further groups, which were not counted.
+    pub is_partial: bool,
+    /// Time since the count began, in milliseconds.
+    pub age_ms: u64,
+}
+
+/// A group of the queue.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupRow {
+    /// The topic that the group consumes.
+    pub topic: String,
+    /// The name of the group.
+    pub group: String,
+    /// Number of due messages that the group has not handled.
+    pub backlog: u64,
+    /// Time for which the oldest message of the backlog has been due, in milliseconds.
+    pub oldest_age_ms: u64,
+    /// Number of the group's messages in its dead-letter topic.
+    pub dead_letters: u64,
+    /// Number of the topic's messages that are not due yet.
+    pub delayed: u64,
+    /// Number of messages that consumers hold.
+    pub held: u64,
+    /// Whether the numbers of messages are lower bounds.
+    pub is_partial: bool,
 }
 
 /// How often a key is used. Above 256 keys a second, the numbers are estimates from random samples.

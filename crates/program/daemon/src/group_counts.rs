@@ -1,0 +1,182 @@
+//! Counts what waits for each group of the queue, for the metrics and the overview.
+//!
+//! A count reads the store. So a sidecar counts only while somebody looks, and spends a bounded share of its time on it.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::worker::Handle;
+use aft_api::reserved::GROUPS;
+use aft_api::v1::{self, GroupStatus, TransactRequest, step::Step};
+use aft_core::{Key, KeyRange};
+use aft_ops::admin::overview::{GroupRow, QueueCounts};
+use aft_ops::logging::LogOnChange;
+use aft_storage::Storage;
+
+/// The shortest pause between two counts.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// Duty cycle: after each count, the sidecar pauses for this multiple of the count's duration, up to `PAUSE_MAX`.
+const PAUSE_FACTOR: u32 = 10;
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// How long a viewer waits for the count that it has begun. After that, the viewer gets the count before.
+const VIEWER_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long the store may take to say whether it has a group.
+const PROBE_MAX: Duration = Duration::from_secs(4);
+/// A count asks for no further page after this number of groups, or after this time.
+const COUNTED_MAX: usize = 1_000;
+const COUNT_TIME_MAX: Duration = Duration::from_secs(60);
+/// The most groups that are kept, which bounds the values of the labels.
+const KEPT_MAX: usize = 100;
+/// The most groups in an overview.
+const SHOWN_MAX: usize = 20;
+
+/// The latest count, and the way to the next one.
+pub(super) struct GroupCounter {
+    worker: Handle,
+    store: Arc<dyn Storage>,
+    progress: Mutex<Progress>,
+}
+
+struct Progress {
+    /// The latest count with the time of its start. `None` before the first count, and after a failure.
+    latest: Option<(QueueCounts, Instant)>,
+    /// Whether the groups may differ from those of the last overview.
+    has_news: bool,
+    /// The earliest start of the next count. `None` while a count runs.
+    next_at: Option<Instant>,
+    error_log: LogOnChange<CountError>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum CountError {
+    #[error("{0}")]
+    Store(String),
+    #[error("{}", .0.detail)]
+    Refused(v1::Failure),
+}
+
+impl GroupCounter {
+    pub(super) fn new(worker: Handle, store: Arc<dyn Storage>) -> Arc<Self> {
+        let error_log = LogOnChange::new("cannot count the messages of the queue's groups");
+        let progress =
+            Progress { latest: None, has_news: false, next_at: Some(Instant::now()), error_log };
+        Arc::new(Self { worker, store, progress: Mutex::new(progress) })
+    }
+
+    /// The latest count, with at most this number of groups.
+    pub(super) fn latest(&self, rows_max: usize) -> Option<QueueCounts> {
+        let progress = self.progress.lock();
+        let (counts, began) = progress.latest.as_ref()?;
+        let rows = counts.rows.iter().take(rows_max).cloned().collect();
+        let age_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+        Some(QueueCounts { rows, age_ms, ..*counts })
+    }
+
+    /// The latest count for an overview.
+    pub(super) fn show(&self) -> Option<QueueCounts> {
+        self.progress.lock().has_news = false;
+        self.latest(SHOWN_MAX)
+    }
+
+    /// Whether the next overview may have other groups than the last one.
+    pub(super) fn has_news(&self) -> bool {
+        self.progress.lock().has_news
+    }
+
+    /// Begins a count if one is due, and waits a short time for it.
+    pub(super) async fn refresh(self: &Arc<Self>) {
+        let is_due = self.progress.lock().next_at.take_if(|at| *at <= Instant::now()).is_some();
+        if is_due {
+            let _ = timeout(VIEWER_WAIT_MAX, tokio::spawn(self.clone().count_and_keep())).await;
+        }
+    }
+
+    async fn count_and_keep(self: Arc<Self>) {
+        let began = Instant::now();
+        let counted = self.count(began).await;
+        let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        let mut progress = self.progress.lock();
+        progress.next_at = Some(Instant::now() + pause);
+        if matches!(&counted, Err(CountError::Refused(why)) if why.reason == "draining") {
+            return;
+        }
+        let latest = progress.error_log.note(counted).map(|counts| (counts, began));
+        let before = std::mem::replace(&mut progress.latest, latest);
+        let has_groups = before.iter().chain(&progress.latest).any(|(counts, _)| counts.groups > 0);
+        progress.has_news |= has_groups;
+    }
+
+    async fn count(&self, began: Instant) -> Result<QueueCounts, CountError> {
+        let mut counts = QueueCounts::default();
+        let mut start_after = String::new();
+        let mut has_more = self.may_have_groups().await?;
+        while has_more && counts.groups < COUNTED_MAX && began.elapsed() < COUNT_TIME_MAX {
+            let page = self.page(start_after).await?;
+            counts.groups += page.groups.len();
+            counts.rows.extend(page.groups.into_iter().map(row));
+            keep_most_urgent(&mut counts.rows);
+            has_more = !page.next.is_empty();
+            start_after = page.next;
+        }
+        Ok(QueueCounts { is_partial: has_more, ..counts })
+    }
+
+    async fn page(&self, start_after: String) -> Result<v1::StepResult, CountError> {
+        let step = Step::Groups(v1::Groups { topic: String::new(), start_after });
+        let steps = vec![v1::Step { step: Some(step) }];
+        let request = TransactRequest { steps, ..TransactRequest::default() };
+        let mut reply = self.worker.own_request(request).await;
+        match reply.error {
+            Some(failure) => Err(CountError::Refused(failure)),
+            None => Ok(reply.results.pop().unwrap_or_default()),
+        }
+    }
+
+    /// Asks past the door, so that a sidecar without groups shows no requests that no client has sent.
+    async fn may_have_groups(&self) -> Result<bool, CountError> {
+        let mut range = KeyRange { prefix: GROUPS.to_owned(), ..KeyRange::default() };
+        match self.first_key(range.clone()).await? {
+            // Locks and other records lie below a dot, with which no topic begins. The slash follows the dot.
+            Some(first) if first.as_str().starts_with(&format!("{GROUPS}.")) => {
+                range.after = Key::parse(&format!("{GROUPS}/")).ok();
+                Ok(self.first_key(range).await?.is_some())
+            }
+            first => Ok(first.is_some()),
+        }
+    }
+
+    async fn first_key(&self, range: KeyRange) -> Result<Option<Key>, CountError> {
+        if !self.store.profile().lists_keys {
+            let indexed = self.worker.ask(move |node| node.first_indexed_key(&range));
+            return Ok(indexed.await.flatten());
+        }
+        match timeout(PROBE_MAX, self.store.keys(&range, 1)).await {
+            Ok(Ok(page)) => Ok(page.keys.into_iter().next()),
+            Ok(Err(error)) => Err(CountError::Store(error.to_string())),
+            Err(_) => Err(CountError::Store("the store does not answer".to_owned())),
+        }
+    }
+}
+
+fn row(status: GroupStatus) -> GroupRow {
+    GroupRow {
+        topic: status.topic,
+        group: status.group,
+        backlog: status.backlog,
+        oldest_age_ms: status.oldest_age_ms,
+        dead_letters: status.dead_letters,
+        delayed: status.delayed,
+        held: status.held,
+        is_partial: status.is_partial,
+    }
+}
+
+/// Sorts the groups that can raise an alert to the front, and drops the rest above the limit. Equal groups keep their order.
+fn keep_most_urgent(rows: &mut Vec<GroupRow>) {
+    rows.sort_by_key(|row| Reverse((row.oldest_age_ms / 60_000, row.dead_letters, row.backlog)));
+    rows.truncate(KEPT_MAX);
+}
