@@ -24,6 +24,7 @@ mod log_level;
 mod manager;
 mod manual;
 mod output;
+mod queue;
 mod sidecar;
 #[cfg(feature = "sim")]
 mod sim;
@@ -82,6 +83,7 @@ enum Command {
     Scan(keys::ScanArgs),
     Watch(watch::WatchArgs),
     Lock(lock::LockArgs),
+    Queue(queue::QueueArgs),
     Load(load::LoadArgs),
     Health(Box<health::HealthArgs>),
     #[cfg(feature = "top")]
@@ -158,6 +160,7 @@ pub fn run() -> ExitCode {
         Command::Scan(args) => keys::scan(&args),
         Command::Watch(args) => watch::run(&args),
         Command::Lock(args) => lock::run(&args),
+        Command::Queue(args) => queue::run(&args),
         Command::Load(args) => load::run(&args),
         Command::Health(args) => health::run(&args, &parsed),
         #[cfg(feature = "top")]

@@ -7,6 +7,9 @@ use aft_api::v1::{self, GroupStatus, step::Step};
 use crate::outage::millis;
 use crate::{Client, Consumer, DeadLetters, Error, Message};
 
+/// The most messages that one request may name or ask for.
+const MESSAGES_MAX: usize = 1_000;
+
 /// The settings of a group. By default, one consumer is active and gets the messages in order, and no message is given up.
 #[derive(Debug, Clone, Default)]
 #[must_use]
@@ -72,11 +75,16 @@ impl Consumer {
     /// Sends the dead letters with these ids to the group again, or all with `None`. Returns their number.
     pub async fn redrive(&self, ids: Option<&[String]>) -> Result<u64, Error> {
         // To the sidecar, an empty list stands for all.
-        if ids.is_some_and(<[String]>::is_empty) {
-            return Ok(0);
+        let Some(ids) = ids else { return self.redrive_pages(Vec::new()).await };
+        let mut count = 0;
+        for some in ids.chunks(MESSAGES_MAX) {
+            count += self.redrive_pages(some.to_vec()).await?;
         }
+        Ok(count)
+    }
+
+    async fn redrive_pages(&self, message_ids: Vec<String>) -> Result<u64, Error> {
         let (topic, group) = (self.topic.clone(), self.group.clone());
-        let message_ids = ids.unwrap_or_default().to_vec();
         let mut step = v1::Redrive { topic, group, message_ids, start_after: String::new() };
         let mut count = 0;
         loop {
@@ -94,7 +102,7 @@ impl Consumer {
         let mut step = v1::Peek { topic, group, dead_letters, ..v1::Peek::default() };
         let mut found = Vec::new();
         while found.len() < limit {
-            step.limit = (limit - found.len()).min(1_000) as u32;
+            step.limit = (limit - found.len()).min(MESSAGES_MAX) as u32;
             let page = self.client.queue_step(Step::Peek(step.clone())).await?;
             found.extend(page.messages.into_iter().map(|it| Message::of(it, "", "")));
             if page.next.is_empty() {
