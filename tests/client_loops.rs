@@ -8,6 +8,7 @@ use aft_client::{
 };
 
 use crate::client::all_ways;
+use crate::common::sidecar::Sidecar;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -91,4 +92,43 @@ async fn a_failed_message_becomes_a_dead_letter_and_is_sent_again() {
         messages.close().await.unwrap();
         assert_eq!(mail.peek(10).await.unwrap(), []);
     }
+}
+
+async fn emit(client: &Client, payload: &'static str) {
+    let work = async |it: Transaction| it.emit("orders", payload).await;
+    client.run_once(&Once::default(), work).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_long_job_keeps_its_message_until_the_loop_is_dropped() {
+    let sidecar = Sidecar::start(&[]);
+    let client = Client::new(sidecar.directory());
+    let mail = client.consumer("orders", "mail");
+    mail.declare_with(&GroupOptions::default().shared()).await.unwrap();
+    emit(&client, "long").await;
+    let lease = Duration::from_secs(3);
+    let options = ConsumeOptions::default().lease(lease).wait(2 * lease);
+    let mut working = mail.consume(&options).unwrap();
+    assert_eq!(working.next().await.unwrap().unwrap().deliveries, 1);
+    assert_eq!(mail.consume(&options).unwrap().next().await.unwrap(), None);
+    drop(working);
+    let mut heir = mail.consume(&options.wait(HOUR)).unwrap();
+    assert_eq!(heir.next().await.unwrap().unwrap().deliveries, 2);
+}
+
+#[tokio::test]
+async fn a_loop_that_waits_outlasts_a_restart() {
+    let mut sidecar = Sidecar::start(&[]);
+    let client = Client::new(sidecar.directory());
+    emit(&client, "before").await;
+    let options = ConsumeOptions::default().wait(Duration::MAX);
+    let mut messages = client.consumer("orders", "mail").consume(&options).unwrap();
+    assert_eq!(messages.next().await.unwrap().unwrap().payload, "before");
+    sidecar.kill();
+    let restart = async {
+        sidecar.restart();
+        emit(&Client::new(sidecar.directory()), "after").await;
+    };
+    let (message, ()) = tokio::join!(messages.next(), restart);
+    assert_eq!(message.unwrap().unwrap().payload, "after");
 }

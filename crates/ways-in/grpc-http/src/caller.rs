@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use aft_api::v1::step::Step;
 use aft_api::v1::transact_request::End;
-use aft_api::v1::{Mark, TransactRequest, TransactResponse};
+use aft_api::v1::{Consume, Mark, TransactRequest, TransactResponse};
 use aft_door::Service;
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
@@ -106,13 +106,22 @@ impl Caller {
                     reply = &mut pending => Some(reply),
                     _ = changes.changed() => None,
                 };
-                if self.shared.rights(&headers)? != rights {
+                let current = self.shared.rights(&headers);
+                if current.inspect_err(|_| self.close_consumer(&request))? != rights {
                     break;
                 }
                 if let Some(reply) = reply {
                     return Ok(reply);
                 }
             }
+        }
+    }
+
+    /// The door goes on with a dropped request, which would take a message that no consumer gets.
+    fn close_consumer(&self, request: &TransactRequest) {
+        if let Some(Step::Consume(asked)) = request.steps.first().and_then(|it| it.step.as_ref()) {
+            let closing = Consume { closes: true, limit: 0, wait_ms: 0, ..asked.clone() };
+            self.tell(Step::Consume(closing));
         }
     }
 

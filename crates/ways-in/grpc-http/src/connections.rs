@@ -128,7 +128,8 @@ impl Connections {
         }
         close_oldest(&mut open, |usage| match usage.requests {
             0 => usage.idle_since.elapsed() >= IDLE_AT_LEAST,
-            _ => usage.active_at.elapsed() >= REQUEST_MAX,
+            // A watch over gRPC is silent while nothing changes.
+            _ => usage.streams == 0 && usage.active_at.elapsed() >= REQUEST_MAX,
         })
     }
 
@@ -340,6 +341,18 @@ mod tests {
         let _second_request = old.begin(false);
         open(&connections);
         assert!(!connections.has_room(), "two connections are busy, and one is new");
+    }
+
+    #[tokio::test]
+    async fn a_silent_stream_keeps_its_place() {
+        let connections = Connections::new(1);
+        let watcher = open(&connections);
+        let request = watcher.begin(false);
+        let stream = request.begin_stream().unwrap();
+        age(&watcher, REQUEST_MAX);
+        assert!(!connections.has_room());
+        drop(stream);
+        assert!(connections.has_room());
     }
 
     #[tokio::test]

@@ -82,15 +82,18 @@ pub(super) fn make_whole(request: &mut TransactRequest) {
 /// The response to a write. A repeated write gets the same one.
 pub(super) fn written(reply: &TransactResponse, has_value: bool) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
-    let headers = response.headers_mut();
     if has_value {
-        headers.extend(etag(reply.timestamp_ns));
+        response.headers_mut().extend(etag(reply.timestamp_ns));
     }
-    if let Some(token) = token::text(&reply.token).and_then(|token| token.parse().ok()) {
-        headers.insert(token::HEADER, token);
-    }
+    add_session_token(&mut response, &reply.token);
     mark_replay(&mut response, reply.replayed);
     response
+}
+
+pub(super) fn add_session_token(response: &mut Response, token: &[u8]) {
+    if let Some(token) = token::text(token).and_then(|token| token.parse().ok()) {
+        response.headers_mut().insert(token::HEADER, token);
+    }
 }
 
 pub(super) fn mark_replay(response: &mut Response, is_replay: bool) {

@@ -1,6 +1,6 @@
 //! The steps of the queue, each as a route of its own: the body is the step, and the response is its result.
 
-use aft_api::v1::{StepResult as Found, step::Step};
+use aft_api::v1::step::Step;
 use axum::extract::FromRequestParts;
 use axum::response::Response;
 use http::request::Parts;
@@ -9,7 +9,7 @@ use utoipa::IntoParams;
 
 use super::api::Api;
 use super::body::Json;
-use super::once::{Named, mark_replay};
+use super::once::{Named, add_session_token, mark_replay};
 use super::transact::steps::{Cancel, Consume, Declare, Emit, Groups, Peek, Redrive};
 use super::transact::{Encoding, StepResult};
 use super::{Problem, json};
@@ -51,8 +51,11 @@ async fn take(caller: &Caller, step: Step, form: Form) -> Result<Response, Probl
         bytes = json::bytes_of(reply, form.encoding != Encoding::Base64);
         bytes
     });
-    let result: Found = found(reply.await?)?;
-    Ok(json::response(&StepResult::new(&result, form.encoding), bytes))
+    let reply = reply.await?;
+    let token = reply.token.clone();
+    let mut response = json::response(&StepResult::new(&found(reply)?, form.encoding), bytes);
+    add_session_token(&mut response, &token);
+    Ok(response)
 }
 
 /// Emit a message
@@ -66,7 +69,9 @@ async fn emit(caller: Caller, named: Named, Json(step): Json<Emit>) -> Result<Re
     let (operation, step) = ("POST /v1/queue/emit".to_owned(), Step::Emit(step.into_message()?));
     let reply = named.write(&caller, (operation, false), [step]).await?;
     let is_replay = reply.replayed;
+    let token = reply.token.clone();
     let mut response = json::response(&StepResult::new(&found(reply)?, Encoding::Base64), 0);
+    add_session_token(&mut response, &token);
     mark_replay(&mut response, is_replay);
     Ok(response)
 }
