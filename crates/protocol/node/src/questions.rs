@@ -47,6 +47,12 @@ impl Node {
         self.parts.transactions.replication.agreed_time(now).map_err(Refusal::ClockSkew)
     }
 
+    /// A time from the clock that dates commits, in nanoseconds since the Unix epoch. It is later than the commits that this node
+    /// knows, and earlier than its next one, as far as these are within the clock bound.
+    pub fn draw_time(&mut self, now: Now) -> u64 {
+        self.parts.transactions.replication.draw_time(now)
+    }
+
     /// Whether an attempt runs on this node. If so, an [`Effect::Ended`](crate::Effect::Ended) will tell its end.
     pub fn runs(&self, attempt: &AttemptId) -> bool {
         self.parts.transactions.attempts.get(attempt).is_some()

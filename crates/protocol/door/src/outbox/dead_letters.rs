@@ -140,7 +140,7 @@ async fn try_once(
         looked_at += 1;
         let Some(payload) = read.value else { continue };
         let tags = Tags { lane: ids::lane(id), only_for: Some(&group.digest), ..Tags::default() };
-        let new_id = task.state().new_message_id(&tags);
+        let new_id = ids::new_id(task, &tags).await;
         change.write(message_key(&group.topic, &new_id)?, payload.clone().into());
         change.write(key.clone(), NewValue::DELETION);
         change.guard(key, Some(payload));

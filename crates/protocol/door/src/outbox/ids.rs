@@ -13,7 +13,8 @@
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::task::State;
+use super::NS_PER_MS;
+use crate::task::Task;
 
 const TIME_DIGITS: usize = 20;
 const RANDOM_DIGITS: usize = 8;
@@ -21,7 +22,7 @@ const RANDOM_DIGITS: usize = 8;
 /// What a new id says.
 #[derive(Default)]
 pub(super) struct Tags<'a> {
-    /// The end of the delay. A time in the past means now.
+    /// The end of the delay.
     pub(super) due_ns: Option<u64>,
     /// The result of [`lane_of`] or [`lane`].
     pub(super) lane: Option<&'a str>,
@@ -30,25 +31,30 @@ pub(super) struct Tags<'a> {
     pub(super) only_for: Option<&'a str>,
 }
 
-impl State {
-    /// The ids of one node sort in the order of their emits, even if its clock is set back.
-    pub(super) fn new_message_id(&mut self, tags: &Tags<'_>) -> String {
-        let at = self.now.wall_ns.max(self.queues.last_emit_ns + 1);
-        self.queues.last_emit_ns = at;
-        let start = match tags.due_ns {
-            Some(0) => format!("{at:020}-{at:020}~d"),
-            Some(due) => format!("{due:020}-{at:020}~d"),
-            None => format!("{at:020}-{:06}", self.random.u32(..1_000_000)),
-        };
-        let more = [
-            tags.lane.map(|lane| format!("~k{lane}")),
-            tags.failed_in.map(|(digest, count)| format!("~f{digest}~n{count}")),
-            tags.only_for.map(|digest| format!("~o{digest}")),
-        ];
-        let id: String = std::iter::once(start).chain(more.into_iter().flatten()).collect();
-        let separator = if id.contains('~') { '~' } else { '-' };
-        format!("{id}{separator}{:08x}", self.random.u32(..))
-    }
+/// Makes the id of a new message.
+pub(super) async fn new_id(task: &Task, tags: &Tags<'_>) -> String {
+    // With the clock of commits, a message sorts behind those of the commits that its node knows, whichever node has made them.
+    let drawn_ns = task.consult(|now, node| node.draw_time(now)).await;
+    let mut state = task.state();
+    // The ids of one node sort in the order of their emits, even if its clock is set back.
+    let at = drawn_ns.max(state.queues.last_emit_ns + 1);
+    state.queues.last_emit_ns = at;
+    let start = match tags.due_ns {
+        // A message whose time has passed stays behind the earlier emits, unless the clock of commits is ahead.
+        Some(due) if at.checked_sub(due).is_some_and(|late| late < NS_PER_MS) => {
+            format!("{at:020}-{at:020}~d")
+        }
+        Some(due) => format!("{due:020}-{at:020}~d"),
+        None => format!("{at:020}-{:06}", state.random.u32(..1_000_000)),
+    };
+    let more = [
+        tags.lane.map(|lane| format!("~k{lane}")),
+        tags.failed_in.map(|(digest, count)| format!("~f{digest}~n{count}")),
+        tags.only_for.map(|digest| format!("~o{digest}")),
+    ];
+    let id: String = std::iter::once(start).chain(more.into_iter().flatten()).collect();
+    let separator = if id.contains('~') { '~' } else { '-' };
+    format!("{id}{separator}{:08x}", state.random.u32(..))
 }
 
 fn tag(id: &str, name: char) -> Option<&str> {

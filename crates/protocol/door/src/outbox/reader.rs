@@ -148,7 +148,7 @@ impl Reader {
             let last = page.next.iter().chain(&page.open).chain(&page.handled).max();
             last.into_iter().for_each(|last| self.plain.advance(last.clone()));
             self.plain.is_at_end = page.next.is_none();
-            self.plain.is_in_handled = !self.take_page(task, group, page);
+            self.plain.is_in_handled = !self.take_page(task, &page);
         }
         self.take_arrivals(task, group, now_ns);
         Ok(())
@@ -176,20 +176,18 @@ impl Reader {
             }
         }
         page.open.retain(|id| *id < due);
-        let has_news = self.take_page(task, group, page);
+        let has_news = self.take_page(task, &page);
         self.delayed.is_in_handled = !has_news && !self.delayed.is_at_end;
         Ok(())
     }
 
     /// Returns whether the page had a message that the window lacked.
-    fn take_page(&mut self, task: &Task, group: &Group, page: Page) -> bool {
+    fn take_page(&mut self, task: &Task, page: &Page) -> bool {
         let new = page.open.iter().filter(|id| self.window.insert(id)).count();
         if new == 0 && page.next.is_some() {
             self.relist_at = task.now().elapsed + SECOND_PASS_PAUSE;
         }
         page.handled.iter().for_each(|id| self.pass(id));
-        // A node may have died before it removed them, or the last other group may have expired.
-        task.state().queues.untidy.note(&group.topic, page.handled);
         new > 0
     }
 
@@ -234,6 +232,7 @@ impl Reader {
             let page = group.page(task, folder, range, PAGE).await?;
             cursor.second_pass_after = page.next.unwrap_or_default();
             has_found |= page.open.iter().filter(|id| self.window.insert(id)).count() > 0;
+            // A node may have died before it removed them, or the last other group may have expired.
             task.state().queues.untidy.note(&group.topic, page.handled);
         }
         Ok(has_found)

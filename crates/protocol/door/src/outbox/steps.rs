@@ -101,7 +101,7 @@ impl Step {
             Self::Emit(emit) => {
                 let due_ns = emit.due_ns(task).await?;
                 let tags = Tags { due_ns, lane: emit.lane.as_deref(), ..Tags::default() };
-                result.message_id = task.state().new_message_id(&tags);
+                result.message_id = ids::new_id(task, &tags).await;
                 let key = message_key(&emit.topic, &result.message_id)?;
                 writes.push((key, emit.payload.clone().into()));
             }
@@ -123,7 +123,7 @@ fn check_delay(delay_ms: u64) -> Result<(), Failure> {
 }
 
 impl Emit {
-    /// `None` for a message without a delay, and 0 if the delay is over.
+    /// `None` for a message without a delay.
     async fn due_ns(&self, task: &Task) -> Result<Option<u64>, Failure> {
         if self.delay_ms == 0 && self.at_ms == 0 {
             return Ok(None);
@@ -132,9 +132,8 @@ impl Emit {
         if self.at_ms == 0 {
             return Ok(Some(now_ns.saturating_add(self.delay_ms * NS_PER_MS)));
         }
-        let delay_ms = self.at_ms.saturating_sub(now_ns / NS_PER_MS);
-        check_delay(delay_ms)?;
-        Ok(Some(if delay_ms == 0 { 0 } else { self.at_ms.saturating_mul(NS_PER_MS) }))
+        check_delay(self.at_ms.saturating_sub(now_ns / NS_PER_MS))?;
+        Ok(Some(self.at_ms.saturating_mul(NS_PER_MS).max(now_ns)))
     }
 }
 

@@ -9,7 +9,8 @@ use aft_api::v1::{self, Isolation, TransactRequest, TransactResponse, step::Step
 use aft_core::ReadAtomic;
 use aft_door::{CallId, Caller, Config, Door, Output};
 use aft_node::{
-    Effect, Event, Node, NodeConfig, Now, OpId, Refusal, RequestId, StoreRequest, store_requests,
+    ClientReply, Effect, Event, Node, NodeConfig, Now, OpId, Refusal, RequestId, StoreRequest,
+    store_requests,
 };
 use aft_storage::Storage;
 use aft_storage::memory::MemoryStore;
@@ -24,6 +25,9 @@ pub struct Driver {
     effects: Vec<Effect>,
     pub in_flight: Vec<(OpId, StoreRequest)>,
     pub responses: BTreeMap<CallId, TransactResponse>,
+    /// The commits that the node has sent, and the keys that the door has read or listed.
+    pub commits: usize,
+    pub keys_read: usize,
 }
 
 impl Driver {
@@ -44,7 +48,18 @@ impl Driver {
         let node = Node::new(config, Box::new(ReadAtomic), 1);
         let door = Door::new(door, &node, 2);
         let (elapsed, calls, effects, in_flight, responses) = Default::default();
-        Self { node, door, store, elapsed, calls, effects, in_flight, responses }
+        Self {
+            node,
+            door,
+            store,
+            elapsed,
+            calls,
+            effects,
+            in_flight,
+            responses,
+            commits: 0,
+            keys_read: 0,
+        }
     }
 
     fn now(&self) -> Now {
@@ -124,6 +139,11 @@ impl Driver {
         self.event(Event::LogScanFinished);
     }
 
+    pub fn close(&mut self, connection: u64) {
+        self.door.closed(connection);
+        self.serve_door();
+    }
+
     pub fn watches(&self) -> usize {
         self.door.watches()
     }
@@ -154,12 +174,20 @@ impl Driver {
             self.door.after(&effect);
             match effect {
                 Effect::Reply { request_id, answer } if Door::owns(request_id) => {
+                    self.keys_read += match &answer {
+                        ClientReply::Values(values) => values.len(),
+                        ClientReply::Listed { keys, .. } => keys.len(),
+                        _ => 0,
+                    };
                     self.door.answered(request_id, answer)
                 }
                 Effect::Reply { request_id, answer } => {
                     drop(self.door.single_step_answered(request_id, answer))
                 }
-                Effect::Store { op, request } => self.in_flight.push((op, request)),
+                Effect::Store { op, request } => {
+                    self.commits += usize::from(matches!(request, StoreRequest::Commit(_)));
+                    self.in_flight.push((op, request));
+                }
                 _ => {}
             }
         }

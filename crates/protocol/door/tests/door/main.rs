@@ -7,6 +7,7 @@ mod driver;
 mod fresh;
 mod locks;
 mod outbox;
+mod queue;
 mod quotas;
 mod ranges;
 mod watch;

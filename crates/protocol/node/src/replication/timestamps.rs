@@ -44,6 +44,13 @@ impl Replication {
         })
     }
 
+    /// See [`Node::draw_time`](crate::Node::draw_time).
+    pub(crate) fn draw_time(&mut self, now: Now) -> u64 {
+        let Ok(agreed_ns) = self.agreed_time(now) else { return now.wall_ns };
+        let near = agreed_ns.saturating_add(self.clock_bound_ns()).min(self.latest(now));
+        self.clock.next_within(agreed_ns, Timestamp(0), near).map_or(agreed_ns, |next| next.0)
+    }
+
     /// The greatest timestamp that a commit may get. For at least half of the clocks, this node's own included, the
     /// timestamp is no further ahead than the clock bound. A store that is not shared has no such limit.
     fn latest(&self, now: Now) -> u64 {

@@ -159,7 +159,7 @@ impl Round<'_> {
         self.rely_on(id)?;
         let failed_in = Some((self.group.digest.as_str(), count));
         let tags = Tags { lane: ids::lane(id), failed_in, ..Tags::default() };
-        let dead = self.task.state().new_message_id(&tags);
+        let dead = ids::new_id(self.task, &tags).await;
         let key = message_key(&self.stored.declaration.dead_letter_topic, &dead)?;
         self.change.write(key, payload.into());
         self.acknowledge(id, true)?;
