@@ -18,6 +18,8 @@ use aft_node::Node;
 
 /// Pause between two looks of a waiting request, on a node that follows no log.
 const POLL_EACH: Duration = Duration::from_millis(250);
+/// A log scan that lasts for this time counts as stuck.
+pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct LogScans {
@@ -25,6 +27,8 @@ pub(crate) struct LogScans {
     started: u64,
     /// The number of the last scan that has finished.
     finished: u64,
+    /// When the oldest scan began that has not finished.
+    unfinished_since: Option<Duration>,
     waiting: BTreeSet<TaskId>,
     /// The node's commits in flight, each with the number of the first scan that began beside it. Only while tasks wait.
     in_flight: BTreeMap<AttemptId, u64>,
@@ -47,6 +51,7 @@ impl State {
     pub(crate) fn log_scan_started(&mut self, node: &Node) {
         let scans = &mut self.log_scans;
         scans.started += 1;
+        scans.unfinished_since.get_or_insert(self.now.elapsed);
         if !scans.waiting.is_empty() {
             for attempt in node.commits_in_flight() {
                 scans.in_flight.entry(attempt.clone()).or_insert(scans.started);
@@ -63,7 +68,13 @@ impl State {
 
     pub(crate) fn log_scan_finished(&mut self) {
         self.log_scans.finished = self.log_scans.started;
+        self.log_scans.unfinished_since = None;
         self.ready.extend(&self.log_scans.waiting);
+    }
+
+    /// Whether a log scan has lasted so long that the store is probably away.
+    pub(crate) fn is_log_stuck(&self) -> bool {
+        self.log_scans.unfinished_since.is_some_and(|since| self.now.elapsed >= since + STUCK_AFTER)
     }
 }
 

@@ -10,6 +10,7 @@ use super::registry::{Binding, Departure, Queue, Waiting};
 use super::request::{Call, LOOP};
 use super::round::{self, Batch, Outcome, Reply, Ticket};
 use crate::failure::refused;
+use crate::log_scans::STUCK_AFTER;
 use crate::task::{State, Task};
 use aft_api::v1::{Entry, Failure, StepResult};
 use aft_node::Refusal;
@@ -56,7 +57,7 @@ pub(super) async fn run(mut task: Task, group: Group) {
             continue;
         }
         if let Some(until) = next_round {
-            task.wait_for_news(until, |state| state.queues.has_news(&group)).await;
+            wait(&task, &group, until).await;
         }
     }
     let mut state = task.state();
@@ -64,6 +65,17 @@ pub(super) async fn run(mut task: Task, group: Group) {
     queue.reader = Some(reader);
     queue.dispatcher = None;
     queue.is_served = false;
+}
+
+/// Waits for a reason for the next round. A store that is away is one: the consumers must learn of that.
+async fn wait(task: &Task, group: &Group, until: Duration) {
+    loop {
+        let look_at = until.min(task.now().elapsed + STUCK_AFTER);
+        let has_news = task.wait_for_news(look_at, |state| state.queues.has_news(group)).await;
+        if has_news || look_at == until || task.state().is_log_stuck() {
+            return;
+        }
+    }
 }
 
 /// The work of the next round. `None` if there is none.

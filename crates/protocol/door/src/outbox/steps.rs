@@ -105,7 +105,15 @@ impl Step {
                 let key = message_key(&emit.topic, &result.message_id)?;
                 writes.push((key, emit.payload.clone().into()));
             }
-            Self::Cancel(key) => writes.push((key.clone(), NewValue::DELETION)),
+            Self::Cancel(key) => {
+                // The deletion is sure to be newer than the message only if this node knows the message.
+                if task.shared.node.shares_store
+                    && task.get_one(None, key.clone()).await?.value.is_none()
+                {
+                    task.refresh().await?;
+                }
+                writes.push((key.clone(), NewValue::DELETION));
+            }
             Self::Ack(ack) => {
                 writes.extend(Box::pin(ack.take(task, txn.ok_or_else(mismatch)?)).await?);
             }

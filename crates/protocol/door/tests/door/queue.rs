@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use aft_api::reserved::{ACKNOWLEDGED, MESSAGES};
 use aft_api::v1::{self, Isolation, QueuedMessage, StepResult, TransactRequest, step::Step};
+use aft_door::Config;
+use aft_node::Event;
 
 use crate::driver::{Driver, alone, begin, commit, put};
 
@@ -385,4 +387,26 @@ fn bad_requests_name_their_fault() {
         let failure = driver.ask(1, alone(step)).error.unwrap();
         assert_eq!((failure.code.as_str(), failure.reason.as_str()), ("INVALID", reason));
     }
+}
+
+#[test]
+fn a_waiting_consumer_learns_that_the_store_is_away() {
+    let driver = &mut Driver::with(true, Config::default());
+    let call =
+        driver.send(1, alone(Step::Consume(v1::Consume { wait_ms: 60_000, ..consumer("one") })));
+    (0..10).for_each(|_| driver.round());
+    driver.event(Event::LogScanStarted);
+    assert_eq!(driver.response(call).error.unwrap().reason, "log_unread");
+}
+
+/// Another node may have committed an earlier message.
+#[test]
+fn on_a_shared_store_an_ordered_message_waits_for_the_log() {
+    let driver = &mut Driver::with(true, Config::default());
+    emit(driver, &["a"]);
+    let call = driver.send(1, alone(Step::Consume(consumer("one"))));
+    (0..100).for_each(|_| driver.round());
+    assert!(!driver.responses.contains_key(&call));
+    driver.scan_log();
+    assert_eq!(driver.response(call).results[0].messages.len(), 1);
 }

@@ -72,6 +72,11 @@ impl Batch {
         self.tickets.iter().any(|ticket| ticket.takes)
     }
 
+    fn has_reports(&self) -> bool {
+        let reports = |call: &Call| call.limit == 0 || call.reports.ends() > 0;
+        !self.departures.is_empty() || self.new_calls().any(reports)
+    }
+
     fn new_calls(&self) -> impl Iterator<Item = &Call> {
         self.tickets.iter().filter(|ticket| ticket.is_new).map(|ticket| &*ticket.call)
     }
@@ -146,7 +151,10 @@ pub(super) async fn run(
     tries.prepare(task).await?;
     let mut stored = Stored::read(task, group).await?;
     let follows_others = task.shared.node.shares_store && !task.shared.node.follows_no_log();
-    if follows_others && batch.new_calls().any(|call| stored.may_mislead(task, call)) {
+    let may_mislead = batch.new_calls().any(|call| stored.may_mislead(task, call));
+    // Without the log, an empty result says nothing. But reports and renewals must not wait for the log.
+    let is_blind = batch.has_taker() && !batch.has_reports() && task.state().is_log_stuck();
+    if follows_others && (may_mislead || is_blind) {
         task.refresh().await?;
         stored = Stored::read(task, group).await?;
     }
