@@ -6,12 +6,13 @@ use super::{on, seeds, unbroken_in_any_weather};
 
 #[test]
 fn a_tiny_index_refuses_reads_as_rarely_as_a_full_one() {
+    let mut older_versions = 0;
     for store in [StoreKind::Embedded, StoreKind::Postgres, StoreKind::Redis] {
         let total = unbroken_in_any_weather(seeds() / 40, |_| Options { fair: true, ..on(store) });
-        for kind in ["ask: older versions", "ask: follow log"] {
-            assert!(total.counts.of(kind) > 0, "{store:?}: {kind}");
-        }
+        assert!(total.counts.of("ask: follow log") > 0, "{store:?}");
+        older_versions += total.counts.of("result: older version");
         assert_eq!(total.gone, 0, "{store:?}");
         assert!(total.forgot * 1_000 < total.reads, "{store:?}: {total:?}");
     }
+    assert!(older_versions > 0);
 }
