@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -20,6 +21,7 @@ from pages import ROOT, blocks_of
 
 BUILT = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "typescript"
 TESTS = sorted(path.stem for path in (ROOT / "clients/typescript/test").glob("*.test.ts"))
+EXAMPLES = [block.text for block in blocks_of("docs/typescript.md") if block.language == "js"]
 
 
 def run(*command, cwd=BUILT, **environment):
@@ -52,8 +54,7 @@ def test_the_package_works_outside_of_the_checkout(daemon, place):
         project = Path(name)
         (project / "package.json").write_text("{}")
         run("npm", "install", "--no-audit", "--no-fund", packed, cwd=project)
-        (example,) = (block for block in blocks_of("docs/typescript.md") if block.language == "js")
-        (project / "transfer.mjs").write_text(example.text)
+        (project / "transfer.mjs").write_text(EXAMPLES[0])
         printed = [run("node", "transfer.mjs", cwd=project, AFT_IPC_DIR=str(daemon.ipc)) for _ in "12"]
         assert printed == ["90 false", "90 true"]
         assert run("node", "-p", "typeof require('aft-client').Client", cwd=project) == "function"
@@ -65,6 +66,13 @@ def test_the_package_works_outside_of_the_checkout(daemon, place):
         options = ["--strict", "--noEmit", "--module", "node16", "--target", "es2022", "--types", "node"]
         roots = ["--typeRoots", BUILT / "node_modules/@types"]
         run(BUILT / "node_modules/.bin/tsc", *options, *roots, "typed.mts", cwd=project)
+
+
+@pytest.mark.parametrize("example", EXAMPLES[1:], ids=range(1, len(EXAMPLES)))
+def test_the_later_examples_print_what_their_comments_say(daemon, example):
+    (said,) = re.findall(r"console\.log.* // (.*)", example)
+    printed = run("node", "--input-type=module", "-e", example, AFT_IPC_DIR=str(daemon.ipc))
+    assert printed.splitlines() == said.split(", then ")
 
 
 def test_the_lines_of_the_readme_commit(daemon, place):

@@ -17,6 +17,8 @@ export const waitUntil = (until: number): number =>
 export class Activity {
   /** The client was closed. */
   isClosed = false;
+  /** The user's code works on something that this activity holds. Closing the client does not take that away. */
+  isBusy = false;
   readonly #stop = new AbortController();
   readonly #onSignal = (): void => this.#stop.abort(this.options.signal?.reason);
   #ended?: Promise<void>;
@@ -68,12 +70,12 @@ export class Activity {
 
   end(): Promise<void> {
     this.ignoreSignal();
-    return (this.#ended ??= this.leave().finally(() => this.sidecar.activities.delete(this)));
+    return (this.#ended ??= this.leave().finally(() => this.sidecar.forget(this)));
   }
 
-  close(): Promise<void> {
+  async close(): Promise<void> {
     this.isClosed = true;
     this.#stop.abort(invalid("closed", `the client was closed, which has ended ${this.name}`));
-    return this.end();
+    if (!this.isBusy) await this.end();
   }
 }

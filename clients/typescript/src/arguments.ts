@@ -23,6 +23,9 @@ export const OPTIONS = {
   declare: [...CALL, "deliveriesMax", "deadLetterTopic", "shared", "pauseMs", "pauseMaxMs"],
   receive: [...CALL, "limit", "waitMs"],
   messages: [...CALL, "limit", "waitMs", "leaseMs"],
+  groups: [...CALL, "topic"],
+  peek: [...CALL, "deadLetters"],
+  redrive: [...CALL, "ids"],
   emit: ["key", "delayMs", "at"],
   prefixWatch: [...CALL, "prefix"],
   lock: ["signal", "deadlineMs", "traceparent", "ttlMs", "waitMs"],
@@ -36,7 +39,8 @@ export const kindOf = (value: unknown): string => Object.prototype.toString.call
 // prettier-ignore
 const KINDS: Record<string, string[]> = {
   address: ["String", "URL"], fresh: ["Boolean"], keepTtl: ["Boolean"], expiresAt: ["Date"], keys: ["Array", "Set"],
-  reverse: ["Boolean"], shared: ["Boolean"], at: ["Date"], program: ["String"], flags: ["Array"],
+  reverse: ["Boolean"], shared: ["Boolean"], at: ["Date"], program: ["String"], flags: ["Array"], key: ["String"],
+  topic: ["String"], deadLetters: ["Boolean"], ids: ["Array", "Set"],
 };
 
 /** Returns the options of `call`, if it obeys all of them. */

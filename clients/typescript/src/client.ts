@@ -3,6 +3,7 @@
 import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, kindOf, listOfKeys } from "./arguments.js";
 import { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
+import { type GroupStatus, type GroupsOptions, listGroups } from "./groups.js";
 import { Lock, type LockOptions } from "./lock.js";
 import type { Reply, Step } from "./messages.js";
 import type {
@@ -127,6 +128,12 @@ export class Client {
     return new Consumer(this.#sidecar, topic, group);
   }
 
+  /** Lists the groups of all topics, or of one, with their backlogs. */
+  async groups(options: GroupsOptions = {}): Promise<GroupStatus[]> {
+    checkNoMore("groups", arguments, 1);
+    return listGroups(this.#sidecar, checkOptions("groups", options, OPTIONS.groups));
+  }
+
   /** Yields the values of all these keys: at once, and after each change. It may skip states. Each one is read-atomic. */
   watch(keys: readonly string[], options?: CallOptions): AsyncGenerator<WatchState, void>;
   /** Yields all keys with a prefix, and then the keys that have changed, with `undefined` for a key that is gone. */
@@ -134,7 +141,7 @@ export class Client {
   async *watch(target: readonly string[] | PrefixWatchOptions, options: CallOptions = {}) {
     if (["Array", "Set"].includes(kindOf(target))) {
       checkNoMore("watch", arguments, 2);
-      const keys = [...(target as readonly string[])];
+      const keys = [...new Set(target as readonly string[])];
       return yield* watch(this.#sidecar, { keys }, checkOptions("watch", options, OPTIONS.call));
     }
     const given = target as PrefixWatchOptions;
@@ -151,7 +158,8 @@ export class Client {
 
   /**
    * Ends all loops over messages and all watches, releases all locks, and closes the connection. It also ends the sidecar of
-   * `start`. The promise never rejects. A further call connects again.
+   * `start`. A loop whose body runs keeps its message and the connection until the body ends, and the promise does not wait
+   * for that. The promise never rejects. A further call connects again.
    */
   close(): Promise<void> {
     return this.#sidecar.close();

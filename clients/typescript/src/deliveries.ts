@@ -1,6 +1,6 @@
 /** One loop over the messages of a group. The comment of `Consume` in the protocol has the rules. */
 
-import { clearInterval, setInterval } from "node:timers";
+import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
 import { Activity, waitUntil } from "./activity.js";
 import { AftError, InvalidRequestError, warn } from "./errors.js";
 import { randomId } from "./ids.js";
@@ -10,6 +10,8 @@ import type { Delivery, GroupName, MessagesOptions } from "./outbox.js";
 import type { Sidecar } from "./sidecar.js";
 
 const LEASE_MS = 30_000;
+/** How long the next request waits for a renewal that is under way, in milliseconds. */
+const RENEWAL_WITHIN_MS = 1000;
 
 const isOldSidecar = (error: unknown): boolean => error instanceof AftError && error.reason === "old_sidecar";
 
@@ -24,9 +26,7 @@ export class Deliveries {
   #held: Delivery[] = [];
   /** The receipts that the next request reports, until a reply has confirmed them. */
   #handled: string[] = [];
-  #isInBody = false;
-  #renewal?: Promise<void>;
-  readonly #stopRenewal = new AbortController();
+  #renewal?: { done: Promise<void>; stop: AbortController };
   /** Whether the sidecar may know this consumer. */
   #mayBeKnown = true;
 
@@ -61,14 +61,13 @@ export class Deliveries {
     const timer = setInterval(() => this.#renewIfDue(), this.#leaseMs / 3).unref();
     try {
       for (let message; (message = await this.#next());) {
-        this.#isInBody = true;
-        yield message;
-        this.#isInBody = false;
-        // The consumer has ended with its client, so only the id still names the message.
-        if (this.#activity.isClosed) return await this.#acknowledgeLast(message.id);
+        this.#activity.throwIfStopped();
+        this.#activity.isBusy = true;
+        // The body may change its message.
+        yield { ...message };
+        this.#activity.isBusy = false;
         this.#handled.push(this.#held.shift()!.receipt);
-        // A renewal must not overtake the next request.
-        await this.#renewal;
+        await this.#finishRenewal();
       }
     } finally {
       clearInterval(timer);
@@ -86,7 +85,6 @@ export class Deliveries {
         throw error;
       });
       this.#note(result);
-      this.#activity.throwIfStopped();
       if (this.#held.length > 0) return this.#held[0];
       if (hasAsked && !result.isPending && performance.now() >= until) return undefined;
     }
@@ -116,12 +114,21 @@ export class Deliveries {
   }
 
   #renewIfDue(): void {
-    if (!this.#isInBody || this.#renewal || this.#activity.isClosed) return;
-    this.#renewal = this.#renew().finally(() => (this.#renewal = undefined));
+    if (!this.#activity.isBusy || this.#renewal) return;
+    const stop = new AbortController();
+    this.#renewal = { stop, done: this.#renew(stop.signal).finally(() => (this.#renewal = undefined)) };
   }
 
-  async #renew(): Promise<void> {
-    const { signal } = this.#stopRenewal;
+  /** A renewal that arrives after the end of the loop would make this consumer the active one again. */
+  async #finishRenewal(): Promise<void> {
+    if (!this.#renewal) return;
+    const { done, stop } = this.#renewal;
+    const timer = setTimeout(() => stop.abort(), RENEWAL_WITHIN_MS);
+    await done;
+    clearTimeout(timer);
+  }
+
+  async #renew(signal: AbortSignal): Promise<void> {
     try {
       await this.sidecar.take(this.#step({}), { signal, deadlineMs: this.#leaseMs / 3 });
     } catch (error) {
@@ -130,17 +137,11 @@ export class Deliveries {
   }
 
   async #leave(): Promise<void> {
-    this.#stopRenewal.abort();
+    await this.#finishRenewal();
     if (!this.#mayBeKnown) return;
-    // A body that still runs when its client is closed has not failed.
-    const failed = this.#isInBody && !this.#activity.isClosed ? [this.#held[0]!.receipt] : [];
+    const failed = this.#activity.isBusy ? [this.#held[0]!.receipt] : [];
     const consequence = this.#handled.length > 0 ? "the group may get its last message again" : undefined;
     await this.#activity.takeLast(this.#step({ closes: true, failed, holding: [] }), consequence);
-  }
-
-  #acknowledgeLast(id: string): Promise<void> {
-    const receive = { ...this.group, acknowledge: [id] };
-    return this.#activity.takeLast({ receive }, "the group may get its last message again");
   }
 
   /** The loop for a sidecar before 0.4.0. Each loop begins at the oldest message. */

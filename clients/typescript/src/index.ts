@@ -4,9 +4,10 @@ export { Client, type JoinOptions, type StepOptions } from "./client.js";
 // prettier-ignore
 export { AbortedError, AccessError, AftError, AlreadyCommittedError, ConflictError, type ErrorCode, IdReusedError,
   InvalidRequestError, LockHeldError, LockLostError, OutcomeUnknownError, UnavailableError } from "./errors.js";
+export type { GroupStatus, GroupsOptions, PeekOptions, QueuedMessage, RedriveOptions } from "./groups.js";
 export type { Lock, LockOptions } from "./lock.js";
 // prettier-ignore
-export type { CallOptions, ClientOptions, EmitOptions, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions,
+export type { CallOptions, ClientOptions, EmitOptions, Fence, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions,
   ScanOptions, Value } from "./options.js";
 export type { Consumer, Delivery, GroupOptions, Message, MessagesOptions, ReceiveOptions } from "./outbox.js";
 export type { Result } from "./results.js";

@@ -85,6 +85,11 @@ export class Lock {
     return this.release();
   }
 
+  /** @internal A transaction has learned before the next renewal that the lock is lost. */
+  noteRefusal(error: AftError): void {
+    this.#lose(this.#lostError(error.message, error));
+  }
+
   async #waitForTurn(until: number): Promise<void> {
     let sentAt = 0;
     const step = (): Step => {

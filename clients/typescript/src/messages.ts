@@ -20,6 +20,9 @@ const Step = {
   consume: [9, { topic: [1, "string"], group: [2, "string"], consumer: [3, "string"], limit: [4, "uint"], waitMs: [5, "uint"],
     leaseMs: [6, "uint"], handled: [7, "string", "repeated"], failed: [8, "string", "repeated"],
     holding: [10, "string", "repeated"], closes: [11, "bool"], endsWithConnection: [12, "bool"] }],
+  groups: [10, { topic: [1, "string"], startAfter: [2, "string"] }],
+  peek: [11, { topic: [1, "string"], group: [2, "string"], deadLetters: [3, "bool"], startAfter: [5, "string"] }],
+  redrive: [12, { topic: [1, "string"], group: [2, "string"], messageIds: [3, "string", "repeated"], startAfter: [4, "string"] }],
   ack: [13, { topic: [1, "string"], group: [2, "string"], receipt: [3, "string"] }],
   cancel: [14, { topic: [1, "string"], messageId: [2, "string"] }],
   watch: [15, { keys: [1, "string", "repeated"], prefix: [2, "string"], cursor: [3, "string"], waitMs: [4, "uint"],
@@ -34,12 +37,16 @@ const Entry = { key: [1, "string"], value: [2, "bytes"], timestampNs: [3, "uint6
 const Lease = { token: [1, "uint64"], validMs: [2, "uint"], renewMs: [3, "uint"] } as const;
 // prettier-ignore
 const QueuedMessage = { id: [1, "string"], payload: [2, "bytes"], key: [3, "string"], deliveries: [4, "uint"],
-  receipt: [5, "string"] } as const;
+  receipt: [5, "string"], dueMs: [6, "uint"] } as const;
+// prettier-ignore
+const GroupStatus = { topic: [1, "string"], group: [2, "string"], backlog: [3, "uint"], oldestAgeMs: [4, "uint"],
+  deadLetters: [5, "uint"], delayed: [6, "uint"], held: [7, "uint"], isPartial: [8, "bool"], shared: [10, "bool"] } as const;
 // prettier-ignore
 const StepResult = {
   entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"], messageId: [4, "string"],
-  messages: [5, QueuedMessage, "repeated"], isPending: [6, "bool"], lost: [7, "string", "repeated"], cursor: [10, "string"],
-  resets: [11, "bool"], isComplete: [12, "bool"], lease: [15, Lease],
+  messages: [5, QueuedMessage, "repeated"], isPending: [6, "bool"], lost: [7, "string", "repeated"],
+  groups: [8, GroupStatus, "repeated"], redriven: [9, "uint"], cursor: [10, "string"], resets: [11, "bool"],
+  isComplete: [12, "bool"], lease: [15, Lease],
 } as const;
 
 // prettier-ignore

@@ -1,7 +1,7 @@
 /** The options of calls, and their forms in requests. */
 
 import { createHash } from "node:crypto";
-import { invalid } from "./errors.js";
+import { type AftError, invalid } from "./errors.js";
 import { ISOLATIONS, type Once, type Step } from "./messages.js";
 import { BROKEN_TEXT } from "./protobuf.js";
 
@@ -63,7 +63,15 @@ export interface RunOptions extends OnceOptions, ReadOptions {
   /** Keys that the beginning reads. A get of these keys then needs no round trip. */
   keys?: readonly string[];
   /** The transaction commits only if this lock has no later holder, and is not released. Otherwise: `LockLostError`. */
-  lock?: { readonly name: string; readonly token: bigint };
+  lock?: Fence;
+}
+
+/** A lock, or the name and the token of a lock that another process holds. */
+export interface Fence {
+  readonly name: string;
+  readonly token: bigint;
+  /** @internal */
+  noteRefusal?(error: AftError): void;
 }
 
 export interface Lifetime {
@@ -132,6 +140,8 @@ export function addStep(key: string, amount: number | bigint, lifetime: Lifetime
 
 /** @internal */
 export function emitStep(topic: string, payload: Value, { key, delayMs, at }: EmitOptions): Step {
+  // A key that is empty by mistake would let the messages overtake each other.
+  if (key === "") throw invalid("key", "the key of the message is empty");
   if (delayMs !== undefined && at !== undefined) throw invalid("delay", "emit takes delayMs or at, and got both");
   delayMs = whole("delayMs", delayMs, 0, Number.MAX_SAFE_INTEGER);
   // On the wire, 0 stands for a message that cannot be cancelled. A time in the past means now.

@@ -2,6 +2,7 @@
 
 import { OPTIONS, checkOptions } from "./arguments.js";
 import { Deliveries } from "./deliveries.js";
+import { type PeekOptions, type QueuedMessage, type RedriveOptions, peek, redrive } from "./groups.js";
 import { type CallOptions, whole } from "./options.js";
 import type { Sidecar } from "./sidecar.js";
 
@@ -110,5 +111,15 @@ export class Consumer {
    */
   async *messages(options: MessagesOptions = {}): AsyncGenerator<Delivery, void> {
     yield* new Deliveries(this.#sidecar, this.#name, checkOptions("messages", options, OPTIONS.messages)).run();
+  }
+
+  /** Shows the messages that the group has not handled, delayed ones last, or its dead letters. This changes nothing. */
+  async *peek(options: PeekOptions = {}): AsyncGenerator<QueuedMessage, void> {
+    yield* peek(this.#sidecar, this.#name, checkOptions("peek", options, OPTIONS.peek));
+  }
+
+  /** Sends the group's dead letters to this group again, with new ids and counts. Returns their number. */
+  async redrive(options: RedriveOptions = {}): Promise<number> {
+    return redrive(this.#sidecar, this.#name, checkOptions("redrive", options, OPTIONS.redrive));
   }
 }

@@ -33,13 +33,14 @@ export const ifRepeatable = (error: unknown): unknown =>
   error instanceof OutcomeUnknownError ? error : ifRetryable(error);
 
 /** The feature without which a sidecar would misread a step. */
-function featureOf({ scan, emit, declare, consume, ack, cancel, watch, acquire, release, fence }: Step) {
+function featureOf(step: Step): string | undefined {
+  const { scan, emit, declare } = step;
   if (scan?.endBefore || scan?.reverse) return "ranges";
   if (emit?.key || emit?.delayMs || emit?.atMs) return "queue";
   if (declare?.shared || declare?.pauseMs || declare?.pauseMaxMs) return "queue";
-  if (consume || ack || cancel) return "queue";
-  if (acquire || release || fence) return "locks";
-  return watch && "watch";
+  if (step.consume || step.ack || step.cancel || step.groups || step.peek || step.redrive) return "queue";
+  if (step.acquire || step.release || step.fence) return "locks";
+  return step.watch && "watch";
 }
 
 function featuresOf({ fresh, once, steps = [] }: Request): string[] {
@@ -49,8 +50,8 @@ function featuresOf({ fresh, once, steps = [] }: Request): string[] {
 
 /** How long the sidecar may take for its reply, in milliseconds. */
 function replyWithinMs({ begin, steps, commit, abort }: Request): number {
-  const { receive, consume, acquire, watch, declare, release } = steps?.[0] ?? {};
-  const writing = receive ?? consume ?? acquire ?? declare ?? release;
+  const { receive, consume, acquire, watch, declare, release, redrive } = steps?.[0] ?? {};
+  const writing = receive ?? consume ?? acquire ?? declare ?? release ?? redrive;
   const waitMs = (begin ?? receive ?? consume ?? acquire ?? watch)?.waitMs ?? 0;
   return STEPS_WITHIN_MS + (commit || abort || writing ? END_WITHIN_MS : 0) + Math.min(waitMs, 60_000);
 }
@@ -155,8 +156,14 @@ export class Sidecar {
   }
 
   async close(): Promise<void> {
-    if (this.activities.size > 0) await Promise.all([...this.activities].map((activity) => activity.close()));
-    await this.transport.close?.();
+    if (this.activities.size === 0) return this.transport.close?.();
+    await Promise.all([...this.activities].map((activity) => activity.close()));
+  }
+
+  /** Takes note of an activity's end. The last activity of a closed client closes the connection. */
+  async forget(activity: Activity): Promise<void> {
+    this.activities.delete(activity);
+    if (activity.isClosed && this.activities.size === 0) await this.transport.close?.();
   }
 
   /** The field `fresh` of a call's first request. */
@@ -230,6 +237,7 @@ export class Sidecar {
     const reply = await this.transport.exchange(request, withinMs, options.signal).catch((error: Error) => error);
     if (reply instanceof Error) return reply;
     this.limits = reply.limits ?? this.limits;
+    if (reply.error?.code === "LOCK_LOST") options.lock?.noteRefusal?.(errorIn(reply)!);
     if (reply.token) this.#session.add(reply.token);
     if (reply.nextId) this.#nextId = { id: reply.nextId, at: Date.now() };
     return reply;

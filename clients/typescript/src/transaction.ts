@@ -121,8 +121,8 @@ export class Transaction {
     checkOptions("scan of a transaction", options, OPTIONS.range);
     const range = { startAfter: options.startAfter, endBefore: options.endBefore, reverse: options.reverse };
     let left = whole("limit", options.limit, 0, Infinity) ?? Infinity;
-    // On the wire, an empty bound is no bound. No key is less than the empty text.
-    if (range.endBefore === "") return;
+    // This could mean no keys, or all keys as on the wire.
+    if (range.endBefore === "") throw invalid("endBefore", "endBefore is empty: leave it out for no upper bound");
     while (left > 0) {
       const scan = { prefix, ...range, limit: left < 1000 ? left : undefined, values: true };
       const { entries = [], next } = await this.#attempt.step({ scan });

@@ -14,22 +14,26 @@ export interface PrefixWatchOptions extends CallOptions {
   prefix: string;
 }
 
-/** Turns the results of a prefix into what the user does not have yet. */
-class Changes {
+/** Turns results into states, and drops those without news, such as the first one after a restart. */
+class States {
   /** The version of each key that the user has. */
   readonly #held = new Map<string, bigint | undefined>();
   #staged = new Map<string, Entry>();
   #isFirst = true;
+
+  /** Each state has all `keys`. Without them, it has the keys that have changed. */
+  constructor(private readonly keys?: string[]) {}
 
   add({ entries = [], resets, isComplete }: StepResult): WatchState | undefined {
     // After a reset, each key that the sidecar does not list again is gone.
     if (resets) this.#staged = new Map([...this.#held.keys()].map((key) => [key, {}]));
     for (const entry of entries) this.#staged.set(entry.key!, entry);
     if (!isComplete) return undefined;
+    const whole = this.keys && new Map(this.keys.map((key) => [key, this.#staged.get(key)?.value]));
     const changes = this.#applyStaged();
     const isNews = changes.size > 0 || this.#isFirst;
     this.#isFirst = false;
-    return isNews ? changes : undefined;
+    return isNews ? (whole ?? changes) : undefined;
   }
 
   #applyStaged(): WatchState {
@@ -47,10 +51,6 @@ class Changes {
   }
 }
 
-function stateOf(keys: string[], { entries = [], isComplete }: StepResult): WatchState | undefined {
-  return isComplete ? new Map(keys.map((key, at) => [key, entries[at]?.value])) : undefined;
-}
-
 /** @internal */
 export async function* watch(
   sidecar: Sidecar,
@@ -64,12 +64,13 @@ export async function* watch(
   // A watch that has begun waits for its place, as after a restart.
   const causeOf = (error: unknown) =>
     !cursor && (error as AftError).reason === "too_many_watches" ? undefined : ifRepeatable(error);
-  const changes = new Changes();
+  const states = new States(target.keys);
   try {
     for (;;) {
       const result = await activity.take(() => ({ watch: { ...target, cursor, waitMs: WAIT_MS } }), Infinity, causeOf);
-      cursor = result.cursor;
-      const state = target.keys ? stateOf(target.keys, result) : changes.add(result);
+      cursor = result.cursor ?? cursor;
+      activity.throwIfStopped();
+      const state = states.add(result);
       if (state) yield state;
     }
   } catch (error) {

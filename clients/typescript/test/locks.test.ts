@@ -48,3 +48,49 @@ test("a held lock keeps no process alive", async (context) => {
   const script = `new (require("${__dirname}/../src").Client)("${directory}").lock("a").then((it) => console.log(it.lost))`;
   assert.equal(execFileSync(process.execPath, ["-e", script], { encoding: "utf8", timeout: 60_000 }), "false\n");
 });
+
+onBoth("a holder that loses its lock in the middle of its work commits nothing", async (client) => {
+  const lock = await client.lock("leader");
+  const work = async (transaction: Transaction) => {
+    await transaction.increment("n");
+    await lock.release();
+    await client.lock("leader");
+  };
+  await assert.rejects(client.run(work, { lock }), { code: "LOCK_LOST", key: "leader" });
+  assert.equal(await client.get("n"), undefined);
+});
+
+onBoth("a token fences the work of another process, in all of its digits", async (client, sidecar) => {
+  const lock = await client.lock("leader");
+  const [other, name, token] = [new Client(sidecar.directory), lock.name, BigInt(String(lock.token))];
+  await other.run(write, { lock: { name, token } });
+  await assert.rejects(other.run(write, { lock: { name, token: token - 1n } }), LockLostError);
+  await assert.rejects(other.run(write, { lock: { name, token: Number(token) as never } }), { reason: "lock" });
+  const first = await other.step(write, { lock });
+  await lock.release();
+  await assert.rejects(client.join(first.token, write), LockLostError);
+});
+
+test("a refused commit tells the lock that it is lost", async (context) => {
+  const sidecar = await new Sidecar(context).start();
+  const client = new Client(sidecar.directory);
+  const lock = await client.lock("leader", { ttlMs: 3_600_000 });
+  // The store in memory forgets the lock.
+  await sidecar.kill();
+  await sidecar.start();
+  await client.lock("leader");
+  await assert.rejects(client.run(write, { lock }), LockLostError);
+  assert.deepEqual([lock.lost, lock.signal.aborted], [true, true]);
+});
+
+test("the waiters of one connection do not hold up the release", async (context) => {
+  const client = new Client((await new Sidecar(context).start()).directory);
+  const tokens: bigint[] = [];
+  const turn = async () => {
+    const lock = await client.lock("leader", { waitMs: 100_000 });
+    tokens.push(lock.token);
+    await lock.release();
+  };
+  await Promise.all(Array.from({ length: 50 }, turn));
+  assert.ok(tokens.every((token, at) => at === 0 || token > tokens[at - 1]!));
+});

@@ -5,9 +5,25 @@ import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../src/index.js";
 
 export const ROOT = process.env.AFT_SOURCE ?? `${__dirname}/../../../..`;
+export const PROGRAM = process.env.AFT_BIN ?? `${ROOT}/target/debug/aft`;
+
+export async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
+  const found = [];
+  for await (const item of items) found.push(item);
+  return found;
+}
+
+export async function until(condition: () => unknown): Promise<void> {
+  const end = performance.now() + 60_000;
+  while (!(await condition())) {
+    if (performance.now() > end) throw new Error(`this has not come true: ${condition}`);
+    await sleep(10);
+  }
+}
 
 export class Sidecar {
   readonly directory = mkdtempSync("/tmp/aft-ts-");
@@ -29,15 +45,17 @@ export class Sidecar {
     const store = this.options.includes("--storage=embedded")
       ? `--data-dir=${this.directory}/data`
       : "--storage=memory";
+    // A restart keeps the port.
+    const http = this.#ready ? new URL(this.url("http")).host : "127.0.0.1:0";
     const given = [
       "sidecar",
       `--ipc-dir=${this.directory}`,
       store,
       "--admin=127.0.0.1:0",
-      "--http=127.0.0.1:0",
+      `--http=${http}`,
       ...this.options,
     ];
-    this.#process = spawn(process.env.AFT_BIN ?? `${ROOT}/target/debug/aft`, given, {
+    this.#process = spawn(PROGRAM, given, {
       stdio: ["ignore", "pipe", "ignore"],
     });
     for await (this.#ready of createInterface(this.#process.stdout!)) return this;
@@ -71,7 +89,9 @@ export function onBoth(
   for (const way of ["socket", "fetch"]) {
     test(`${name} (${way})`, async (context) => {
       const sidecar = await new Sidecar(context, options).start();
-      await body(new Client(way === "socket" ? sidecar.directory : sidecar.url("http")), sidecar);
+      const client = new Client(way === "socket" ? sidecar.directory : sidecar.url("http"));
+      // The loops of a failed test would keep the process alive.
+      await body(client, sidecar).finally(() => client.close());
     });
   }
 }
