@@ -22,7 +22,7 @@ from differential.programs import Author, Call
 from test_typescript import BUILT
 
 SEED = int(os.environ.get("AFT_SEED", "1"))
-CALLS = 300
+CALLS = 400
 #: The fake has the default limit. With such a value, a busy sidecar would miss its deadline.
 FAKE_VALUE_BYTES_MAX = 64 << 20
 VALUE_BYTES_MAX = 2 << 20

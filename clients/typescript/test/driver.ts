@@ -2,16 +2,19 @@
 
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
-import { AftError, Client, type RunOptions, type Transaction } from "../src/index.js";
+import { AftError, Client, type Consumer, type Lock, type RunOptions, type Transaction } from "../src/index.js";
 
 type Step = [name: string, ...given: any[]];
+type Options = Omit<RunOptions, "lock"> & { lock?: number };
 interface Call {
   kind: string;
   given: any[];
-  options: RunOptions;
+  options: Options;
 }
 
 const client = new Client(process.argv[2]);
+const HOUR_MS = 3_600_000;
+const holders: Lock[] = [];
 const OF_THE_FUNCTION = new Error();
 const bytes = (value: string | number) => (typeof value === "number" ? Buffer.alloc(value, "x") : value);
 const shown = (value?: Buffer) => (value && value.length > 2000 ? value.length : (value?.toString() ?? null));
@@ -22,17 +25,23 @@ async function keysOf(scan: ReturnType<Transaction["scan"]>): Promise<string[]> 
   return keys;
 }
 
+async function remind(transaction: Transaction, topic: string, cancels: boolean): Promise<void> {
+  const id = await transaction.emit(topic, "later", { delayMs: HOUR_MS });
+  if (cancels) await transaction.cancel(topic, id);
+}
+
 async function take(
   transaction: Transaction,
   [name, first, second, third]: Step,
   isFirstRun: boolean,
 ): Promise<unknown> {
   if (name === "get") return (await transaction.getMany(first)).map(shown);
-  if (name === "scan") return keysOf(transaction.scan(first));
+  if (name === "scan") return keysOf(transaction.scan(first, second));
   if (name === "increment") return String(await transaction.increment(first, BigInt(second)));
   if (name === "put") await transaction.put(first, bytes(second), { ttlMs: third });
   else if (name === "delete") await transaction.delete(first);
-  else if (name === "emit") await transaction.emit(first, second);
+  else if (name === "emit") await transaction.emit(first, second, { key: third });
+  else if (name === "remind") await remind(transaction, first, second);
   else if (name === "pause") await sleep(10);
   else if (name === "pad") return "x".repeat(first);
   else if (name === "meanwhile") return isFirstRun ? answer(first).then(() => null) : null;
@@ -57,15 +66,53 @@ async function run(steps: Step[], options: RunOptions): Promise<unknown> {
   return { value: result.hasValue ? result.value : "missing", replayed: result.replayed, called };
 }
 
-async function perform({ kind, given: [first, second], options }: Call): Promise<unknown> {
+async function consume(consumer: Consumer, count: number): Promise<unknown> {
+  const found = [];
+  for await (const message of consumer.messages({ waitMs: 0 })) {
+    if (found.push([String(message.payload), message.key ?? null, message.deliveries]) > count) break;
+    await client.run((transaction) => transaction.ack(message));
+  }
+  return found;
+}
+
+async function groups(topic: string): Promise<unknown> {
+  return (await client.groups({ topic })).map((group) => [group.backlog, group.delayed, group.deadLetters]);
+}
+
+async function watch(target: string[] | string, calls: Call[]): Promise<unknown> {
+  const states = [];
+  for await (const state of typeof target === "string" ? client.watch({ prefix: target }) : client.watch(target)) {
+    const call = calls[states.length];
+    states.push(Object.fromEntries([...state].map(([key, value]) => [key, shown(value)])));
+    if (!call) break;
+    await answer(call);
+  }
+  return states;
+}
+
+async function lock(name: string): Promise<boolean> {
+  const taken = await client.lock(name, { ttlMs: HOUR_MS, waitMs: 0 });
+  const isGreatest = holders.every((earlier) => earlier.name !== name || earlier.token < taken.token);
+  holders.push(taken);
+  return isGreatest;
+}
+
+async function perform({ kind, given: [first, second, third], options: named }: Call): Promise<unknown> {
+  const options = { ...named, lock: holders[named.lock ?? -1] };
+  if (kind === "groups") return groups(first);
+  if (kind === "watch") return watch(first, second);
+  if (kind === "lock") return lock(first);
+  if (kind === "release") return holders[first]!.release().then(() => null);
   if (kind === "run") return run(first, options);
   if (kind === "copies") return Promise.all(Array.from({ length: first }, () => answer(second)));
   if (kind === "get") return (await client.getMany(first, options)).map(shown);
-  if (kind === "scan") return keysOf(client.scan(first, options));
+  if (kind === "scan") return keysOf(client.scan(first, { ...second, ...options }));
   if (kind === "increment") return String((await client.increment(first, BigInt(second), options)).value);
   if (kind === "put") return client.put(first, bytes(second)).then(() => null);
   const consumer = client.consumer(first, second);
-  if (kind === "declare") return consumer.declare().then(() => null);
+  if (kind === "declare") return consumer.declare(options).then(() => null);
+  if (kind === "consume") return consume(consumer, third);
+  if (kind === "redrive") return consumer.redrive();
   const messages = await consumer.receive({ limit: 1000 });
   await consumer.acknowledge(messages);
   return messages.map(({ payload }) => payload.toString()).sort();

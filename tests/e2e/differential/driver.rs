@@ -1,14 +1,28 @@
 //! Makes the calls of the differential test with the Rust client, one for each line. `programs.py` describes them.
 #![allow(clippy::unwrap_used, clippy::unit_arg)]
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aft_client::{Change, Client, Error, Isolation, Lifetime, Once, Page, Scan, Transaction};
+use aft_client::{Change, Client, Error, Isolation, Lifetime, Once, Transaction};
+use aft_client::{ConsumeOptions, Consumer, DeadLetters, EmitOptions, GroupOptions};
+use aft_client::{Lock, LockOptions, Page, Range, Scan, WatchState};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// The locks in the order in which they were granted.
+static HOLDERS: Mutex<Vec<Holder>> = Mutex::new(Vec::new());
+
+struct Holder {
+    name: String,
+    token: u64,
+    /// `None` after the release.
+    lock: Option<Lock>,
+}
 
 /// The name of an error's code.
 struct Code(&'static str);
@@ -55,6 +69,32 @@ fn keys(page: Page) -> Value {
     page.keys.into_iter().map(|(key, _)| key).collect()
 }
 
+fn range(prefix: &Value, bounds: &Value) -> Range {
+    let bound = |name: &str| bounds[name].as_str().unwrap_or_default();
+    let range = Range::prefix(text(prefix))
+        .start_after(bound("startAfter"))
+        .end_before(bound("endBefore"))
+        .limit(bounds["limit"].as_u64().map_or(0, |limit| u32::try_from(limit).unwrap()));
+    if bounds["reverse"] == true { range.reverse() } else { range }
+}
+
+/// Lists the pages of a range, up to its limit.
+async fn list(
+    prefix: &Value,
+    bounds: &Value,
+    page_of: impl AsyncFn(&Range) -> Result<Page, Error>,
+) -> Result<Value, Code> {
+    let limit = bounds.get("limit").map_or(usize::MAX, count);
+    let mut rest = Some(range(prefix, bounds));
+    let mut found = Vec::new();
+    while let Some(range) = rest.filter(|_| found.len() < limit) {
+        let page = page_of(&range).await?;
+        rest = range.rest(&page);
+        found.extend(page.keys.into_iter().map(|(key, _)| key));
+    }
+    Ok(found.into_iter().take(limit).collect())
+}
+
 fn once(options: &Value) -> Once {
     let mut once = options["id"].as_str().map_or_else(Once::default, Once::new);
     for (name, value) in options.as_object().unwrap() {
@@ -63,6 +103,10 @@ fn once(options: &Value) -> Once {
             ("operation", _) => once.operation(text(value)),
             ("fingerprint", _) => once.fingerprint(text(value)),
             ("keys", _) => once.keys(items(value).map(text)),
+            ("lock", _) => match &HOLDERS.lock().unwrap()[count(value)] {
+                Holder { lock: Some(lock), .. } => once.lock(lock),
+                Holder { name, token, .. } => once.fence(name, *token),
+            },
             ("fresh", _) => once.fresh(),
             ("waitMs", _) => once.wait(time(value).unwrap()),
             ("rememberMs", _) => once.remember(time(value).unwrap()),
@@ -74,19 +118,30 @@ fn once(options: &Value) -> Once {
     once
 }
 
+async fn remind(txn: &Transaction, topic: &str, cancels: bool) -> Result<(), Error> {
+    let id = txn.emit_with(topic, "later", &EmitOptions::default().delay(HOUR)).await?;
+    if cancels { txn.cancel(topic, &id).await } else { Ok(()) }
+}
+
 /// `rival` makes the call of a step `meanwhile`, and is missing after the first run.
 async fn take(txn: &Transaction, step: &Value, rival: Option<&Client>) -> Result<Value, Code> {
     let (first, second) = (&step[1], &step[2]);
     let lifetime = time(&step[3]).map_or_else(Lifetime::default, Lifetime::ttl);
     Ok(match (text(&step[0]), rival) {
         ("get", _) => shown(txn.get_many(&Vec::from_iter(items(first).map(text))).await?),
-        ("scan", _) => keys(txn.scan(&scan(first)).await?),
+        ("scan", _) if second.is_null() => keys(txn.scan(&scan(first)).await?),
+        ("scan", _) => list(first, second, async |range| txn.scan_range(range).await).await?,
         ("increment", _) => {
             let amount = text(second).parse().unwrap();
             txn.increment(text(first), amount, lifetime).await?.to_string().into()
         }
         ("put", _) => txn.put_with(text(first), bytes(second), lifetime).await?.into(),
         ("delete", _) => txn.delete(text(first)).await?.into(),
+        ("emit", _) if step[3].is_string() => {
+            let options = EmitOptions::default().key(text(&step[3]));
+            txn.emit_with(text(first), bytes(second), &options).await.map(drop)?.into()
+        }
+        ("remind", _) => remind(txn, text(first), *second == true).await?.into(),
         ("emit", _) => txn.emit(text(first), bytes(second)).await?.into(),
         ("pause", _) => tokio::time::sleep(Duration::from_millis(10)).await.into(),
         ("pad", _) => "x".repeat(count(first)).into(),
@@ -123,9 +178,68 @@ async fn run(client: &Client, steps: &Value, once: &Once) -> Result<Value, Code>
     Ok(json!({ "value": value, "replayed": done.replayed, "called": called.load(SeqCst) }))
 }
 
+async fn declare(consumer: Consumer, options: &Value) -> Result<(), Error> {
+    let Some(pause) = time(&options["pauseMs"]) else { return consumer.declare(None).await };
+    let deliveries_max = u32::try_from(count(&options["deliveriesMax"])).unwrap();
+    let topic = text(&options["deadLetterTopic"]).to_owned();
+    let dead_letters = DeadLetters { deliveries_max, topic };
+    consumer.declare_with(&GroupOptions::default().pause(pause).dead_letters(dead_letters)).await
+}
+
+async fn consume(client: &Client, consumer: Consumer, count: usize) -> Result<Value, Code> {
+    let mut messages = consumer.consume(&ConsumeOptions::default())?;
+    let mut found = Vec::new();
+    while let Some(message) = messages.next().await? {
+        let key = Some(&message.key).filter(|key| !key.is_empty());
+        found.push(json!([String::from_utf8_lossy(&message.payload), key, message.deliveries]));
+        if found.len() > count {
+            messages.fail();
+            break;
+        }
+        let work = async |txn: Transaction| txn.ack(&message).await.map_err(Code::from);
+        client.run_once(&Once::default(), work).await?;
+    }
+    messages.close().await?;
+    Ok(found.into())
+}
+
+fn shown_state(state: WatchState) -> Value {
+    let (keys, values): (Vec<_>, Vec<_>) = state.into_iter().unzip();
+    keys.into_iter().zip(items(&shown(values)).cloned()).collect()
+}
+
+async fn watch(client: &Client, target: &Value, calls: &Value) -> Result<Value, Code> {
+    let mut watch = match target.as_str() {
+        Some(prefix) => client.watch_prefix(prefix),
+        None => client.watch(items(target).map(text)),
+    };
+    let mut states = vec![shown_state(watch.next().await?)];
+    for call in items(calls) {
+        Box::pin(answer(client, call)).await;
+        states.push(shown_state(watch.next().await?));
+    }
+    Ok(states.into())
+}
+
+async fn lock(client: &Client, name: &str) -> Result<Value, Code> {
+    let options = LockOptions::default().ttl(HOUR).wait(Duration::ZERO);
+    let lock = client.lock(name, &options).await?;
+    let token = lock.token();
+    let mut holders = HOLDERS.lock().unwrap();
+    let is_greatest = holders.iter().all(|earlier| earlier.name != name || earlier.token < token);
+    holders.push(Holder { name: name.to_owned(), token, lock: Some(lock) });
+    Ok(is_greatest.into())
+}
+
+async fn release(holder: usize) -> Result<(), Error> {
+    let lock = HOLDERS.lock().unwrap()[holder].lock.take();
+    lock.unwrap().release().await
+}
+
 async fn perform(client: &Client, call: &Value) -> Result<Value, Code> {
     let (first, second) = (&call["given"][0], &call["given"][1]);
     let once = once(&call["options"]);
+    let consumer = || client.consumer(text(first), text(second));
     let reader = if call["options"]["fresh"] == true { client.fresh() } else { client.clone() };
     Ok(match text(&call["kind"]) {
         "run" => run(client, first, &once).await?,
@@ -133,7 +247,12 @@ async fn perform(client: &Client, call: &Value) -> Result<Value, Code> {
             join_all((0..count(first)).map(|_| Box::pin(answer(client, second)))).await.into()
         }
         "get" => shown(reader.get(None, &Vec::from_iter(items(first).map(text))).await?),
-        "scan" => keys(reader.scan(None, &scan(first)).await?),
+        // A scan of all keys passes many deleted ones, so it has several pages.
+        "scan" if second.is_null() && first != "" => keys(reader.scan(None, &scan(first)).await?),
+        "scan" => list(first, second, async |range| reader.scan_range(None, range).await).await?,
+        "watch" => watch(client, first, second).await?,
+        "lock" => lock(client, text(first)).await?,
+        "release" => release(count(first)).await?.into(),
         "increment" => {
             let amount = text(second).parse().unwrap();
             let done = client.increment(&once, text(first), amount, Lifetime::default()).await?;
@@ -143,9 +262,15 @@ async fn perform(client: &Client, call: &Value) -> Result<Value, Code> {
             let change = (text(first).to_owned(), Change::Value(bytes(second)));
             client.put(None, vec![change]).await?.into()
         }
-        "declare" => client.consumer(text(first), text(second)).declare(None).await?.into(),
+        "declare" => declare(consumer(), &call["options"]).await?.into(),
+        "consume" => consume(client, consumer(), count(&call["given"][2])).await?,
+        "redrive" => consumer().redrive(None).await?.into(),
+        "groups" => {
+            let groups = client.groups(Some(text(first))).await?.into_iter();
+            groups.map(|group| json!([group.backlog, group.delayed, group.dead_letters])).collect()
+        }
         _ => {
-            let mut consumer = client.consumer(text(first), text(second));
+            let mut consumer = consumer();
             let mut messages = consumer.receive(1_000, Duration::ZERO).await?;
             consumer.acknowledge(&messages).await?;
             messages.sort_by(|one, other| one.payload.cmp(&other.payload));

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import json
+import re
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -19,6 +20,8 @@ from differential.programs import Call, Step
 Driver = Callable[[Call], Any]
 #: Released Python programs know these refusals by the code INVALID. Only the reason tells them apart.
 REASONS_OF_SIZE = {"value_too_large", "too_many_keys", "too_many_guards"}
+#: No lease and no delay ends during a program.
+HOUR_S = 3600
 
 
 class FunctionError(Exception):
@@ -58,7 +61,8 @@ def shown(value: bytes | None) -> str | int | None:
 
 def keywords(options: dict[str, Any]) -> dict[str, Any]:
     """The options as Python names them. Python counts seconds."""
-    names = {name: "name" if name == "operation" else name.removesuffix("Ms") for name in options}
+    names = {name: re.sub("(?=[A-Z])", "_", name.removesuffix("Ms")).lower() for name in options}
+    names["operation"] = "name"
     return {
         names[name]: value / 1000 if name.endswith("Ms") else value for name, value in options.items()
     }
@@ -69,6 +73,20 @@ class Asyncio:
 
     def __init__(self, client: Any) -> None:
         self.client = client
+        self.holders: list[Any] = []
+        self.released: set[int] = set()
+
+    async def enter(self, manager: Any) -> Any:
+        return await manager.__aenter__()
+
+    async def leave(self, manager: Any) -> None:
+        await manager.__aexit__(None, None, None)
+
+    async def next(self, generator: Any) -> Any:
+        return await anext(generator, None)
+
+    async def close(self, generator: Any) -> None:
+        await generator.aclose()
 
     def function(self, work: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Any]:
         return work
@@ -96,15 +114,69 @@ class Asyncio:
                 return await self.run(steps, options)
             case "copies", [count, call]:
                 return await self.gather([self.answer(call) for _ in range(count)])
+            case "watch", [target, calls]:
+                return await self.watch(target, calls)
+            case "lock", [name]:
+                return await self.lock(name)
+            case "release", [holder]:
+                return await self.release(holder)
             case "declare", _:
-                return await value_of(self.client.declare_group(*given))
+                return await value_of(self.client.declare_group(*given, **options))
+            case "consume", _:
+                return await self.consume(*given)
+            case "groups", [topic]:
+                groups = await value_of(self.client.groups(topic))
+                return [[group.backlog, group.delayed, group.dead_letters] for group in groups]
+            case "redrive", _:
+                return await value_of(self.client.redrive(*given))
             case "receive", _:
                 messages = await items_of(self.client.consume(*given))
                 return sorted(message.payload.decode() for message in messages)
         return await self.take(self.client, [kind, *given], options=options)
 
+    async def consume(self, topic: str, group: str, count: int) -> list[list[Any]]:
+        loop, found = self.client.consume(topic, group), []
+
+        async def acknowledge(txn: Any) -> None:
+            await value_of(txn.ack(message))
+
+        while message := await self.next(loop):
+            found.append([message.payload.decode(), message.key, message.deliveries])
+            if len(found) > count:
+                break
+            await value_of(self.client.run(self.function(acknowledge)))
+        await self.close(loop)
+        return found
+
+    async def watch(self, target: list[str] | str, calls: list[Call]) -> list[dict[str, Any]]:
+        is_prefix = isinstance(target, str)
+        watch = self.client.watch(prefix=target) if is_prefix else self.client.watch(target)
+        states = [await self.next(watch)]
+        for call in calls:
+            await self.answer(call)
+            states.append(await self.next(watch))
+        await self.close(watch)
+        return [{key: shown(value) for key, value in state.items()} for state in states]
+
+    async def lock(self, name: str) -> bool:
+        lock = await self.enter(self.client.lock(name, ttl=HOUR_S, wait=0))
+        is_greatest = all(lock.token > earlier.token for earlier in self.holders if earlier.name == name)
+        self.holders.append(lock)
+        return is_greatest
+
+    async def release(self, holder: int) -> None:
+        if holder not in self.released:
+            self.released.add(holder)
+            await self.leave(self.holders[holder])
+
+    async def release_all(self) -> None:
+        for holder in range(len(self.holders)):
+            await self.release(holder)
+
     async def run(self, steps: list[Step], options: dict[str, Any]) -> dict[str, Any]:
         runs, called = [], []
+        if "lock" in options:
+            options["lock"] = self.holders[options["lock"]]
 
         async def work(txn: Any) -> list[Any]:
             runs.append(txn)
@@ -124,8 +196,8 @@ class Asyncio:
             case "get", keys:
                 found = await value_of(target.get_many(keys, **options))
                 return [shown(found[key]) for key in keys]
-            case "scan", prefix:
-                return await items_of(target.scan(prefix, **options))
+            case "scan", prefix, *bounds:
+                return await items_of(target.scan(prefix, **keywords(dict(*bounds)), **options))
             case "increment", key, amount:
                 return str(await value_of(target.increment(key, int(amount), **options)))
             case "put", key, value, *ttl_ms:
@@ -134,8 +206,12 @@ class Asyncio:
                 )
             case "delete", key:
                 await value_of(target.delete(key))
-            case "emit", topic, payload:
-                await value_of(target.emit(topic, payload.encode()))
+            case "emit", topic, payload, *key:
+                await value_of(target.emit(topic, payload.encode(), key=key[0] if key else None))
+            case "remind", topic, cancels:
+                message_id = await value_of(target.emit(topic, b"later", delay=HOUR_S))
+                if cancels:
+                    await value_of(target.cancel(topic, message_id))
             case "pad", length:
                 return "x" * length
             case "together", steps:
@@ -162,6 +238,18 @@ def finish(coroutine: Any) -> Any:
 class Blocking(Asyncio):
     """Drives a blocking client with the same code. Concurrent calls are threads."""
 
+    async def enter(self, manager: Any) -> Any:
+        return manager.__enter__()
+
+    async def leave(self, manager: Any) -> None:
+        manager.__exit__(None, None, None)
+
+    async def next(self, generator: Any) -> Any:
+        return next(generator, None)
+
+    async def close(self, generator: Any) -> None:
+        generator.close()
+
     def function(self, work: Callable[[Any], Awaitable[Any]]) -> Callable[[Any], Any]:
         return lambda txn: finish(work(txn))
 
@@ -177,11 +265,15 @@ class Blocking(Asyncio):
 @contextlib.contextmanager
 def of_blocking(client: aft.Client) -> Iterator[Driver]:
     with client:
-        yield lambda call: finish(Blocking(client).answer(call))
+        driver = Blocking(client)
+        yield lambda call: finish(driver.answer(call))
+        finish(driver.release_all())
 
 
 @contextlib.contextmanager
 def of_asyncio(client: Any) -> Iterator[Driver]:
     with contextlib.closing(asyncio.new_event_loop()) as loop:
-        yield lambda call: loop.run_until_complete(Asyncio(client).answer(call))
+        driver = Asyncio(client)
+        yield lambda call: loop.run_until_complete(driver.answer(call))
+        loop.run_until_complete(driver.release_all())
         loop.run_until_complete(client.aclose())

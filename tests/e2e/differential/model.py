@@ -21,6 +21,8 @@ DIGITS_MAX = 1000
 TTL_MS_MAX = 100 * 365 * DAY_MS
 REMEMBER_MS_MAX = 366 * DAY_MS
 WAIT_MS_MAX = 60_000
+LOCK_BYTES_MAX = 512
+PAGE_KEYS = 1000
 
 
 class RefusedError(Exception):
@@ -37,6 +39,32 @@ def checked(key: str) -> str:
     return key
 
 
+def listed(values: dict[str, Any], prefix: str, bounds: dict[str, Any]) -> list[str]:
+    # Texts have the order of their UTF-8.
+    keys = sorted(key for key, value in values.items() if value is not None and key.startswith(prefix))
+    keys = [key for key in keys if key > bounds.get("startAfter", "")]
+    keys = [key for key in keys if "endBefore" not in bounds or key < bounds["endBefore"]]
+    return (keys[::-1] if bounds.get("reverse") else keys)[: bounds.get("limit")]
+
+
+@dataclass
+class Message:
+    payload: str
+    key: str | None = None
+    is_delayed: bool = False
+    deliveries: int = 0
+
+
+@dataclass
+class Group:
+    """The only group of a topic."""
+
+    deliveries_max: int | None = None
+    due: list[Message] = field(default_factory=list)
+    delayed: list[Message] = field(default_factory=list)
+    dead_letters: list[Message] = field(default_factory=list)
+
+
 @dataclass
 class Attempt:
     """One run of a function. It needs no snapshot, because no function reads after its `meanwhile`."""
@@ -47,7 +75,9 @@ class Attempt:
     #: The committed values that the attempt has read.
     reads: dict[str, Any] = field(default_factory=dict)
     writes: dict[str, Any] = field(default_factory=dict)
-    messages: list[tuple[str, str]] = field(default_factory=list)
+    messages: list[tuple[str, Message]] = field(default_factory=list)
+    #: The prefix and the range of each scan, with the committed keys that it has found.
+    scans: list[tuple[str, dict[str, Any], list[str]]] = field(default_factory=list)
     is_replaced: bool = False
 
     def get(self, keys: list[str]) -> list[Any]:
@@ -57,10 +87,10 @@ class Attempt:
                 self.reads.setdefault(key, self.model.values.get(key))
         return [self.writes[key] if key in self.writes else self.reads[key] for key in keys]
 
-    def scan(self, prefix: str) -> list[str]:
-        values = {**self.model.values, **self.writes}
-        keys = [key for key, value in values.items() if value is not None and key.startswith(prefix)]
-        return sorted(keys, key=str.encode)
+    def scan(self, prefix: str, bounds: dict[str, Any] | None = None) -> list[str]:
+        bounds = bounds or {}
+        self.scans.append((prefix, bounds, listed(self.model.values, prefix, bounds)))
+        return listed({**self.model.values, **self.writes}, prefix, bounds)
 
     def put(self, key: str, value: str | int, ttl_ms: int = 0) -> None:
         require(isinstance(value, str) or value <= self.model.value_bytes_max, "TOO_LARGE")
@@ -79,9 +109,13 @@ class Attempt:
         self.writes[key] = total
         return total
 
-    def emit(self, topic: str, payload: str) -> None:
+    def emit(self, topic: str, payload: str, key: str | None = None) -> None:
         require(len(topic) <= TOPIC_BYTES_MAX)
-        self.messages.append((topic, payload))
+        self.messages.append((topic, Message(payload, key)))
+
+    def remind(self, topic: str, cancels: bool) -> None:
+        if not cancels:
+            self.messages.append((topic, Message("later", is_delayed=True)))
 
     def pause(self) -> None:
         """Time has no effect."""
@@ -112,13 +146,16 @@ class Attempt:
 
     def must_run_again(self, has_failed: bool) -> bool:
         changed = (self.model.values.get(key) != self.reads[key] for key in self.guarded(has_failed))
-        return self.is_replaced or any(changed)
+        scans = self.scans if LEVELS[self.level] == "serializable" else []
+        phantoms = (listed(self.model.values, prefix, bounds) != keys for prefix, bounds, keys in scans)
+        return self.is_replaced or any(changed) or any(phantoms)
 
     def commit(self) -> None:
         require(len(self.guarded(has_failed=False)) <= GUARDS_MAX, "TOO_LARGE")
         self.model.values.update(self.writes)
-        for topic, payload in self.messages:
-            self.model.messages.get(topic, []).append(payload)
+        for topic, message in self.messages:
+            group = self.model.group_of.get(topic, Group())
+            (group.delayed if message.is_delayed else group.due).append(message)
 
 
 class Model:
@@ -127,10 +164,12 @@ class Model:
     def __init__(self, value_bytes_max: int) -> None:
         self.value_bytes_max = value_bytes_max
         self.values: dict[str, Any] = {}
-        #: The waiting messages of each topic with a group.
-        self.messages: dict[str, list[str]] = {}
+        #: By the topic.
+        self.group_of: dict[str, Group] = {}
         #: For each scope and id that has taken effect: what the work was, and its result.
         self.done: dict[tuple[Any, Any], tuple[dict[str, Any], Any]] = {}
+        #: The name of each holder's lock. `None` after its release.
+        self.holders: list[str | None] = []
 
     def answer(self, call: dict[str, Any]) -> Any:
         try:
@@ -143,6 +182,7 @@ class Model:
         name = (options.get("scope"), options.get("id"))
         if name in self.done:
             return {"value": self.replay(name, options), "replayed": True, "called": 0}
+        self.fence(options)
         attempt = Attempt(self, LEVELS.index(options.get("isolation", LEVELS[0])), is_first)
         attempt.get(options.get("keys", []))
         try:
@@ -153,6 +193,7 @@ class Model:
             return self.run(steps, is_first=False, **options)
         if attempt.must_run_again(has_failed=False):
             return self.run(steps, is_first=False, **options)
+        self.fence(options)
         attempt.commit()
         if "id" in options:
             self.done[name] = (
@@ -160,6 +201,9 @@ class Model:
                 value if len(json.dumps(value)) <= RESULT_BYTES_MAX else "missing",
             )
         return {"value": value, "replayed": False, "called": 1}
+
+    def fence(self, options: dict[str, Any]) -> None:
+        require("lock" not in options or self.holders[options["lock"]], "LOCK_LOST")
 
     def replay(self, name: tuple[Any, Any], asked: dict[str, Any]) -> Any:
         first, value = self.done[name]
@@ -176,8 +220,8 @@ class Model:
     def get(self, keys: list[str], **_: Any) -> Any:
         return self.alone("get", keys)
 
-    def scan(self, prefix: str, **_: Any) -> Any:
-        return self.alone("scan", prefix)
+    def scan(self, *given: Any, **_: Any) -> Any:
+        return self.alone("scan", *given)
 
     def put(self, key: str, value: str) -> None:
         self.alone("put", key, value)
@@ -186,12 +230,56 @@ class Model:
         work = {"operation": f"{key} {amount}"} if options else {}
         return self.run([["increment", key, amount]], **options, **work)["value"][0]
 
-    def declare(self, topic: str, _group: str) -> None:
-        self.messages[topic] = []
+    def watch(self, target: list[str] | str, calls: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        require(target != [])
+        states, before = [], {}
+        for call in [None, *calls]:
+            if call:
+                self.answer(call)
+            if isinstance(target, list):
+                states.append({key: self.values.get(key) for key in target})
+                continue
+            now = {key: value for key, value in self.values.items() if key.startswith(target)}
+            states.append({key: value for key, value in now.items() if value != before.get(key)})
+            before = now
+        return states
+
+    def lock(self, name: str) -> bool:
+        require(len(name.encode()) <= LOCK_BYTES_MAX)
+        require(name not in self.holders, "LOCK_HELD")
+        self.holders.append(name)
+        return True
+
+    def release(self, holder: int) -> None:
+        self.holders[holder] = None
+
+    def declare(self, topic: str, _group: str, **options: Any) -> None:
+        self.group_of[topic] = Group(options.get("deliveriesMax"))
 
     def receive(self, topic: str, _group: str) -> list[str]:
-        waiting, self.messages[topic] = self.messages[topic], []
-        return sorted(waiting)
+        group = self.group_of[topic]
+        waiting, group.due = group.due, []
+        return sorted(message.payload for message in waiting)
+
+    def consume(self, topic: str, _group: str, count: int) -> list[list[Any]]:
+        group = self.group_of[topic]
+        delivered = group.due[: count + 1]
+        for message in delivered:
+            message.deliveries += 1
+        del group.due[:count]
+        if group.due and group.due[0].deliveries == group.deliveries_max:
+            group.dead_letters.append(group.due.pop(0))
+        return [[message.payload, message.key, message.deliveries] for message in delivered]
+
+    def groups(self, topic: str) -> list[list[int]]:
+        group = self.group_of[topic]
+        return [[len(group.due), len(group.delayed), len(group.dead_letters)]]
+
+    def redrive(self, topic: str, _group: str) -> int:
+        group = self.group_of[topic]
+        dead, group.dead_letters = group.dead_letters, []
+        group.due += [Message(message.payload, message.key) for message in dead]
+        return len(dead)
 
 
 def check_options(options: dict[str, Any]) -> None:

@@ -6,10 +6,22 @@
 | `copies` | a number, a call | the answers of these concurrent copies of the call |
 | `get`, `scan`, `put`, `increment` | as in a step | as in a step |
 | `declare`, `receive` | a topic, a group | nothing, or the sorted payloads |
+| `consume` | a topic, a group, a number | the payload, the key and the deliveries of each message |
+| `groups` | a topic | the backlog, the delayed messages and the dead letters of each group |
+| `redrive` | a topic, a group | the number of dead letters |
+| `watch` | keys or a prefix; calls | the first state, and the state after each call |
+| `lock` | a name | whether the token is greater than the lock's earlier ones. The call does not wait |
+| `release` | a holder | nothing |
 
-The steps are `get` (keys), `scan` (prefix), `put` (key, value, maybe a lifetime in milliseconds),
-`delete` (key), `increment` (key, amount as text), `emit` (topic, payload), `pause`, `fail`, and these:
+`consume` acknowledges its number of messages, each in a transaction. The next message fails.
+A holder is the number of locks that were granted before its own. The option `lock` of `run` names one.
+A range has any of `startAfter`, `endBefore`, `reverse` and `limit`.
 
+The steps are `get` (keys), `scan` (prefix, maybe a range), `put` (key, value, maybe a lifetime in
+milliseconds), `delete` (key), `increment` (key, amount as text), `emit` (topic, payload, maybe a key),
+`pause`, `fail`, and these:
+
+- `remind` (topic, whether to cancel) emits a message that is due in an hour, and may cancel it.
 - `pad` (number) gives a text of this length.
 - `together` (steps) takes the steps concurrently, and gives their sorted results.
 - `meanwhile` (call) makes the call outside of the transaction, only in the first run of the function.
@@ -33,6 +45,9 @@ TEXTS = ["t/a", "t/b", "t/é日本", "u"]
 COUNTERS = ["n/a", "n/b"]
 KEYS = TEXTS + COUNTERS
 TOPIC = "orders"
+#: Loops consume this topic. A message that fails twice is a dead letter.
+JOBS = "jobs"
+LOCKS = ["leader", "t/a"]
 
 
 def call(kind: str, *given: Any, **options: Any) -> Call:
@@ -45,15 +60,21 @@ class Author:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.numbers = itertools.count()
+        #: The name of each holder's lock, and the holders that have not released theirs.
+        self.holders: list[str] = []
+        self.holding: set[int] = set()
 
     def program(self, length: int, value_bytes_max: int) -> list[Call]:
         kinds = [self.plain_run] * 4 + [self.rivalled_run] * 3 + [self.replaced_run, self.copies]
-        kinds += [self.single] * 3
+        kinds += [self.single] * 3 + [self.rivalled_range, self.watch, self.locking, self.locking]
+        kinds += [self.queueing] * 2
         calls = [self.random.choice(kinds)() for _ in range(length)]
         for one in at_limits(value_bytes_max):
             calls.insert(self.random.randrange(len(calls)), one)
         ending = [call("get", KEYS), call("scan", ""), call("receive", TOPIC, "group")]
-        return [call("declare", TOPIC, "group"), *calls, *ending]
+        workers = call("declare", JOBS, "group", deliveriesMax=2, deadLetterTopic="dead", pauseMs=1)
+        groups = [call("declare", TOPIC, "group"), call("declare", "dead", "group"), workers]
+        return [*groups, *calls, *ending]
 
     def value(self) -> str:
         return f"v{next(self.numbers)}"
@@ -82,8 +103,16 @@ class Author:
             puts = [["put", key, self.value()] for key in self.random.sample(TEXTS, 2)]
             return ["together", [increment] * self.random.randint(2, 6) + puts]
         if draw < 0.7 and may_scan:
-            return ["scan", self.random.choice(["t/", "n/", "u"])]
+            ranged = ["scan", "t/", self.range(["t/", "t/aa", *TEXTS[:3]])]
+            return self.random.choice([["scan", self.random.choice(["t/", "n/", "u"])], ranged])
         return ["get", self.random.sample(KEYS, self.random.randint(1, 3))]
+
+    def range(self, bounds: list[str]) -> dict[str, Any]:
+        """The bounds may leave no key between them."""
+        lower, upper = sorted(self.random.choices(bounds, k=2), reverse=self.random.random() < 0.1)
+        limit = self.random.randint(1, 3)
+        parts = {"startAfter": lower, "endBefore": upper, "reverse": True, "limit": limit}
+        return {name: part for name, part in parts.items() if self.random.random() < 0.5}
 
     def steps(self, may_scan: bool = True) -> list[Step]:
         return [self.step(may_scan) for _ in range(self.random.randint(0, 4))]
@@ -120,6 +149,48 @@ class Author:
         steps = [*self.steps(may_scan=False), rival, *self.ending(0.4)]
         return call("run", steps, **self.options(), **name)
 
+    def rivalled_range(self) -> Call:
+        """Another transaction adds a key, inside or outside of the range of a scan."""
+        key = f"r/{self.random.randrange(10)}{self.value()}"
+        scan = ["scan", "r/", self.range([f"r/{digit}" for digit in range(10)])]
+        steps = [scan, ["meanwhile", call("put", key, "rival")], ["put", "u", self.value()]]
+        return call("run", steps, isolation=self.random.choice([*model.LEVELS, "serializable"]))
+
+    def watch(self) -> Call:
+        """Each transaction writes one of the watched keys, so the watch has one state for each."""
+        keys = self.random.sample(TEXTS[:3], self.random.randint(1, 3))
+        calls = []
+        for _ in range(self.random.randint(0, 3)):
+            writes = [self.write() for _ in range(self.random.randint(0, 3))]
+            calls.append(call("run", [*writes, ["put", self.random.choice(keys), self.value()]]))
+        return call("watch", self.random.choice([keys, "t/"]), calls)
+
+    def locking(self) -> Call:
+        draw, name = self.random.random(), self.random.choice(LOCKS)
+        if draw < 0.4 or not self.holding:
+            if all(self.holders[holder] != name for holder in self.holding):
+                self.holding.add(len(self.holders))
+                self.holders.append(name)
+            return call("lock", name)
+        holder = self.random.choice(sorted(self.holding))
+        if draw < 0.6:
+            self.holding.remove(holder)
+            release = call("release", holder)
+            # The function may lose its lock between its reads and its commit.
+            steps = [["get", KEYS], ["meanwhile", release], *self.ending(0)]
+            return self.random.choice([release, call("run", steps, lock=holder, **self.options())])
+        holder = self.random.choice([holder, self.random.randrange(len(self.holders))])
+        named = self.name() if self.random.random() < 0.3 else {}
+        return call("run", self.steps(), lock=holder, **self.options(), **named)
+
+    def queueing(self) -> Call:
+        steps = [["emit", JOBS, self.value(), *key] for key in ([], ["ada"])]
+        steps += [["remind", JOBS, cancels] for cancels in (False, True)]
+        emits = call("run", self.random.sample(steps, 3) + self.ending(0.2), **self.options())
+        consume = call("consume", JOBS, "group", self.random.choice([0, 0, 1, 3]))
+        calls = [emits, consume, call("groups", JOBS), call("redrive", JOBS, "group")]
+        return self.random.choices(calls, weights=[3, 5, 2, 1])[0]
+
     def replaced_run(self) -> Call:
         """A duplicate replaces the attempt, and commits or fails."""
         name = self.name(is_new=True)
@@ -139,6 +210,7 @@ class Author:
             [
                 call("get", self.random.sample(KEYS, 3), **fresh),
                 call("scan", self.random.choice(["t/", "n/"]), **fresh),
+                call("scan", "", self.range(["r/3", "r/7", *KEYS]), **fresh),
                 call("put", *self.put()[1:]),
                 call("increment", counter, self.amount()),
                 call("increment", counter, amount, id=f"count {self.random.randrange(4)}"),
@@ -173,6 +245,12 @@ def at_limits(value_bytes_max: int) -> Iterator[Call]:
         yield call(
             "run", [read, ["get", ["guarded"]], ["put", "guarded", "1"]], isolation="serializable"
         )
+    # A scan of several pages.
+    puts = [["put", f"p/{number:04}", ""] for number in range(model.PAGE_KEYS + 10)]
+    scan = ["scan", "p/", {"startAfter": "p/0002", "reverse": True}]
+    yield call("run", [*puts, scan, *(["delete", key] for _, key, _ in puts)])
+    yield call("watch", [], [])
+    yield call("lock", "é" * (model.LOCK_BYTES_MAX // 2) + "x")
     yield call("run", [["put", "sum", "9" * model.DIGITS_MAX], ["increment", "sum", "1"]])
     yield call("get", [f"g{number}" for number in range(model.KEYS_MAX + 1)])
     for key in ("", "_aft.results/event"):
