@@ -8,6 +8,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 from benchmark import memory, on_disk, on_redis, ways_in
 from benchmark.figure import Figure
+from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis
 from benchmark.rig import Rig
 from benchmark.timing import FORK, Effort
 
@@ -30,6 +31,10 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         ways_in.grpc_transfer,
         ways_in.http,
         ways_in.grpc,
+        queue_postgres,
+        queue_redis,
+        pile_postgres,
+        pile_redis,
         memory.key_memory,
         memory.freed_memory,
     )
