@@ -285,7 +285,7 @@ impl Door {
             Event::Drain => {
                 let mut state = state();
                 state.is_draining = true;
-                state.wake_watchers();
+                state.watches.wake_all();
                 state.wake_consumers();
             }
             _ => {}
@@ -342,6 +342,8 @@ impl Door {
             {
                 drop(state);
                 self.poll(task);
+            } else if let Some(task) = state.watches.next_to_wake(now.elapsed) {
+                state.ready.push_back(task);
             } else {
                 let job = state.queues.next_job()?;
                 drop(state);
@@ -438,7 +440,7 @@ impl Door {
     /// When the driver must call [`next`](Self::next) if nothing else happens, as [`Now::elapsed`].
     pub fn next_deadline(&self) -> Option<Duration> {
         let state = self.shared.state.lock();
-        state.timers.next_at().into_iter().chain(state.watches.next_lapse()).min()
+        state.timers.next_at().into_iter().chain(state.watches.next_deadline()).min()
     }
 
     /// The number of watches, with and without a waiting request.

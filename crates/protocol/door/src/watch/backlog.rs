@@ -1,6 +1,7 @@
 //! What one watch has not reported yet: the rest of its listing, the keys that have changed, and those that will expire.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use aft_core::{Key, Timestamp};
 use aft_node::{ReadValue, ValueSource};
@@ -9,6 +10,25 @@ use aft_node::{ReadValue, ValueSource};
 const BYTES_MAX: usize = 32 << 20;
 /// About the memory of a key in a backlog, beside its text.
 const ENTRY_BYTES: usize = 96;
+/// Of a commit with more keys, the watches share one list until each of them reads.
+const COPIED_KEYS_MAX: usize = 16;
+
+/// The keys that one commit has written for a watch.
+pub(super) struct Written {
+    keys: Vec<Key>,
+    at: Timestamp,
+    bytes: usize,
+}
+
+impl Written {
+    pub(super) fn new(keys: Vec<Key>, at: Timestamp) -> Self {
+        Self { bytes: keys.iter().map(bytes_of).sum(), keys, at }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+}
 
 /// How far the keys were listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,6 +48,8 @@ pub(super) struct Backlog {
     /// The client has results that make no whole state yet.
     pub(super) is_partial: bool,
     changed: Changes,
+    /// Large commits whose keys are not in `changed` yet.
+    shared: Vec<Arc<Written>>,
     /// For each key, the end of its value and the timestamp of its version.
     expiries: BTreeMap<Key, (Timestamp, Timestamp)>,
     by_time: BTreeSet<(Timestamp, Key)>,
@@ -58,11 +80,34 @@ impl Backlog {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.listing != Listing::Done || self.is_partial || !self.changed.is_empty()
+        self.listing != Listing::Done
+            || self.is_partial
+            || !self.changed.is_empty()
+            || !self.shared.is_empty()
     }
 
     pub(super) fn changed(&self) -> usize {
         self.changed.len()
+    }
+
+    pub(super) fn note_commit(&mut self, written: &Arc<Written>) {
+        if written.len() <= COPIED_KEYS_MAX {
+            return self.copy(written);
+        }
+        self.bytes += written.bytes;
+        self.shared.push(written.clone());
+    }
+
+    /// Turns the large commits into changes.
+    pub(super) fn unshare(&mut self) {
+        for written in std::mem::take(&mut self.shared) {
+            self.bytes -= written.bytes;
+            self.copy(&written);
+        }
+    }
+
+    fn copy(&mut self, written: &Written) {
+        written.keys.iter().for_each(|key| self.note_change(key, written.at));
     }
 
     pub(super) fn note_change(&mut self, key: &Key, written: Timestamp) {

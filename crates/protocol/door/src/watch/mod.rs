@@ -4,7 +4,8 @@
 //! does not know a cursor reads everything anew.
 //!
 //! - `request` checks the step, and `cursor` is what the client carries.
-//! - `registry` has all watches, and finds those that a commit concerns. `backlog` is what one of them has not reported.
+//! - `registry` has all watches, `subjects` finds those that a commit concerns, and `waves` wakes them.
+//! - `backlog` is what one watch has not reported.
 //! - `reads` makes the results.
 
 mod backlog;
@@ -12,14 +13,18 @@ mod cursor;
 mod reads;
 mod registry;
 mod request;
+mod subjects;
+mod waves;
 
 use std::time::Duration;
 
 use crate::failure::refused;
 use crate::task::{State, Task};
+use aft_api::ErrorCode;
 use aft_api::v1::{Failure, StepResult};
 use aft_node::Refusal;
 
+use backlog::Listing;
 use cursor::Cursor;
 pub(crate) use registry::Watches;
 pub(crate) use request::Request;
@@ -59,6 +64,14 @@ impl Watcher<'_> {
             if let Some(result) = self.read(polls).await? {
                 return Ok(result);
             }
+            // The read was cut short, so it cannot say that nothing has changed.
+            if self.with_watch(|watch| watch.backlog.listing == Listing::NotBegun) == Some(true) {
+                if self.task.now().elapsed < self.task.last_round_at() {
+                    continue;
+                }
+                let why = "the watch must list its keys anew, and its request has no time left; try again";
+                return Err(Failure::new(ErrorCode::Overloaded, "late", why));
+            }
             if !self.sleep(until).await {
                 return Ok(StepResult { cursor: self.cursor().to_string(), ..Default::default() });
             }
@@ -76,7 +89,7 @@ impl Watcher<'_> {
         let expires_at = now.elapsed + Duration::from_nanos(due.0.saturating_sub(now.wall_ns));
         let has_news = |state: &State| {
             let watch = state.watches.held_by(self.id, self.task.id);
-            state.is_draining || watch.is_none_or(|watch| watch.backlog.has_work())
+            state.is_draining || watch.is_none_or(registry::Watch::has_news)
         };
         self.task.wait_for_news(until.min(expires_at), has_news).await || expires_at <= until
     }

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::Watcher;
 use super::backlog::{Backlog, Changes, Listing, timestamp_of};
-use super::registry::{READ_KEYS_MAX, Reading, Watch};
+use super::registry::{PAGE_KEYS, READ_KEYS_MAX, Reading, Watch};
 use super::request::{Prefix, Subject};
 use crate::attempt::{Attempt, Found};
 use crate::config::REPLY_BYTES_MAX;
@@ -20,8 +20,6 @@ use aft_api::v1::{Entry, Failure, StepResult};
 use aft_core::{AttemptId, Key, KeyRange, Timestamp};
 use aft_node::{Isolation, ReadValue, ValueSource};
 
-/// The most keys in one page of a listing.
-const PAGE_KEYS: usize = 1_000;
 /// The pause between two looks at the node's commits in flight.
 const LOOK_EACH: Duration = Duration::from_millis(1);
 
@@ -47,6 +45,8 @@ impl Watcher<'_> {
         let time = self.advance_time();
         let is_whole = polls || matches!(*self.wait.subject, Subject::Keys(_));
         let begun = self.with_watch(|watch| {
+            watch.has_clock_jumped = false;
+            watch.backlog.unshare();
             watch.backlog.expire(time);
             (polls || watch.backlog.has_work()).then(|| (begin(watch, is_whole), watch.keys_max))
         });
@@ -66,12 +66,16 @@ impl Watcher<'_> {
     fn advance_time(&self) -> Timestamp {
         let wall = Timestamp(self.task.now().wall_ns);
         let bound = self.task.shared.node.clock_bound;
+        let is_wrong =
+            |time: Timestamp| Duration::from_nanos(time.0.saturating_sub(wall.0)) > bound;
+        // After its clock was set back, the node hides values that the clock still allows.
+        let of_node = Some(self.task.state().watches.expiry_time).filter(|time| !is_wrong(*time));
         let advance = |watch: &mut Watch| {
-            if Duration::from_nanos(watch.cursor.time.0.saturating_sub(wall.0)) > bound {
+            if is_wrong(watch.cursor.time) {
                 watch.cursor.time = wall;
                 watch.reset();
             }
-            watch.cursor.time = watch.cursor.time.max(wall);
+            watch.cursor.time = watch.cursor.time.max(wall).max(of_node.unwrap_or(wall));
             watch.cursor.time
         };
         self.with_watch(advance).unwrap_or(wall)

@@ -1,17 +1,19 @@
-//! All watches of a door. A commit costs a look-up for each of its keys, however many watches it does not concern.
+//! All watches of a door, and the news that they get from the node.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Cursor;
-use super::backlog::{Backlog, bytes_of};
+use super::backlog::{Backlog, Listing, Written};
 use super::request::{Subject, Wait};
+use super::subjects::Subjects;
+use super::waves::Waves;
 use crate::task::{State, TaskId};
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_core::{Commit, Key};
-use aft_node::Node;
+use aft_core::{Commit, Timestamp};
+use aft_node::{Node, Now};
 
 /// A watch ends if its client sends no request for this time.
 const KEPT_FOR: Duration = Duration::from_secs(30);
@@ -19,6 +21,10 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 const BYTES_MAX: usize = 256 << 20;
 /// The most keys of one read.
 pub(super) const READ_KEYS_MAX: usize = 10_000;
+/// The most keys in one page of a listing.
+pub(super) const PAGE_KEYS: usize = 1_000;
+/// An expiry may be late by a smaller jump of the wall clock.
+const JUMP_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Watch {
     subject: Arc<Subject>,
@@ -27,6 +33,7 @@ pub(super) struct Watch {
     pub(super) backlog: Backlog,
     /// The client may have seen commits that this node does not know yet.
     pub(super) is_behind: bool,
+    pub(super) has_clock_jumped: bool,
     /// The keys of the next read. Large values make it smaller.
     pub(super) keys_max: usize,
     pub(super) reading: Option<Reading>,
@@ -54,21 +61,36 @@ impl Watch {
         self.reading.iter_mut().for_each(|reading| reading.is_void = true);
     }
 
-    fn note(&mut self, key: &Key, commit: &Arc<Commit>, has_room: bool) {
-        self.backlog.note_change(key, commit.version.timestamp);
-        if let Some(Reading { commits, .. }) = &mut self.reading
-            && commits.last().is_none_or(|last| !Arc::ptr_eq(last, commit))
-        {
-            commits.push(commit.clone());
+    pub(super) fn has_news(&self) -> bool {
+        self.has_clock_jumped || self.backlog.has_work()
+    }
+
+    fn note(&mut self, commit: &Arc<Commit>, written: &Arc<Written>, has_room: bool) {
+        match (&*self.subject, &mut self.reading) {
+            // The next read has all keys anyway.
+            (_, None) if self.backlog.listing == Listing::NotBegun => return,
+            (Subject::Keys(_), _) if self.backlog.changed() > 0 => return,
+            (Subject::Prefix(_), Some(reading)) => reading.commits.push(commit.clone()),
+            _ => {}
         }
+        self.backlog.note_commit(written);
         if !has_room || self.backlog.is_full() {
             self.reset();
         }
     }
 
-    fn wake(&self, ready: &mut VecDeque<TaskId>) {
-        if let Holder::Request(task) = self.holder {
-            ready.push_back(task);
+    /// The number of keys that the watch reads after `changed` keys have changed.
+    fn keys_read(&self, changed: usize) -> usize {
+        match &*self.subject {
+            Subject::Keys(keys) => keys.len(),
+            Subject::Prefix(_) => changed,
+        }
+    }
+
+    fn request(&self) -> Option<TaskId> {
+        match self.holder {
+            Holder::Request(task) => Some(task),
+            Holder::NobodyUntil(_) => None,
         }
     }
 }
@@ -76,15 +98,19 @@ impl Watch {
 #[derive(Default)]
 pub(crate) struct Watches {
     all: BTreeMap<u64, Watch>,
-    by_key: BTreeMap<Key, BTreeSet<u64>>,
-    /// By the length of the prefix, and then by the prefix.
-    by_prefix: BTreeMap<usize, BTreeMap<String, BTreeSet<u64>>>,
+    subjects: Subjects,
+    waves: Waves,
     /// The watches without a request, each with its end.
     lapses: BTreeSet<(Duration, u64)>,
-    subject_bytes: usize,
     backlog_bytes: usize,
+    /// The number of watches that read.
+    readers: usize,
     /// Whether the node collects news.
     is_subscribed: bool,
+    /// What the wall clock showed, as far as the watches know, when the other clock began.
+    clock_origin: i128,
+    /// The latest time by which the node has judged lifetimes.
+    pub(super) expiry_time: Timestamp,
 }
 
 impl Watches {
@@ -93,11 +119,19 @@ impl Watches {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.by_key.is_empty() && self.by_prefix.is_empty()
+        self.all.is_empty() && self.subjects.is_empty() && self.backlog_bytes + self.readers == 0
     }
 
-    pub(crate) fn next_lapse(&self) -> Option<Duration> {
-        self.lapses.first().map(|(at, _)| *at)
+    /// When the next watch lapses, or the next wave begins.
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
+        let lapse = self.lapses.first().map(|(at, _)| *at);
+        lapse.into_iter().chain(self.waves.next_at(self.readers)).min()
+    }
+
+    /// The next request whose watch has news, if it may go on now.
+    pub(crate) fn next_to_wake(&mut self, now: Duration) -> Option<TaskId> {
+        let mut due = std::iter::from_fn(|| self.waves.pop(now, self.readers));
+        due.find_map(|id| self.all.get(&id)?.request())
     }
 
     pub(super) fn has_room_for_expiries(&self) -> bool {
@@ -121,71 +155,51 @@ impl Watches {
     fn change_any<T>(&mut self, id: u64, change: impl FnOnce(&mut Watch) -> T) -> Option<T> {
         let watch = self.all.get_mut(&id)?;
         self.backlog_bytes -= watch.backlog.bytes();
+        self.readers -= usize::from(watch.reading.is_some());
         let result = change(watch);
         self.backlog_bytes += watch.backlog.bytes();
+        self.readers += usize::from(watch.reading.is_some());
         Some(result)
-    }
-
-    fn insert(&mut self, id: u64, watch: Watch) {
-        self.subject_bytes += subject_bytes(&watch.subject);
-        match &*watch.subject {
-            Subject::Keys(keys) => {
-                for (_, key) in keys {
-                    self.by_key.entry(key.clone()).or_default().insert(id);
-                }
-            }
-            Subject::Prefix(prefix) => {
-                let of_length = self.by_prefix.entry(prefix.text.len()).or_default();
-                of_length.entry(prefix.text.clone()).or_default().insert(id);
-            }
-        }
-        self.all.insert(id, watch);
     }
 
     fn remove(&mut self, id: u64) -> Option<Watch> {
         let watch = self.all.remove(&id)?;
-        self.subject_bytes -= subject_bytes(&watch.subject);
+        self.subjects.remove(id, &watch.subject);
         self.backlog_bytes -= watch.backlog.bytes();
+        self.readers -= usize::from(watch.reading.is_some());
         if let Holder::NobodyUntil(end) = watch.holder {
             self.lapses.remove(&(end, id));
-        }
-        match &*watch.subject {
-            Subject::Keys(keys) => {
-                keys.iter().for_each(|(_, key)| unlist(&mut self.by_key, key, id));
-            }
-            Subject::Prefix(prefix) => {
-                let of_length = self.by_prefix.entry(prefix.text.len()).or_default();
-                unlist(of_length, &prefix.text, id);
-                if of_length.is_empty() {
-                    self.by_prefix.remove(&prefix.text.len());
-                }
-            }
         }
         Some(watch)
     }
 
-    fn concerned_by(&self, key: &Key) -> Vec<u64> {
-        let text = key.as_str();
-        let lengths = self.by_prefix.range(..=text.len());
-        let of_prefixes = lengths.filter_map(|(length, all)| all.get(text.get(..*length)?));
-        let shows = |id: &&u64| match self.all.get(id).map(|watch| &*watch.subject) {
-            Some(Subject::Prefix(prefix)) => prefix.hidden_by(key).is_none(),
-            _ => true,
-        };
-        of_prefixes.chain(self.by_key.get(key)).flatten().filter(shows).copied().collect()
+    fn note(&mut self, commit: &Arc<Commit>) {
+        for (id, written) in self.subjects.concerned_by(commit) {
+            let has_room = self.backlog_bytes < BYTES_MAX;
+            let wakes = self.change_any(id, |watch| {
+                let sleeps = !watch.backlog.has_work() && watch.request().is_some();
+                watch.note(commit, &written, has_room);
+                sleeps.then(|| watch.keys_read(written.len()))
+            });
+            wakes.flatten().into_iter().for_each(|keys| self.waves.push(id, keys));
+        }
     }
-}
 
-fn unlist<K: Ord>(index: &mut BTreeMap<K, BTreeSet<u64>>, key: &K, id: u64) {
-    if index.get_mut(key).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
-        index.remove(key);
+    /// Lets all waiting requests look at their watches. Each may have to list a page.
+    pub(crate) fn wake_all(&mut self) {
+        for (id, watch) in self.all.iter().filter(|(_, watch)| watch.request().is_some()) {
+            self.waves.push(*id, watch.keys_read(PAGE_KEYS));
+        }
     }
-}
 
-fn subject_bytes(subject: &Subject) -> usize {
-    match subject {
-        Subject::Keys(keys) => keys.iter().map(|(_, key)| 2 * bytes_of(key)).sum(),
-        Subject::Prefix(prefix) => 2 * prefix.text.len(),
+    /// A request waits for an expiry by the clock that never jumps. It must set its time anew if the wall clock does.
+    fn follow_clock(&mut self, now: Now) {
+        let origin = i128::from(now.wall_ns) - now.elapsed.as_nanos() as i128;
+        if origin.abs_diff(self.clock_origin) > JUMP_MIN.as_nanos() {
+            self.clock_origin = origin;
+            self.all.values_mut().for_each(|watch| watch.has_clock_jumped = true);
+            self.wake_all();
+        }
     }
 }
 
@@ -215,9 +229,11 @@ impl State {
         self.remove_watch(id);
         let too_many = |why: String| Failure::new(ErrorCode::Overloaded, "too_many_watches", why);
         if self.watches.len() >= watches_max {
-            return Err(too_many(format!("this sidecar has {watches_max} watches, its limit")));
+            return Err(too_many(format!(
+                "this sidecar has {watches_max} watches, the limit of --watches-max"
+            )));
         }
-        if self.watches.subject_bytes + subject_bytes(&wait.subject) > BYTES_MAX {
+        if self.watches.subjects.bytes_with(&wait.subject) > BYTES_MAX {
             return Err(too_many(format!("the watched keys may take {BYTES_MAX} bytes in all")));
         }
         let watch = Watch {
@@ -225,11 +241,13 @@ impl State {
             cursor,
             backlog: Backlog::default(),
             is_behind: wait.cursor.is_some(),
+            has_clock_jumped: false,
             keys_max: READ_KEYS_MAX,
             reading: None,
             holder,
         };
-        self.watches.insert(id, watch);
+        self.watches.subjects.insert(id, &wait.subject);
+        self.watches.all.insert(id, watch);
         Ok(id)
     }
 
@@ -248,13 +266,7 @@ impl State {
     }
 
     pub(super) fn remove_watch(&mut self, id: u64) {
-        if let Some(watch) = self.watches.remove(id) {
-            watch.wake(&mut self.ready);
-        }
-    }
-
-    pub(crate) fn wake_watchers(&mut self) {
-        self.watches.all.values().for_each(|watch| watch.wake(&mut self.ready));
+        self.ready.extend(self.watches.remove(id).and_then(|watch| watch.request()));
     }
 
     /// Ends the abandoned watches, and tells the others what has changed in the node. This must run before each task.
@@ -268,27 +280,15 @@ impl State {
             self.remove_watch(id);
         }
         self.watches.is_subscribed = !self.watches.all.is_empty() || self.queues.wants_news();
+        self.watches.expiry_time = node.expiry_time();
+        self.watches.follow_clock(self.now);
         let Some(news) = node.take_news(self.watches.is_subscribed) else { return };
         self.note_for_queues(&news, &node.config().address);
         if news.has_gap {
             self.watches.all.values_mut().for_each(Watch::reset);
             self.watches.backlog_bytes = 0;
-            return self.wake_watchers();
+            return self.watches.wake_all();
         }
-        news.commits.iter().for_each(|commit| self.note_for_watches(commit));
-    }
-
-    fn note_for_watches(&mut self, commit: &Arc<Commit>) {
-        for key in commit.keys.iter().map(|written| &written.key) {
-            for id in self.watches.concerned_by(key) {
-                let has_room = self.watches.backlog_bytes < BYTES_MAX;
-                self.watches.change_any(id, |watch| {
-                    if !watch.backlog.has_work() {
-                        watch.wake(&mut self.ready);
-                    }
-                    watch.note(key, commit, has_room);
-                });
-            }
-        }
+        news.commits.iter().for_each(|commit| self.watches.note(commit));
     }
 }

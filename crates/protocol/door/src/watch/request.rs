@@ -38,7 +38,7 @@ pub(super) enum Subject {
     Prefix(Prefix),
 }
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Prefix {
     pub(super) text: String,
     shows_reserved: bool,

@@ -21,6 +21,8 @@ pub struct Driver {
     door: Door,
     store: Arc<dyn Storage>,
     pub elapsed: Duration,
+    /// How far the wall clock was set ahead.
+    pub ahead: Duration,
     calls: u64,
     effects: Vec<Effect>,
     pub in_flight: Vec<(OpId, StoreRequest)>,
@@ -53,6 +55,7 @@ impl Driver {
             door,
             store,
             elapsed,
+            ahead: Duration::ZERO,
             calls,
             effects,
             in_flight,
@@ -63,7 +66,7 @@ impl Driver {
     }
 
     fn now(&self) -> Now {
-        let wall_ns = 1_790_000_000_000_000_000 + self.elapsed.as_nanos() as u64;
+        let wall_ns = 1_790_000_000_000_000_000 + (self.elapsed + self.ahead).as_nanos() as u64;
         Now { wall_ns, elapsed: self.elapsed }
     }
 

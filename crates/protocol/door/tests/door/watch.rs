@@ -89,6 +89,37 @@ fn a_commit_wakes_its_watchers_at_once_and_no_others() {
 }
 
 #[test]
+fn many_watchers_of_one_key_wake_in_waves() {
+    let mut driver = Driver::new();
+    let wait = |_| {
+        let mut watcher = Watcher::of_keys(&["a"]);
+        watcher.next_state(&mut driver);
+        driver.send(1, watcher.request())
+    };
+    let waiting: Vec<_> = (0..500).map(wait).collect();
+    driver.ask(2, alone(put(["a"])));
+    assert!((1..100).contains(&driver.responses.len()), "{}", driver.responses.len());
+    for call in waiting {
+        assert!(driver.response(call).results[0].entries[0].value.is_some());
+    }
+    assert!(driver.elapsed < Duration::from_secs(1));
+}
+
+#[test]
+fn an_expiry_follows_a_clock_that_jumps_ahead() {
+    for mut watcher in both() {
+        let mut driver = Driver::new();
+        driver.ask(2, change("a/1", 3_600_000, false));
+        assert_eq!(watcher.next_state(&mut driver), ["a/1"]);
+        let waiting = driver.send(1, watcher.request());
+        driver.ahead = Duration::from_secs(3_600);
+        let result = driver.response(waiting).results.remove(0);
+        assert!(result.is_complete && result.entries[0].value.is_none());
+        assert!(driver.elapsed < Duration::from_millis(100));
+    }
+}
+
+#[test]
 fn deletions_and_expiries_are_changes() {
     for mut watcher in both() {
         let mut driver = Driver::new();
@@ -196,6 +227,17 @@ fn a_failover_shows_what_the_new_server_has() {
         driver.lose_store();
         assert_eq!(watcher.next_state(&mut driver), [""; 0]);
     }
+}
+
+#[test]
+fn a_failover_during_the_first_read_leaves_no_watcher_without_a_state() {
+    let mut driver = Driver::new();
+    let mut watcher = Watcher::of_prefix("a/", 0);
+    watcher.watch.wait_ms = 0;
+    let first = driver.send(1, watcher.request());
+    assert!(driver.responses.is_empty());
+    driver.lose_store();
+    assert!(driver.response(first).results[0].is_complete);
 }
 
 #[test]

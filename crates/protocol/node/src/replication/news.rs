@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::Node;
-use aft_core::{AttemptId, Commit, Key};
+use aft_core::{AttemptId, Commit, Key, Timestamp};
 
 /// The changes of the version index since the caller last asked.
 #[derive(Debug, Default)]
@@ -37,6 +37,11 @@ impl Node {
     pub fn take_news(&mut self, wants_more: bool) -> Option<News> {
         let feed = &mut self.parts.transactions.replication.news;
         std::mem::replace(&mut feed.0, wants_more.then(News::default))
+    }
+
+    /// The latest time by which a read has judged whether values have expired. It is ahead of a clock that was set back.
+    pub fn expiry_time(&self) -> Timestamp {
+        self.parts.transactions.replication.expiry_time
     }
 
     /// The keys that an attempt has read, each with the commit of its version.
