@@ -33,6 +33,11 @@ pub struct Limits {
     /// Largest number of running transactions
     #[arg(long, value_name = "N", default_value = "250000", value_parser = count)]
     pub txn_max: usize,
+    /// Largest number of watches
+    ///
+    /// A watch whose client has gone without a word counts for up to 90 s.
+    #[arg(long, value_name = "N", default_value = "50000", value_parser = count)]
+    pub watches_max: usize,
     /// Size of the value cache; 0 turns the cache off
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = bytes_or_none)]
     pub cache_bytes_max: usize,

@@ -119,6 +119,8 @@ pub struct SocketStatus {
     pub call_unreachable: Option<String>,
     /// Number of requests that wait for their answer.
     pub requests_waiting: usize,
+    /// Number of watches of clients.
+    pub watches: usize,
     /// Number of ZeroMQ sockets that are open for answers to clients.
     pub reply_sockets: usize,
     /// Number of clients that are connected to the socket `call`.
@@ -160,6 +162,7 @@ pub(super) fn publish(node: &Status, sockets: &SocketStatus) {
     gauge!("aft_clock_off_seconds").set(off);
     gauge!("aft_cache_bytes").set(node.cached_bytes as f64);
     gauge!("aft_requests_waiting").set(sockets.requests_waiting as f64);
+    gauge!("aft_watches").set(sockets.watches as f64);
     gauge!("aft_reply_sockets").set(sockets.reply_sockets as f64);
     gauge!("aft_callers").set(sockets.callers as f64);
     gauge!("aft_connections").set(sockets.connections as f64);
@@ -253,6 +256,10 @@ fn describe_requests() {
         "Number of answers that could not be delivered, by reason"
     );
     describe_gauge!("aft_requests_waiting", "Number of requests that wait for their answer");
+    describe_gauge!(
+        "aft_watches",
+        "Number of watches of keys and prefixes; --watches-max is their limit"
+    );
     describe_gauge!(
         "aft_reply_sockets",
         "Number of ZeroMQ sockets that are open for answers to clients"

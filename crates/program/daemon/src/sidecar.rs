@@ -202,7 +202,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         retry_window: config.transactions.retry_window,
         guards: guards(config, &*store),
     };
-    let door = new_door(&node, &limits, config.transactions.consistency)?;
+    let door = new_door(&node, &limits, config)?;
     let frontend = Frontend::bind(directory, &mut sockets, config.node_address(), limits)?;
     let peers = if let Some(channels) = channels.clone() {
         let bound = RequestKind::WITH_SOCKET.len();
@@ -369,16 +369,13 @@ fn open_history(config: &Config) -> Result<Option<HistoryWriter>, SidecarError> 
     HistoryWriter::create(path).map(Some).map_err(failed)
 }
 
-fn new_door(
-    node: &Node,
-    limits: &RequestLimits,
-    consistency: ConsistencyKind,
-) -> Result<Door, SidecarError> {
+fn new_door(node: &Node, limits: &RequestLimits, config: &Config) -> Result<Door, SidecarError> {
     let config = aft_door::Config {
         message_bytes_max: limits.message_bytes_max,
         keys_max: limits.keys_max,
         connection_transactions_max: limits.client_txn_max,
-        reads_newest: matches!(consistency, ConsistencyKind::Lww),
+        reads_newest: matches!(config.transactions.consistency, ConsistencyKind::Lww),
+        watches_max: config.limits.watches_max,
         node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),
         ..aft_door::Config::default()
     };

@@ -619,6 +619,7 @@ impl Worker {
         let requests_waiting = self.frontend.waiting() + self.calls.waiting();
         SocketStatus {
             requests_waiting,
+            watches: self.door.watches(),
             reply_sockets: self.sockets.outbox().peer_count(),
             callers: self.sockets.unix_clients(),
             connections: self.sockets.connections(),
