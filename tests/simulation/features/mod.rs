@@ -2,6 +2,7 @@
 
 mod locks;
 mod ranges;
+mod watch;
 
 use aft_sim::{Feature, Flaw, Options, StoreKind};
 

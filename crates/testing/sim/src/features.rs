@@ -16,6 +16,8 @@ pub enum Feature {
     Ranges,
     /// Holders take turns at a lock, and write under its fence.
     Locks,
+    /// Watchers follow keys and a prefix, and move between nodes.
+    Watch,
 }
 
 impl Feature {
@@ -45,6 +47,11 @@ impl Flaw {
             Self::WrapsTokens | Self::IgnoresFences | Self::UnguardedFences | Self::LongLeases => {
                 Some(Feature::Locks)
             }
+            Self::LosesNews
+            | Self::ResumesWithoutLogScan
+            | Self::HidesLifetimes
+            | Self::ShowsParts
+            | Self::KeepsUnlistedKeys => Some(Feature::Watch),
             _ => None,
         }
     }

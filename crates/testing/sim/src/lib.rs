@@ -285,6 +285,16 @@ pub enum Flaw {
     IgnoresFresh,
     /// The reads behind a failure are not confirmed.
     ConfirmsNothing,
+    /// Watches do not hear of commits.
+    LosesNews,
+    /// A watch goes on at another node although that node has not read the log.
+    ResumesWithoutLogScan,
+    /// Watches do not learn when values expire.
+    HidesLifetimes,
+    /// Each result of a watch passes for a whole state.
+    ShowsParts,
+    /// A watcher keeps the keys that a new listing lacks.
+    KeepsUnlistedKeys,
 }
 
 /// The kinds of stores in a simulation.

@@ -81,6 +81,7 @@ impl World<'_> {
     /// Carries out the orders of a door, until it has none or its node stops.
     pub(crate) fn run_door(&mut self, number: usize) {
         loop {
+            self.spoil_news(number);
             let now = self.now(number);
             let Some((node, door)) = self.sites[number].running_door() else { return };
             match door.next(now, node) {
@@ -101,7 +102,8 @@ impl World<'_> {
         answer: ClientReply,
     ) {
         self.note(number, digest(&answer), &answer);
-        let answer = self.spoil_for_door(answer);
+        let mut answer = self.spoil_for_door(answer);
+        self.spoil_lifetimes(&mut answer);
         if let Some(door) = &mut self.sites[number].door {
             door.answered(request_id, answer);
         }
@@ -109,6 +111,7 @@ impl World<'_> {
 
     fn respond(&mut self, number: usize, call: CallId, mut response: TransactResponse) {
         self.spoil_response(&mut response);
+        self.spoil_states(&mut response);
         let ticket = Ticket(call.0);
         self.note(number, xxh3_64(&response.encode_to_vec()), &(ticket, &response));
         self.note_answered(number, RequestId(CALL_BIT | call.0));
@@ -142,6 +145,7 @@ fn answered_within(request: &TransactRequest) -> Duration {
     let wait_ms = match request.steps.first().and_then(|step| step.step.as_ref()) {
         Some(Step::Receive(receive)) => receive.wait_ms,
         Some(Step::Acquire(acquire)) => acquire.wait_ms,
+        Some(Step::Watch(watch)) => watch.wait_ms,
         _ => request.begin.map_or(0, |begin| begin.wait_ms),
     };
     REQUEST_WITHIN + OUTCOME_WITHIN + Duration::from_millis(wait_ms.into())

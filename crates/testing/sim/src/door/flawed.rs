@@ -99,7 +99,7 @@ impl World<'_> {
     }
 
     /// Shows a log scan to the door, and not to its node.
-    fn pretend_log_scan(&mut self, site: usize) {
+    pub(super) fn pretend_log_scan(&mut self, site: usize) {
         if let Some((node, door)) = self.sites[site].running_door() {
             door.before(node, &Event::LogScanStarted);
             door.before(node, &Event::LogScanFinished);

@@ -3,7 +3,7 @@
 //!
 //! - `driver` connects door and node, as the daemon's worker does. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
-//! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock.
+//! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, and `watch` has watchers.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
@@ -16,6 +16,7 @@ mod line;
 mod readers;
 pub(crate) mod record;
 mod requests;
+pub(crate) mod watch;
 mod writers;
 
 use std::time::Duration;
@@ -73,6 +74,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         retry_window: world.retry_window(),
         failed_over: world.doors.failovers.last().copied(),
         failovers: world.doors.failovers.clone(),
+        had_wrong_clock: world.sites.iter().any(|site| site.clock.was_ever_wrong()),
         had_wild_clock: world.was_wild(),
         is_unreadable: world.is_unreadable,
         expects_commits,
@@ -92,6 +94,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
 fn set_out(line: &Line, options: &Options, setting: Setting) {
     match options.feature {
         Some(Feature::Locks) => holders::set_out(line),
+        Some(Feature::Watch) => watch::set_out(line),
         Some(Feature::Ranges) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
@@ -107,6 +110,7 @@ fn finish(options: &Options, audit: Audit) {
     let line = audit.line.clone();
     match options.feature {
         Some(Feature::Locks) => line.spawn(holders::finish(audit)),
+        Some(Feature::Watch) => line.spawn(watch::finish(audit)),
         Some(Feature::Ranges) | None => line.spawn(audit.run()),
     }
 }

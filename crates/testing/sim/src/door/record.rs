@@ -31,6 +31,7 @@ pub(crate) struct Record {
     pub(crate) holds: Vec<super::holders::Hold>,
     /// The last request of the last client, if that client did not get the lock.
     pub(crate) denied: Option<Exchange>,
+    pub(crate) watching: super::watch::Watching,
     /// The entries in the replies to reads without a transaction.
     pub(crate) reads: Vec<Entry>,
     /// The reads of the counter that were promised to be up to date.

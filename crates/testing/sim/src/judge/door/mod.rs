@@ -7,6 +7,7 @@ mod coverage;
 mod locks;
 mod once;
 mod outbox;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,6 +30,8 @@ pub(crate) struct Circumstances {
     pub(crate) failed_over: Option<Duration>,
     /// The times of all such failovers.
     pub(crate) failovers: Vec<Duration>,
+    /// A clock was wrong by more than nodes accept, or nearly so.
+    pub(crate) had_wrong_clock: bool,
     /// A clock was wrong by years, so results and undeclared groups may have expired.
     pub(crate) had_wild_clock: bool,
     /// The store has damaged data that it cannot repair.
@@ -65,6 +68,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
     let mut judge = Judge { record, circumstances, effects, versions, violations };
     match circumstances.feature {
         Some(Feature::Locks) => judge.locks(),
+        Some(Feature::Watch) => judge.watches(),
         Some(Feature::Ranges) | None => judge.works(),
     }
     judge.violations
