@@ -251,6 +251,18 @@ need_postgres() {
     postgres --version >/dev/null
 }
 
+# etcd, the peer of watches and locks in the benchmark. Its package would also start a service.
+need_etcd() {
+    mkdir -p "$target/bin"
+    export PATH=$target/bin:$PATH
+    if command -v etcd >/dev/null; then return; fi
+    say "Unpacking etcd of etcd-server into $target/bin (apt)"
+    (
+        cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq etcd-server &&
+            dpkg -x etcd-server_*.deb . && mv usr/bin/etcd "$target/bin"
+    )
+}
+
 # kubectl and promtool for the tests of cluster/. The package of Prometheus would also start a service, and that of
 # kubectl may conflict with another kubectl. So their files only go into the target directory.
 need_cluster_tools() {

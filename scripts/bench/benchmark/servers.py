@@ -92,6 +92,26 @@ def postgres() -> Iterator[str]:
 
 
 @contextlib.contextmanager
+def etcd(directory: Path) -> Iterator[str]:
+    """Run etcd as a cluster of one member, and yield its address."""
+    if not shutil.which("etcd"):
+        raise RuntimeError("etcd is not installed: the program etcd is missing")
+    port = free_port()
+    clients, peers = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{free_port()}"
+    options = [
+        *(f"--{kind}-client-urls={clients}" for kind in ("listen", "advertise")),
+        *(f"--{kind}-peer-urls={peers}" for kind in ("listen", "initial-advertise")),
+        f"--initial-cluster=default={peers}",
+        f"--data-dir={directory}/etcd",
+        "--logger=zap",
+        "--log-level=error",
+    ]
+    with _running(["etcd", *options], subprocess.DEVNULL):
+        _wait_until(lambda: _is_open(port), "etcd")
+        yield f"127.0.0.1:{port}"
+
+
+@contextlib.contextmanager
 def s3() -> Iterator[str]:
     """Run a server of S3 for tests, and yield its URL. Later programs have its credentials."""
     port = free_port()

@@ -34,10 +34,12 @@ class Effort:
     keys: int
     #: The wait for memory to return.
     settle_s: float
+    #: Number of idle watches.
+    watches: int
 
 
-FULL = Effort(rounds=5, turn_s=0.3, crowd_turn_s=0.9, keys=300_000, settle_s=30)
-SHORT = Effort(rounds=1, turn_s=0.02, crowd_turn_s=0.05, keys=600, settle_s=0)
+FULL = Effort(rounds=5, turn_s=0.3, crowd_turn_s=0.9, keys=300_000, settle_s=30, watches=10_000)
+SHORT = Effort(rounds=1, turn_s=0.02, crowd_turn_s=0.05, keys=600, settle_s=0, watches=20)
 
 
 def _durations_s(work: Work, seconds: float) -> list[float]:
