@@ -185,6 +185,24 @@ fn a_commit_that_only_a_read_has_found_shows_whole() {
 }
 
 #[test]
+fn a_key_does_not_go_back_while_the_log_lacks_the_commit_that_a_read_has_found() {
+    let mut driver = Driver::collecting();
+    let mut watcher = Watcher::of_keys(&["a/1", "a/2", "a/3"]);
+    driver.event(Event::LogSkipped);
+    driver.ask(2, alone(put(["a/2"])));
+    watcher.next_state(&mut driver);
+    let mut other = driver.beside();
+    other.elapsed += Duration::from_millis(100);
+    let commit = other.ask(2, alone(put(["a/1", "a/2"])));
+    driver.elapsed += Duration::from_secs(2);
+    for key in ["a/3", "a/1"] {
+        driver.ask(2, alone(put([key])));
+        watcher.next_state(&mut driver);
+        assert_eq!(watcher.held["a/2"], commit.timestamp_ns, "after a put of {key}");
+    }
+}
+
+#[test]
 fn a_lost_result_or_a_forgotten_watch_hides_no_deletion() {
     for is_forgotten in [false, true] {
         for mut watcher in both() {

@@ -390,6 +390,9 @@ impl Reads {
         let mut values = Vec::with_capacity(chosen.len());
         let (mut holes, mut wanted) = (Vec::new(), Vec::new());
         for (key, chosen) in get.keys.iter().zip(chosen) {
+            if let Chosen::Version(commit) | Chosen::Ended(commit) = &chosen {
+                txns.replication.note_shown_version(key, commit);
+            }
             let commit = match chosen {
                 Chosen::Here(value) => {
                     values.push(value);

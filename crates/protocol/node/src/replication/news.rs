@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::Replication;
 use crate::Node;
 use aft_core::{AttemptId, Commit, Key, Timestamp};
 
@@ -28,6 +29,22 @@ impl NewsFeed {
     pub(super) fn note_gap(&mut self) {
         if let Some(news) = &mut self.0 {
             news.has_gap = true;
+        }
+    }
+}
+
+impl Replication {
+    /// Notes that a read shows this version of a key. A look-up of another key may have found the commit before the log
+    /// brings it. The index then has an older version of this key, to which the next read of a watch must not go back.
+    pub(crate) fn note_shown_version(&mut self, key: &Key, commit: &Commit) {
+        if self.news.0.is_none() {
+            return;
+        }
+        let is_older = |newest: &Arc<Commit>| newest.version < commit.version;
+        match self.index.known(key).versions.last().map(is_older) {
+            Some(true) => self.is_gone(key),
+            Some(false) => {}
+            None => self.latest_versions.absent.forget(key),
         }
     }
 }
