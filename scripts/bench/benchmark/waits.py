@@ -21,8 +21,8 @@ from benchmark.timing import FORK, WAIT_MAX_S, Work, medians_us
 
 KEY = "watched"
 VALUE = b"x" * 100
-HOLD_S = 0.02
-"""A lock is held for this long, so that the next holder waits for it by then."""
+HOLD_S = 0.15
+"""A lock is held for this long, so that the next holder waits by then. etcd needs up to 0.1 s."""
 
 
 def _beside(rig: Rig, serve: Callable[[Connection], None]) -> Connection:
@@ -113,7 +113,7 @@ def lock(rig: Rig) -> list[Figure]:
     for _ in range(rig.effort.rounds):
         for pair, of_pair in zip(pairs, times, strict=True):
             # The first one warms up.
-            of_pair += _hand_overs_s(pair, 2 + round(rig.effort.turn_s / HOLD_S))[1:]
+            of_pair += _hand_overs_s(pair, 2 + round(3 * rig.effort.turn_s / HOLD_S))[1:]
     own, peer = (1e6 * statistics.median(of_pair) for of_pair in times)
     return [Figure("hand-over of a lock", "us", own, "etcd", peer)]
 
