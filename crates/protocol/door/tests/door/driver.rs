@@ -119,6 +119,14 @@ impl Driver {
         driver.with_node(config, 3)
     }
 
+    /// A node that follows no log.
+    pub fn ephemeral() -> Self {
+        let driver = Self::with(true, Config::default());
+        let config =
+            NodeConfig { collects: true, is_ephemeral: true, ..driver.node.config().clone() };
+        driver.with_node(config, 3)
+    }
+
     /// Another node on the same store. Neither hears of the other's commits.
     pub fn beside(&self) -> Self {
         let driver = Self { store: self.store.clone(), elapsed: self.elapsed, ..Self::new() };

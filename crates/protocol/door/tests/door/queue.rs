@@ -410,3 +410,23 @@ fn on_a_shared_store_an_ordered_message_waits_for_the_log() {
     driver.scan_log();
     assert_eq!(driver.response(call).results[0].messages.len(), 1);
 }
+
+#[test]
+fn a_node_without_a_log_finds_late_commits_and_messages_below_the_floor() {
+    let reader = &mut Driver::ephemeral();
+    let writer = &mut reader.beside();
+    reader.scan_log();
+    writer.scan_log();
+    let slow = writer.ask(1, begin(Isolation::ReadAtomic, Step::Emit(message("late"))));
+    emit(writer, &["a", "b"]);
+    assert_eq!(drain(reader, "one"), ["a", "b"]);
+    writer.ask(1, commit(&slow, put(["k"])));
+    emit(writer, &["c"]);
+    assert_eq!(drain(reader, "two"), ["late", "c"]);
+
+    store(writer, format!("{MESSAGES}{TOPIC}/01700000000000000000-000000-0123abcd"), "ancient");
+    pass(reader, 10);
+    reader.scan_log();
+    let found = next(reader, v1::Consume { wait_ms: 500, ..consumer("three") });
+    assert_eq!(found.as_ref().map(text), Some("ancient"));
+}
