@@ -18,6 +18,7 @@ import pytest
 
 from daemon import BINARY
 from pages import ROOT, blocks_of
+from redis_server import Redis
 
 BUILT = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "typescript"
 TESTS = sorted(path.stem for path in (ROOT / "clients/typescript/test").glob("*.test.ts"))
@@ -83,6 +84,35 @@ def test_the_lines_of_the_readme_commit(daemon, place):
     (place / "clients/typescript").symlink_to(BUILT)
     printed = [run("bash", "-ec", script, cwd=place, AFT_IPC_DIR=str(daemon.ipc)) for _ in "12"]
     assert printed == ["5", "5"]
+
+
+def test_start_reaches_redis_and_shows_no_password(place):
+    script = """
+        const { start } = require("./"), fs = require("node:fs");
+        const read = (path) => { try { return fs.readFileSync(path, "utf8"); } catch { return ""; } };
+        const [right, wrong] = read(process.argv[1]).split(" ");
+        (async () => {
+            const [one, other] = await Promise.all([start(right), start(right)]);
+            await one.increment("n");
+            console.log(String(await other.get("n")));
+            console.log(await start(wrong).catch((error) => error), one);
+            const isChild = (id) => read(`/proc/${id}/status`).includes(`PPid:\\t${process.pid}\\n`);
+            const children = fs.readdirSync("/proc").filter(isChild);
+            console.log(children.map((id) => read(`/proc/${id}/cmdline`)).join());
+        })();
+    """
+    redis = Redis(place, "--appendonly", "yes", "--requirepass", "hush-1")
+    redis.password = "hush-1"
+    try:
+        urls = [redis.url.replace("//", f"//:hush-{number}@") for number in (1, 2)]
+        redis.start()
+        (place / "urls").write_text(" ".join(urls))
+        printed = run("node", "-e", script, place / "urls")
+    finally:
+        redis.kill()
+    assert printed.startswith("1\nUnavailableError")
+    assert re.search("(?i)password", printed.splitlines()[1])
+    assert (printed.count(f"{BINARY}\0child"), "hush" in printed) == (2, False)
 
 
 def test_one_transaction_spans_python_and_node_and_outlasts_a_kill(cluster):

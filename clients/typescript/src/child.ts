@@ -30,7 +30,7 @@ function isProgram(path: string): boolean {
 /** The absolute path of the program, since the working directory may change before a restart. */
 export function findProgram(given = process.env.AFT_BIN): string {
   const name = given || "aft";
-  const directories = name.includes("/") ? [""] : [...(process.env.PATH ?? "").split(delimiter), LAYER_DIRECTORY];
+  const directories = name.includes("/") ? [""] : [...(process.env.PATH?.split(delimiter) ?? []), LAYER_DIRECTORY];
   const found = directories.map((directory) => resolve(directory, name)).find(isProgram);
   if (found) return found;
   const why = `the program ${name} was not found. Install it as docs/install.md says, and put it into PATH or AFT_BIN`;
@@ -99,7 +99,7 @@ export class ChildTransport implements Transport {
         if (!isGone(error)) throw error;
         if (hasStarted) throw lost("not_sent", "the sidecar has ended right after its start", error);
       }
-      if (starts === this.#starts) await this.start();
+      if (starts === this.#starts) await this.#restart();
       if (signal?.aborted) throw lost("not_sent", "the signal has come during the start of the sidecar");
     }
   }
@@ -112,7 +112,17 @@ export class ChildTransport implements Transport {
     child.stdin?.end();
     await new Promise((resolve) => {
       const timer = setTimeout(resolve, EXIT_WITHIN_MS);
-      child.once("exit", () => resolve(clearTimeout(timer)));
+      const stopWaiting = () => resolve(clearTimeout(timer));
+      child.once("exit", stopWaiting);
+      // A further line says that the sidecar stays for the clients that have joined it.
+      child.stdout?.once("data", stopWaiting);
+    });
+  }
+
+  /** The request may repeat a commit, so the child's failure must not read as a refusal of the request. */
+  #restart(): Promise<void> {
+    return this.start().catch((error: Error) => {
+      throw lost("not_sent", `the sidecar cannot be started again: ${error.message}`, error);
     });
   }
 

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, InvalidRequestError, type WatchState } from "../src/index.js";
-import { Sidecar, onBoth, until } from "./sidecar.js";
+import { Sidecar, all, onBoth, until } from "./sidecar.js";
 
 type Texts = Record<string, string | undefined>;
 
@@ -68,6 +68,25 @@ onBoth(
     assert.deepEqual(await waiting, { b: "2" });
   },
   ["--storage=embedded"],
+);
+
+onBoth(
+  "a watch frees its place when it is left, stopped or closed",
+  async (client) => {
+    for await (const _ of client.watch(["a"])) {
+      await assert.rejects(client.watch(["b"]).next(), { reason: "too_many_watches" });
+      break;
+    }
+    const stop = new AbortController();
+    const stopped = client.watch(["a"], { signal: stop.signal });
+    await stopped.next();
+    await Promise.all([assert.rejects(stopped.next(), { name: "AbortError" }), stop.abort()]);
+    const closed = client.watch({ prefix: "" });
+    await closed.next();
+    assert.deepEqual(await Promise.all([all(closed), client.close()]), [[], undefined]);
+    assert.deepEqual(await next(client.watch(["a"])), { a: undefined });
+  },
+  ["--watches-max=1"],
 );
 
 test("many waiting watches hold up no call of their connection", async (context) => {
