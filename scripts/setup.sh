@@ -182,8 +182,8 @@ want_python36() {
 
 # The client with all that tests import or start: ministack serves DynamoDB and S3, and schemathesis tests the HTTP interface.
 need_python_for_tests() {
-    need_python '[dev,checks,release]' 'ministack==1.5.*' 'schemathesis==4.32.*' 'opentelemetry-proto>=1.25' \
-        -r "$root/scripts/bench/requirements.txt"
+    need_python '[dev,checks,release]' 'awslambdaric>=3' 'gunicorn>=22' 'ministack==1.5.*' 'schemathesis==4.32.*' \
+        'opentelemetry-proto>=1.25' -r "$root/scripts/bench/requirements.txt"
 }
 
 # Builds the examples in Node.js, Go and Java. Their tests reach no registry of packages.
@@ -261,6 +261,21 @@ need_etcd() {
         cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq etcd-server &&
             dpkg -x etcd-server_*.deb . && mv usr/bin/etcd "$target/bin"
     )
+}
+
+# PgBouncer for tests. Its package would also start a service, so only the program goes into the target directory.
+need_pgbouncer() {
+    export PATH=$target/bin:$PATH
+    if command -v pgbouncer >/dev/null; then return; fi
+    say "Unpacking pgbouncer into $target/bin (apt)"
+    mkdir -p "$target/bin"
+    # shellcheck disable=SC2046 # a word for each package
+    need_packages $(apt-cache depends pgbouncer | sed -n 's/^ *Depends: \(lib[^ ]*\)$/\1/p')
+    (
+        cd "$(mktemp -d)" && trap 'rm -rf "$PWD"' EXIT && apt-get download -qq pgbouncer &&
+            dpkg -x pgbouncer_*.deb . && mv usr/sbin/pgbouncer "$target/bin"
+    )
+    pgbouncer --version >/dev/null
 }
 
 # kubectl and promtool for the tests of cluster/. The package of Prometheus would also start a service, and that of

@@ -5,7 +5,7 @@ use clap::Command;
 /// The headings, each with its commands. A command that no group names belongs to the last group.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Daily work", &["dev", "get", "put", "delete", "scan", "watch", "lock", "queue", "load"]),
-    ("Serve", &["sidecar", "grpc", "token", "manager", "lb", "keys"]),
+    ("Serve", &["sidecar", "grpc", "child", "token", "manager", "lb", "keys"]),
     ("Watch", &["health", "top", "explain", "txns", "log-level"]),
     ("Look after a store", &["backup", "check", "export", "import", "inspect", "gc"]),
     ("Test and measure", &["cluster", "anna-server", "sim", "bench"]),

@@ -6,6 +6,7 @@ mod anna_server;
 mod balancer;
 #[cfg(feature = "bench")]
 mod bench;
+mod child;
 #[cfg(feature = "anna")]
 mod cluster;
 mod cluster_key;
@@ -77,6 +78,12 @@ enum Command {
     /// the same user find this sidecar by themselves, unless /requests exists. The command prints the line that points
     /// other clients to it. Ctrl-C ends the sidecar, and all data is then gone. All options are those of aft sidecar.
     Dev(Box<sidecar::SidecarArgs>),
+    /// Serve the process that has started this one, as aft.start does
+    ///
+    /// This is aft sidecar --ephemeral --create, with a socket directory of its own. The first line of standard input names
+    /// the store: postgres://…, redis://…, or a directory. The command prints the line "ready", or the reason why it cannot
+    /// serve. After more input, or the end of the input, it ends as soon as no client is connected. It takes the options of aft sidecar.
+    Child,
     Get(keys::GetArgs),
     Put(keys::PutArgs),
     Delete(keys::DeleteArgs),
@@ -134,6 +141,9 @@ fn command() -> clap::Command {
 /// Parses the command line and runs the subcommand.
 pub fn run() -> ExitCode {
     limits::keep_files_private();
+    if let Some(options) = child::given_options() {
+        return child::run(options);
+    }
     let line = CommandLine::new(command(), std::env::args_os());
     let parsed = match line.parse() {
         Ok(parsed) => parsed,
@@ -154,6 +164,7 @@ pub fn run() -> ExitCode {
     match cli.command {
         Command::Sidecar(args) | Command::Grpc(args) => sidecar::run(*args, parsed, line),
         Command::Dev(args) => dev::run(*args, parsed, line),
+        Command::Child => child::run(Vec::new()),
         Command::Get(args) => keys::get(&args),
         Command::Put(args) => keys::put(&args),
         Command::Delete(args) => keys::delete(&args),

@@ -101,7 +101,7 @@ pub fn run(args: SidecarArgs, parsed: Parsed, line: CommandLine) -> ExitCode {
 }
 
 /// Checks the configuration. Clients share the variable of `--ipc-dir`, and for them it may name a port.
-fn checked(config: Config) -> Result<Config, ConfigError> {
+pub(super) fn checked(config: Config) -> Result<Config, ConfigError> {
     let mut config = config.checked()?;
     config.serving.ipc_dir = socket_directory(&config.serving.ipc_dir)?;
     Ok(config)

@@ -16,12 +16,14 @@ from typing import Any
 import pytest
 
 from anna import Reader, Server, storage
+from children import Stores
 from cluster import Cluster, on_this_machine
 from daemon import Daemon
 from door import Door
 from loopback import confine
 from namespaces import Network, needs_namespaces
 from ports import free_offset
+from postgres_server import Postgres
 from redis_server import Redis
 from tls import authority, certify
 from wire import Raw
@@ -89,6 +91,19 @@ def start(launch: Callable[..., Daemon]) -> Callable[..., Daemon]:
         return launch(*arguments, name=name, data=data).wait_until_ready()
 
     return start_one
+
+
+@pytest.fixture(scope="session")
+def common_postgres() -> Iterator[Postgres]:
+    with contextlib.closing(Postgres()) as server:
+        yield server.start()
+
+
+@pytest.fixture
+def stores(common_postgres: Postgres, place: Path) -> Iterator[Stores]:
+    """Empty stores of the kinds that ephemeral sidecars can use."""
+    with contextlib.ExitStack() as stack:
+        yield Stores(common_postgres, place, stack)
 
 
 @pytest.fixture

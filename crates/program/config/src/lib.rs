@@ -7,6 +7,7 @@
 
 mod cluster;
 mod doubts;
+mod ephemeral;
 mod forms;
 mod garbage;
 mod limits;
@@ -126,7 +127,12 @@ impl Config {
 
     /// Checks what one option alone does not tell. Options of stores other than the chosen one are not checked.
     fn check(&self) -> Result<(), ConfigError> {
-        self.store.check()?;
+        if self.serving.ephemeral {
+            self.check_ephemeral()?;
+            self.store.check_for_ephemeral()?;
+        } else {
+            self.store.check()?;
+        }
         self.network.check()?;
         self.cluster.check(&self.node_address())?;
         self.check_store_of_cluster()?;
@@ -157,6 +163,9 @@ impl Config {
 
     /// The name by which other nodes call this node: `IP`, or `IP:OFFSET`.
     pub fn node_address(&self) -> String {
+        if self.serving.ephemeral {
+            return ephemeral::NODE_ADDRESS.to_owned();
+        }
         address::node_name(self.serving.ip, self.serving.port_offset)
     }
 
@@ -255,6 +264,11 @@ mod tests {
             ("--peer 10.0.0.2", "peer"),
             ("--storage memory --manager 10.0.0.2", "manager"),
             ("--storage embedded --dns nodes", "dns"),
+            ("--ephemeral --storage s3", "permanent aft sidecar"),
+            ("--ephemeral --storage redis --peer 10.0.0.2", "no peers"),
+            ("--ephemeral --http 127.0.0.1:80", "no ports"),
+            ("--ephemeral --history file", "history"),
+            ("--ephemeral --storage postgres --postgres-connections 0", "postgres-connections"),
             ("--storage redis --ip 0.0.0.0 --dns nodes", "cannot reach 0.0.0.0"),
         ] {
             let options: Vec<_> = options.split(' ').collect();

@@ -27,6 +27,8 @@ pub fn guards(config: &Config, store: &dyn Storage) -> GuardSupport {
 /// The configuration of a node.
 pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfig {
     let address: Arc<str> = config.node_address().into();
+    let is_ephemeral = config.serving.ephemeral;
+    let collects = config.garbage.collect_garbage && store.profile().collects_garbage;
     let index_is_cache = store.profile().index_is_cache;
     let collector_each = (config.garbage.collect_each * 10).min(COLLECTOR_EACH);
     NodeConfig {
@@ -38,6 +40,7 @@ pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfi
         gossip_interval: config.cluster.gossip_interval,
         has_peers: config.cluster.is_clustered(),
         shares_store: store.profile().is_shared,
+        is_ephemeral,
         plain_keys: store.profile().has_plain_keys,
         request_timeout: GIVEN_UP_AFTER,
         guards: guards(config, store),
@@ -52,12 +55,13 @@ pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfi
         buffer_bytes_max: config.limits.buffer_bytes_max,
         txn_max: config.limits.txn_max,
         cache_bytes_max: config.limits.cache_bytes_max as u64,
-        collects: config.garbage.collect_garbage && store.profile().collects_garbage,
+        // A node that follows no log needs the look-ups of a collecting node, also without the collector.
+        collects: collects || (is_ephemeral && store.profile().is_shared),
         index_keys_max: config.limits.index_keys_max,
         index_bytes_max: if index_is_cache { config.limits.index_bytes_max } else { usize::MAX },
         index_is_cache,
-        collector_each: index_is_cache.then_some(collector_each),
-        collector_first: collector_each,
+        collector_each: (index_is_cache && collects).then_some(collector_each),
+        collector_first: if is_ephemeral { Duration::ZERO } else { collector_each },
         collect_each: config.garbage.collect_each,
         sweep_each: config.garbage.sweep_each.0.unwrap_or_else(|| store.profile().sweep_interval),
         orphans_after: config.garbage.orphans_after,

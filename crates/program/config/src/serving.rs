@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use super::{ip_address, socket_address};
 
@@ -34,4 +34,11 @@ pub struct Serving {
     /// other machines can reach, all but the probes and /metrics need a token of --tokens with admin = true.
     #[arg(long, value_name = "ADDR:PORT", default_value_t = DEFAULT_ADMIN, value_parser = socket_address)]
     pub admin: SocketAddr,
+    /// Serve beside a function that may be frozen or killed at any moment
+    ///
+    /// The sidecar has no peers, opens only the socket call, and asks the store for each read. It needs PostgreSQL, one
+    /// Redis server or the embedded store. It has one connection to the store, and an admin endpoint only with --admin.
+    #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",
+          num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
+    pub ephemeral: bool,
 }

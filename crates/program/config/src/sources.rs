@@ -104,6 +104,18 @@ impl CommandLine {
         Self { command, arguments: arguments.into_iter().collect(), trimmed }
     }
 
+    /// Lets the options of the subcommands ignore these environment variables.
+    #[must_use]
+    pub fn without_variables(mut self, variables: &[&str]) -> Self {
+        self.trimmed.retain(|name, _| !variables.contains(&variable_of(name).as_str()));
+        let ignore = |arg: Arg| match arg.get_env().and_then(|variable| variable.to_str()) {
+            Some(variable) if variables.contains(&variable) => arg.env(None::<&'static str>),
+            _ => arg,
+        };
+        self.command = self.command.mut_subcommands(|subcommand| subcommand.mut_args(ignore));
+        self
+    }
+
     /// Reads the file, if one is given, and parses the command line.
     pub fn parse(&self) -> Result<Parsed, ParseError> {
         // First without a look at values: the command line tells which file and which store are meant.
@@ -224,12 +236,16 @@ fn is_config(arg: &Arg) -> bool {
     arg.get_help_heading().is_some_and(|heading| GROUPS.contains(&heading))
 }
 
+fn variable_of(option: &str) -> String {
+    format!("AFT_{}", option.to_uppercase().replace('-', "_"))
+}
+
 /// Gives an option its environment variable, and its place in the short or the long manual.
 fn adapt(arg: Arg) -> Arg {
     let Some(long) = arg.get_long().map(str::to_owned).filter(|_| is_config(&arg)) else {
         return arg;
     };
-    let variable = format!("AFT_{}", long.to_uppercase().replace('-', "_"));
+    let variable = variable_of(&long);
     let is_missing = StorageKind::of_option(&long).is_some_and(|kind| !kind.is_built());
     let is_hidden = is_missing || arg.is_hide_set();
     let arg = arg.env(variable).hide_env(true);

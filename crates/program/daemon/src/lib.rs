@@ -4,6 +4,8 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod admin_note;
+mod check_ins;
+pub mod child;
 mod clock_behind;
 pub mod counters;
 mod drain;

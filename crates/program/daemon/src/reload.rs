@@ -27,6 +27,13 @@ pub struct Loaded {
     pub values: Vec<Value>,
 }
 
+impl Loaded {
+    /// Whether a flag, a variable or the file gives an option.
+    pub(super) fn is_given(&self, name: &str) -> bool {
+        self.values.iter().any(|value| value.name == name && value.is_given)
+    }
+}
+
 /// Reads the file again at each signal. `loaded` is the configuration in effect; `members` is `None` if the node has no
 /// sockets for other nodes.
 pub(super) async fn on_signal(

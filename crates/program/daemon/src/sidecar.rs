@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::check_ins;
+use super::child::{self, Child};
 use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
 use super::drain;
 use super::gateway;
@@ -110,7 +112,17 @@ pub enum SidecarError {
 
 /// Runs a sidecar in the calling thread until a signal ends it. `file` is the configuration file, if there is one.
 pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError> {
+    serve(loaded, file, None)
+}
+
+/// Like [`run`], and a child also ends with its parent.
+pub(super) fn serve(
+    loaded: Loaded,
+    file: Option<ConfigFile>,
+    child: Option<Child>,
+) -> Result<(), SidecarError> {
     let config = &loaded.config;
+    let is_ephemeral = config.serving.ephemeral;
     tracing::info!(event = "daemon.starting",
         version = env!("CARGO_PKG_VERSION"),
         storage = config.store.description(),
@@ -127,17 +139,25 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let context = store_runtime.handle().clone();
     let entered = context.enter();
 
-    let directory = SocketDirectory::lock(&config.serving.ipc_dir)?;
+    let (directory, orphaned) = match child {
+        Some(Child { directory, orphaned }) => {
+            signals.ignore_interrupts();
+            (directory, Some(orphaned))
+        }
+        None => (SocketDirectory::lock(&config.serving.ipc_dir)?, None),
+    };
     let refused = |source| SidecarError::Admin { address: config.serving.admin, source };
-    let admin =
-        runtime.block_on(admin::open(config.serving.admin, DEFAULT_ADMIN)).map_err(refused)?;
+    let admin = if is_ephemeral && !loaded.is_given("admin") {
+        None
+    } else {
+        runtime.block_on(admin::open(config.serving.admin, DEFAULT_ADMIN)).map_err(refused)?
+    };
     let admin_address = admin.as_ref().map(|(_, address)| *address);
     crate::admin_note::write(&config.serving.ipc_dir, admin_address);
     let admin_access = aft_grpc_http::AdminAccess::open(&config.admin_options())?;
     let gateway = gateway::open(config)?;
     let channels = config.cluster.is_clustered().then(|| open_channels(config)).transpose()?;
-    let store_config = config.store_config();
-    let opening = signals.unless_terminated(stores::open(&store_config, runtime.handle()));
+    let opening = signals.unless_terminated(open_store(&loaded, runtime.handle()));
     let Some(store) = store_runtime.block_on(opening) else {
         // A thread may still be opening the store. The end of the process loses no data then.
         drop(entered);
@@ -153,7 +173,12 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     let clock = Clock::start();
     // A history needs all commits, and a node that collects nothing looks nothing up.
     let may_skip = config.garbage.collect_garbage && history.is_none();
+    let follows_no_log = node.config().follows_no_log();
     let loading = signals.unless_terminated(async {
+        if follows_no_log {
+            let newest = NewestOwnCommit::new(None);
+            return Ok(LoadedLog { commits: 0, position: LogPosition::default(), newest });
+        }
         let whose = store.profile().is_shared.then(|| config.node_address().into());
         let (first, is_long) = first_pages(&*store, clock).await?;
         // After an error, the node reads the whole log, and reports what it finds.
@@ -203,7 +228,8 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
         guards: guards(config, &*store),
     };
     let door = new_door(&node, &limits, config)?;
-    let frontend = Frontend::bind(directory, &mut sockets, config.node_address(), limits)?;
+    let bind = if is_ephemeral { Frontend::bind_call } else { Frontend::bind };
+    let frontend = bind(directory, &mut sockets, config.node_address(), limits)?;
     let peers = if let Some(channels) = channels.clone() {
         let bound = RequestKind::WITH_SOCKET.len();
         let mut peers = PeerSockets::bind(&mut sockets, bound, channels, config.cluster.manager())?;
@@ -214,7 +240,9 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     };
     let ready_for_balancers = peers.as_ref().map(PeerSockets::ready);
     let monitored = MonitoredStore::new(store.clone());
-    runtime.spawn(store_health::watch(monitored.clone()));
+    if !is_ephemeral || admin.is_some() {
+        runtime.spawn(store_health::watch(monitored.clone()));
+    }
     if config.store.kind == StorageKind::Embedded {
         runtime.spawn(handout::serve(store.clone(), config.store.data_dir.clone()));
     }
@@ -255,7 +283,12 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     if let Some((listener, _)) = admin {
         runtime.spawn(admin::serve(listener, health.clone(), prometheus, admin_access));
     }
-    if store.profile().is_shared {
+    if let Some(orphaned) = orphaned {
+        runtime.spawn(child::end_when_unused(orphaned, handle.clone()));
+    }
+    if follows_no_log {
+        runtime.spawn(check_ins::run(monitored.clone(), handle.clone(), admin_address.is_some()));
+    } else if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
         let pace = LogPace::new(config);
         let following = store_tasks::Following { position: log.position, pace, may_skip };
@@ -291,6 +324,20 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
     runtime.shutdown_background();
     tracing::info!(event = "daemon.ended", "ended");
     if has_panicked { Err(SidecarError::Panicked) } else { Ok(()) }
+}
+
+async fn open_store(
+    loaded: &Loaded,
+    background: &tokio::runtime::Handle,
+) -> Result<Arc<dyn Storage>, StoreError> {
+    let mut config = loaded.config.clone();
+    if !config.serving.ephemeral {
+        return stores::open(&config.store_config(), background).await;
+    }
+    if !loaded.is_given("postgres-connections") {
+        config.store.postgres.connections = 1;
+    }
+    stores::open_ephemeral(&config.store_config(), background).await
 }
 
 /// A runtime without threads for the client of Redis, which has little work to do. The worker's thread runs the tasks
@@ -338,7 +385,7 @@ fn follow_members(
 }
 
 /// The line that tells the parent process that the sidecar serves.
-fn ready(config: &Config, admin: Option<SocketAddr>, commits: usize) -> String {
+pub(super) fn ready(config: &Config, admin: Option<SocketAddr>, commits: usize) -> String {
     let storage = config.store.description();
     let ipc = config.serving.ipc_dir.display();
     let admin = admin.map_or("none".to_owned(), |address| address.to_string());

@@ -11,6 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
+    heeds_interrupts: bool,
 }
 
 impl Signals {
@@ -19,14 +20,20 @@ impl Signals {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
+            heeds_interrupts: true,
         })
+    }
+
+    /// Lets SIGINT pass from now on. A terminal sends SIGINT to a program and its children, and the program may go on.
+    pub fn ignore_interrupts(&mut self) {
+        self.heeds_interrupts = false;
     }
 
     /// Waits for SIGTERM or SIGINT. Returns the name of the signal.
     pub async fn termination(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
+            _ = self.interrupt.recv(), if self.heeds_interrupts => "SIGINT",
         }
     }
 

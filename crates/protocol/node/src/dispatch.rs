@@ -44,6 +44,11 @@ impl Parts {
             && self.held.is_empty()
     }
 
+    /// Whether an ephemeral node that ends should finish a step of the collector. Otherwise a series of short lives would finish none.
+    pub(super) fn must_finish_step(&self) -> bool {
+        self.transactions.attempts.is_draining() && self.garbage.has_ephemeral_step()
+    }
+
     /// Handles one event, and the timers that are due.
     pub(super) fn handle(&mut self, turn: &mut Turn<'_>, event: Event) {
         let Self { transactions, reads, garbage, .. } = self;
@@ -54,9 +59,8 @@ impl Parts {
         transactions.replication.gossip.start(turn);
         if follows_no_log {
             transactions.limit_index(reads.store_ops.len() > 0);
-        } else {
-            garbage.start(turn);
         }
+        garbage.start(turn);
         if let Some(event) = self.hold_while_reloading(turn, event) {
             self.dispatch(turn, event);
         }
@@ -111,6 +115,9 @@ impl Parts {
                 transactions.log_scan_finished(turn);
                 garbage.grace_periods.log_scan_finished(&mut transactions.attempts.running.epochs);
                 self.release_held(turn);
+                if self.transactions.follows_no_log() {
+                    self.garbage.follow_log(turn, &mut self.transactions.replication);
+                }
             }
             Event::Peer(message) => self.on_peer_message(turn, message),
             Event::ReplyArriving(holder) => transactions.peer_calls.wait_on(turn, &holder),

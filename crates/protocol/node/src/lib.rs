@@ -185,7 +185,7 @@ impl Node {
     /// Whether no attempt runs, and no request to the store or to another node is open. Garbage collection does not
     /// count.
     pub fn is_idle(&self) -> bool {
-        self.parts.are_idle()
+        self.parts.are_idle() && !self.parts.must_finish_step()
     }
 
     /// Whether a client has begun to wait for a log scan since the last call. The driver should start the next scan soon.

@@ -3,6 +3,7 @@
 
 mod anna;
 mod dynamodb;
+mod ephemeral;
 mod postgres;
 mod redis;
 mod s3;
@@ -32,6 +33,7 @@ use aft_options::ConfigError;
 
 pub use anna::{Anna, AnnaDurability, AnnaPublish};
 pub use dynamodb::DynamoDb;
+pub use ephemeral::open_ephemeral;
 pub use postgres::Postgres;
 pub use redis::{Redis, Secret};
 pub use s3::S3;

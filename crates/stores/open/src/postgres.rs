@@ -44,7 +44,8 @@ pub struct Postgres {
     pub timeout: Duration,
     /// Largest number of connections to PostgreSQL; twice this number while it does not answer
     ///
-    /// Commits take about two thirds of them, each for the time of a write to the server's disk.
+    /// Commits take about two thirds of them, each for the time of a write to the server's disk. With --ephemeral, the
+    /// default is 1.
     #[arg(
         id = "postgres-connections",
         long = "postgres-connections",
@@ -56,6 +57,10 @@ pub struct Postgres {
 
 impl Postgres {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
+        self.check_with(SESSIONS_MIN)
+    }
+
+    pub(super) fn check_with(&self, sessions_min: usize) -> Result<(), ConfigError> {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
         let schema = &self.schema;
         if !(1..=63).contains(&schema.len()) || !schema.chars().all(is_allowed) {
@@ -63,8 +68,8 @@ impl Postgres {
                 format!("{schema:?} is not a name: use 1 to 63 lower-case letters, digits and '_'");
             return Err(refused("postgres-schema", why));
         }
-        if self.connections < SESSIONS_MIN {
-            let why = format!("{} is too few; use at least {SESSIONS_MIN}", self.connections);
+        if self.connections < sessions_min {
+            let why = format!("{} is too few; use at least {sessions_min}", self.connections);
             return Err(refused("postgres-connections", why));
         }
         #[cfg(feature = "postgres")]
@@ -120,9 +125,7 @@ pub(super) async fn probe(_: &Store) -> Result<String, StoreError> {
 
 #[cfg(feature = "postgres")]
 pub(super) async fn open(store: &Store, purpose: Purpose) -> Result<Arc<dyn Storage>, StoreError> {
-    use aft_storage::runtime::TokioRuntime;
     use aft_store_postgres::client::{OpenError, open, open_to_read};
-    use aft_store_postgres::{PostgresOptions, PostgresStore};
 
     let connect = connect_options(store)?;
     let opened =
@@ -130,7 +133,33 @@ pub(super) async fn open(store: &Store, purpose: Purpose) -> Result<Arc<dyn Stor
             Purpose::Write => open(&connect).await,
             Purpose::Read => open_to_read(&connect).await,
         });
-    let server = opened.await.map_err(with_option)?;
+    store_on(opened.await.map_err(with_option)?, store)
+}
+
+#[cfg(not(feature = "postgres"))]
+pub(super) async fn open_ephemeral(_: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+    Err(StoreError::NotBuilt("postgres"))
+}
+
+#[cfg(feature = "postgres")]
+pub(super) async fn open_ephemeral(store: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+    use super::ephemeral::WAIT_MAX;
+    use aft_store_postgres::client::{OpenError, open_ephemeral};
+
+    let connect = connect_options(store)?;
+    let open = async || open_ephemeral(&connect).await;
+    let opened = super::wait::available_within(WAIT_MAX, "PostgreSQL", OpenError::may_pass, open);
+    store_on(opened.await?, store)
+}
+
+#[cfg(feature = "postgres")]
+fn store_on(
+    server: aft_store_postgres::client::PostgresServer,
+    store: &Store,
+) -> Result<Arc<dyn Storage>, StoreError> {
+    use aft_storage::runtime::TokioRuntime;
+    use aft_store_postgres::{PostgresOptions, PostgresStore};
+
     let options =
         PostgresOptions { timeout: store.postgres.timeout, instance: super::incarnation()? };
     Ok(Arc::new(PostgresStore::new(Arc::new(server), Arc::new(TokioRuntime), &options)))

@@ -189,6 +189,21 @@ pub(super) async fn open(
     Ok(Arc::new(opened.map_err(with_option)?))
 }
 
+#[cfg(not(feature = "redis"))]
+pub(super) async fn open_ephemeral(_: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+    Err(StoreError::NotBuilt("redis"))
+}
+
+#[cfg(feature = "redis")]
+pub(super) async fn open_ephemeral(store: &Store) -> Result<Arc<dyn Storage>, StoreError> {
+    use super::ephemeral::WAIT_MAX;
+    use aft_store_redis::{OpenError, RedisStore};
+
+    let options = options(&store.redis, None)?;
+    let open = async || RedisStore::open_ephemeral(options.clone()).await;
+    Ok(Arc::new(super::wait::available_within(WAIT_MAX, "Redis", OpenError::may_pass, open).await?))
+}
+
 #[cfg(feature = "redis")]
 pub(super) async fn probe(store: &Store) -> Result<String, StoreError> {
     let found = aft_store_redis::probe(&options(&store.redis, None)?).await;

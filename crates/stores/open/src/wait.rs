@@ -16,6 +16,16 @@ const REMINDER: Duration = Duration::from_secs(10);
 pub(super) async fn until_available<S, E: Display>(
     servers: &str,
     is_away: impl Fn(&E) -> bool,
+    open: impl AsyncFnMut() -> Result<S, E>,
+) -> Result<S, StoreError> {
+    available_within(WAIT_MAX, servers, is_away, open).await
+}
+
+/// Like [`until_available`], with another time limit.
+pub(super) async fn available_within<S, E: Display>(
+    wait_max: Duration,
+    servers: &str,
+    is_away: impl Fn(&E) -> bool,
     mut open: impl AsyncFnMut() -> Result<S, E>,
 ) -> Result<S, StoreError> {
     let began = since_boot();
@@ -27,7 +37,7 @@ pub(super) async fn until_available<S, E: Display>(
             Err(why) => return Err(StoreError::Unusable(why.to_string())),
         };
         let waited = since_boot().saturating_sub(began);
-        if waited >= WAIT_MAX {
+        if waited >= wait_max {
             return Err(StoreError::Away { why: why.to_string(), waited });
         }
         if waited >= reminder {

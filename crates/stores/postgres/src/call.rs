@@ -328,6 +328,10 @@ pub struct Status {
     pub is_volatile: bool,
     /// The number of the store's format.
     pub format: u64,
+    /// The history of the server, as in a [`LogMark`].
+    pub history: u64,
+    /// The log has numbers that this server has not given yet, because the tables were copied from another server.
+    pub is_log_copied: bool,
 }
 
 /// Why a call has no answer. The text is the server's message, or that of the client.

@@ -50,6 +50,7 @@ use aft_wire::TransactionRecord;
 
 pub mod call;
 mod chains;
+mod check_in;
 #[cfg(feature = "client")]
 pub mod client;
 mod collector;
@@ -216,6 +217,17 @@ impl PostgresStore {
             }
         }
         Ok(LogPage { commits, next: next.encode(), end: !is_cut, damaged })
+    }
+
+    fn note_status(&self, status: Status) {
+        let is_volatile = status.is_volatile;
+        let before = std::mem::replace(&mut *self.status.lock(), status);
+        if is_volatile && !before.is_volatile {
+            tracing::warn!(
+                event = "store.not_durable",
+                "PostgreSQL runs with fsync=off: a crash of its machine can destroy the database"
+            );
+        }
     }
 
     async fn ask_status(&self) -> Result<Status, StorageError> {
@@ -388,16 +400,12 @@ impl Storage for PostgresStore {
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {
-        let status = self.ask_status().await?;
-        let is_volatile = status.is_volatile;
-        let before = std::mem::replace(&mut *self.status.lock(), status);
-        if is_volatile && !before.is_volatile {
-            tracing::warn!(
-                event = "store.not_durable",
-                "PostgreSQL runs with fsync=off: a crash of its machine can destroy the database"
-            );
-        }
+        self.note_status(self.ask_status().await?);
         Ok(())
+    }
+
+    async fn check_in(&self) -> Result<ClockReading, StorageError> {
+        self.read_status().await
     }
 
     async fn watch_format(&self) -> Result<(), StorageError> {

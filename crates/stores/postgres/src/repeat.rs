@@ -41,7 +41,7 @@ impl RepeatingServer {
     ) -> Result<Result<Reply, Failure>, StorageError> {
         let answer_within = match call {
             Call::Usage => COUNTING_MAX,
-            _ => self.timeout + Duration::from_secs((call.bytes() / BYTES_PER_SECOND) as u64),
+            _ => self.timeout + time_to_send(&call),
         };
         let passed = self.runtime.since_boot().saturating_sub(began);
         let send_within = self.timeout.saturating_sub(passed);
@@ -83,6 +83,11 @@ impl RepeatingServer {
             pause = (pause * 2).min(PAUSE.1);
         }
     }
+}
+
+/// The additional time that a large call gets.
+pub(crate) fn time_to_send(call: &Call) -> Duration {
+    Duration::from_secs((call.bytes() / BYTES_PER_SECOND) as u64)
 }
 
 fn unanswered(within: Duration) -> StorageError {

@@ -48,6 +48,11 @@ impl Server {
         risk.map(|risk| format!("Redis at {}: {risk}", self.options.servers))
     }
 
+    /// Whether the last check has found a replica, which may lack the latest commits.
+    pub fn is_replica(&self) -> bool {
+        self.conditions.lock().risk == Some(DurabilityRisk::IsReplica)
+    }
+
     /// Checks all masters once. Returns whether connections may lead to the wrong server: the server is a replica, or
     /// another server answers than at the last check.
     pub async fn check(&self) -> Result<bool> {

@@ -58,6 +58,7 @@ mod collector;
 mod command;
 mod commit;
 mod ended;
+mod ephemeral;
 mod fault;
 mod fault_log;
 mod garbage;
@@ -149,7 +150,8 @@ pub struct RedisOptions {
 
 /// A [`Storage`] in Redis or Valkey; see the [module documentation](self).
 pub struct RedisStore {
-    _watch: TaskGuard,
+    /// `None` for an ephemeral sidecar, whose check-ins take the place of this task.
+    _watch: Option<TaskGuard>,
     _follow_master: TaskGuard,
     options: RedisOptions,
     server: Arc<Server>,
@@ -194,8 +196,15 @@ impl RedisStore {
         }
         let (names, has_claims) = open::claim(&server, &options, may_write).await?;
         let watch = guard::watch(server.clone(), changed);
-        Ok(Self {
-            _watch: TaskGuard::spawn(&*options.runtime, watch),
+        let watch = TaskGuard::spawn(&*options.runtime, watch);
+        let mut store = Self::on(server, options, names, has_claims);
+        store._watch = Some(watch);
+        Ok(store)
+    }
+
+    fn on(server: Arc<Server>, options: RedisOptions, names: Names, has_claims: bool) -> Self {
+        Self {
+            _watch: None,
             _follow_master: TaskGuard::spawn(
                 &*options.runtime,
                 guard::follow_master(server.clone()),
@@ -215,7 +224,7 @@ impl RedisStore {
             keeps_versions: AtomicBool::new(false),
             answers_without_log: AtomicBool::new(false),
             collector: Collector::default(),
-        })
+        }
     }
 
     /// Returns the decoded data, or `None` if the data is damaged; see [`Server::readable`].
@@ -378,6 +387,10 @@ impl Storage for RedisStore {
             self.add_versions(u64::MAX).await?;
         }
         Ok(())
+    }
+
+    async fn check_in(&self) -> Result<ClockReading, StorageError> {
+        self.read_status().await
     }
 
     async fn watch_format(&self) -> Result<(), StorageError> {

@@ -3,12 +3,16 @@
 //! A background task makes the connection, and makes it again when the connection has failed or the server is silent.
 //! Requests wait meanwhile. All requests of the store are safe to repeat, so a failed request is sent again until its
 //! time limit. The caller then learns whether any of the attempts may have taken effect.
+//!
+//! A network may drop the connection of a frozen process without a sign. So the link of an ephemeral sidecar soon gives up a silent
+//! connection, and repeats the request on a new one. There, the request waits like any other.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -21,10 +25,16 @@ const RECONNECT: (Duration, Duration) = (Duration::from_millis(20), Duration::fr
 const RESEND: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(250));
 /// Number of bytes for which an operation gets one more second of time.
 const BYTES_PER_SECOND: usize = 8 << 20;
+/// How long an ephemeral sidecar waits for the first attempt of a request. Large requests get more time.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The same for `TIME`, which is the first command after a freeze.
+const TIME_PATIENCE: Duration = Duration::from_millis(250);
 
-/// See the [module documentation](self).
+/// See the [module documentation](self). Clones share the connection.
+#[derive(Clone)]
 pub(super) struct Link {
-    _keeper: TaskGuard,
+    _keeper: Arc<TaskGuard>,
+    is_ephemeral: bool,
     options: RedisOptions,
     state: Arc<WatchedState>,
     broken: mpsc::UnboundedSender<u64>,
@@ -73,14 +83,29 @@ struct Live {
 impl Link {
     /// Starts to connect. `changed` is notified after each connection, because another server may answer than before.
     pub fn open(options: &RedisOptions, to: Target, changed: &Arc<Notify>) -> Self {
+        Self::beginning_with(None, options, to, changed)
+    }
+
+    /// The link of an ephemeral sidecar, with its first connection.
+    pub fn ephemeral(options: &RedisOptions, to: Target, first: Arc<dyn Connection>) -> Self {
+        let link = Self::beginning_with(Some(first), options, to, &Arc::default());
+        Self { is_ephemeral: true, ..link }
+    }
+
+    fn beginning_with(
+        first: Option<Arc<dyn Connection>>,
+        options: &RedisOptions,
+        to: Target,
+        changed: &Arc<Notify>,
+    ) -> Self {
         let present = Mutex::new(State::Down("not connected yet".to_owned()));
         let state = Arc::new(WatchedState { present, changed: Notify::new() });
         let (broken, reports) = mpsc::unbounded_channel();
         let (options, changed) = (options.clone(), changed.clone());
         let keeper =
             Keeper { options: options.clone(), to, changed, state: state.clone(), broken: reports };
-        let keeper = TaskGuard::spawn(&*options.runtime, keeper.run());
-        Self { _keeper: keeper, options, state, broken }
+        let keeper = TaskGuard::spawn(&*options.runtime, keeper.run(first));
+        Self { _keeper: Arc::new(keeper), is_ephemeral: false, options, state, broken }
     }
 
     /// Sends commands in order on one connection, until no reply is a transient error. Returns all replies, including
@@ -107,7 +132,12 @@ impl Link {
             // The request may have taken effect until a reply says that it has not.
             let before = std::mem::replace(may_be_done, true);
             let replies_before = live.replies.load(Relaxed);
-            let sent = within(runtime, time_left(), live.connection.send(commands)).await;
+            let sent = if self.is_ephemeral && last.is_none() {
+                let patience = self.patience(commands, bytes).min(time_left());
+                within(runtime, patience, self.send_until_broken(&live, commands)).await
+            } else {
+                within(runtime, time_left(), live.connection.send(commands)).await
+            };
             let (fault, is_broken) = match sent {
                 Some(Ok(replies)) => {
                     live.replies.fetch_add(1, Relaxed);
@@ -140,6 +170,23 @@ impl Link {
         Err(if *may_be_done { Fault::new(FaultKind::Unanswered, why) } else { last })
     }
 
+    fn patience(&self, commands: &[Command], bytes: usize) -> Duration {
+        let begins_with = |name: &[u8]| commands.iter().any(|one| one.words().next() == Some(name));
+        if begins_with(b"TIME") {
+            return TIME_PATIENCE;
+        }
+        let waits = if begins_with(b"WAIT") { self.options.wait_within } else { Duration::ZERO };
+        PATIENCE + time_for(bytes) + waits
+    }
+
+    /// Sends commands, and fails as soon as another request has given the connection up.
+    async fn send_until_broken(&self, live: &Live, commands: &[Command]) -> Result<Vec<Reply>> {
+        match select(live.connection.send(commands), pin!(self.until_after(live.number))).await {
+            Either::Left((replies, _)) => replies,
+            Either::Right(_) => Err(Fault::new(FaultKind::Unanswered, "the connection broke")),
+        }
+    }
+
     /// Waits until there is a connection.
     async fn live(&self) -> Live {
         let live = |state: &State| match state {
@@ -151,7 +198,11 @@ impl Link {
 
     /// Returns when the present connection has ended. If there is none, the next one counts.
     pub async fn until_broken(&self) {
-        let number = self.live().await.number;
+        self.until_after(self.live().await.number).await;
+    }
+
+    /// Returns when the connection with this number has ended.
+    async fn until_after(&self, number: u64) {
         let is_other = |state: &State| !matches!(state, State::Up(live) if live.number == number);
         self.state.wait_for(|state| is_other(state).then_some(())).await;
     }
@@ -174,9 +225,12 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn run(mut self) {
+    async fn run(mut self, mut first: Option<Arc<dyn Connection>>) {
         for number in 1.. {
-            let connection = self.connect().await;
+            let connection = match first.take() {
+                Some(first) => first,
+                None => self.connect().await,
+            };
             self.state.set(State::Up(Live { connection, number, replies: Arc::default() }));
             self.changed.notify_one();
             while self.broken.recv().await.is_some_and(|reported| reported != number) {}

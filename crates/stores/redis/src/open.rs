@@ -9,7 +9,7 @@ use aft_storage::StorageError;
 
 /// Number of the format that this code writes. It also reads format 1, which has the same layout but no deleted keys: a
 /// sidecar of that format would read a deleted key as an empty value.
-const FORMAT: u64 = 2;
+pub(super) const FORMAT: u64 = 2;
 
 /// Why a store in Redis was not opened.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +40,11 @@ pub enum OpenError {
         "Redis at {0} is a cluster, which only has database 0; remove the database number from the address"
     )]
     Database(String),
+    /// An ephemeral sidecar was given a cluster. The value holds the addresses.
+    #[error(
+        "the store in Redis at {0} is that of a cluster, which needs a sidecar that follows the commit log. Run a permanent aft sidecar with --grpc or --http, and give its URL to the clients; or use one Redis server"
+    )]
+    EphemeralCluster(String),
     /// The server may lose acknowledged commits, or accepts no writes.
     #[error("{why}. To use the server in spite of the risk, set --redis-accept-risk")]
     Unsafe {
@@ -211,7 +216,7 @@ async fn check_types(
 }
 
 /// Reads the format and the number of partitions. Returns `None` if the prefix is not claimed.
-async fn read_claim(
+pub(super) async fn read_claim(
     server: &Server,
     options: &RedisOptions,
 ) -> Result<Option<(u64, usize)>, OpenError> {

@@ -13,8 +13,8 @@ use super::fault_log::Logged;
 use super::guard::ServerConditions;
 use super::link::Link;
 use super::{
-    Command, Fault, FaultKind, FromReply, NAMES_MAX, Purpose, RedisOptions, Reply, Result, Route,
-    Script, Target, Topology,
+    Command, Connection, Fault, FaultKind, FromReply, NAMES_MAX, Purpose, RedisOptions, Reply,
+    Result, Route, Script, Target, Topology,
 };
 
 /// Larger requests, in bytes, use a separate connection, so that small requests do not wait behind them.
@@ -32,7 +32,7 @@ pub(super) struct Server {
     /// The result of the last check whether the servers keep committed data.
     pub conditions: Mutex<ServerConditions>,
     /// The hash of each script, in the order of [`Script::ALL`].
-    hashes: Vec<String>,
+    pub hashes: Vec<String>,
     writes: Vec<Link>,
     next: AtomicUsize,
     large_writes: Link,
@@ -73,6 +73,34 @@ impl Server {
             server.hashes.push(hash);
         }
         Ok(server)
+    }
+
+    /// A single server that gets all requests on one connection. The caller must [load the scripts](Self::load_scripts).
+    pub fn on_one_connection(
+        options: &RedisOptions,
+        target: Target,
+        connection: Arc<dyn Connection>,
+    ) -> Self {
+        let link = Link::ephemeral(options, target, connection);
+        Self {
+            topology: Topology::One,
+            options: options.clone(),
+            logged: Mutex::default(),
+            damaged: AtomicU64::new(0),
+            conditions: Mutex::default(),
+            hashes: Vec::new(),
+            writes: vec![link.clone()],
+            next: AtomicUsize::new(0),
+            large_writes: link.clone(),
+            reads: link,
+            replica_reads: None,
+        }
+    }
+
+    /// Loads all scripts in one round trip, and returns their hashes.
+    pub async fn load_scripts(&self) -> Result<Vec<String>> {
+        let load = |script: Script| Command::new("SCRIPT").arg("LOAD").arg(script.text());
+        self.ask_each(Script::ALL.into_iter().map(load)).await
     }
 
     /// A call of a script with these keys. The caller can add arguments.

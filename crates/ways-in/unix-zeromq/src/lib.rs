@@ -229,10 +229,21 @@ impl Frontend {
         // error reply instead.
         let hard_limit = limits.message_bytes_max.saturating_mul(4);
         // `call` is bound first, so that a client which finds any other socket also finds `call`.
-        sockets.bind_unix_server(&directory.path_of(UNIX_SOCKET_NAME), limits.message_bytes_max)?;
+        let frontend = Self::bind_call(directory, sockets, address, limits)?;
         for kind in RequestKind::WITH_SOCKET.map(RequestKind::name) {
-            sockets.bind_file(&directory.path_of(kind), hard_limit)?;
+            sockets.bind_file(&frontend.directory.path_of(kind), hard_limit)?;
         }
+        Ok(frontend)
+    }
+
+    /// Like [`bind`](Self::bind), but binds only the socket `call`.
+    pub fn bind_call(
+        directory: SocketDirectory,
+        sockets: &mut Sockets,
+        address: String,
+        limits: RequestLimits,
+    ) -> Result<Self, TransportError> {
+        sockets.bind_unix_server(&directory.path_of(UNIX_SOCKET_NAME), limits.message_bytes_max)?;
         Ok(Self {
             directory,
             address,

@@ -13,6 +13,7 @@ use aft_api::v1::{TransactRequest, TransactResponse};
 use aft_core::Map;
 use aft_door::{CallId, Caller, Output};
 use aft_node::{ClientReply, Event, Now, Refusal, RequestId};
+use aft_ops::clock::random_seed;
 use aft_transport::{ReplyTo, RequestHandle};
 use aft_unix_zeromq::{RequestKind, client_number, reply_to_transact};
 
@@ -142,6 +143,15 @@ impl Worker {
             worker.door.call(now, &worker.node, at, id, caller, request);
             worker.serve_door(now);
         });
+    }
+
+    /// Takes new seeds from the kernel, because this process may be one of several copies of a memory snapshot.
+    pub(super) fn reseed(&mut self) {
+        // The kernel has given seeds at the start, and does not stop giving them.
+        if let (Ok(of_node), Ok(of_door)) = (random_seed(), random_seed()) {
+            self.node.reseed(of_node);
+            self.door.reseed(of_door);
+        }
     }
 
     /// Answers a single step whose client has reached a limit.

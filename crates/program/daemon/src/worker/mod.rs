@@ -233,6 +233,10 @@ impl Worker {
     /// The arrival time of the requests that are waiting now. After a stall, as when the process was stopped, the
     /// requests may have waited since the sockets were last read.
     fn arrival_time(&mut self, now: Duration) -> Duration {
+        // An ephemeral sidecar is frozen together with its clients.
+        if self.node.config().is_ephemeral {
+            return now;
+        }
         let before = std::mem::replace(&mut self.looked_at, now);
         if now.saturating_sub(before) > STALLED_AFTER {
             self.stall = Some((before, now + AFTERMATH));
@@ -290,6 +294,9 @@ impl Worker {
 
     fn serve(&mut self, now: Now, incoming: Incoming) {
         self.requests.fetch_add(1, Ordering::Relaxed);
+        if self.node.config().is_ephemeral {
+            self.reseed();
+        }
         match incoming {
             Incoming::Event { request_id, client, at, bytes, event, branch, trace } => {
                 let event = match self.door.single_step(now, &self.node, client, request_id, event)

@@ -140,6 +140,11 @@ impl GarbageCollector {
         self.sweeps.note_last(age);
     }
 
+    /// Whether the node is ephemeral, and its collection waits for the store.
+    pub(crate) fn has_ephemeral_step(&self) -> bool {
+        self.config.is_ephemeral && self.store_ops.len() > 0
+    }
+
     /// Begins no new grace period and no new sweep from now on.
     pub(crate) fn drain(&mut self) {
         self.is_draining = true;
@@ -149,8 +154,13 @@ impl GarbageCollector {
     pub(crate) fn start(&mut self, turn: &mut Turn<'_>) {
         if !self.is_running && self.config.collects {
             self.is_running = true;
-            turn.timers.set(turn.now.elapsed + self.config.collect_each, Timer::Collect);
-            self.sweeps.start(turn.now.elapsed);
+            // An ephemeral node may not live for long. On a shared store, its first check-in starts the collector.
+            let is_hurried = self.config.is_ephemeral && !self.config.shares_store;
+            let pause = if is_hurried { PART_PAUSE } else { self.config.collect_each };
+            turn.timers.set(turn.now.elapsed + pause, Timer::Collect);
+            if !self.config.follows_no_log() {
+                self.sweeps.start(turn.now.elapsed);
+            }
             self.collector.iter_mut().for_each(|steps| steps.start(turn.now.elapsed));
         }
     }
@@ -163,6 +173,8 @@ impl GarbageCollector {
         epochs: &mut Epochs,
     ) {
         let is_more = match std::mem::take(&mut self.stage) {
+            // The node cannot wait for the transactions of others, so it leaves all garbage to the collector.
+            Stage::Resting if self.config.follows_no_log() => false,
             Stage::Resting => self.begin_cut(turn, replication, epochs),
             Stage::GracePeriod(cut) => {
                 let has_ended = self.try_end_grace(turn, replication, epochs, cut);
@@ -320,7 +332,7 @@ impl GarbageCollector {
     /// Keys may end as fast as they are written. So the next part follows soon if this one was large.
     pub(crate) fn drop_ended(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
         self.next_ended.take().into_iter().for_each(|timer| turn.timers.cancel(timer));
-        if self.config.plain_keys {
+        if self.config.plain_keys || self.config.follows_no_log() {
             return;
         }
         let dropped = replication.drop_ended(turn.now, KEYS_AT_ONCE);
@@ -362,10 +374,14 @@ impl GarbageCollector {
     }
 
     /// Starts the next step of the collector if it is due. Its distance from the end of the log needs no word of other nodes.
-    fn follow_log(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
+    pub(crate) fn follow_log(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
         let now = turn.now;
         let is_due = |steps: &&mut Sweeps| steps.is_due(now.elapsed) && !self.is_draining;
         let Some(steps) = self.collector.as_mut().filter(is_due) else { return };
+        // The node may have been frozen, and must compare its clock first. The end of the check-in starts the step.
+        if replication.lacks_check_in(now) {
+            return replication.renew_check_in(now);
+        }
         if replication.clock_off(now).is_some() {
             return self.swept(turn, replication, Upkeep::FollowLog, None);
         }

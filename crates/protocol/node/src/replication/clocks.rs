@@ -181,6 +181,10 @@ impl Replication {
     /// `None` until this incarnation has run for as long as outcomes are kept, because a wrong clock may have dated
     /// earlier outcomes.
     pub(crate) fn age_by(&self, now: Now) -> Option<u64> {
+        // Few such nodes run for that long. All commits of a shared store were dated by clocks that agreed with the store's.
+        if self.config.follows_no_log() {
+            return self.is_confirmed(now).then(|| self.corrected(now));
+        }
         let is_old = self.clocks.age(now) >= self.config.retry_window * 2;
         is_old.then(|| self.clocks.not_after(now))
     }
@@ -190,7 +194,9 @@ impl Replication {
     pub(crate) fn keys_forgotten_before(&mut self, now: Now) -> Timestamp {
         // On a shared store, a clock that is ahead would hide commits of other nodes.
         let is_right = !self.config.shares_store || self.is_confirmed(now);
-        if self.config.forgets_keys() && self.index.has_known_endings() && is_right {
+        // An ephemeral node collects the keys that other processes have deleted, and has hardly seen any.
+        let may_have_endings = self.index.has_known_endings() || self.config.is_ephemeral;
+        if self.config.forgets_keys() && may_have_endings && is_right {
             let before = self.config.superseded_before(self.ids_age_by(now));
             self.forgotten_before = self.forgotten_before.max(before);
         }

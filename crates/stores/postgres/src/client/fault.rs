@@ -87,6 +87,12 @@ impl Fault {
         Self { failure: Failure::Unknown(why), remedy: Remedy::Reconnect }
     }
 
+    /// The fault for a statement whose connection may have died without a sign.
+    pub fn silent() -> Self {
+        let why = "the connection to PostgreSQL is silent".to_owned();
+        Self { failure: Failure::Unknown(why), remedy: Remedy::Reconnect }
+    }
+
     /// The fault for a log with numbers that this server has not given yet.
     pub fn copied_log() -> Self {
         let why = "the commit log was copied from another PostgreSQL server".to_owned();

@@ -29,7 +29,7 @@ mod statements;
 mod tls;
 
 pub use address::{Address, UrlError};
-pub use open::{ConnectOptions, OpenError, open, open_to_read, probe};
+pub use open::{ConnectOptions, OpenError, open, open_ephemeral, open_to_read, probe};
 
 use fault::{Fault, Remedy};
 use session::Session;
@@ -108,6 +108,7 @@ impl Connected {
                 biased;
                 answer = self.run_and_repair(session, call) => answer,
                 () = self.sessions.until_replaced(session) => Err(Fault::replaced()),
+                () = self.sessions.until_presumed_dead(session, call) => Err(Fault::silent()),
             }
         });
         let answer = match select(running, pin!(sleep(OVERDUE))).await {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use tokio_postgres::Client;
 
 use aft_core::{NewerFormat, refuse_newer};
@@ -134,8 +135,35 @@ impl OpenError {
 pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
     let sessions = sessions(options)?;
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
+    prepare(options, &session.client, options.create).await?;
+    sessions.give_back(session);
+    Ok(server(sessions, &options.schema))
+}
+
+/// Opens the store for an ephemeral sidecar. If the tables are in order, that takes one round trip, and privileges are not
+/// checked. The sidecar upgrades no tables, because sidecars of the older format may still run.
+pub async fn open_ephemeral(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
+    let mut sessions = sessions(options)?;
+    sessions.is_ephemeral = true;
+    let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
+    let (client, schema) = (&session.client, &options.schema);
+    let asked = join(schema::format(client, schema), schema::may_amend(client, schema));
+    let found = tokio::time::timeout(options.timeout, asked).await;
+    if !matches!(found, Ok((Ok(FORMAT), Ok(None | Some(false))))) {
+        prepare(options, client, false).await?;
+    }
+    sessions.give_back(session);
+    Ok(server(sessions, schema))
+}
+
+/// Checks the tables, and creates, upgrades or amends them as far as that is allowed.
+async fn prepare(
+    options: &ConnectOptions,
+    client: &Client,
+    may_upgrade: bool,
+) -> Result<(), OpenError> {
     let schema = &options.schema;
-    let mut found = look(options, &session.client).await?;
+    let mut found = look(options, client).await?;
     if !options.address.redirected_by.is_empty() {
         let variables = options.address.redirected_by.join(" and ");
         tracing::warn!(
@@ -144,24 +172,20 @@ pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError>
         );
     }
     if !found.has_tables && options.create {
-        let created = session.client.batch_execute(&schema::sql(schema, found.has_schema)).await;
+        let created = client.batch_execute(&schema::sql(schema, found.has_schema)).await;
         // Another sidecar may have created the tables at the same time. Then this attempt has failed.
-        found = look(options, &session.client).await?;
+        found = look(options, client).await?;
         if !found.has_tables {
             created.map_err(|error| failed(options, error))?;
         }
     }
-    if found.has_tables && options.create {
-        upgrade(options, &session.client).await?;
-        found = look(options, &session.client).await?;
+    if found.has_tables && may_upgrade {
+        upgrade(options, client).await?;
+        found = look(options, client).await?;
     }
-    check(options, &session.client, &found).await?;
-    amend(options, &session.client).await?;
-    schema::raise_log_base(&session.client, schema)
-        .await
-        .map_err(|error| failed(options, error))?;
-    sessions.give_back(session);
-    Ok(server(sessions, schema))
+    check(options, client, &found).await?;
+    amend(options, client).await?;
+    schema::raise_log_base(client, schema).await.map_err(|error| failed(options, error))
 }
 
 /// Connects to the primary and checks the tables, for a command that only reads. Creates, upgrades and amends nothing.

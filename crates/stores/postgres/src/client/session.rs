@@ -46,6 +46,8 @@ pub(super) struct Session {
     pub is_read_committed: bool,
     /// The generation in which the session was made; see `Sessions::renew`.
     pub generation: u64,
+    /// Whether the session has waited for work. Its connection may have died meanwhile.
+    pub was_idle: bool,
     /// Whether the server has committed a transaction without the confirmation of its standbys, because an operator
     /// canceled the wait.
     is_unreplicated: Arc<AtomicBool>,
@@ -73,6 +75,7 @@ impl Session {
             is_read_only: row.try_get(2)?,
             is_read_committed: row.try_get(3)?,
             generation: 0,
+            was_idle: false,
             is_unreplicated,
             _closes_connection,
         })

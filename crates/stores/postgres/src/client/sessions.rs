@@ -10,6 +10,9 @@
 //!
 //! A slow server and a dead one look the same on one connection. So while a statement has no answer, one more connection
 //! searches for the primary. If another server answers, all sessions with the silent one are closed.
+//!
+//! A network may drop the connections of a frozen process without a sign. So an ephemeral sidecar soon gives up a silent session
+//! that was idle, and repeats the call in a new one. There, the call waits like any other.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::search::{First, Search};
 use super::session::{Peer, Route, Session};
 use crate::call::{Call, Failure};
+use crate::repeat::time_to_send;
 
 /// A session that was idle for this time is closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -33,6 +37,13 @@ const SILENCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_se
 /// Pause after a search that has found no primary. All statements use the result of a search for this time.
 const SEARCH_PAUSE: Duration = Duration::from_millis(500);
 
+/// How long an ephemeral sidecar waits in a session that was idle. Large calls get more time.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The same for the status, which is the first call after a freeze, and waits for nothing in the server.
+const STATUS_PATIENCE: Duration = Duration::from_millis(250);
+/// With fewer sessions, all kinds of calls share them.
+const SHARES: usize = 3;
+
 /// The result of a search that began because a server was silent.
 struct Searched {
     silent: Route,
@@ -43,6 +54,8 @@ struct Searched {
 /// All sessions; see the [module's documentation](self).
 pub(super) struct Sessions {
     pub search: Search,
+    /// Whether the process may be frozen.
+    pub is_ephemeral: bool,
     /// The server that the last new session has reached.
     primary: Mutex<Option<Peer>>,
     /// Held during a search that began because a server was silent.
@@ -59,20 +72,23 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
-    /// Makes at most `sessions_max` sessions at the same time, and at least 3.
+    /// Makes at most `sessions_max` sessions at the same time.
     pub fn new(search: Search, sessions_max: usize) -> Self {
         let reads = (sessions_max / 4).max(1);
         let commits = sessions_max.saturating_sub(reads + 1).max(1);
         let places = |count| Arc::new(Semaphore::new(count));
+        let common = (sessions_max < SHARES).then(|| places(sessions_max.max(1)));
+        let share = |count| common.clone().unwrap_or_else(|| places(count));
         Self {
             search,
+            is_ephemeral: false,
             primary: Mutex::default(),
             searched: tokio::sync::Mutex::default(),
             idle: Mutex::default(),
             generation: AtomicU64::new(0),
-            commits: places(commits),
-            reads: places(reads),
-            background: places(1),
+            commits: share(commits),
+            reads: share(reads),
+            background: share(1),
             overdue: places(sessions_max.max(3)),
             confirmations: Semaphore::new(CONFIRMATIONS_MAX),
         }
@@ -122,7 +138,8 @@ impl Sessions {
     }
 
     /// Keeps a session for the next call.
-    pub fn give_back(&self, session: Session) {
+    pub fn give_back(&self, mut session: Session) {
+        session.was_idle = true;
         let now = Instant::now();
         let mut idle = self.idle.lock();
         idle.retain(|(_, since)| now.duration_since(*since) < IDLE_MAX);
@@ -157,6 +174,17 @@ impl Sessions {
             self.idle.lock().clear();
         }
         Ok(session)
+    }
+
+    /// Returns when an ephemeral sidecar gives up a call that has no answer.
+    pub async fn until_presumed_dead(&self, session: &Session, call: &Call) {
+        if !self.is_ephemeral || !session.was_idle {
+            return std::future::pending().await;
+        }
+        match call {
+            Call::Status => sleep(STATUS_PATIENCE).await,
+            _ => sleep(PATIENCE + time_to_send(call)).await,
+        }
     }
 
     /// Returns when the primary answers elsewhere than in this session, which has no answer meanwhile.

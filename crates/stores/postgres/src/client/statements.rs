@@ -294,10 +294,16 @@ const USAGE: &str = "
     ) AS of_outcomes, (
         SELECT (pg_total_relation_size('aft.versions') + pg_total_relation_size('aft.outcomes'))::bigint AS bytes
     ) AS of_files";
-const STATUS: &str = "
-    SELECT (extract(epoch FROM clock_timestamp()) * 1000000000)::bigint, pg_is_in_recovery(),
+const STATUS: &str = concat!(
+    "SELECT (extract(epoch FROM clock_timestamp()) * 1000000000)::bigint, pg_is_in_recovery(),
         current_setting('transaction_read_only')::boolean, NOT current_setting('fsync')::boolean,
-        coalesce((SELECT format FROM aft.store), 0)::bigint";
+        coalesce((SELECT format FROM aft.store), 0)::bigint, coalesce((SELECT log_base FROM aft.store), 0) + ",
+    primary!(),
+    ", coalesce((
+            SELECT (SELECT max(entry) FROM aft.outcomes) >= log_base + pg_snapshot_xmax(pg_current_snapshot())::text::bigint
+            FROM aft.store
+        ), false)"
+);
 
 /// A parameter of a statement, with its type.
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
@@ -636,6 +642,8 @@ fn status(row: &Row) -> Result<Reply, Fault> {
         is_read_only: row.try_get(2)?,
         is_volatile: row.try_get(3)?,
         format: number(row, 4)?,
+        history: number(row, 5)?,
+        is_log_copied: row.try_get(6)?,
     }))
 }
 

@@ -187,7 +187,9 @@ impl Tables {
             }
             Call::Usage => Reply::Usage(self.usage()),
             Call::Status => {
-                Reply::Status(Status { wall_ns: now_ns.cast_unsigned(), ..Status::default() })
+                let wall_ns = now_ns.cast_unsigned();
+                let history = self.primary.0.cast_unsigned();
+                Reply::Status(Status { wall_ns, history, ..Status::default() })
             }
         })
     }

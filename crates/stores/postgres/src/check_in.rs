@@ -1,0 +1,24 @@
+//! The [check-in](aft_storage::Storage::check_in) of an ephemeral sidecar. It takes one statement.
+
+use aft_core::refuse_newer;
+use aft_storage::{ClockReading, Storage, StorageError};
+
+use crate::{FORMAT, PostgresStore};
+
+impl PostgresStore {
+    pub(crate) async fn read_status(&self) -> Result<ClockReading, StorageError> {
+        let asked = self.server.runtime.since_boot();
+        let status = self.ask_status().await?;
+        let slack = self.server.runtime.since_boot().saturating_sub(asked);
+        refuse_newer(status.format, FORMAT.unsigned_abs().into(), || "PostgreSQL".to_owned())?;
+        if status.is_standby || status.is_log_copied {
+            // A read of the log leaves a standby, renumbers a copied log, and notes the history afterwards.
+            self.log_end().await?;
+        } else {
+            self.histories.note(status.history);
+        }
+        let reading = ClockReading { wall_ns: status.wall_ns, slack };
+        self.note_status(status);
+        Ok(reading)
+    }
+}
