@@ -16,6 +16,7 @@ nav:
       - Guarantees: docs/guarantees.md
   - Use:
       - The clients: docs/clients.md
+      - Without a daemon: docs/library.md
       - Python: python/README.md
       - TypeScript: docs/typescript.md
       - Rust: docs/rust.md

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from aft._lock import Lock
     from aft._maps import Map
     from aft._protocol.sidecar import SidecarInfo
+    from aft._start import start
     from aft._transport.targets import Credentials
     from aft.client import Client
     from aft.codecs import BYTES, JSON, MSGPACK, NUMPY, PICKLE, TEXT, Codec
@@ -101,6 +102,7 @@ __all__ = [
     "base_of",
     "default_client",
     "new_id",
+    "start",
     "transactional",
     "use",
 ]
@@ -112,6 +114,7 @@ _HOMES = {
     "_lock": ("Lock",),
     "_maps": ("Map",),
     "_protocol.sidecar": ("SidecarInfo",),
+    "_start": ("start",),
     "_transport.targets": ("Credentials",),
     "client": ("Client",),
     "codecs": ("BYTES", "JSON", "MSGPACK", "NUMPY", "PICKLE", "TEXT", "Codec"),

@@ -128,7 +128,8 @@ def _dags(terminal: Terminal) -> Iterator[None]:
 @_page("README.md")
 def _readme(terminal: Terminal) -> Iterator[None]:
     yield
-    assert terminal.succeed("aft get alice bob").split() == ["90", "115"]
+    terminal.python("assert client.get_many(['alice', 'bob']) == {'alice': b'90', 'bob': b'110'}")
+    assert terminal.succeed("aft get bob").split() == ["5"]
 
 
 @_page("docs/python-api.md")

@@ -10,6 +10,7 @@ from aft._maps import AsyncMap
 from aft.aio._client import AsyncClient
 from aft.aio._decorator import AsyncTransactional, default_client, transactional
 from aft.aio._lock import AsyncLock
+from aft.aio._start import start
 from aft.aio._transaction import AsyncTransaction
 
 __all__ = [
@@ -19,5 +20,6 @@ __all__ = [
     "AsyncTransaction",
     "AsyncTransactional",
     "default_client",
+    "start",
     "transactional",
 ]

@@ -1,0 +1,175 @@
+"""A sidecar that runs as a child of this process: the program ``aft child``.
+
+The program chooses its directory, joins other sidecars, and ends when its standard input is closed.
+This module imports little, so that the child starts while Python still imports the client.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import select
+import subprocess
+import sys
+from collections.abc import Iterable
+from typing import Any
+
+from aft.errors import AftError, InvalidRequest, SidecarUnavailable, StoreUnavailable, WrongType
+
+PROGRAM_VARIABLE = "AFT_BIN"
+
+_LAYER_DIR = "/opt/bin"
+"""Where a layer of AWS Lambda has its programs."""
+
+_USAGE_STATUS = 64
+"""The exit status of the child after a wrong URL or option."""
+
+_EXIT_S = 5.0
+"""Longest wait for the end of the child, in seconds."""
+
+_READY = re.compile("ready ipc=(.*?) storage=")
+_INSTALL = (
+    "install the program with `pip install .` at the root of the repository (docs/install.md), "
+    f"or name it in {PROGRAM_VARIABLE}"
+)
+
+_unreaped: list[_Process] = []
+
+
+class _Process(subprocess.Popen[bytes]):
+    """A child that ends by itself when its pipes are closed."""
+
+    def let_go(self) -> None:
+        """Close the pipes, and collect the exit statuses of the children that have ended."""
+        for pipe in (self.stdin, self.stdout):
+            if pipe is not None:
+                pipe.close()
+        _unreaped[:] = [one for one in {*_unreaped, self} if one.poll() is None]
+
+    def __del__(self, *_: Any, **__: Any) -> None:
+        # The interpreter may be at its end, or the program may not have started.
+        with contextlib.suppress(Exception):
+            self.let_go()
+
+
+class Child:
+    """Starts the sidecar of one store, any number of times."""
+
+    def __init__(
+        self,
+        url: str | os.PathLike[str],
+        program: str | os.PathLike[str] | None,
+        flags: Iterable[str],
+    ) -> None:
+        self._url = _store_of(url)
+        self._flags = _checked_flags(flags)
+        self._program = _find_program(program)
+        self._process: _Process | None = None
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_process": None}
+
+    def launch(self, directory: str | None = None) -> None:
+        """Start the program. `wait_until_ready` must follow."""
+        if self._process is not None:
+            self._process.let_go()
+        is_named = any(flag.startswith("--ipc-dir") for flag in self._flags)
+        place = [] if directory is None or is_named else ["--ipc-dir", directory]
+        command = [self._program, "child", *place, *self._flags]
+        try:
+            self._process = _Process(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        except OSError as error:
+            raise _without_program(f"the program {self._program} cannot be started: {error}") from None
+        assert self._process.stdin is not None
+        # No process list shows the input. A child that has ended already tells the cause in its output.
+        with contextlib.suppress(BrokenPipeError):
+            self._process.stdin.write(os.fsencode(self._url) + b"\n")
+
+    def wait_until_ready(self) -> str:
+        """Give the directory in which a sidecar serves now, or raise with the cause."""
+        process = self._process
+        assert process is not None
+        assert process.stdout is not None
+        try:
+            line = os.fsdecode(process.stdout.readline())
+            if (ready := _READY.match(line)) is None:
+                raise self._failure(line + os.fsdecode(process.stdout.read()), process.wait())
+            if line.endswith(" joined\n"):
+                process.wait()
+        except BaseException:
+            process.let_go()
+            raise
+        return ready[1]
+
+    def _failure(self, output: str, status: int) -> AftError:
+        if not output:
+            return _without_program(
+                f"{self._program} has ended with status {status} before it was ready; "
+                "aft.start needs version 0.4.0 or newer"
+            )
+        error = (InvalidRequest if status == _USAGE_STATUS else StoreUnavailable)(output.strip())
+        error.reason, error.hint = "start", "check the URL and the flags of aft.start"
+        return error
+
+    def end(self) -> None:
+        """Let the sidecar end, and wait for that. It stays while other processes use it."""
+        process, self._process = self._process, None
+        if process is None or process.stdin is None or process.stdout is None or process.stdout.closed:
+            return
+        # In a forked process, the child counts as ended.
+        if process.poll() is None:
+            # Forked processes keep the pipe open, so its end would not arrive.
+            with contextlib.suppress(BrokenPipeError):
+                process.stdin.write(b"\n")
+            # The output ends with the child. A child that stays for other clients says so.
+            output = select.poll()
+            output.register(process.stdout, select.POLLIN)
+            if output.poll(_EXIT_S * 1000) and not process.stdout.read(1):
+                process.wait()
+        process.let_go()
+
+
+def _store_of(url: str | os.PathLike[str]) -> str:
+    """No error repeats the URL, which may hold a password."""
+    if not isinstance(url, (str, os.PathLike)):
+        raise WrongType(f"start takes the URL of a store or a directory, not {type(url).__name__}")
+    text = os.fsdecode(url)
+    if not text.strip():
+        raise InvalidRequest("start takes the URL of a store or a directory, not an empty text")
+    if any(character in text for character in "\r\n\0"):
+        raise InvalidRequest("the URL of the store has a carriage return, a line feed or a NUL")
+    if "://" in text:
+        return text.strip()
+    # A `pathlib.Path` has dropped one of the two slashes.
+    if re.match("(postgres|postgresql|rediss?):", text):
+        raise InvalidRequest("the URL of the store must be a str with :// after its scheme")
+    # The working directory may change before a restart.
+    return os.path.abspath(os.path.expanduser(text))
+
+
+def _checked_flags(flags: Iterable[str]) -> tuple[str, ...]:
+    listed = tuple(flags)
+    if isinstance(flags, str) or not all(isinstance(flag, str) for flag in listed):
+        raise WrongType('flags must be a list of str, such as ["--log", "info"]')
+    return listed
+
+
+def _find_program(given: str | os.PathLike[str] | None) -> str:
+    """Give the absolute path of the program. The one that came with this package is first."""
+    name = os.fsdecode(given or os.environ.get(PROGRAM_VARIABLE) or "aft")
+    packages = os.path.dirname(os.path.dirname(__file__))
+    # `pip install --target` puts programs into `bin` beside the packages.
+    own = [os.path.dirname(sys.executable or ""), os.path.join(packages, "bin")]
+    directories = ["."] if os.sep in name else [*own, *os.get_exec_path(), _LAYER_DIR]
+    for directory in filter(None, directories):
+        path = os.path.abspath(os.path.join(directory, name))
+        if os.path.isfile(path) and os.access(path, os.X_OK):
+            return path
+    raise _without_program(f"the program {name} was not found")
+
+
+def _without_program(why: str) -> SidecarUnavailable:
+    error = SidecarUnavailable(why)
+    error.reason, error.hint = "no_program", _INSTALL
+    return error

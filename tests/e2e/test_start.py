@@ -1,0 +1,181 @@
+"""`aft.start`: a sidecar as the child of a Python process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import pickle
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import aft
+import aft.aio
+import pytest
+
+from children import STORES, Stores, is_alive, line_of, python, server_of
+from daemon import BINARY, until
+from ports import free_port
+from redis_server import Redis
+
+SERVING = """
+import sys, aft
+client = aft.start(sys.argv[1])
+with client.transaction() as txn:
+    txn.put("never", txn.get("never") or b"committed")
+    print(client._driver.transport.address)
+    for line in sys.stdin:
+        print(client.increment("count", 1))
+"""
+
+FORKING = """
+import ctypes, os, signal, sys, aft
+client = aft.start(sys.argv[1])
+client.increment("count", 1)
+lock_file = client._driver.transport.address + "/.aft.lock"
+# uWSGI forks without Python's hooks.
+for fork in (os.fork, ctypes.PyDLL(None).fork):
+    os.kill(int(open(lock_file).read()), signal.SIGKILL)
+    workers = []
+    for _ in range(3):
+        if not (worker := fork()):
+            for _ in range(5):
+                client.run(lambda txn: txn.increment("count", 1))
+            client.close()
+            os._exit(0)
+        workers.append(worker)
+    assert [os.waitpid(worker, 0)[1] for worker in workers] == [0, 0, 0]
+    print(int(client.get("count")))
+print(int(open(lock_file).read()))
+"""
+
+
+@pytest.fixture(autouse=True)
+def program(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AFT_BIN", BINARY)
+    # These name another sidecar.
+    monkeypatch.setenv("AFT_IPC_DIR", "http://127.0.0.1:1")
+    monkeypatch.setenv("AFT_ADMIN", "127.0.0.1:1")
+
+
+def directory_of(client: Any) -> str:
+    return str(client._driver.transport.address)
+
+
+def kill_child(client: Any) -> None:
+    child = server_of(directory_of(client))
+    os.kill(child, signal.SIGKILL)
+    until(lambda: not is_alive(child))
+
+
+@pytest.mark.parametrize("kind", STORES)
+def test_the_child_is_started_again_and_ends_with_its_client(kind: str, stores: Stores) -> None:
+    url = stores.url(kind)
+    with aft.start(url, codec=aft.JSON) as client:
+        client.put("key", [1])
+        kill_child(client)
+        with ThreadPoolExecutor(4) as threads:
+            assert list(threads.map(client.get, ["key"] * 8)) == [[1]] * 8
+        kill_child(client)
+        with client.transaction() as txn:
+            txn.put("key", [2])
+        child, copy = server_of(directory_of(client)), pickle.dumps(client)
+    until(lambda: not is_alive(child))
+    assert not Path(directory_of(client)).exists()
+    with pytest.raises(aft.InvalidRequest, match="closed"):
+        client.get("key")
+    with pickle.loads(copy) as again:
+        assert again.get("key") == [2]
+
+
+def test_an_asyncio_client_starts_its_child_again(place: Path) -> None:
+    async def use() -> None:
+        async with await aft.aio.start(place / "data") as client:
+            await client.put("key", b"value")
+            kill_child(client)
+            assert await asyncio.gather(*(client.get("key") for _ in range(8))) == [b"value"] * 8
+
+    asyncio.run(use())
+
+
+def test_the_child_outlives_an_interrupt_and_ends_with_a_killed_parent(place: Path) -> None:
+    with python(SERVING, str(place / "data")) as parent:
+        child = server_of(line_of(parent))
+        os.kill(child, signal.SIGINT)
+        assert line_of(parent, after="") == "1"
+        assert is_alive(child)
+    until(lambda: not is_alive(child))
+
+
+def test_a_second_process_joins_the_sidecar_of_an_embedded_store(place: Path) -> None:
+    (place / "link").symlink_to("data")
+    with python(SERVING, str(place / "data")) as first:
+        directory = line_of(first)
+        child = server_of(directory)
+        with aft.start(place / "link") as client, client.transaction() as txn:
+            assert directory_of(client) == directory
+            txn.put("key", b"value")
+            first.kill()
+            first.wait()
+            assert txn.get("never") is None
+    until(lambda: not is_alive(child))
+
+
+@pytest.mark.parametrize("kind", ["postgres", "embedded"])
+def test_forked_workers_share_the_child_and_start_it_again(kind: str, stores: Stores) -> None:
+    with python(FORKING, stores.url(kind)) as server:
+        assert [line_of(server), line_of(server)] == ["16", "31"]
+        child = int(line_of(server))
+    until(lambda: not is_alive(child))
+
+
+def test_no_password_shows(stores: Stores, capfd: pytest.CaptureFixture[str]) -> None:
+    redis = Redis(stores.place).start()
+    stores.stack.callback(redis.kill)
+    redis.cli("CONFIG", "SET", "requirepass", "right-secret")
+    with aft.start(redis.url.replace("//", "//:right-secret@"), flags=["--log", "debug"]) as client:
+        client.put("key", b"value")
+        child = Path(f"/proc/{server_of(directory_of(client))}")
+        shown = [(child / "cmdline").read_text(), (child / "environ").read_text(), repr(client)]
+    for url, kind, cause in [
+        (redis.url.replace("//", "//:wrong-secret@"), aft.StoreUnavailable, "(?i)password"),
+        (stores.postgres.url_of("nobody:wrong-secret"), aft.StoreUnavailable, "does not exist"),
+        (f"postgres://u:wrong-secret@127.0.0.1:{free_port()}/db", aft.StoreUnavailable, "refused"),
+        ("redis://:wrong-secret#@127.0.0.1", aft.InvalidRequest, "not valid"),
+        ("mysql://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "a store is postgres://"),
+        ("u:wrong-secret@127.0.0.1/db", aft.InvalidRequest, "no scheme"),
+    ]:
+        with pytest.raises(kind, match=cause) as raised:
+            aft.start(url)
+        shown.append(str(raised.value))
+    assert "-secret" not in "".join([*shown, *capfd.readouterr()])
+
+
+def test_errors_say_what_to_do(stores: Stores) -> None:
+    url = stores.url("postgres")
+    with pytest.raises(aft.SidecarUnavailable, match="pip install"):
+        aft.start(url, program=stores.place / "aft")
+    with pytest.raises(aft.InvalidRequest, match="--no-such-flag"):
+        aft.start(url, flags=["--no-such-flag"])
+    stores.postgres.sql("CREATE ROLE guest LOGIN")
+    with pytest.raises(aft.StoreUnavailable, match="permission denied"):
+        aft.start(stores.postgres.url_of("guest"))
+
+
+def test_short_lived_children_collect_the_garbage(stores: Stores) -> None:
+    url = stores.url("postgres")
+    flags = ["--txn-lifetime=0.5s", "--txn-timeout=0.5s", "--clock-bound=0.5s", "--retry-window=5s"]
+    with aft.start(url, flags=["--collect-garbage=false"]) as client:
+        for number in range(20):
+            client.put_many({"kept": b"%d" % number, "deleted": b""})
+        client.delete("deleted")
+
+    def is_collected() -> bool:
+        with aft.start(url, flags=flags) as client, contextlib.suppress(aft.RetryableError):
+            assert client.get("kept") == b"19"
+        versions = "SELECT count(*) FROM aft.versions WHERE key IN ('kept', 'deleted')"
+        return stores.postgres.sql(versions) == "1"
+
+    until(is_collected, 60)
