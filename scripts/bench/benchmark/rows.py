@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 
-from benchmark import memory, on_disk, on_redis, waits, ways_in
+from benchmark import cold_start, memory, on_disk, on_redis, waits, ways_in
 from benchmark.figure import Figure
 from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis
 from benchmark.rig import Rig
@@ -29,6 +29,7 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         waits.watch,
         waits.idle_watches,
         waits.lock,
+        cold_start.cold_start,
         ways_in.get,
         ways_in.large,
         ways_in.grpc_transfer,
