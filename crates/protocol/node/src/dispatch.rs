@@ -109,6 +109,7 @@ impl Parts {
             Event::LogSkipped => replication.skip_log(turn.now, None),
             Event::LogScanStarted => {
                 replication.log_scan_started(turn.now.elapsed);
+                replication.check_in_started(turn.now);
                 garbage.grace_periods.log_scan_started(turn.now.elapsed);
             }
             Event::LogScanFinished => {

@@ -41,7 +41,7 @@ impl Replication {
             self.log_scans.is_reloading = false;
             self.doubt_before(turn, began);
             if self.config.follows_no_log() {
-                self.checked_in(turn.now, began);
+                self.checked_in(turn.now);
             }
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Replication, nanos};
 use crate::{Now, Refusal};
 use aft_core::{Key, ReadSet, Timestamp, Write};
+use aft_storage::StorageError;
 
 impl Replication {
     /// Assigns the timestamp of a commit. The timestamp is greater than that of every version that the transaction
@@ -18,6 +19,11 @@ impl Replication {
         latest_versions: Timestamp,
     ) -> Result<Timestamp, Refusal> {
         if let Some(off) = self.clock_off(now) {
+            // After a freeze, the reading of the store's clock may be the wrong one. The next attempt waits for a new reading.
+            if self.lacks_check_in(now) {
+                let why = "this sidecar was frozen during the commit, or its clock was set";
+                return Err(Refusal::Storage(StorageError::Refused(why.to_owned())));
+            }
             return Err(Refusal::ClockSkew(off));
         }
         let read = reads.map(ReadSet::newest).unwrap_or_default();

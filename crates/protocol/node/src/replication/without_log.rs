@@ -30,17 +30,22 @@ const OVERDUE: u32 = 4;
 pub(super) struct WithoutLog {
     /// When the last check-in has ended.
     checked_in: Option<Now>,
+    /// When the running check-in has begun.
+    began: Option<Now>,
     /// Number of events since the index was empty.
     events: u32,
 }
 
 impl WithoutLog {
-    /// Whether the last check-in is younger than `age`. A freeze may show on only one of the two clocks.
+    /// Whether the last check-in is younger than `age`.
     fn has_checked_in_within(&self, now: Now, age: Duration) -> bool {
-        self.checked_in.is_some_and(|then| {
-            now.elapsed < then.elapsed + age && now.wall_ns.abs_diff(then.wall_ns) < nanos(age)
-        })
+        self.checked_in.is_some_and(|then| is_younger(then, now, age))
     }
+}
+
+/// A freeze may show on only one of the two clocks.
+fn is_younger(then: Now, now: Now, age: Duration) -> bool {
+    now.elapsed < then.elapsed + age && now.wall_ns.abs_diff(then.wall_ns) < nanos(age)
 }
 
 impl Replication {
@@ -89,9 +94,13 @@ impl Replication {
         }
     }
 
-    /// Handles the end of a check-in that began at `began`.
-    pub(super) fn checked_in(&mut self, now: Now, began: Duration) {
-        if now.elapsed < began + TAKES_MAX {
+    pub(crate) fn check_in_started(&mut self, now: Now) {
+        self.without_log.began = Some(now);
+    }
+
+    /// Handles the end of a check-in.
+    pub(super) fn checked_in(&mut self, now: Now) {
+        if self.without_log.began.take().is_some_and(|began| is_younger(began, now, TAKES_MAX)) {
             self.without_log.checked_in = Some(now);
         } else {
             self.without_log.checked_in = None;
