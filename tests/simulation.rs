@@ -5,6 +5,7 @@
 
 mod cache;
 mod door;
+mod ephemeral;
 mod features;
 
 use aft_sim::{Counts, Flaw, Options, Report, StoreKind};

@@ -65,6 +65,16 @@ impl WallClock {
         self.wrong.is_some()
     }
 
+    /// Lets the clock miss a time, unless that would make it wrong. Returns whether it does.
+    pub(super) fn stand_still(&mut self, time: Duration, elapsed: Duration) -> bool {
+        let missed_ns = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
+        let stays_right = self.ahead_ns(elapsed).saturating_sub(missed_ns).abs() < RIGHT_NS / 2;
+        if stays_right {
+            self.offset_ns -= missed_ns;
+        }
+        stays_right
+    }
+
     fn set(&mut self, offset_ns: i64, drift_ppm: i64, elapsed: Duration) {
         if self.ahead_ns(elapsed).abs() > RIGHT_NS {
             self.wrong = Some(elapsed);

@@ -18,6 +18,7 @@
 //! - A node crashes between any two effects, and restarts with another incarnation and another wall clock.
 //! - A process crashes while it opens its store or reads the log.
 //! - A node freezes for longer than any timeout, and goes on without noticing.
+//! - Ephemeral nodes run beside resident ones: see `ephemeral.rs`.
 //! - A node is drained and ends.
 //! - Clocks drift, or are wrong by hours or years.
 //! - Messages between nodes are lost, late, overtaken or repeated. Nodes are cut off from each other.
@@ -39,11 +40,13 @@ mod counts;
 pub mod disk;
 mod disturb;
 mod door;
+mod ephemeral;
 mod failover;
 mod fault_profile;
 mod features;
 mod flawed;
 mod forgetting;
+mod freezes;
 pub mod history;
 pub mod judge;
 mod manager;
@@ -88,6 +91,9 @@ pub struct Options {
     /// each seed does
     #[arg(long, value_enum, conflicts_with = "doors")]
     pub feature: Option<Feature>,
+    /// Make some or all nodes ephemeral. They are frozen often, and start as copies of one memory snapshot
+    #[arg(long)]
+    pub ephemeral: bool,
     /// Number of requests in each run, over all clients
     #[arg(long, value_name = "N", default_value_t = Self::default().requests)]
     pub requests: usize,
@@ -133,6 +139,9 @@ impl Options {
             return Err(
                 "--store embedded needs --nodes 1, because nodes cannot share an embedded store",
             );
+        }
+        if self.ephemeral && !matches!(self.store, StoreKind::Postgres | StoreKind::Redis) {
+            return Err("--ephemeral needs --store postgres or --store redis");
         }
         if self.doors && self.flaw.is_some_and(|flaw| !flaw.is_of_door()) {
             return Err(
@@ -231,6 +240,10 @@ pub enum Flaw {
     ReadsWithoutStandby,
     /// On PostgreSQL, the log is read without a wait for the synchronous standby.
     FollowsWithoutStandby,
+    /// With `--ephemeral`, nodes answer reads from their version index.
+    TrustsIndex,
+    /// With `--ephemeral`, the copies of a snapshot keep its seeds.
+    KeepsSeeds,
     /// The store does not check the guards of commits.
     Unguarded,
     /// A guard asks only whether the key has a newer version, so it passes if the store has lost the version that was read.
@@ -328,6 +341,7 @@ impl Default for Options {
             clients: 5,
             dag: false,
             doors: false,
+            ephemeral: false,
             feature: None,
             keys: 5,
             requests: 400,

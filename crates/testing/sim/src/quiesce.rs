@@ -66,6 +66,7 @@ impl World<'_> {
 
     /// Waits until running requests have ended, and abandoned transactions have expired.
     pub(super) fn come_to_rest(&mut self) {
+        self.wait_for_thaws();
         let end = self.elapsed + QUIESCENCE;
         // A node cannot follow the log while it waits for an answer that never comes.
         if let Some(hung) = self.last_hung_call {
@@ -214,7 +215,7 @@ impl World<'_> {
     fn look_for_garbage(&mut self) {
         let is_alone = self.sites.len() == 1 && self.follows_log();
         // A node that died is not in the manager's list, so other nodes treat it as a stranger.
-        let knows_nobody = is_alone || self.faults.has_manager;
+        let knows_nobody = is_alone || self.faults.has_manager || self.has_ephemerals();
         // The store may execute a request minutes after it reported a failure. The result is garbage then.
         while self.is_commit_under_way() {
             self.advance(Duration::from_secs(1));
@@ -252,7 +253,7 @@ impl World<'_> {
             true => self.newest.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
             false => self.live_keys(),
         };
-        for number in 0..self.sites.len() {
+        for number in (0..self.sites.len()).take(self.ephemerals.first) {
             let status = self.sites[number].node.as_ref().map(aft_node::Node::status);
             if let Some(status) = status.filter(|status| status.versions > status.keys) {
                 self.broken("garbage is collected", format!("node {} has {status:?}", number + 1));

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::backend::{Process, Request};
 use super::clock::{CLOCK_BOUND, WallClock};
-use super::door::DoorEvent;
 use super::history::LogicalTime;
 use super::network::address;
 use super::world::{SimEvent, Workload, World};
@@ -68,13 +67,15 @@ pub(super) struct Site {
     pub(super) incarnation: u64,
     pub(super) clock: WallClock,
     /// Requests without an answer yet, each with its arrival time and its promised answer time.
-    open: BTreeMap<RequestId, (Duration, Duration)>,
+    pub(super) open: BTreeMap<RequestId, (Duration, Duration)>,
     /// Position up to which the node has followed the store's log.
     pub(super) position: LogPosition,
     /// Time of the last failover of the store in memory that the node knows of.
     pub(super) failed_over: LogicalTime,
     /// The events that wait for a frozen node. `None` while the node runs.
-    frozen: Option<Vec<SimEvent>>,
+    pub(super) frozen: Option<Vec<SimEvent>>,
+    /// How much of its freezes the clock of the elapsed time has not counted.
+    pub(super) hidden_time: Duration,
     /// Whether the node has died for ever.
     pub(super) is_removed: bool,
     /// Whether the node is drained and must begin nothing new.
@@ -98,6 +99,7 @@ impl Site {
             position: LogPosition::default(),
             failed_over: 0,
             frozen: None,
+            hidden_time: Duration::ZERO,
             is_removed: false,
             drains: false,
             guards: false,
@@ -114,7 +116,8 @@ impl Site {
         let tick = self.node.as_ref().and_then(Node::next_deadline).map(|at| (at, Due::Tick));
         let wake = self.process.as_ref().and_then(Process::next_timer).map(|at| (at, Due::Wake));
         let door = self.node.as_ref().and(self.door.as_ref()).and_then(Door::next_deadline);
-        tick.into_iter().chain(wake).chain(door.map(|at| (at, Due::Door))).min()
+        let (at, due) = tick.into_iter().chain(wake).chain(door.map(|at| (at, Due::Door))).min()?;
+        Some((at.saturating_add(self.hidden_time), due))
     }
 
     /// The node with its door, unless the node is dead or frozen.
@@ -146,7 +149,7 @@ impl World<'_> {
 
     pub(super) fn now(&self, site: usize) -> Now {
         let wall_ns = self.sites[site].clock.read(self.elapsed);
-        Now { wall_ns, elapsed: self.elapsed }
+        Now { wall_ns, elapsed: self.elapsed.saturating_sub(self.sites[site].hidden_time) }
     }
 
     pub(super) fn incarnation(&self, site: usize) -> u64 {
@@ -161,6 +164,7 @@ impl World<'_> {
         self.draw_clock(number);
         let site = &mut self.sites[number];
         (site.incarnation, site.frozen, site.drains) = (self.incarnations, None, false);
+        site.hidden_time = Duration::ZERO;
         if self.service.is_some() {
             return self.start_process(number);
         }
@@ -274,7 +278,8 @@ impl World<'_> {
             ..NodeConfig::default()
         };
         let consistency = self.steps.counting((self.consistency)(), self.options.flaw);
-        let mut node = Node::new(config, consistency, self.rng.u64(..));
+        let (config, seed) = self.start_of(number, config);
+        let mut node = Node::new(config, consistency, seed);
         let now = self.now(number);
         for commit in commits {
             node.load(now, commit);
@@ -284,7 +289,7 @@ impl World<'_> {
             node.distrust_log();
         }
         if self.workload == Workload::Door {
-            let door = Door::new(aft_door::Config::default(), &node, self.rng.u64(..));
+            let door = Door::new(aft_door::Config::default(), &node, self.seed_of_door(number));
             self.sites[number].door = Some(door);
         }
         self.sites[number].node = Some(node);
@@ -293,7 +298,7 @@ impl World<'_> {
         }
         self.introduce_manager(number, incarnation);
         if self.sites.len() > 1 {
-            let event = Event::Members((0..self.sites.len()).map(address).collect());
+            let event = Event::Members(self.residents());
             let slow = self.rng.u32(0..10) == 0;
             let delay = Duration::from_micros(self.rng.u64(..if slow { 2_000_000 } else { 500 }));
             self.schedule(
@@ -374,8 +379,12 @@ impl World<'_> {
     }
 
     pub(super) fn handle(&mut self, number: usize, event: Event) {
-        let branch = ticket_of(&event).and_then(|request_id| self.clients.branch_of(request_id));
-        self.handle_asked_at(number, self.elapsed, branch, event);
+        if self.has_no_port_for(number, &event) {
+            return;
+        }
+        let ticket = ticket_of(&event).inspect(|_| self.reseed(number));
+        let branch = ticket.and_then(|request_id| self.clients.branch_of(request_id));
+        self.handle_asked_at(number, self.now(number).elapsed, branch, event);
         self.run_door(number);
     }
 
@@ -440,9 +449,13 @@ impl World<'_> {
             self.act(number, effect);
         }
         if dies {
-            self.crash(number);
-        } else if self.rng.f64() < self.faults.freeze * weight {
+            return self.crash(number);
+        }
+        self.check_in_if_wanted(number);
+        if self.rng.f64() < self.faults.freeze * weight {
             self.freeze(number);
+        } else {
+            self.freeze_by_platform(number, weight);
         }
     }
 
@@ -458,6 +471,9 @@ impl World<'_> {
                 self.note_answered(number, request_id);
                 if matches!(answer, ClientReply::Started(_)) && self.sites[number].drains {
                     self.broken("a node that drains begins nothing", format!("{request_id:?}"));
+                }
+                if let ClientReply::Started(attempt) = &answer {
+                    self.note_started(number, attempt);
                 }
                 if Door::owns(request_id) {
                     return self.answer_door(number, request_id, answer);
@@ -589,48 +605,6 @@ impl World<'_> {
         };
         let late = |rng: &mut Rng| Duration::from_micros(rng.u64(0..LATEST_US));
         self.put_off(is_write, |rng| rng.bool().then(|| late(rng)));
-    }
-
-    /// Freezes a node, often for longer than any of its timeouts.
-    fn freeze(&mut self, number: usize) {
-        self.note(number, 0, &"freeze");
-        self.report.freezes += 1;
-        self.report.counts.note("node: freezes");
-        let site = &mut self.sites[number];
-        let incarnation = site.incarnation;
-        site.frozen = Some(Vec::new());
-        let most = if self.rng.bool() { 500 } else { 15_000 };
-        let delay = Duration::from_millis(self.rng.u64(1..most));
-        self.schedule(delay, SimEvent::Thaw { site: number, incarnation });
-    }
-
-    pub(super) fn thaw(&mut self, number: usize) {
-        self.note(number, 0, &"thaw");
-        let site = &mut self.sites[number];
-        // Requests whose time ran out while the node was frozen get new time to be answered.
-        site.open.values_mut().for_each(|(since, _)| *since = (*since).max(self.elapsed));
-        for sim_event in site.frozen.take().unwrap_or_default() {
-            self.schedule(Duration::ZERO, sim_event);
-        }
-        self.run_door(number);
-    }
-
-    /// Keeps the events of a frozen node until it goes on.
-    pub(super) fn hold_if_frozen(&mut self, sim_event: SimEvent) -> Option<SimEvent> {
-        let (SimEvent::Arrive { site, .. }
-        | SimEvent::Answered { site, .. }
-        | SimEvent::Follow { site, .. }
-        | SimEvent::Door(DoorEvent::Call { site, .. })) = &sim_event
-        else {
-            return Some(sim_event);
-        };
-        match &mut self.sites[*site].frozen {
-            Some(held) => {
-                held.push(sim_event);
-                None
-            }
-            None => Some(sim_event),
-        }
     }
 
     pub(super) fn look_for_unanswered(&mut self) {

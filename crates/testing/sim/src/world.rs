@@ -16,6 +16,7 @@ use foldhash::fast::{FixedState, FoldHasher};
 use super::backend::{self, SentCall, ServiceClock, SimulatedStore, WireFault};
 use super::clients::{self, Actor, Clients};
 use super::door::{DoorEvent, DoorRun};
+use super::ephemeral::Ephemerals;
 use super::failover::FailoverSnapshot;
 use super::fault_profile::FaultProfile;
 use super::flawed::Migrations;
@@ -118,6 +119,7 @@ pub(super) struct World<'a> {
     pub(super) workload: Workload,
     pub(super) doors: DoorRun,
     pub(super) lull: Lull,
+    pub(super) ephemerals: Ephemerals,
     pub(super) report: Report,
     pub(super) incarnations: u64,
     pub(super) commit_waiters: CommitWaiters,
@@ -186,11 +188,13 @@ impl<'a> World<'a> {
             true => MemoryStore::with_plain_keys(),
             false => MemoryStore::new(),
         };
+        let ephemerals = Ephemerals::draw(seed, &options);
         let mut world = Self {
             rng,
             elapsed: Duration::ZERO,
             sites: Site::all(&options),
-            clients: Clients::new(&options),
+            clients: Clients::new(&options, ephemerals.first),
+            ephemerals,
             workload,
             doors: DoorRun::new(seed, options.nodes.clamp(1, SITES_MAX)),
             lull: Lull::draw(seed, &options),
@@ -252,7 +256,8 @@ impl<'a> World<'a> {
     }
 
     pub(super) fn run(mut self) -> (History, Report) {
-        self.history.is_fair = self.faults.is_fair();
+        // A resident node does not wait for the transactions of an ephemeral one.
+        self.history.is_fair = self.faults.is_fair() && !self.has_ephemerals();
         self.history.retry_window = self.retry_window();
         while self.requests < self.options.requests && self.run_next(Duration::MAX) {}
         self.quiesce();

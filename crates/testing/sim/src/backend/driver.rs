@@ -1,5 +1,5 @@
 //! The tasks of a process around its backend. They do the same as the daemon: `load` in
-//! `crates/program/daemon/src/sidecar.rs`, and `store_tasks.rs`.
+//! `crates/program/daemon/src/sidecar.rs`, `store_tasks.rs` and `check_ins.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use aft_storage::{
     ClockReading, LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError, end_of_long_log,
 };
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::{Incarnation, SimulatedStore};
 use crate::Flaw;
@@ -20,6 +21,7 @@ use crate::site::FOLLOWED_EACH;
 const REPEATED_FOR: Duration = Duration::from_secs(30);
 const OPENING_PAUSE: Duration = Duration::from_millis(500);
 const LOG_PAUSE: Duration = Duration::from_millis(200);
+const CHECK_IN_PAUSE: Duration = Duration::from_millis(50);
 const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
 const MAINTAINED_EACH: Duration = Duration::from_secs(1);
 
@@ -61,12 +63,21 @@ pub(super) struct Driver {
     hides_damage: bool,
     /// Whether the node begins at the end of the log, at its start and after a failover, if the store allows that.
     pub(super) skips_log: bool,
+    pub(super) is_ephemeral: bool,
+    pub(super) check_in_wish: Arc<Notify>,
 }
 
 impl Driver {
     pub(super) fn new(runtime: Arc<dyn Runtime>, flaw: Option<Flaw>) -> Self {
         let hides_damage = flaw == Some(Flaw::Secretive);
-        Self { runtime, messages: Arc::default(), hides_damage, skips_log: false }
+        Self {
+            runtime,
+            messages: Arc::default(),
+            hides_damage,
+            skips_log: false,
+            is_ephemeral: false,
+            check_in_wish: Arc::default(),
+        }
     }
 
     pub(super) fn take_messages(&self) -> Vec<Message> {
@@ -95,6 +106,18 @@ impl Driver {
         let store = self.repeat(OPENING_PAUSE, || service.open(incarnation.clone())).await?;
         let (mut commits, mut is_damaged) = (Vec::new(), false);
         let mut position = LogPosition::default();
+        if self.is_ephemeral {
+            let (skipped_to, clock, last_sweep) = Default::default();
+            return Ok(OpenStore {
+                store,
+                commits,
+                is_damaged,
+                position,
+                skipped_to,
+                clock,
+                last_sweep,
+            });
+        }
         loop {
             let read = || store.commits_since(&position, LogScope::All);
             let LogPage { commits: found, next, end, damaged } =
@@ -209,6 +232,28 @@ impl Driver {
                 begins = true;
                 self.runtime.sleep(FOLLOWED_EACH).await;
             }
+        }
+    }
+
+    /// The only task beside an ephemeral node.
+    pub(super) async fn check_in_when_wanted(self, store: Arc<dyn Storage>) {
+        let mut failovers = store.failovers();
+        loop {
+            self.check_in_wish.notified().await;
+            let reading = loop {
+                self.tell(Event::LogScanStarted);
+                self.runtime.sleep(Duration::from_nanos(1)).await;
+                match store.check_in().await {
+                    Ok(reading) => break reading,
+                    Err(_) => self.runtime.sleep(CHECK_IN_PAUSE).await,
+                }
+            };
+            if store.failovers() != failovers {
+                failovers = store.failovers();
+                self.tell(Event::StoreFailedOver);
+            }
+            self.tell(Event::StoreClock(reading));
+            self.tell(Event::LogScanFinished);
         }
     }
 

@@ -91,6 +91,8 @@ pub(crate) struct Incarnation {
     pub(crate) node: String,
     /// Name of this incarnation. No other incarnation of any node has this name.
     pub(crate) name: String,
+    /// Whether the node is ephemeral. All such incarnations have one name.
+    pub(crate) is_ephemeral: bool,
     /// The connection to the service.
     pub(crate) wire: Wire,
     /// The time, pauses and tasks of this incarnation.

@@ -65,7 +65,7 @@ impl SimulatedStore for Objects {
         self.name
     }
 
-    fn open(&self, Incarnation { node, name, wire, runtime }: Incarnation) -> Opening {
+    fn open(&self, Incarnation { node, name, wire, runtime, .. }: Incarnation) -> Opening {
         let incarnation = name.parse().unwrap_or_default();
         let is_newer = self.flaw == Some(Flaw::Outdated) && incarnation == 1;
         let format = if is_newer { FORMAT + 1 } else { FORMAT };

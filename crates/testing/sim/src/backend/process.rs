@@ -14,6 +14,7 @@ use super::tasks::Tasks;
 use super::wire::Wire;
 use super::{Incarnation, SimulatedStore};
 use crate::Flaw;
+use crate::ephemeral::SNAPSHOT_NAME;
 use crate::history::DurableCommit;
 use crate::world::{SimEvent, World, decode};
 
@@ -45,12 +46,19 @@ impl Process {
 
     fn open(&mut self, service: Arc<dyn SimulatedStore>, node: String, name: String) {
         let (wire, runtime) = (self.wire.clone(), self.tasks.runtime());
-        let incarnation = Incarnation { node, name, wire, runtime };
+        let is_ephemeral = self.driver.is_ephemeral;
+        let name = if is_ephemeral { SNAPSHOT_NAME.to_owned() } else { name };
+        let incarnation = Incarnation { node, name, is_ephemeral, wire, runtime };
         self.tasks.spawn(self.driver.clone().open(service, incarnation));
     }
 
     /// Starts the tasks beside the node.
     fn serve(&mut self, opened: OpenStore) {
+        if self.driver.is_ephemeral {
+            self.tasks.spawn(self.driver.clone().check_in_when_wanted(opened.store.clone()));
+            self.store = Some(opened.store);
+            return;
+        }
         if opened.store.profile().is_shared {
             let tasks = self.driver.beside_node(&opened);
             tasks.into_iter().for_each(|task| self.tasks.spawn(task));
@@ -63,6 +71,11 @@ impl Process {
         if let Some(store) = self.store.clone() {
             self.tasks.spawn(self.driver.clone().execute(store, op, request));
         }
+    }
+
+    /// Asks for a check-in of an ephemeral node.
+    pub(crate) fn check_in(&mut self) {
+        self.driver.check_in_wish.notify_one();
     }
 
     /// Closes the store, and then ends the process.
@@ -97,6 +110,7 @@ impl World<'_> {
         let wire = Wire::new(self.service_clock.clone());
         let mut process = Process::new(wire, Tasks::new(now), self.options.flaw);
         process.driver.skips_log = self.skips_log(site);
+        process.driver.is_ephemeral = self.is_ephemeral(site);
         process.open(service, self.address(site).to_string(), incarnation.to_string());
         self.sites[site].process = Some(process);
         if self.rng.f64() < self.faults.crash * START_WEIGHT {

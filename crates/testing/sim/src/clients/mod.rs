@@ -31,7 +31,7 @@ use super::history::{
 };
 use super::world::{SimEvent, World, decode};
 use crate::judge::pages::{AskedPage, Page};
-use aft_core::{AttemptId, Key, TransactionId};
+use aft_core::{AttemptId, Commit, Key, TransactionId, Version};
 use aft_node::{Branch, ClientReply, ReadValue, Refusal, RequestId, SessionToken, ValueSource};
 
 /// Time after which a client stops waiting for an answer.
@@ -65,6 +65,10 @@ pub(super) struct Clients {
     named: usize,
     /// Number of the newest room of the [scripts](rereads).
     rooms: usize,
+    /// The newest version of each key that any client was told of.
+    acknowledged: BTreeMap<Key, Version>,
+    /// Transactions at the sites from this number on must see these versions.
+    first_ephemeral: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -130,7 +134,7 @@ enum RequestResult {
 }
 
 impl Clients {
-    pub(super) fn new(options: &Options) -> Self {
+    pub(super) fn new(options: &Options, first_ephemeral: usize) -> Self {
         let dags = if options.dag { options.clients.div_ceil(2) } else { 0 };
         let clients = options.clients - dags;
         Self {
@@ -143,6 +147,8 @@ impl Clients {
             stopped: false,
             named: 0,
             rooms: 0,
+            acknowledged: BTreeMap::new(),
+            first_ephemeral,
         }
     }
 
@@ -191,8 +197,30 @@ impl Clients {
         }
     }
 
+    fn note_acknowledged(&mut self, commit: &Commit) {
+        for written in &commit.keys {
+            let newest = self.acknowledged.entry(written.key.clone());
+            let newest = newest.or_insert_with(|| commit.version.clone());
+            *newest = newest.clone().max(commit.version.clone());
+        }
+    }
+
     /// What a client expects of a transaction that it begins on a node, and the session tokens that it shows there.
     fn expects(
+        &mut self,
+        actor: Actor,
+        site: usize,
+        shows: bool,
+    ) -> (Expectations, Vec<SessionToken>) {
+        let (mut expects, tokens) = self.session_expects(actor, site, shows);
+        if site >= self.first_ephemeral {
+            let promise = "an ephemeral node shows all acknowledged commits";
+            expects.floor = Floor { promise, versions: self.acknowledged.clone() };
+        }
+        (expects, tokens)
+    }
+
+    fn session_expects(
         &mut self,
         actor: Actor,
         site: usize,
@@ -561,9 +589,9 @@ fn learn_of(
 ) {
     // Without a token, the node may have meant an attempt without writes and not the stored commit.
     let is_ambiguous = token.is_none() && world.history.without_effect.contains_key(id);
-    if let Some(commit) = world.committed(id).filter(|_| !is_ambiguous)
-        && let Some(session) = world.clients.session(actor)
-    {
+    let Some(commit) = world.committed(id).filter(|_| !is_ambiguous) else { return };
+    world.clients.note_acknowledged(&commit);
+    if let Some(session) = world.clients.session(actor) {
         session.learn(&mut world.rng, commit, token, site);
     }
 }
@@ -580,6 +608,7 @@ fn wrote_alone(world: &mut World<'_>, actor: Actor, attempt_index: usize, operat
         stored.any(|stored| writes.iter().any(|(_, value)| value == stored))
     };
     let commit = world.history.landed.iter().rev().find(holds).map(|landed| landed.commit.clone());
+    commit.iter().for_each(|commit| world.clients.note_acknowledged(commit));
     if let Some((commit, session)) = commit.zip(world.clients.session(actor)) {
         session.learn(&mut world.rng, commit, None, site);
     }

@@ -67,14 +67,16 @@ impl World<'_> {
     fn call(&mut self, number: usize, ticket: Ticket, at: Duration, mut request: TransactRequest) {
         self.note(number, ticket.0, &(ticket, &request));
         self.spoil_call(&mut request);
+        self.reseed(number);
         let (now, within) = (self.now(number), answered_within(&request));
+        let at = if self.is_ephemeral(number) { now.elapsed } else { at };
         let site = &mut self.sites[number];
         let (Some(node), Some(door)) = (&site.node, &mut site.door) else {
             // The connection is refused.
             return self.wake_after(Duration::from_millis(1), ticket, None);
         };
         door.call(now, node, at, CallId(ticket.0), Caller::default(), request);
-        site.expect_answer(RequestId(CALL_BIT | ticket.0), now.elapsed, within);
+        site.expect_answer(RequestId(CALL_BIT | ticket.0), self.elapsed, within);
         self.run_door(number);
     }
 

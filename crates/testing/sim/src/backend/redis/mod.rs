@@ -120,7 +120,8 @@ impl SimulatedStore for Redis {
         "redis"
     }
 
-    fn open(&self, Incarnation { name, wire, runtime, .. }: Incarnation) -> Opening {
+    fn open(&self, incarnation: Incarnation) -> Opening {
+        let Incarnation { name, wire, runtime, is_ephemeral, .. } = incarnation;
         let options = RedisOptions {
             servers: Arc::new(Address { wire, service: self.service.clone() }),
             prefix: PREFIX.to_owned(),
@@ -136,7 +137,10 @@ impl SimulatedStore for Redis {
             runtime,
         };
         Box::pin(async move {
-            let store = RedisStore::open(options).await;
+            let store = match is_ephemeral {
+                true => RedisStore::open_ephemeral(options).await,
+                false => RedisStore::open(options).await,
+            };
             let store = store.map_err(|why| StorageError::Refused(why.to_string()))?;
             Ok(Arc::new(store) as _)
         })

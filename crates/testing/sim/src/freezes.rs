@@ -1,0 +1,54 @@
+//! A node freezes for a while without noticing. Its events wait.
+
+use std::time::Duration;
+
+use super::door::DoorEvent;
+use super::world::{SimEvent, World};
+
+impl World<'_> {
+    /// Freezes a node, often for longer than any of its timeouts.
+    pub(super) fn freeze(&mut self, number: usize) {
+        let most = if self.rng.bool() { 500 } else { 15_000 };
+        let time = Duration::from_millis(self.rng.u64(1..most));
+        self.freeze_for(number, time);
+    }
+
+    pub(super) fn freeze_for(&mut self, number: usize, time: Duration) {
+        self.note(number, 0, &"freeze");
+        self.report.freezes += 1;
+        self.report.counts.note("node: freezes");
+        let site = &mut self.sites[number];
+        let incarnation = site.incarnation;
+        site.frozen = Some(Vec::new());
+        self.schedule(time, SimEvent::Thaw { site: number, incarnation });
+    }
+
+    pub(super) fn thaw(&mut self, number: usize) {
+        self.note(number, 0, &"thaw");
+        let site = &mut self.sites[number];
+        // Requests whose time ran out while the node was frozen get new time to be answered.
+        site.open.values_mut().for_each(|(since, _)| *since = (*since).max(self.elapsed));
+        for sim_event in site.frozen.take().unwrap_or_default() {
+            self.schedule(Duration::ZERO, sim_event);
+        }
+        self.run_door(number);
+    }
+
+    /// Keeps the events of a frozen node until it goes on.
+    pub(super) fn hold_if_frozen(&mut self, sim_event: SimEvent) -> Option<SimEvent> {
+        let (SimEvent::Arrive { site, .. }
+        | SimEvent::Answered { site, .. }
+        | SimEvent::Follow { site, .. }
+        | SimEvent::Door(DoorEvent::Call { site, .. })) = &sim_event
+        else {
+            return Some(sim_event);
+        };
+        match &mut self.sites[*site].frozen {
+            Some(held) => {
+                held.push(sim_event);
+                None
+            }
+            None => Some(sim_event),
+        }
+    }
+}
