@@ -9,12 +9,14 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import zipfile
 from pathlib import Path
 
 import pytest
 
 from daemon import BINARY
 from manifests import ROOT, program
+from pages import blocks_of
 
 
 def output(*command: str | Path, cwd: Path | None = None) -> str:
@@ -35,10 +37,12 @@ def test_the_packages_work_and_are_reproducible(place: Path) -> None:
         program(name)
     out = place / "out"
     sums = pack(out)
-    assert len(sums.splitlines()) == 5
+    assert len(sums.splitlines()) == 6
     output("sha256sum", "--check", "SHA256SUMS", cwd=out)
     check_archive(out, place / "archive")
     check_wheels(out, place / "wheel")
+    check_first_example(place / "wheel")
+    check_layer(out)
     check_debian_package(out, place / "root")
     check_sbom(out)
     assert pack(place / "again") == sums
@@ -85,6 +89,21 @@ def check_wheels(out: Path, target: Path) -> None:
     assert said.split() == ["90", "110", str(target / "aft/__init__.py")]
     assert (target / "aft_cloudburst/__main__.py").exists()
     assert (target / "aft/py.typed").exists()
+
+
+def check_first_example(target: Path) -> None:
+    """The client finds the program of its wheel, without the `PATH`."""
+    example = next(block.text for block in blocks_of("README.md") if block.language == "python")
+    command = [sys.executable, "-c", example]
+    said = subprocess.check_output(command, env={"PYTHONPATH": str(target)}, cwd=target, text=True)
+    assert said == "{'alice': b'90', 'bob': b'110'}\n"
+
+
+def check_layer(out: Path) -> None:
+    (path,) = out.glob("*-layer.zip")
+    with zipfile.ZipFile(path) as layer, layer.open("bin/aft") as packed:
+        assert packed.read(4) == b"\x7fELF"
+        assert layer.getinfo("bin/aft").external_attr >> 16 & 0o777 == 0o755
 
 
 def check_debian_package(out: Path, root: Path) -> None:
