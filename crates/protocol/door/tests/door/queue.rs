@@ -113,6 +113,22 @@ fn store(driver: &mut Driver, key: String, value: &'static str) {
 }
 
 #[test]
+fn the_rest_of_a_lost_reply_does_not_overtake_a_failed_message() {
+    let driver = &mut Driver::new();
+    emit(driver, &["a", "b"]);
+    next(driver, v1::Consume { limit: 2, ..consumer("one") });
+    let first = next(driver, consumer("one")).unwrap();
+    next(driver, v1::Consume { limit: 0, ..failed("one", &first) });
+    pass(driver, 2);
+    let again = next(driver, consumer("one")).unwrap();
+    let second = next(driver, handled("one", &again)).unwrap();
+    assert_eq!(
+        [(text(&again), again.deliveries), (text(&second), second.deliveries)],
+        [("a", 2), ("b", 1)]
+    );
+}
+
+#[test]
 fn a_standby_takes_over_when_the_lease_ends() {
     let driver = &mut Driver::new();
     emit(driver, &["a", "b"]);

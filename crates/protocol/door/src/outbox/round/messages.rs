@@ -84,8 +84,10 @@ impl Round<'_> {
         let progress = self.progress.get(id).cloned().ok_or_else(mismatch)?;
         self.change.guard(self.group.acknowledgement_key(id)?, progress.stored_acknowledgement);
         self.change.guard(self.group.history_key(id)?, progress.stored_history);
-        // Only a delayed message can be cancelled.
-        if let Some(payload) = self.payloads.get(id).filter(|_| ids::is_delayed(id)) {
+        // A delayed message can be cancelled. And another node may have removed the message with its acknowledgements: this node
+        // can see their deletion in the store, and still have the payload.
+        let may_be_gone = ids::is_delayed(id) || self.task.shared.node.shares_store;
+        if let Some(payload) = self.payloads.get(id).filter(|_| may_be_gone) {
             self.change.guard(message_key(&self.group.topic, id)?, payload.clone());
         }
         Ok(())

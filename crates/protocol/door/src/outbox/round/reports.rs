@@ -104,8 +104,7 @@ impl Round<'_> {
                 reply.lost.push(self.group.receipt_text(&receipt.id, receipt.number));
             }
         }
-        self.end_receipts(name, &reports.failed, End::Failed).await?;
-        self.end_receipts(name, &reports.returned, End::Returned).await?;
+        self.take_back(call).await?;
         for receipt in &reports.holding {
             let is_held = self.consumer(name).is_some_and(|own| own.place_of(receipt).is_some());
             if !is_held && self.is_taken_over(receipt).await? {
@@ -119,6 +118,25 @@ impl Round<'_> {
             self.replace_loops(call).await?;
         }
         Ok(())
+    }
+
+    /// Ends the deliveries that the consumer has failed to handle, or returns.
+    async fn take_back(&mut self, call: &Call) -> Result<(), Failure> {
+        let (name, reports) = (&call.consumer, &call.reports);
+        let is_ordered = !self.stored.declaration.shared && !call.is_receive;
+        let Some(own) = self.consumer(name) else { return Ok(()) };
+        // A request that is repeated or late ends nothing, and says nothing about what the consumer has got since.
+        let mut ended = reports.failed.iter().chain(&reports.returned);
+        let ends_any = ended.any(|receipt| own.place_of(receipt).is_some());
+        self.end_receipts(name, &reports.failed, End::Failed).await?;
+        self.end_receipts(name, &reports.returned, End::Returned).await?;
+        let Some(own) = self.consumer(name).filter(|_| is_ordered && ends_any) else {
+            return Ok(());
+        };
+        // The messages of a lost reply would be sent again, and overtake those that have just come back.
+        let known: BTreeSet<_> = reports.holding.iter().map(|receipt| &receipt.id).collect();
+        let unseen = own.held.extract_if(.., |one| !known.contains(&one.message_id)).collect();
+        self.end_all(unseen, End::Returned).await
     }
 
     /// Acknowledges messages, whoever holds them.
