@@ -18,6 +18,8 @@ pub enum Feature {
     Locks,
     /// Watchers follow keys and a prefix, and move between nodes.
     Watch,
+    /// Consumers of an ordered and a shared group handle messages with keys and delays.
+    Queue,
 }
 
 impl Feature {
@@ -52,6 +54,13 @@ impl Flaw {
             | Self::HidesLifetimes
             | Self::ShowsParts
             | Self::KeepsUnlistedKeys => Some(Feature::Watch),
+            Self::ForgetsFailures
+            | Self::IgnoresKeys
+            | Self::ShortLeases
+            | Self::IgnoresDelays
+            | Self::IgnoresPauses
+            | Self::IgnoresAcks
+            | Self::IgnoresCancels => Some(Feature::Queue),
             _ => None,
         }
     }

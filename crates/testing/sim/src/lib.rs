@@ -294,6 +294,20 @@ pub enum Flaw {
     UnguardedFences,
     /// The holder of a lock is promised a longer lease than it has.
     LongLeases,
+    /// A message whose handling has failed counts as handled.
+    ForgetsFailures,
+    /// Messages lose their keys.
+    IgnoresKeys,
+    /// A consumer gets a shorter lease than it has asked for.
+    ShortLeases,
+    /// Delayed messages are due at once.
+    IgnoresDelays,
+    /// A message whose handling has failed comes again at once.
+    IgnoresPauses,
+    /// Transactions commit without their acknowledgements.
+    IgnoresAcks,
+    /// Cancelled messages stay.
+    IgnoresCancels,
     /// A request for fresh reads gets what its node knows.
     IgnoresFresh,
     /// The reads behind a failure are not confirmed.

@@ -146,6 +146,8 @@ impl World<'_> {
 fn answered_within(request: &TransactRequest) -> Duration {
     let wait_ms = match request.steps.first().and_then(|step| step.step.as_ref()) {
         Some(Step::Receive(receive)) => receive.wait_ms,
+        // Without a wait, the door still waits for a message that is only paused.
+        Some(Step::Consume(consume)) => consume.wait_ms.max(2_000),
         Some(Step::Acquire(acquire)) => acquire.wait_ms,
         Some(Step::Watch(watch)) => watch.wait_ms,
         _ => request.begin.map_or(0, |begin| begin.wait_ms),

@@ -54,7 +54,8 @@ impl World<'_> {
             }
             Some(Flaw::IgnoresFresh) => request.fresh = false,
             Some(Flaw::ConfirmsNothing) => request.confirm = false,
-            _ => {}
+            Some(flaw) => super::queue::spoil(flaw, request),
+            None => {}
         }
     }
 

@@ -3,7 +3,8 @@
 //!
 //! - `driver` connects door and node, as the daemon's worker does. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
-//! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, and `watch` has watchers.
+//! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, `watch` has watchers, and `queue` has
+//!   senders and consumers.
 //! - `record` is what they saw. The judge for it is in `judge/door`.
 
 mod attempts;
@@ -13,6 +14,7 @@ mod driver;
 mod flawed;
 pub(crate) mod holders;
 mod line;
+pub(crate) mod queue;
 mod readers;
 pub(crate) mod record;
 mod requests;
@@ -95,6 +97,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
     match options.feature {
         Some(Feature::Locks) => holders::set_out(line),
         Some(Feature::Watch) => watch::set_out(line),
+        Some(Feature::Queue) => queue::set_out(line),
         Some(Feature::Ranges) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
@@ -111,6 +114,7 @@ fn finish(options: &Options, audit: Audit) {
     match options.feature {
         Some(Feature::Locks) => line.spawn(holders::finish(audit)),
         Some(Feature::Watch) => line.spawn(watch::finish(audit)),
+        Some(Feature::Queue) => queue::finish(&audit),
         Some(Feature::Ranges) | None => line.spawn(audit.run()),
     }
 }

@@ -12,6 +12,7 @@ use crate::door::record::{Change, Exchange, Group, GroupKind, Record, Try};
 pub(crate) fn count(record: &Record, counts: &mut Counts) {
     super::locks::count(record, counts);
     super::watch::count(record, counts);
+    super::queue::count(record, counts);
     let mut note = |(happened, kind): (bool, &'static str)| {
         if happened {
             counts.note(kind);

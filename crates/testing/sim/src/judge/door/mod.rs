@@ -7,6 +7,7 @@ mod coverage;
 mod locks;
 mod once;
 mod outbox;
+mod queue;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,6 +70,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
     match circumstances.feature {
         Some(Feature::Locks) => judge.locks(),
         Some(Feature::Watch) => judge.watches(),
+        Some(Feature::Queue) => judge.queue(),
         Some(Feature::Ranges) | None => judge.works(),
     }
     judge.violations

@@ -1,0 +1,93 @@
+//! Clients that emit messages, with keys and delays, and cancel some of them.
+
+use std::time::Duration;
+
+use aft_api::v1::step::Step;
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{Begin, Cancel, Commit, Emit, Mark, Once, State, TransactRequest};
+
+use super::TOPIC;
+use super::record::{FAR, Fate, Message};
+use crate::door::line::Line;
+use crate::door::record::Exchange;
+use crate::door::requests::with_steps;
+use crate::world::EPOCH_NS;
+
+const MESSAGES: usize = 6;
+/// Number of requests for one commit.
+const TRIES: usize = 3;
+
+pub(super) async fn send(line: Line) {
+    for _ in 0..MESSAGES {
+        line.pause(if line.chance(60) { 40..100 } else { 100..2_000 }).await;
+        let (number, emit) = draw(&line);
+        let is_delayed = emit.delay_ms + emit.at_ms > 0;
+        if line.chance(10) {
+            let (begin, end) = (Some(Begin::default()), Some(End::Abort(Mark {})));
+            let request = TransactRequest { begin, end, ..with_steps([Step::Emit(emit)]) };
+            line.ask(line.any_site(), request).await;
+            continue;
+        }
+        let (fate, last) = commit(&line, format!("emit {number}"), Step::Emit(emit)).await;
+        line.record(|record| record.queue.messages[number].emit = fate);
+        if let Some(last) = last.filter(|_| is_delayed && line.chance(40)) {
+            line.spawn(cancel(line.clone(), number, last));
+        }
+    }
+}
+
+/// Adds a message to the record. Returns its number and its step.
+fn draw(line: &Line) -> (usize, Emit) {
+    let key = line.rng().choice(["", "a", "a", "b"]).unwrap_or_default();
+    let dice = line.rng().u32(..100);
+    let delay = match dice {
+        0..5 => Some(FAR),
+        5..30 => Some(Duration::from_millis(line.rng().u64(200..4_000))),
+        _ => None,
+    };
+    let due = delay.map(|delay| line.now() + delay);
+    let number = line.record(|record| {
+        let message = Message { key, due, emit: Fate::Unasked, cancel: Fate::Unasked };
+        record.queue.messages.push(message);
+        record.queue.messages.len() - 1
+    });
+    let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or_default();
+    let (delay_ms, at_ms) = match line.chance(70) {
+        true => (delay.map_or(0, in_ms), 0),
+        false => (0, due.map_or(0, |due| EPOCH_NS / 1_000_000 + in_ms(due))),
+    };
+    let payload = number.to_string().into();
+    (number, Emit { topic: TOPIC.to_owned(), payload, key: key.to_owned(), delay_ms, at_ms })
+}
+
+/// Cancels a message on any node, before or after it is due.
+async fn cancel(line: Line, number: usize, emitted: Exchange) {
+    let Some(result) = emitted.success().and_then(|response| response.results.first()) else {
+        return;
+    };
+    // An early cancellation can reach a node before the news of its message.
+    line.pause(if line.chance(50) { 0..2 } else { 0..2_500 }).await;
+    let cancel = Cancel { topic: TOPIC.to_owned(), message_id: result.message_id.clone() };
+    let (fate, _) = commit(&line, format!("cancel {number}"), Step::Cancel(cancel)).await;
+    line.record(|record| record.queue.messages[number].cancel = fate);
+}
+
+/// Commits one step under an id. Also returns the exchange that has confirmed the commit.
+async fn commit(line: &Line, id: String, step: Step) -> (Fate, Option<Exchange>) {
+    let request = TransactRequest {
+        begin: Some(Begin::default()),
+        once: Some(Once { id, ..Once::default() }),
+        end: Some(End::Commit(Commit::default())),
+        ..with_steps([step])
+    };
+    let mut fate = Fate::Asked(line.now());
+    for _ in 0..TRIES {
+        let exchange = line.ask(line.any_site(), request.clone()).await;
+        if exchange.success().is_some_and(|response| response.state() == State::Committed) {
+            fate.confirm(line.now());
+            return (fate, Some(exchange));
+        }
+        line.pause(0..400).await;
+    }
+    (fate, None)
+}

@@ -1,0 +1,293 @@
+//! Consumers that follow the loop of `Consume`, and may change their node between any two requests.
+
+use std::time::Duration;
+
+use aft_api::ErrorCode;
+use aft_api::v1::step::Step;
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{self, Ack, Begin, Commit, Consume, State, StepResult, TransactRequest};
+
+use super::record::{Delivery, Fate, Group, Span};
+use super::{TOPIC, millis};
+use crate::clock::EXACT_TO;
+use crate::door::line::Line;
+use crate::door::record::{Exchange, number_in};
+use crate::door::requests::with_steps;
+
+/// How often a worker asks for messages while faults happen.
+const ROUNDS: usize = 14;
+/// The last consumer ends when it has found nothing for this long. That is more than a delay, a lease and a pause, with the
+/// difference between two right clocks.
+const DRAINED_AFTER: Duration = Duration::from_secs(45);
+/// The requests of the last consumer. With their pauses, they take longer than nodes remember a wrong clock.
+const LAST_REQUESTS_MAX: usize = 100;
+
+/// One consumer, from its first request to its end.
+pub(super) struct Worker {
+    line: Line,
+    group: usize,
+    site: usize,
+    number: usize,
+    lease: Duration,
+    /// The messages for which no report is confirmed.
+    held: Vec<Held>,
+}
+
+struct Held {
+    /// The place of the delivery in the record.
+    place: usize,
+    receipt: String,
+    report: Report,
+}
+
+/// What the next request says about a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Report {
+    Holding,
+    Handled,
+    Failed,
+    Returned,
+}
+
+/// Consumes, and replaces the consumer whenever it has closed or died.
+pub(super) async fn work(line: Line, group: usize) {
+    let mut worker = Worker::new(&line, group, line.any_site());
+    for _ in 0..ROUNDS {
+        let limit = if line.chance(70) { 1 } else { 3 };
+        let wait_ms = if line.chance(80) { 1_000 } else { 0 };
+        let is_answered = worker.ask(Consume { limit, wait_ms, ..worker.step() }).await;
+        let ends = line.chance(12);
+        if ends && line.chance(50) {
+            worker.close().await;
+        }
+        if ends {
+            worker = Worker::new(&line, group, line.any_site());
+        }
+        worker.handle_all().await;
+        line.pause(if is_answered { 0..30 } else { 50..600 }).await;
+    }
+    worker.close().await;
+}
+
+impl Worker {
+    pub(super) fn new(line: &Line, group: usize, site: usize) -> Self {
+        let number = line.record(|record| {
+            record.queue.consumers += 1;
+            record.queue.consumers
+        });
+        let lease = Duration::from_millis(line.rng().u64(400..3_000));
+        Self { line: line.clone(), group, site, number, lease, held: Vec::new() }
+    }
+
+    /// Handles all messages that are left, on one node.
+    pub(super) async fn drain(mut self) {
+        let line = self.line.clone();
+        let mut idle_since = line.now();
+        for _ in 0..LAST_REQUESTS_MAX {
+            let step = Consume { limit: 1, wait_ms: 15_000, ..self.step() };
+            let request = with_steps([Step::Consume(step)]);
+            let exchange = line.ask_within(Duration::from_secs(40), self.site, request).await;
+            if exchange.code() == Some(ErrorCode::Unsupported) {
+                // Neither the store nor the node can list keys.
+                return self.in_record(|group| group.end = None);
+            }
+            if !self.note(&exchange) {
+                line.pause(2_000..4_000).await;
+                idle_since = line.now();
+            } else if !self.held.is_empty() {
+                self.report(0, Report::Handled);
+                idle_since = line.now();
+            } else if exchange.sent > idle_since + DRAINED_AFTER {
+                self.in_record(|group| group.end = Some(Ok(())));
+                return self.close().await;
+            }
+            self.in_record(|group| group.end = Some(Err(format!("{:?}", exchange.response()))));
+        }
+    }
+
+    fn in_record<T>(&self, change: impl FnOnce(&mut Group) -> T) -> T {
+        self.line.record(|record| change(&mut record.queue.groups[self.group]))
+    }
+
+    /// A request that reports on all messages, and takes none.
+    fn step(&self) -> Consume {
+        let receipts = |report: Report| {
+            let held = self.held.iter().filter(|held| held.report == report);
+            held.map(|held| held.receipt.clone()).collect()
+        };
+        Consume {
+            topic: TOPIC.to_owned(),
+            group: self.in_record(|group| group.name.to_owned()),
+            consumer: format!("consumer {}", self.number),
+            lease_ms: millis(self.lease),
+            handled: receipts(Report::Handled),
+            failed: receipts(Report::Failed),
+            returned: receipts(Report::Returned),
+            holding: receipts(Report::Holding),
+            ..Consume::default()
+        }
+    }
+
+    /// Returns whether the request has succeeded.
+    async fn ask(&mut self, step: Consume) -> bool {
+        if self.line.chance(30) {
+            self.site = self.line.any_site();
+        }
+        let exchange = self.line.ask(self.site, with_steps([Step::Consume(step)])).await;
+        self.note(&exchange)
+    }
+
+    async fn close(&mut self) {
+        while let Some(next) = self.next_to_handle() {
+            self.report(next, Report::Returned);
+        }
+        self.ask(Consume { closes: true, ..self.step() }).await;
+    }
+
+    /// Writes down what a reply says. Returns whether the request has succeeded.
+    fn note(&mut self, exchange: &Exchange) -> bool {
+        let Some(result) = exchange.success().and_then(|response| response.results.first()) else {
+            return false;
+        };
+        let span = Span { from: exchange.sent, until: self.line.now() };
+        for held in &self.held {
+            let is_lost = result.lost.contains(&held.receipt);
+            self.in_record(|group| {
+                note_answer(
+                    &mut group.deliveries[held.place],
+                    held.report,
+                    is_lost,
+                    span,
+                    self.lease,
+                )
+            });
+        }
+        self.held
+            .retain(|held| held.report == Report::Holding && !result.lost.contains(&held.receipt));
+        self.note_messages(result, span);
+        true
+    }
+
+    fn note_messages(&mut self, result: &StepResult, got: Span) {
+        for message in &result.messages {
+            let delivery = Delivery {
+                message: number_in(&message.payload),
+                consumer: self.number,
+                count: message.deliveries,
+                got,
+                lease_ends: got.from + self.lease,
+                held_until: got.from + self.lease,
+                is_renewed: false,
+                is_lost: false,
+                handled: Fate::Unasked,
+                acked: Fate::Unasked,
+                failed: Fate::Unasked,
+            };
+            let place = self.in_record(|group| {
+                group.deliveries.push(delivery);
+                group.deliveries.len() - 1
+            });
+            let receipt = message.receipt.clone();
+            self.held.push(Held { place, receipt, report: Report::Holding });
+        }
+    }
+
+    fn next_to_handle(&self) -> Option<usize> {
+        self.held.iter().position(|held| held.report == Report::Holding)
+    }
+
+    /// Runs the loop's body for each message.
+    async fn handle_all(&mut self) {
+        let line = self.line.clone();
+        while let Some(next) = self.next_to_handle() {
+            let lease_ms = u64::from(millis(self.lease));
+            let dice = line.rng().u32(..100);
+            match dice {
+                0..15 => {
+                    line.pause(lease_ms / 3..lease_ms / 2).await;
+                    self.ask(self.step()).await;
+                }
+                15..25 => line.pause(lease_ms..lease_ms + 1_500).await,
+                25..40 => self.report(next, Report::Failed),
+                40..45 => self.report(next, Report::Returned),
+                _ => {
+                    line.pause(0..200).await;
+                    if dice < 70 && self.in_record(|group| group.has_guards) {
+                        self.ack(next).await;
+                    } else {
+                        self.report(next, Report::Handled);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Decides what the next request says about a message. From now on, the consumer does not rely on holding it.
+    fn report(&mut self, index: usize, report: Report) {
+        self.held[index].report = report;
+        let now = self.line.now();
+        self.in_record(|group| {
+            let delivery = &mut group.deliveries[self.held[index].place];
+            match report {
+                Report::Handled => delivery.handled = Fate::Asked(now),
+                Report::Failed => delivery.failed = Fate::Asked(now),
+                Report::Holding | Report::Returned => {}
+            }
+            delivery.held_until = delivery.held_until.min(now);
+        });
+    }
+
+    /// Acknowledges a message in a transaction with a write. Some transactions pause between the step and the commit.
+    async fn ack(&mut self, index: usize) {
+        let (line, place) = (self.line.clone(), self.held[index].place);
+        let Consume { topic, group, .. } = self.step();
+        let key = format!("effect/{group}/{place}");
+        let ack = Step::Ack(Ack { topic, group, receipt: self.held[index].receipt.clone() });
+        let put = Step::Put(v1::Put { changes: vec![v1::Change { key, ..Default::default() }] });
+        let site = line.here_or_elsewhere(self.site);
+        let mut request =
+            TransactRequest { begin: Some(Begin::default()), ..with_steps([ack, put]) };
+        if line.chance(40) {
+            let begun = line.ask(site, request).await;
+            let Some(running) = begun.success() else { return self.report(index, Report::Failed) };
+            line.pause(0..u64::from(millis(self.lease)) * 2).await;
+            request = TransactRequest { attempt: running.attempt.clone(), ..with_steps([]) };
+        }
+        let now = line.now();
+        self.in_record(|group| {
+            let delivery = &mut group.deliveries[place];
+            delivery.acked = Fate::Asked(now);
+            delivery.held_until = delivery.held_until.min(now);
+        });
+        request.end = Some(End::Commit(Commit::default()));
+        if line.ask(site, request).await.state() != State::Committed {
+            return self.report(index, Report::Failed);
+        }
+        let now = line.now();
+        self.in_record(|group| group.deliveries[place].acked.confirm(now));
+        self.report(index, Report::Handled);
+    }
+}
+
+fn note_answer(
+    delivery: &mut Delivery,
+    report: Report,
+    is_lost: bool,
+    span: Span,
+    lease: Duration,
+) {
+    delivery.is_lost |= is_lost;
+    // After its lease, another consumer may have handled the message. The reply does not name such a message as lost.
+    let is_in_time = span.until + EXACT_TO < delivery.lease_ends;
+    match report {
+        _ if is_lost => {}
+        Report::Holding if is_in_time => {
+            delivery.lease_ends = span.from + lease;
+            delivery.held_until = delivery.lease_ends;
+            delivery.is_renewed = true;
+        }
+        Report::Handled => delivery.handled.confirm(span.until),
+        Report::Failed if is_in_time => delivery.failed.confirm(span.until),
+        Report::Holding | Report::Failed | Report::Returned => {}
+    }
+}

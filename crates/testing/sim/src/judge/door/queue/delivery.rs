@@ -1,0 +1,72 @@
+//! Which messages a group gets, and how often. These promises do not rest on clocks.
+
+use super::repetitions;
+use crate::door::queue::record::{FAR, Group};
+use crate::judge::door::Judge;
+
+const ONCE: &str = "an acknowledged transaction takes effect once";
+
+impl Judge<'_> {
+    pub(super) fn deliveries_have_commits(&mut self, group: &Group) {
+        for delivery in &group.deliveries {
+            if self.message_of(delivery).is_none_or(|message| message.emit.asked().is_none()) {
+                self.broken_in(group, "no message without its commit", format!("{delivery:?}"));
+            }
+        }
+    }
+
+    /// All messages are emitted after the declaration of the group.
+    pub(super) fn all_is_handled(&mut self, group: &Group) {
+        match &group.end {
+            Some(Ok(())) => {}
+            Some(Err(last)) => {
+                return self.broken_in(group, "a group comes to an end", last.clone());
+            }
+            None => return,
+        }
+        for (number, message) in self.record.queue.messages.iter().enumerate() {
+            let is_committed = message.emit.confirmed().is_some_and(|emit| self.is_stored(emit));
+            let is_due = message.cancel.asked().is_none() && message.due < Some(FAR);
+            let is_done = group.deliveries_of(number).any(|delivery| delivery.done().is_some());
+            if is_committed && is_due && !is_done {
+                let what = format!("message {number} is not handled: {message:?}");
+                self.broken_in(group, "each group gets each message", what);
+            }
+        }
+    }
+
+    pub(super) fn nothing_comes_back(&mut self, group: &Group) {
+        for (first, second) in repetitions(group) {
+            let done = first.acked.confirmed().or(first.handled.confirmed());
+            if done.is_some_and(|done| self.is_stored(done) && done.until < second.got.from) {
+                let what = format!("{second:?} follows {first:?}");
+                self.broken_in(group, "a handled message does not come again", what);
+            }
+        }
+        for delivery in &group.deliveries {
+            let cancel = self.message_of(delivery).and_then(|message| message.cancel.confirmed());
+            let Some(cancel) = cancel.filter(|cancel| self.is_stored(*cancel)) else { continue };
+            let acked = delivery.acked.confirmed().map(|acked| acked.from);
+            if cancel.until < acked.unwrap_or(delivery.got.from) {
+                let what = format!("{delivery:?} follows {cancel:?}");
+                self.broken_in(group, "a cancelled message does not come", what);
+            }
+        }
+    }
+
+    pub(super) fn effects_are_once(&mut self, group: &Group) {
+        for (first, second) in repetitions(group) {
+            let Some(acked) = first.acked.confirmed().filter(|acked| self.is_stored(*acked)) else {
+                continue;
+            };
+            let is_twice = second.acked.confirmed().is_some_and(|other| self.is_stored(other));
+            let is_taken_over = first.consumer != second.consumer
+                && first.got.until < second.got.from
+                && second.got.until < acked.from
+                && self.is_stored(second.got);
+            if is_twice || is_taken_over {
+                self.broken_in(group, ONCE, format!("{first:?} and {second:?}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! When a group gets its messages: exclusion, order, due times and pauses. The judge checks these only if all clocks are exact.
+
+use super::{pairs, repetitions};
+use crate::clock::EXACT_TO;
+use crate::door::queue::record::{Delivery, Group, Message, PAUSE, Span};
+use crate::judge::door::Judge;
+
+/// Whether the group gets these two messages in order, and one at a time.
+fn share_a_line(group: &Group, one: &Message, other: &Message) -> bool {
+    !group.is_shared || !one.key.is_empty() && one.key == other.key
+}
+
+impl Judge<'_> {
+    pub(super) fn timing(&mut self, group: &Group) {
+        self.due_times(group);
+        if group.has_guards {
+            pairs(group).for_each(|(first, second)| self.exclusion(group, first, second));
+            repetitions(group).for_each(|(first, second)| self.pause(group, first, second));
+            (0..group.deliveries.len()).for_each(|place| self.order(group, place));
+        }
+    }
+
+    fn due_times(&mut self, group: &Group) {
+        for delivery in &group.deliveries {
+            let due = self.message_of(delivery).and_then(|message| message.due);
+            if due.is_some_and(|due| delivery.got.until + EXACT_TO < due) {
+                let what = format!("{delivery:?} is due at {due:?}");
+                self.broken_in(group, "no message comes before it is due", what);
+            }
+        }
+    }
+
+    fn pause(&mut self, group: &Group, first: &Delivery, second: &Delivery) {
+        let Some(failed) = first.failed.confirmed() else { return };
+        let is_later = first.got.until < second.got.from;
+        if !is_later || self.may_be_lost(first.got.from, failed.until) {
+            return;
+        }
+        if second.got.until + EXACT_TO < failed.from + PAUSE || second.count <= first.count {
+            let what = format!("{second:?} follows {first:?}");
+            self.broken_in(group, "a failure counts, and pauses its message", what);
+        }
+    }
+
+    fn exclusion(&mut self, group: &Group, first: &Delivery, second: &Delivery) {
+        let Some((one, other)) = self.message_of(first).zip(self.message_of(second)) else {
+            return;
+        };
+        let both = Span { from: second.got.until, until: first.held_until.min(second.held_until) };
+        let since = first.got.from.min(second.got.from);
+        if both.from + EXACT_TO >= both.until || self.may_be_lost(since, both.until) {
+            return;
+        }
+        // A cancelled message is in nobody's way, although its consumer may not know that yet.
+        let is_cancelled = one.cancel.asked().is_some() || other.cancel.asked().is_some();
+        let promise = match first.message == second.message {
+            true => "one consumer holds a message",
+            false if is_cancelled || !share_a_line(group, one, other) => return,
+            false if group.is_shared => "messages of a key come one at a time",
+            false if first.consumer != second.consumer => "one consumer is active",
+            false => return,
+        };
+        self.broken_in(group, promise, format!("{first:?} beside {second:?}"));
+    }
+
+    /// Checks that the delivery at this place overtakes no message.
+    fn order(&mut self, group: &Group, place: usize) {
+        let delivery = &group.deliveries[place];
+        let Some(message) = self.message_of(delivery).filter(|one| one.due.is_none()) else {
+            return;
+        };
+        for (number, earlier) in self.record.queue.messages.iter().enumerate() {
+            let emit = earlier.emit.confirmed().filter(|emit| self.is_stored(*emit));
+            let precedes =
+                emit.is_some_and(|emit| Some(emit.until + EXACT_TO) < message.emit.asked());
+            if !precedes || earlier.due.is_some() || !share_a_line(group, earlier, message) {
+                continue;
+            }
+            let mut before =
+                group.deliveries[..place].iter().filter(|one| one.message == Some(number));
+            let is_out_of_the_way = |one: &Delivery| {
+                let is_in_batch =
+                    (one.consumer, one.got.from) == (delivery.consumer, delivery.got.from);
+                is_in_batch || one.done().is_some_and(|done| done <= delivery.got.until)
+            };
+            if !before.any(is_out_of_the_way) {
+                let what = format!("{delivery:?} overtakes message {number}");
+                self.broken_in(group, "messages come in order", what);
+            }
+        }
+    }
+}

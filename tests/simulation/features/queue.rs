@@ -1,0 +1,72 @@
+//! The queue: delivery, order, exclusion and due times.
+
+use aft_sim::{Feature, Flaw, Options, StoreKind};
+
+use super::{assert_flaw_is_caught, assert_happens, on};
+
+#[test]
+fn consumers_share_renew_fail_and_take_over_under_faults() {
+    let kinds = [
+        "queue: consumer: gets a shared message",
+        "queue: consumer: gets an ordered message",
+        "queue: consumer: gets a delayed message",
+        "queue: consumer: gets a message after its pause",
+        "queue: consumer: renews",
+        "queue: consumer: loses a message",
+        "queue: consumer: takes a message over",
+        "queue: consumer: acknowledges in a transaction",
+        "queue: sender: cancels",
+        "queue: group: is drained",
+        "queue: node: crashes",
+        "queue: node: freezes",
+    ];
+    assert_happens(&on(StoreKind::Memory, Feature::Queue), &kinds);
+}
+
+#[test]
+fn each_store_delivers_all_messages() {
+    use StoreKind::{Anna, DynamoDb, Embedded, Postgres, Redis, RedisCluster, S3};
+    for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
+        let kinds = ["queue: consumer: gets an ordered message", "queue: group: is drained"];
+        assert_happens(&on(store, Feature::Queue), &kinds);
+    }
+}
+
+#[test]
+fn the_queue_outlasts_failovers() {
+    let options = Options { failovers: true, ..on(StoreKind::Memory, Feature::Queue) };
+    assert_happens(&options, &["queue: store: loses a commit", "queue: group: is drained"]);
+}
+
+#[test]
+fn a_message_that_is_dropped_after_a_failure_is_caught() {
+    assert_flaw_is_caught(Flaw::ForgetsFailures, "each group gets each message");
+}
+
+#[test]
+fn messages_of_a_key_that_overtake_or_accompany_each_other_are_caught() {
+    for promise in ["messages come in order", "messages of a key come one at a time"] {
+        assert_flaw_is_caught(Flaw::IgnoresKeys, promise);
+    }
+}
+
+#[test]
+fn a_message_that_two_consumers_hold_is_caught() {
+    assert_flaw_is_caught(Flaw::ShortLeases, "one consumer holds a message");
+}
+
+#[test]
+fn a_message_that_comes_too_early_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresDelays, "no message comes before it is due");
+    assert_flaw_is_caught(Flaw::IgnoresPauses, "a failure counts, and pauses its message");
+}
+
+#[test]
+fn a_transaction_that_commits_without_its_acknowledgement_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresAcks, "an acknowledged transaction takes effect once");
+}
+
+#[test]
+fn a_cancelled_message_that_comes_is_caught() {
+    assert_flaw_is_caught(Flaw::IgnoresCancels, "a cancelled message does not come");
+}
