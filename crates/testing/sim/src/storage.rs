@@ -32,10 +32,13 @@ pub(super) type CommitWaiters = BTreeMap<AttemptId, Vec<RequestId>>;
 impl World<'_> {
     pub(super) fn store_is_asked(&mut self, site: usize, op: OpId, request: StoreRequest) {
         if self.options.flaw == Some(Flaw::StaleLatestVersion)
-            && let StoreRequest::LatestVersions(keys) = &request
+            && let StoreRequest::LatestVersions(keys) | StoreRequest::ReadLatest(keys, _) = &request
             && let Some(named) = self.stale_latest_versions(keys)
         {
-            let result = StoreResult::LatestVersions(Ok(named));
+            let result = match request {
+                StoreRequest::LatestVersions(_) => StoreResult::LatestVersions(Ok(named)),
+                _ => StoreResult::Latest(Ok(aft_storage::LatestVersion::without_values(named))),
+            };
             return self.done(site, self.incarnation(site), op, result, Duration::from_millis(1));
         }
         if self.service.is_some() {
