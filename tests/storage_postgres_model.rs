@@ -189,7 +189,7 @@ impl Calls {
             13 | 14 => Call::Keys {
                 range: self.range(),
                 keys_max: self.rng.i32(1..8),
-                reverse: number % 2 == 0,
+                reverse: number.is_multiple_of(2),
             },
             15 => Call::ForgetKeys {
                 after: Some(self.attempt().0).filter(|_| self.rng.bool()),

@@ -16,10 +16,14 @@ fn cluster(config: NodeConfig) -> Cluster {
     cluster
 }
 
+fn reversed(keys: &str) -> String {
+    keys.chars().rev().collect()
+}
+
 #[test]
 fn a_page_ends_where_its_values_exceed_the_limit() {
     assert_eq!(pages_within(25, false), ["ab", "cd", "ef"]);
-    assert_eq!(pages_within(25, true), ["fe", "dc", "ba"]);
+    assert_eq!(pages_within(25, true), ["ef", "cd", "ab"].map(reversed));
 }
 
 #[test]

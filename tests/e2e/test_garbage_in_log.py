@@ -1,4 +1,4 @@
-"""The collector follows the log, and deletes the garbage that no node knows. No sweep runs in these tests."""
+"""The collector follows the log, and deletes the garbage that no node knows. No sweep runs here."""
 
 from __future__ import annotations
 

@@ -141,7 +141,7 @@ def test_no_password_shows(stores: Stores, capfd: pytest.CaptureFixture[str]) ->
         shown = [(child / "cmdline").read_text(), (child / "environ").read_text(), repr(client)]
     for url, kind, cause in [
         (redis.url.replace("//", "//:wrong-secret@"), aft.StoreUnavailable, "(?i)password"),
-        (stores.postgres.url_of("nobody:wrong-secret"), aft.StoreUnavailable, "does not exist"),
+        (stores.postgres.url_of("stranger:wrong-secret"), aft.StoreUnavailable, "does not exist"),
         (f"postgres://u:wrong-secret@127.0.0.1:{free_port()}/db", aft.StoreUnavailable, "refused"),
         ("redis://:wrong-secret#@127.0.0.1", aft.InvalidRequest, "not valid"),
         ("mysql://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "a store is postgres://"),

@@ -103,7 +103,7 @@ fn watch_parent() -> io::Result<oneshot::Receiver<()>> {
     Ok(orphaned)
 }
 
-/// Ends the worker when the parent and all other clients are gone. Nobody could finish a running transaction then.
+/// Ends the worker when the parent and all other clients are gone. No running transaction can finish then.
 pub(super) async fn end_when_unused(orphaned: oneshot::Receiver<()>, worker: Handle) {
     let _ = orphaned.await;
     let mut pause = ORPHAN_PAUSE.0;

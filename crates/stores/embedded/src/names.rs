@@ -29,7 +29,7 @@ pub(super) fn of_length(length: usize, text: &str) -> Vec<u8> {
 /// length. Without `end`, the name is behind all keys with this length.
 pub(super) fn below(length: usize, end: Option<&str>) -> Vec<u8> {
     let mut name = of_length(length, end.unwrap_or_default());
-    // A key that is the beginning of `end` is less than `end`, whatever timestamp follows the key in a name.
+    // A key that is the beginning of `end` is less than `end`, with any timestamp behind the key in a name.
     if end.is_none_or(|end| end.len() > length) {
         name.truncate(size_of::<u16>() + length);
         name.extend([u8::MAX; size_of::<u64>() + 1]);

@@ -58,7 +58,7 @@ impl WatchedState {
         self.changed.notify_waiters();
     }
 
-    /// Waits for a state of which `find` returns something.
+    /// Waits for a state in which `find` returns something.
     async fn wait_for<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();

@@ -19,7 +19,7 @@ use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::{Isolation, Lifetime, NewValue};
 
-/// The keys of a lock that nobody releases stay this long after its lease. Tokens grow without them.
+/// The keys of a lock that is not released stay this long after its lease. Tokens grow without them.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
 
 /// A decision that stands.

@@ -207,7 +207,7 @@ impl Queue {
         }
     }
 
-    /// Gives back what a reply had that nobody reads.
+    /// Gives back the messages of a reply that will not be read.
     fn abandon(&mut self, call: &Call, reply: &mut Reply, is_disconnected: bool) {
         reply.messages.clear();
         reply.is_unfinished = true;

@@ -196,7 +196,7 @@ impl Declaration {
         self.first_pause_ms().saturating_mul(factor).min(self.longest_pause_ms())
     }
 
-    /// Whether a message that has had so many deliveries is a dead letter.
+    /// Whether a message with this number of deliveries is a dead letter.
     pub(super) fn is_exhausted_by(&self, count: u32) -> bool {
         (1..=count).contains(&self.deliveries_max)
     }

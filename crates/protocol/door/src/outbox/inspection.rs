@@ -17,7 +17,7 @@ const GROUP_KEYS_MAX: usize = 200;
 /// One count ends after this number of pages or this time.
 const PAGES_MAX: usize = 100;
 const COUNT_TIME: Duration = Duration::from_millis(300);
-/// After so many pages of handled messages, a walk goes on at the group's head. It then misses late commits before the head.
+/// After this number of pages of handled messages, a walk goes on at the group's head. It then misses late commits before the head.
 const HANDLED_PAGES_MAX: usize = 2;
 const DEFAULT_PEEK_LIMIT: usize = 100;
 const PAYLOADS_AT_ONCE: usize = 16;

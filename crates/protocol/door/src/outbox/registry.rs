@@ -67,7 +67,7 @@ pub(super) struct Waiting {
     /// When a round took the request's reports. `None` before that.
     pub(super) reported_at: Option<Duration>,
     pub(super) lost: Vec<String>,
-    /// Nobody reads the reply: the connection has closed, or the consumer has sent a newer request.
+    /// The reply will not be read: the connection has closed, or the consumer has sent a newer request.
     pub(super) is_abandoned: bool,
     pub(super) is_disconnected: bool,
 }

@@ -39,7 +39,7 @@ pub(super) enum Listing {
     Done,
 }
 
-/// Changed keys. Each has the timestamp of its newest commit of which all keys were noted.
+/// Changed keys. Each has the timestamp of its newest commit whose keys were all noted.
 pub(super) type Changes = BTreeMap<Key, Timestamp>;
 
 #[derive(Default)]

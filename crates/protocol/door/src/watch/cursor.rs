@@ -12,7 +12,7 @@ pub(crate) struct Cursor {
     pub(super) receipt: u64,
     /// The digest of the client's state, if one result had all of it.
     pub(super) digest: u64,
-    /// Values that expire up to this time are gone for the client, whatever the next node's clock says.
+    /// Values that expire up to this time are gone for the client, also if the next node's clock is behind.
     pub(super) time: Timestamp,
 }
 

@@ -139,7 +139,7 @@ impl Watcher<'_> {
         }
     }
 
-    /// A commit without writes needs no store, and does not count as an abort. The reads stand whatever it answers.
+    /// A commit without writes needs no store, and does not count as an abort. The reads stand also if it fails.
     async fn end_attempt(&self, attempt: &Attempt) {
         let txn = attempt.stored.clone();
         if self.task.consult(move |_, node| node.runs(&txn)).await {
@@ -267,7 +267,7 @@ impl Watcher<'_> {
     }
 }
 
-/// The last read of a state in several results must know all commits of which the earlier ones have shown a part.
+/// The last read of a state in several results must know all commits that the earlier ones have shown in part.
 fn needs_catching_up(watch: &Watch) -> bool {
     watch.is_behind || watch.backlog.is_partial && watch.backlog.listing == Listing::Done
 }
@@ -329,7 +329,7 @@ fn unnoted(read: &[(Key, Arc<aft_core::Commit>)], changes: &Changes) -> Vec<Key>
     commits.values().flat_map(|commit| &commit.keys).map(|written| written.key.clone()).collect()
 }
 
-/// The keys of the commits that arrived during a read, and of which the read has shown a version or a newer one.
+/// The keys of the commits that arrived during a read, if the read has shown a version of the commit or a newer one.
 fn overtaken(watch: &Watch, values: &BTreeMap<Key, ReadValue>) -> Vec<Key> {
     let arrived = watch.reading.iter().flat_map(|reading| &reading.commits);
     let shown = arrived.filter(|commit| {

@@ -32,7 +32,7 @@ fn lease(response: &TransactResponse) -> Option<Lease> {
 }
 
 fn take(driver: &mut Driver, holder: &str) -> u64 {
-    lease(&driver.ask(1, acquire(holder, 0, 0))).unwrap().token
+    lease(&driver.ask(1, acquire(holder, 0, 0))).expect("the lock is free").token
 }
 
 fn pass(driver: &mut Driver, seconds: u64) {

@@ -70,7 +70,7 @@ fn next(driver: &mut Driver, consume: v1::Consume) -> Option<QueuedMessage> {
 }
 
 fn text(message: &QueuedMessage) -> &str {
-    std::str::from_utf8(&message.payload).unwrap()
+    std::str::from_utf8(&message.payload).expect("text")
 }
 
 /// Handles all messages, and closes.
@@ -98,7 +98,7 @@ fn ack(message: &QueuedMessage) -> Step {
 
 fn status(driver: &mut Driver) -> v1::GroupStatus {
     let groups = take(driver, Step::Groups(v1::Groups::default())).groups;
-    groups.into_iter().find(|one| one.group == GROUP).unwrap()
+    groups.into_iter().find(|one| one.group == GROUP).expect("the group")
 }
 
 fn pass(driver: &mut Driver, seconds: u64) {

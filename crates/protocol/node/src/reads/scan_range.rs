@@ -188,7 +188,7 @@ mod tests {
             "a\u{10ffff}",
             "a\u{10ffff}z",
             "b",
-            "ba",
+            "bb",
             "\u{d7ff}x",
             "\u{e000}",
         ];

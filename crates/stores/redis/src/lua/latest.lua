@@ -1,5 +1,5 @@
 -- Reads the latest versions of keys. Returns 1 and an empty list if commits are left to index. Otherwise the list has three
--- things for each key, each of which may be missing: its latest version; the outcome of that version's id, unless an earlier
+-- things for each key, and each may be missing: its latest version; the outcome of that version's id, unless an earlier
 -- key has it; and the value, if it fits.
 --
 -- KEYS: outcomes, log, latest versions, all keys, the number of the last indexed log entry, the common beginning of

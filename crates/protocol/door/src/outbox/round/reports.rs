@@ -139,7 +139,7 @@ impl Round<'_> {
         self.end_all(unseen, End::Returned).await
     }
 
-    /// Acknowledges messages, whoever holds them.
+    /// Acknowledges messages, also those that another consumer holds.
     async fn acknowledge_ids(&mut self, ids: &[String]) -> Result<(), Failure> {
         let mut unheld: BTreeSet<&String> = ids.iter().collect();
         let mut released = Vec::new();
@@ -172,7 +172,7 @@ impl Round<'_> {
         if deliveries.any(|delivery| delivery.message_id == *id) {
             return Ok(!self.is_taken_over(receipt).await?);
         }
-        // The request is repeated, or it is late and nobody has taken the message over.
+        // The request is repeated, or it is late and no other consumer has taken the message over.
         if !self.progress_of(id).await?.is_handled {
             self.acknowledge(id, true)?;
         }

@@ -25,7 +25,7 @@ pub(crate) struct Span {
 /// What a client knows of a change.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) enum Fate {
-    /// Nobody has asked for it.
+    /// No client has asked for it.
     #[default]
     Unasked,
     /// It was asked for at this time, and may have taken effect.

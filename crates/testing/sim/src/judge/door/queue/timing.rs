@@ -51,7 +51,7 @@ impl Judge<'_> {
         if both.from + EXACT_TO >= both.until || self.may_be_lost(since, both.until) {
             return;
         }
-        // A cancelled message is in nobody's way, although its consumer may not know that yet.
+        // A cancelled message blocks no other, although its consumer may not know that yet.
         let is_cancelled = one.cancel.asked().is_some() || other.cancel.asked().is_some();
         let promise = match first.message == second.message {
             true => "one consumer holds a message",
