@@ -135,8 +135,11 @@ def test_the_token_of_a_commit_that_the_store_lacks_is_dropped(cluster: Cluster)
 @ours
 def test_while_the_store_is_away(cluster_of: Callable[..., Cluster], server: Server) -> None:
     cluster = cluster_of(2, *QUIET)
+    # A running node could find the commit in the log before the store goes silent.
+    cluster[1].daemon.pause()
     token = committed(cluster, 0, k=b"v")
     server.misbehave(silent=True)
+    cluster[1].daemon.resume()
     began = time.monotonic()
     raw = cluster[1].raw
     tag = raw.start(None, token)
