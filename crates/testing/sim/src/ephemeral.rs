@@ -22,6 +22,8 @@ use aft_node::{Address, Event, NodeConfig};
 const ADDRESS: &str = "0.0.0.0";
 pub(crate) const SNAPSHOT_NAME: &str = "0";
 const SNAPSHOT_SEED: u64 = 0;
+/// The characters of a generated id that do not depend on its time.
+const RANDOM_PART: std::ops::Range<usize> = 14..32;
 /// Greatest probability of a freeze after an event.
 const FREEZE_MAX: f64 = 0.02;
 /// Longest freeze, in milliseconds. It outlasts a transaction, and the time for which a deletion stays in the store.
@@ -35,7 +37,7 @@ pub(super) struct Ephemerals {
     freeze: f64,
     /// The end of the last freeze.
     thawed_by: Duration,
-    /// The random ends of the transaction ids that ephemeral nodes have made.
+    /// The random parts of the transaction ids that ephemeral nodes have made.
     random_parts: BTreeSet<String>,
 }
 
@@ -107,7 +109,7 @@ impl World<'_> {
         if !self.is_ephemeral(number) || !attempt.is_first() || id.created_ns().is_none() {
             return;
         }
-        let random = id.as_str().rsplit('-').next().unwrap_or_default().to_owned();
+        let random = id.as_str()[RANDOM_PART].to_owned();
         if !self.ephemerals.random_parts.insert(random) {
             self.broken(
                 "copies of a snapshot make different ids",
