@@ -122,7 +122,8 @@ class Platform:
             while self.running:
                 self.listen()
         finally:
-            for pid in self.running.values():
+            # A frozen sidecar cannot notice that its process has ended.
+            for pid in [*self.running.values(), *self.frozen]:
                 signal_group(pid, signal.SIGKILL)
         return self.seen
 
