@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead, Read};
+use std::path::Path;
 use std::process::ExitCode;
 
 use aft_config::{CommandLine, ParseError};
@@ -85,16 +86,21 @@ fn read_url() -> Result<String, Failure> {
     }
 }
 
+/// Whether a path ends like `HOST:PORT`, and does not exist.
+fn is_host_and_port(path: &Path) -> bool {
+    let parts = path.file_name().and_then(|name| name.to_str()?.rsplit_once(':'));
+    parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok()) && !path.exists()
+}
+
 /// The options that a URL stands for. No error repeats the URL, which may hold a password.
 fn store_options(url: &str) -> Result<[String; 2], Failure> {
     let options =
         |kind, name, value| Ok([format!("--storage={kind}"), format!("--{name}={value}")]);
     let Some((scheme, rest)) = url.split_once("://") else {
         // The clients make a path absolute. A mistyped URL must not become a directory with a password in its name.
-        if url
-            .split('/')
-            .any(|part| part.contains(':') && part.contains('@') || part.contains("password="))
-        {
+        let has_password =
+            |part: &str| part.contains(':') && part.contains('@') || part.contains("password=");
+        if url.split('/').any(has_password) || Path::new(url).ancestors().any(is_host_and_port) {
             return Err(usage(
                 "this looks like the address of a server, but has no scheme such as postgres://",
             ));

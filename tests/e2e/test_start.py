@@ -153,6 +153,16 @@ def test_no_password_shows(stores: Stores, capfd: pytest.CaptureFixture[str]) ->
     assert "-secret" not in "".join([*shown, *capfd.readouterr()])
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1:6379", "localhost:5432/shop"])
+def test_an_address_without_a_scheme_becomes_no_directory(
+    address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(aft.InvalidRequest, match="no scheme"):
+        aft.start(address)
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_errors_say_what_to_do(stores: Stores) -> None:
     url = stores.url("postgres")
     with pytest.raises(aft.SidecarUnavailable, match="pip install"):
