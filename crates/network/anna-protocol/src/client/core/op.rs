@@ -111,6 +111,8 @@ pub(super) struct PendingOperation {
     pub(super) redirects: u32,
     /// The key's replicas, as the last try knew them.
     pub(super) replicas: Addrs,
+    /// The [epoch](Peers::epoch) in which the operation got `replicas`.
+    pub(super) routed_in: u64,
     /// Replicas that have answered. Used only if the operation may need an answer from every replica.
     pub(super) responded: Addrs,
     /// Number of replicas that refused the value. `refusal` is the error of the last one.
@@ -136,7 +138,7 @@ impl PendingOperation {
     }
 
     fn tolerates_silence(&self, peers: &Peers, addr: &Addr) -> bool {
-        self.operation.tolerates_silence() && peers.is_given_up(addr)
+        self.operation.tolerates_silence() && peers.is_given_up_since(addr, self.routed_in)
     }
 
     /// Replicas that the operation still waits for. Replicas that are given up are among them only if no others are

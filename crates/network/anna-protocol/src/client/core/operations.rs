@@ -39,6 +39,7 @@ impl Core {
             unanswered_tries: 0,
             redirects: 0,
             replicas: Addrs::new(),
+            routed_in: 0,
             responded: Addrs::new(),
             refusals: 0,
             refusal: None,
@@ -58,11 +59,25 @@ impl Core {
         };
         if let Some(addrs) = self.cache.get(&op.key) {
             let addrs = addrs.clone();
-            return self.send_to_replicas(now, id, addrs, effects);
+            return self.routed(now, id, addrs, effects);
         }
         let (key, deadline) = (op.key.clone(), op.deadline);
         self.enter(id, Stage::ResolvingAddresses, deadline);
         self.look_up(now, key, Some(id), effects);
+    }
+
+    /// Goes on with addresses from the cache or from the routing tier.
+    pub(super) fn routed(
+        &mut self,
+        now: Duration,
+        id: OpId,
+        replicas: Addrs,
+        effects: &mut Vec<Effect>,
+    ) {
+        if let Some(op) = self.ops.get_mut(&id) {
+            op.routed_in = self.peers.epoch();
+        }
+        self.send_to_replicas(now, id, replicas, effects);
     }
 
     /// Sends the operation's request to one replica or to all replicas that it waits for. Probes the other ones.
@@ -177,14 +192,32 @@ impl Core {
         // A request that has waited in the client does not show that the thread accepts no connection.
         let unanswered = |one: &Request| (one.to.clone(), one.at, one.departed || one.was_held);
         let silent: SmallVec<[_; 2]> = current.map(unanswered).collect();
-        for (to, since, departed) in silent {
-            op.silent.retain(|addr| *addr != to);
+        for (to, ..) in &silent {
+            op.silent.retain(|addr| addr != to);
             op.silent.push(to.clone());
-            let silence = self.peers.left_unanswered(now, &to, Unanswered { since, departed });
-            Self::reset_if_silent(&mut self.counters, silence, &to, effects);
-            if self.peers.should_look_again(now, &to) {
-                self.cache.remove_all_at(&to);
+        }
+        let deadline = op.deadline;
+        let time_to_answer = self.try_timeout.min(self.operation_timeout / 2);
+        for (to, since, departed) in silent {
+            // A request that left just before the operation's deadline says nothing about the thread.
+            if since + time_to_answer <= deadline {
+                self.left_unanswered(now, &to, Unanswered { since, departed }, effects);
             }
+        }
+    }
+
+    /// Notes that a storage thread did not answer a request in time.
+    pub(super) fn left_unanswered(
+        &mut self,
+        now: Duration,
+        to: &Addr,
+        request: Unanswered,
+        effects: &mut Vec<Effect>,
+    ) {
+        let silence = self.peers.left_unanswered(now, to, request);
+        Self::reset_if_silent(&mut self.counters, silence, to, effects);
+        if self.peers.should_look_again(now, to) {
+            self.cache.remove_all_at(to);
         }
     }
 

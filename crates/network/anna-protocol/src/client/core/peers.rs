@@ -2,7 +2,8 @@
 //!
 //! - A thread is *silent* from the first request that it leaves unanswered until its next answer. Writes that need only
 //!   one replica avoid silent threads.
-//! - A thread that stays silent is *given up*: reads no longer wait for it.
+//! - A thread that stays silent is *given up*: reads no longer wait for it. An operation skips the thread only if it has
+//!   looked its key up afterwards, because older addresses may lack a replica that answers.
 //! - The client sends *probes* to a silent thread while operations use keys of that thread. No operation waits for a
 //!   probe.
 //! - If this process was paused (`SIGSTOP`, a suspended virtual machine), the time before the end of the pause says
@@ -31,6 +32,8 @@ struct Peer {
     /// Time at which the first unanswered request was sent; `None` if the thread has answered since.
     unanswered: Option<Duration>,
     is_given_up: bool,
+    /// The [epoch](Peers::epoch) that began when the thread was last given up.
+    given_up_in: u64,
     /// Number of the open probe, and the time at which it was sent.
     probe: Option<(u64, Duration)>,
     /// Time at which the client last forgot the addresses of the thread's keys.
@@ -66,6 +69,7 @@ pub(super) struct Peers {
     /// apart are both unanswered. This is also the interval between probes to one thread.
     reply_timeout: Duration,
     given_up: usize,
+    epoch: u64,
     /// End of this process's last pause. Silence from before this time does not count.
     resumed: Duration,
 }
@@ -73,7 +77,7 @@ pub(super) struct Peers {
 impl Peers {
     pub(super) fn new(reply_timeout: Duration) -> Self {
         let (peers, probes, given_up, resumed) = Default::default();
-        Self { peers, probes, reply_timeout, given_up, resumed }
+        Self { peers, probes, reply_timeout, given_up, epoch: 0, resumed }
     }
 
     /// Notes that this process was paused until now.
@@ -137,6 +141,9 @@ impl Peers {
         if let Some(peer) = peer.filter(has_shown_enough) {
             peer.is_given_up = true;
             self.given_up += 1;
+            self.epoch += 1;
+            peer.given_up_in = self.epoch;
+            peer.looked_again = None;
             tracing::warn!(
                 event = "anna.thread_silent",
                 "the storage thread at {addr} does not answer: reads skip it"
@@ -167,9 +174,14 @@ impl Peers {
         self.peers.get(addr).is_some_and(|peer| peer.unanswered.is_some())
     }
 
-    /// Whether the thread has been silent for so long that reads do not wait for it.
-    pub(super) fn is_given_up(&self, addr: &Addr) -> bool {
-        self.peers.get(addr).is_some_and(|peer| peer.is_given_up)
+    /// Number of times that any thread was given up.
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Whether the thread is given up, and has been since this epoch or an earlier one.
+    pub(super) fn is_given_up_since(&self, addr: &Addr, epoch: u64) -> bool {
+        self.peers.get(addr).is_some_and(|peer| peer.is_given_up && peer.given_up_in <= epoch)
     }
 
     /// Number of threads that are given up.
@@ -198,8 +210,8 @@ impl Peers {
         self.probes.insert(number, addr.clone());
     }
 
-    /// Whether to look up again the addresses of keys whose thread is given up. Returns true at most once in
-    /// [`LOOK_AGAIN`].
+    /// Whether to look up again the addresses of keys whose thread is given up. Returns true when the thread has just
+    /// been given up, and then at most once in [`LOOK_AGAIN`].
     pub(super) fn should_look_again(&mut self, now: Duration, addr: &Addr) -> bool {
         let Some(peer) = self.peers.get_mut(addr).filter(|peer| peer.is_given_up) else {
             return false;

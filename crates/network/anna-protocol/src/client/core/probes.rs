@@ -24,9 +24,7 @@ impl Core {
         };
         if let Some(since) = before {
             // The last probe is unanswered, so the connection may be dead.
-            let request = Unanswered { since, departed: true };
-            let silence = self.peers.left_unanswered(now, to, request);
-            Self::reset_if_silent(&mut self.counters, silence, to, effects);
+            self.left_unanswered(now, to, Unanswered { since, departed: true }, effects);
         }
         let number = self.next_number();
         self.peers.probes(now, to, number);

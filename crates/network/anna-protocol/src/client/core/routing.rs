@@ -204,7 +204,7 @@ impl Core {
         for id in waiters {
             let op = self.ops.get(&id);
             if op.is_some_and(|op| op.stage == Stage::ResolvingAddresses && op.key == key) {
-                self.send_to_replicas(now, id, addrs.clone(), effects);
+                self.routed(now, id, addrs.clone(), effects);
             }
         }
     }

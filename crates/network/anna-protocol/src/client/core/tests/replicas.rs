@@ -148,11 +148,64 @@ fn a_replica_that_answers_others_is_waited_for() {
     assert!(matches!(bench.result(), Err(ClientError::TimedOut { .. })), "not \"missing\"");
 }
 
+/// B has stood in for C. C is back when B dies, so the cached addresses lack a replica that answers.
 #[test]
-fn whose_place_another_takes_is_looked_up_again() {
-    let mut bench = given_up();
-    bench.start(&[("first", NEWEST)]);
-    assert_eq!(bench.lookups.len(), 1, "the client forgets the addresses with the silent replica");
+fn an_operation_looks_its_key_up_again_before_it_skips_a_replica() {
+    const C: &str = "tcp://10.0.0.3:6200";
+    for operation in [put(Acks::Living), NEWEST] {
+        let is_put = matches!(operation, Operation::Put { .. });
+        let answer = || if is_put { stored("k") } else { failed("k", AnnaError::KeyDne) };
+        let mut bench = Bench::new();
+        bench.connected = false;
+        bench.start(&[("k", operation)]);
+        bench.route(&[A, B]);
+        let to_a = std::mem::take(&mut bench.key_requests).remove(0);
+        bench.answer(&to_a, vec![answer()]);
+        bench.pass(TRY);
+        assert_eq!(bench.core.counters().replicas_given_up, 1);
+        assert!(bench.done.is_empty(), "C has not answered");
+        bench.route(&[A, C]);
+        let to_c = bench.request();
+        assert_eq!(to_c.to, C);
+        bench.answer(&to_c, vec![answer()]);
+        assert_eq!(bench.result(), Ok(None));
+        bench.assert_clean();
+    }
+}
+
+#[test]
+fn the_addresses_with_a_replica_are_dropped_each_time_that_it_is_given_up() {
+    let mut bench = Bench::new();
+    for _ in 0..2 {
+        bench.start(&[("cached", put(Acks::All))]);
+        assert_eq!(bench.lookups.len(), 1);
+        bench.route(&[A, B]);
+        for request in std::mem::take(&mut bench.key_requests) {
+            bench.answer(&request, vec![stored("cached")]);
+        }
+        assert_eq!(bench.result(), Ok(None));
+        with_b_dead(&mut bench, "other", NEWEST, &value("", "v"));
+        bench.result().unwrap();
+    }
+    bench.start(&[("cached", NEWEST)]);
+    assert_eq!(bench.lookups.len(), 1);
+}
+
+/// B loses one request. The routing tier answers just before the deadline, so B has no time for the second request.
+#[test]
+fn a_try_that_the_deadline_cuts_short_gives_no_replica_up() {
+    let mut bench = Bench::new();
+    bench.start(&[("k", put(Acks::Living))]);
+    bench.route(&[A, B]);
+    let to_a = std::mem::take(&mut bench.key_requests).remove(0);
+    bench.answer(&to_a, vec![stored("k")]);
+    let moment = Duration::from_millis(1);
+    bench.pass(WITHIN - moment);
+    bench.route(&[A, B]);
+    assert_eq!(bench.request().to, B);
+    bench.pass(moment);
+    assert_eq!(bench.core.counters().replicas_given_up, 0);
+    assert!(matches!(bench.result(), Err(ClientError::TimedOut { sent: true, .. })));
 }
 
 /// Longer than a try and its random part, so that a timer is late at the end.
