@@ -12,12 +12,17 @@
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+
 use super::compact::left_before;
 use super::kv::KeyValue;
 use super::names::LogName;
 use super::objects::{delete, read_max, string_set, write_max};
+use super::pack::DecodedOutcome;
+use super::paxos::{self, ConsensusState};
 use super::recover::DeadLogContents;
 use super::{AnnaStore, log, names, read};
+use aft_core::Commit;
 use aft_storage::{StorageError, Sweep};
 use aft_wire::{LogBucket, LogState};
 
@@ -77,6 +82,35 @@ impl<K: KeyValue> AnnaStore<K> {
                 delete(&*self.kv, contents.objects_to_delete).await?;
                 extent.chain.delete(&*self.kv, left_before(expected)).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Copies an adopted commit into this log. `held` is the outcome that the adopted entry holds.
+    ///
+    /// The copy is always a new entry. The other node may have adopted this log's entry of the commit before, and then the
+    /// adopted entry is the only one.
+    pub(super) async fn copy_adopted(
+        &self,
+        commit: &Commit,
+        held: Option<Bytes>,
+    ) -> Result<(), StorageError> {
+        let writer = &commit.version.writer;
+        if held.is_some() || self.log.holder(writer).is_none() {
+            self.log.append_again(commit, held);
+            return Ok(());
+        }
+        // The copy replaces an entry that may have the only outcome, so the copy must hold the outcome too.
+        let id = writer.transaction_id();
+        let outcome = match self.proposer.state_of(&id).await? {
+            ConsensusState::Decided(outcome) | ConsensusState::Held { outcome, .. } => outcome,
+            ConsensusState::Contested => return Err(paxos::contested(&id)),
+            ConsensusState::Open | ConsensusState::Forgotten => return Ok(()),
+        };
+        let found = DecodedOutcome::decode(&id, outcome.clone())?;
+        // A commit that was collected in the meantime needs no entry.
+        if found.commit().is_some_and(|left| !left.keys.is_empty()) {
+            self.log.append_again(commit, Some(outcome));
         }
         Ok(())
     }

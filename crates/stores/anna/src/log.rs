@@ -166,9 +166,12 @@ impl Log {
         known.unwrap_or_else(|| state.enter(commit, entry(), self.bucket_entries))
     }
 
-    /// Adds a published commit with its outcome, also if the log seems to hold it. Another node may have adopted that entry.
-    pub(super) fn append_again(&self, commit: &Commit, outcome: Bytes) {
-        let entry = holding_entry(commit, LogState::Published, outcome);
+    /// Adds a published commit, also if the log seems to have it. Another node may have adopted that entry.
+    pub(super) fn append_again(&self, commit: &Commit, outcome: Option<Bytes>) {
+        let entry = match outcome {
+            Some(outcome) => holding_entry(commit, LogState::Published, outcome),
+            None => new_entry(commit, LogState::Published),
+        };
         self.state.lock().enter(commit, entry, self.bucket_entries);
     }
 
@@ -193,11 +196,15 @@ impl Log {
         let state = &mut *self.state.lock();
         let writer = &commit.version.writer;
         let Some(position) = state.positions.get(writer) else { return };
-        let Some(bucket) = state.buckets.get_mut(&position.flush_point.bucket) else { return };
+        let number = position.flush_point.bucket;
+        let Some(bucket) = state.buckets.get_mut(&number) else { return };
         let Some(entry) = bucket.entries.get_mut(position.index) else { return };
         *entry = new_entry(commit, LogState::Committed);
         bucket.generation += 1;
-        if let Some(alive) = state.alive.get_mut(&hash(writer.as_str())) {
+        // After an adoption, the live entry is a later copy, which keeps its outcome.
+        if let Some(alive) = state.alive.get_mut(&hash(writer.as_str()))
+            && alive.bucket == number
+        {
             alive.holds = false;
         }
     }

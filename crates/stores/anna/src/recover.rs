@@ -135,7 +135,7 @@ impl<K: KeyValue> AnnaStore<K> {
                 self.publish_stored(commit, is_live).await?;
             }
             match held.clone() {
-                Some(outcome) if contents.is_adopted => self.log.append_again(commit, outcome),
+                held if contents.is_adopted => self.copy_adopted(commit, held).await?,
                 Some(outcome) => _ = self.log.append_holding(commit, LogState::Published, outcome),
                 None => _ = self.log.append(commit, LogState::Published),
             }

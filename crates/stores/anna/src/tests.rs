@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+mod adoption;
 mod contest;
 mod damage;
 mod garbage;

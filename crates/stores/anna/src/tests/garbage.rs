@@ -274,7 +274,7 @@ async fn the_log_of_a_node_that_does_not_come_back_is_taken_over_but_for_its_end
     assert_readable(&gone, &newest).await;
 }
 
-async fn follow(store: &AnnaStore<Objects>) {
+pub(super) async fn follow(store: &AnnaStore<Objects>) {
     store.commits_since(&LogPosition::default(), LogScope::Others).await.unwrap();
 }
 
