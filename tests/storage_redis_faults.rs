@@ -601,3 +601,14 @@ impl tracing_subscriber::fmt::MakeWriter<'_> for Logged {
         self.clone()
     }
 }
+
+/// After a failover, one copy of a request can be refused, and another one can make the commit.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_deletes_no_values_of_a_commit_that_was_made() {
+    let pair = Pair::start(|options| options).await;
+    let batch = batch("twice", 2, 1);
+    pair.proxy.set(&[rule("commit", Fate::Behind("-STALE 00000000000000000009\r\n"))]);
+    let answer = pair.store.commit(batch.clone()).await;
+    assert!(matches!(answer, Err(StorageError::Stale(_))), "{answer:?}");
+    assert_committed(&pair.direct, &[batch]).await;
+}

@@ -121,6 +121,7 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::Values => (&[&key(a), &version, log], &[&(c % 40).to_string(), "12"]),
         Script::AddVersions => (&[outcomes, log, "keys", "indexed", "key"], &["2"]),
         Script::RemoveVersions => (&["keys", late, &version], &[&time, &f, &g]),
+        Script::Discard => (&[outcomes, &version, &key(a)], &[&f, &v]),
         Script::Latest => (
             &[outcomes, log, heads, "keys", "indexed", "key"],
             &[&(a % 3).to_string(), "12", &f, &g],

@@ -172,12 +172,21 @@ impl RedisStore {
         }
     }
 
-    /// Deletes the versions of a commit whose id has another outcome. If the deletion fails, a sweep deletes them.
+    /// Deletes the versions of a commit that was refused, or whose id has another outcome. If that fails, a sweep deletes them.
+    ///
+    /// A failover can take the refusal back, and a second copy of the request may then make the commit. So the deletion checks
+    /// the outcome in the same step. No script can do that in a cluster, where the versions stay for the sweep.
     pub(super) async fn delete_versions_of(&self, commit: &Commit) {
-        if commit.keys.is_empty() {
+        if commit.keys.is_empty() || self.server.topology != Topology::One {
             return;
         }
-        if let Err(fault) = self.delete(self.names.versions_of(commit)).await {
+        let (id, versions) =
+            (commit.version.writer.transaction_id(), self.names.versions_of(commit));
+        let keys = std::iter::once(&self.names.partition_of_id(&id).outcomes).chain(&versions);
+        let keys: Vec<_> = keys.map(String::as_str).collect();
+        let record = self.sign(&codec::encode_commit(commit));
+        let call = self.server.call(Script::Discard, &keys).arg(id.as_str()).arg(record);
+        if let Err(fault) = self.server.ask::<u64>(call).await {
             let writer = &commit.version.writer;
             tracing::debug!("cannot delete the versions of {writer}, a sweep will: {}", fault.why);
         }

@@ -38,11 +38,13 @@ pub enum Script {
     RemoveVersions,
     /// Reads latest versions with their records and small values.
     Latest,
+    /// Deletes the versions of a commit that is not the outcome of its id.
+    Discard,
 }
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Commit,
         Self::Guarded,
         Self::Claim,
@@ -59,6 +61,7 @@ impl Script {
         Self::AddVersions,
         Self::RemoveVersions,
         Self::Latest,
+        Self::Discard,
     ];
 
     /// The script in Lua. Functions that several scripts use are in front of it.
@@ -121,6 +124,7 @@ impl Script {
                 include_str!("lua/add_versions.lua")
             ),
             Self::RemoveVersions => include_str!("lua/remove_versions.lua"),
+            Self::Discard => include_str!("lua/discard.lua"),
             Self::Latest => concat!(
                 include_str!("lua/raise.lua"),
                 include_str!("lua/names.lua"),
