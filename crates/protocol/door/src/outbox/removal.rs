@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::change::Change;
+use super::change::{Change, Tries};
 use super::group::{DECLARED, DELAYED, Group, message_key};
 use super::{MESSAGES_MAX, key, list, split_by_value};
 use crate::task::Task;
@@ -106,6 +106,9 @@ pub(super) async fn acknowledge(
         let mut done;
         (done, ids) = sort_out(task, &group.topic, ids, &groups, Some(group)).await?;
         ids.extend(done.drain(done.len().min(messages_at_once(&groups))..).map(|one| one.id));
+        for gone in done.iter().filter(|removal| !removal.is_handled) {
+            change.guard(message_key(&group.topic, &gone.id)?, None);
+        }
         for key in deletions(&group.topic, &done, &groups)? {
             change.write(key, NewValue::DELETION);
         }
@@ -187,8 +190,31 @@ async fn remove_leftovers(
     task.restart_deadline();
     let key_of = |name: &str| key(&[ACKNOWLEDGED, topic, folder, "/", name]);
     let (names, _) = split_by_value(task, names, key_of).await?;
-    let (_, left) = split_by_value(task, names, |name| message_key(topic, id_in(name))).await?;
-    delete(task, left.iter().map(|name| key_of(name)).collect::<Result<_, _>>()?).await
+    delete_leftovers(task, topic, names, |name| Ok(vec![key_of(name)?])).await
+}
+
+/// Deletes the keys of those names, `ID` or `ID/GROUP`, whose messages are gone. The commit guards that: a failover can bring
+/// a message back, and without its acknowledgements it would be handled again.
+async fn delete_leftovers(
+    task: &Task,
+    topic: &str,
+    names: Vec<String>,
+    keys_of: impl Fn(&str) -> Result<Vec<Key>, Failure>,
+) -> Result<(), Failure> {
+    let message_of = |name: &str| message_key(topic, id_in(name));
+    let mut tries = Tries::default();
+    loop {
+        let (_, left) = split_by_value(task, names.clone(), message_of).await?;
+        let mut change = Change::default();
+        for name in &left {
+            change.guard(message_of(name)?, None);
+            keys_of(name)?.into_iter().for_each(|key| change.write(key, NewValue::DELETION));
+        }
+        let result = tries.commit(task, change).await;
+        if tries.end(task, result).await?.is_some() {
+            return Ok(());
+        }
+    }
 }
 
 /// Returns the number of messages that are gone.
@@ -199,11 +225,19 @@ async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<usize,
     for ids in ids.chunks(MESSAGES_MAX).filter(|_| !groups.is_empty()) {
         task.restart_deadline();
         let (done, _) = sort_out(task, topic, ids.to_vec(), &groups, None).await?;
-        for done in done.chunks(messages_at_once(&groups)) {
-            task.restart_deadline();
-            delete(task, deletions(topic, done, &groups)?).await?;
-        }
         removed += done.len();
+        let (handled, gone): (Vec<_>, Vec<_>) = done.into_iter().partition(|one| one.is_handled);
+        for handled in handled.chunks(messages_at_once(&groups)) {
+            task.restart_deadline();
+            delete(task, deletions(topic, handled, &groups)?).await?;
+        }
+        for gone in gone.chunks(messages_at_once(&groups)) {
+            task.restart_deadline();
+            let ids = gone.iter().map(|one| one.id.clone()).collect();
+            let keys_of =
+                |id: &str| groups.iter().map(|group| group.acknowledgement_key(id)).collect();
+            delete_leftovers(task, topic, ids, keys_of).await?;
+        }
     }
     Ok(removed)
 }

@@ -7,7 +7,7 @@ use aft_api::v1::{self, Isolation, QueuedMessage, StepResult, TransactRequest, s
 use aft_door::Config;
 use aft_node::Event;
 
-use crate::driver::{Driver, alone, begin, commit, put};
+use crate::driver::{Driver, alone, begin, commit, get, put};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "mail";
@@ -445,4 +445,40 @@ fn a_node_without_a_log_finds_late_commits_and_messages_below_the_floor() {
     reader.scan_log();
     let found = next(reader, v1::Consume { wait_ms: 500, ..consumer("three") });
     assert_eq!(found.as_ref().map(text), Some("ancient"));
+}
+
+#[test]
+fn a_declared_group_remembers_its_deliveries_for_longer_than_a_week() {
+    let driver = &mut Driver::new();
+    declare(driver, shared());
+    emit(driver, &["a"]);
+    let mut earlier = Vec::new();
+    for (name, count) in [("one", 1), ("two", 2), ("three", 3)] {
+        let message = next(driver, consumer(name)).unwrap();
+        assert_eq!(message.deliveries, count);
+        driver.ahead += Duration::from_secs(8 * 86_400);
+        for lost in &earlier {
+            let response = driver.ask(2, begin(Isolation::ReadAtomic, ack(lost)));
+            assert_eq!(response.error.unwrap().reason, "message_lost");
+        }
+        earlier.push(message);
+    }
+}
+
+#[test]
+fn an_acknowledgement_stays_if_its_message_only_seems_gone() {
+    let other = &mut Driver::with(true, Config::default());
+    let driver = &mut other.beside();
+    store(other, format!("{MESSAGES}{TOPIC}/1"), "unknown to the driver");
+    let keys = ["1", "2"].map(|id| format!("{ACKNOWLEDGED}{TOPIC}/{id}/{GROUP}"));
+    keys.iter().for_each(|key| store(driver, key.clone(), ""));
+    declare(driver, shared());
+    declare(driver, v1::Declare { group: "slow".into(), ..shared() });
+    for _ in 0..100 {
+        driver.scan_log();
+        driver.round();
+    }
+    let read = driver.ask(1, TransactRequest { reserved: true, ..alone(get(keys)) });
+    let stays = read.results[0].entries.iter().map(|entry| entry.value.is_some());
+    assert_eq!(stays.collect::<Vec<_>>(), [true, false]);
 }

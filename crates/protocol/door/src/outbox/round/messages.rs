@@ -4,12 +4,12 @@ use bytes::Bytes;
 
 use super::Round;
 use crate::failure::mismatch;
-use crate::outbox::group::{GROUP_LIFETIME, message_key};
+use crate::outbox::group::message_key;
 use crate::outbox::ids::{self, Tags};
 use crate::outbox::value_of;
 use crate::records::{Delivery, History};
 use aft_api::v1::Failure;
-use aft_node::{Lifetime, NewValue};
+use aft_node::NewValue;
 
 /// How far a group has got with a message.
 #[derive(Clone, Default)]
@@ -137,8 +137,8 @@ impl Round<'_> {
             history.pause_ms = self.stored.declaration.pause_ms_after(count);
         }
         self.rely_on(id)?;
-        // The acknowledgement deletes the history. The lifetime is for one that a race leaves behind.
-        let lifetime = Lifetime::For(GROUP_LIFETIME);
+        // The acknowledgement deletes the history. Tidying finds one that a race leaves behind.
+        let lifetime = self.lifetime_of_records();
         self.change
             .write(self.group.history_key(id)?, NewValue { value: value_of(&history), lifetime });
         self.progress.entry(id.clone()).or_default().history = history;

@@ -229,7 +229,7 @@ impl<'a> Round<'a> {
         let moves_floor =
             batch.has_taker() && self.reader.note_position(task, &mut self.state, self.now_ns);
         if moves_floor || self.state.consumers != self.stored.state.consumers {
-            let lifetime = Lifetime::For(GROUP_LIFETIME);
+            let lifetime = self.lifetime_of_records();
             self.change
                 .write(group.state_key()?, NewValue { value: value_of(&self.state), lifetime });
         }
@@ -252,6 +252,15 @@ impl<'a> Round<'a> {
             state.queues.untidy.walk(&group.topic);
         }
         Ok(())
+    }
+
+    /// The lifetime of the state and the histories. Without them, a new delivery would get the receipt of an earlier one. So they
+    /// last as long as a declared group does, if guards keep a round from writing them after the group's removal.
+    fn lifetime_of_records(&self) -> Lifetime {
+        match self.stored.declaration_value.is_some() && has_guards(self.task) {
+            true => Lifetime::Unlimited,
+            false => Lifetime::For(GROUP_LIFETIME),
+        }
     }
 
     fn is_due_for_renewal(&self) -> bool {
