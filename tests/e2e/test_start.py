@@ -51,6 +51,15 @@ for fork in (os.fork, ctypes.PyDLL(None).fork):
 print(int(open(lock_file).read()))
 """
 
+CONSUMING = """
+import sys, aft
+client = aft.start(sys.argv[1])
+client.run(lambda txn: txn.emit("jobs", b"1"))
+for message in client.consume("jobs", "workers", lease=3600):
+    print(client._driver.transport.address)
+    sys.stdin.read()
+"""
+
 
 @pytest.fixture(autouse=True)
 def program(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,6 +116,17 @@ def test_the_child_outlives_an_interrupt_and_ends_with_a_killed_parent(place: Pa
         assert line_of(parent, after="") == "1"
         assert is_alive(child)
     until(lambda: not is_alive(child))
+
+
+def test_the_child_releases_the_message_of_its_killed_parent(place: Path) -> None:
+    # The end of the child races with the release.
+    for number in range(5):
+        store = str(place / f"data-{number}")
+        with python(CONSUMING, store) as parent:
+            child = server_of(line_of(parent))
+        until(lambda: not is_alive(child))  # noqa: B023
+        with aft.start(store) as client:
+            assert [message.deliveries for message in client.consume("jobs", "workers")] == [2]
 
 
 def test_a_second_process_joins_the_sidecar_of_an_embedded_store(place: Path) -> None:

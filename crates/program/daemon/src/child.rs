@@ -103,11 +103,15 @@ fn watch_parent() -> io::Result<oneshot::Receiver<()>> {
     Ok(orphaned)
 }
 
+/// The pause between two looks at the release of messages, and the number of looks.
+const RELEASE_PAUSE: Duration = Duration::from_millis(10);
+const RELEASE_LOOKS_MAX: usize = 300;
+
 /// Ends the worker when the parent and all other clients are gone. No running transaction can finish then.
 pub(super) async fn end_when_unused(orphaned: oneshot::Receiver<()>, worker: Handle) {
     let _ = orphaned.await;
     let mut pause = ORPHAN_PAUSE.0;
-    while worker.status().await.is_some_and(|(_, sockets)| sockets.callers > 0) {
+    while is_used(&worker).await {
         tokio::time::sleep(pause).await;
         let before = pause;
         pause = (pause * 2).min(ORPHAN_PAUSE.1);
@@ -116,4 +120,19 @@ pub(super) async fn end_when_unused(orphaned: oneshot::Receiver<()>, worker: Han
         }
     }
     worker.send(Command::Drain(DRAIN_MAX));
+}
+
+/// Whether a client is connected. Before a "no", the door gets the time to release the messages of killed consumers: that
+/// takes a transaction, and none begins during a drain.
+async fn is_used(worker: &Handle) -> bool {
+    for _ in 0..RELEASE_LOOKS_MAX {
+        match worker.status().await {
+            Some((_, sockets)) if sockets.callers > 0 => return true,
+            Some((_, sockets)) if sockets.serves_consumers => {
+                tokio::time::sleep(RELEASE_PAUSE).await;
+            }
+            _ => break,
+        }
+    }
+    false
 }

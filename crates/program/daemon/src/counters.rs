@@ -125,6 +125,8 @@ pub struct SocketStatus {
     pub reply_sockets: usize,
     /// Number of clients that are connected to the socket `call`.
     pub callers: usize,
+    /// Whether a consumer waits, or the messages of a disconnected one are not released yet.
+    pub serves_consumers: bool,
     /// Number of connections of clients and other nodes to ZeroMQ sockets.
     pub connections: usize,
     /// Size of the answers that wait for slow clients, in bytes.

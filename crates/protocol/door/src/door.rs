@@ -448,6 +448,11 @@ impl Door {
         self.shared.state.lock().watches.len()
     }
 
+    /// Whether a consumer waits, or the messages of a disconnected one are not released yet.
+    pub fn serves_consumers(&self) -> bool {
+        self.shared.state.lock().queues.is_served()
+    }
+
     /// Whether a client has begun to wait for a log scan since the last call. The driver should start the next scan at once.
     pub fn take_urgent_log_scan(&mut self) -> bool {
         std::mem::take(&mut self.shared.state.lock().log_scans.is_urgent)

@@ -409,6 +409,7 @@ impl Worker {
                     // The node computes the ages in its status from the time of its last event.
                     self.handle_event(self.clock.now(), Event::Tick);
                     self.restore_sockets();
+                    self.serve_closed_connections();
                     let _ = answer.send((self.node.status(), self.socket_status()));
                 }
                 Command::Learned(commits) => {
@@ -629,6 +630,7 @@ impl Worker {
             watches: self.door.watches(),
             reply_sockets: self.sockets.outbox().peer_count(),
             callers: self.sockets.unix_clients(),
+            serves_consumers: self.door.serves_consumers(),
             connections: self.sockets.connections(),
             reply_bytes_queued: self.sockets.queued_bytes(),
             round_units_most: self.work.most(),

@@ -130,8 +130,11 @@ impl Queues {
 
     /// Whether no request and no background work is left. Idle groups do not count.
     pub(crate) fn is_empty(&self) -> bool {
-        let is_served = self.groups.values().any(|queue| queue.is_served);
-        !is_served && self.results.is_empty() && self.untidy.is_empty()
+        !self.is_served() && self.results.is_empty() && self.untidy.is_empty()
+    }
+
+    pub(crate) fn is_served(&self) -> bool {
+        self.groups.values().any(|queue| queue.is_served)
     }
 
     pub(crate) fn wants_news(&self) -> bool {
