@@ -368,3 +368,14 @@ fn a_time_that_cannot_be_stored_stops_nothing() {
     one.ahead_s = 0;
     assert_eq!(one.put("k"), Ok(()));
 }
+
+#[test]
+fn the_stores_clock_sets_no_node_back_that_was_frozen_unnoticed() {
+    let config = NodeConfig { shares_store: true, is_ephemeral: true, ..NodeConfig::default() };
+    let mut node = Node::new(config, Box::new(ReadAtomic), 1);
+    let reading = ClockReading { wall_ns: NOON_NS, slack: Duration::ZERO };
+    let before = Now { wall_ns: NOON_NS, elapsed: Duration::ZERO };
+    node.handle(before, Event::StoreClock(reading), &mut Vec::new());
+    let thawed = Now { wall_ns: NOON_NS + 500_000_000, ..before };
+    assert_eq!(node.agreed_time(thawed), Ok(thawed.wall_ns));
+}

@@ -32,6 +32,8 @@ const SET_BACK_NS: u64 = 60_000_000_000;
 pub(super) struct Clocks {
     /// Last reading of the store's clock, and when the reading arrived, as [`Now::elapsed`].
     store: Option<(ClockReading, Duration)>,
+    /// The wall clock when that reading arrived, in nanoseconds since the Unix epoch.
+    store_wall_ns: u64,
     /// Time of the first event of this incarnation.
     began: Option<Duration>,
     /// When the machine last woke up from sleep.
@@ -116,6 +118,7 @@ impl Replication {
     /// Records a reading of the store's clock that was taken at `now`.
     pub(crate) fn store_clock(&mut self, now: Now, reading: ClockReading) {
         self.clocks.store = Some((reading, now.elapsed));
+        self.clocks.store_wall_ns = now.wall_ns;
     }
 
     /// Compares this node's clock with the other clocks. Returns a difference if this node must not commit: because
@@ -156,8 +159,14 @@ impl Replication {
     pub(super) fn corrected(&self, now: Now) -> u64 {
         let store = self.clocks.store.filter(|(_, at)| now.elapsed < *at + HEARD_WITHIN);
         let Some((reading, at)) = store else { return now.wall_ns };
-        let least = since(reading.wall_ns, now.elapsed.saturating_sub(at));
-        let corrected = now.wall_ns.clamp(least, least.saturating_add(nanos(reading.slack)));
+        let mut passed_ns = nanos(now.elapsed.saturating_sub(at));
+        let least = reading.wall_ns.saturating_add(passed_ns);
+        // The elapsed time may have stood still while the node was frozen.
+        if self.config.follows_no_log() {
+            passed_ns = passed_ns.max(now.wall_ns.saturating_sub(self.clocks.store_wall_ns));
+        }
+        let most = since(reading.wall_ns.saturating_add(passed_ns), reading.slack);
+        let corrected = now.wall_ns.clamp(least, most);
         let is_near = corrected.abs_diff(now.wall_ns) <= self.clock_bound_ns();
         if is_near { corrected } else { now.wall_ns }
     }
