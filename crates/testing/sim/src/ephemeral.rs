@@ -37,6 +37,8 @@ pub(super) struct Ephemerals {
     freeze: f64,
     /// The end of the last freeze.
     thawed_by: Duration,
+    /// Whether the elapsed time of a node has stood still.
+    pub(super) hides_time: bool,
     /// The random parts of the transaction ids that ephemeral nodes have made.
     random_parts: BTreeSet<String>,
 }
@@ -46,7 +48,14 @@ impl Ephemerals {
         let mut rng = Rng::with_seed(seed.rotate_left(17) ^ 0xE9E3);
         let first = if options.ephemeral { rng.usize(..options.nodes.max(1)) } else { usize::MAX };
         let freeze = if options.fair { 0.0 } else { rng.f64() * FREEZE_MAX };
-        Self { rng, first, freeze, thawed_by: Duration::ZERO, random_parts: BTreeSet::new() }
+        Self {
+            rng,
+            first,
+            freeze,
+            thawed_by: Duration::ZERO,
+            hides_time: false,
+            random_parts: BTreeSet::new(),
+        }
     }
 }
 
@@ -145,13 +154,15 @@ impl World<'_> {
         }
         let most = rng.choice([300, 300, 3_000, 3_000, 15_000, FREEZE_MS_MAX]).unwrap_or(1);
         let time = Duration::from_millis(rng.u64(1..=most));
-        let (hides_elapsed, hides_wall) = (rng.bool(), rng.bool());
+        // A wall clock that stands still is not exact.
+        let (hides_elapsed, hides_wall) = (rng.bool(), rng.bool() && !self.faults.has_exact_clocks);
         self.report.counts.note("ephemeral: is frozen");
         self.ephemerals.thawed_by = self.ephemerals.thawed_by.max(self.elapsed + time);
         self.freeze_for(number, time);
         let site = &mut self.sites[number];
         if hides_elapsed {
             site.hidden_time += time;
+            self.ephemerals.hides_time = true;
             self.report.counts.note("ephemeral: the elapsed time stands still");
         }
         if hides_wall && site.clock.stand_still(time, self.elapsed) {

@@ -87,7 +87,9 @@ impl World<'_> {
     fn forged(&mut self, replica: usize) -> Arc<Commit> {
         let now = self.now(replica).wall_ns;
         let writer = self.forger.first_attempt(now);
-        let ahead = self.rng.u64(..2 * FORGED_WITHIN_NS);
+        // Nodes follow a timestamp from the future, as they follow a clock that is ahead.
+        let reach = if self.faults.has_exact_clocks { 1 } else { 2 };
+        let ahead = self.rng.u64(..reach * FORGED_WITHIN_NS);
         let timestamp = Timestamp(now.saturating_sub(FORGED_WITHIN_NS).saturating_add(ahead));
         let count = self.rng.usize(1..=3);
         let mut keys: Vec<_> = (0..count).map(|_| self.any_key()).collect();

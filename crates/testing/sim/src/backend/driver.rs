@@ -131,13 +131,13 @@ impl Driver {
         }
         let skipped_to = if self.skips_log { store.log_end().await.ok().flatten() } else { None };
         let position = skipped_to.as_ref().map_or(position, |end| end.position.clone());
-        let mut clock = None;
         if store.profile().is_shared {
             // An error needs no handling, because maintenance runs again.
             let _ = store.maintain().await;
-            clock = store.clock().await;
         }
         let last_sweep = store.last_sweep().await.unwrap_or(Some(Timestamp(0)));
+        // This comes last, because the node takes the reading for a new one.
+        let clock = if store.profile().is_shared { store.clock().await } else { None };
         Ok(OpenStore { store, commits, is_damaged, position, skipped_to, clock, last_sweep })
     }
 

@@ -31,7 +31,8 @@ impl Judge<'_> {
             if let Some(other) = hold.renewed.iter().find(|token| **token != hold.token) {
                 self.broken(GROW, format!("a renewal has changed {} to {other}", hold.token));
             }
-            if hold.granted > hold.first_lease_ends + WAYS {
+            // To a door, a freeze that it cannot measure is a slow way. Clients ask again if a lease has ended on its way.
+            if hold.granted > hold.first_lease_ends + WAYS && !self.circumstances.hides_time {
                 self.broken("no lease has ended at its grant", hold.token.to_string());
             }
             for (_, other) in holds.iter().enumerate().filter(|(other, _)| *other != number) {

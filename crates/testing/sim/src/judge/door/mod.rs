@@ -26,6 +26,8 @@ pub(crate) struct Circumstances {
     pub(crate) feature: Option<Feature>,
     /// All clocks agreed within [`EXACT_TO`](crate::clock::EXACT_TO).
     pub(crate) has_exact_clocks: bool,
+    /// Whether the elapsed time of a node has stood still while the node was frozen.
+    pub(crate) hides_time: bool,
     pub(crate) retry_window: Duration,
     /// When the store lost confirmed commits for the last time.
     pub(crate) failed_over: Option<Duration>,

@@ -60,7 +60,9 @@ impl Judge<'_> {
                 continue;
             };
             let is_twice = second.acked.confirmed().is_some_and(|other| self.is_stored(other));
+            // If a failover has lost the first delivery, the second one takes nothing over. Both then have the same receipt.
             let is_taken_over = first.consumer != second.consumer
+                && self.is_stored(first.got)
                 && first.got.until < second.got.from
                 && second.got.until < acked.from
                 && self.is_stored(second.got);
