@@ -162,6 +162,9 @@ Every way into a sidecar names its errors by the codes on this page.
 
 *Retry* says whether the transaction had no effect, and may succeed if it runs again from its beginning.
 
+`PRECONDITION_FAILED` with the reason `message_lost` answers an [acknowledgement in a transaction](messages.md#effects-that-happen-once) whose
+message was taken over, handled or cancelled. Nothing took effect: go on with the next message.
+
 | code | gRPC | HTTP | retry | what has happened | what to do |
 | --- | --- | --- | --- | --- | --- |
 ";
