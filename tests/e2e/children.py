@@ -51,13 +51,14 @@ class Network:
         self._port = int(url.rpartition(":")[2].partition("/")[0])
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.url = url.replace(f":{self._port}", f":{self._listener.getsockname()[1]}")
-        self.connections = 0
+        self.open: set[int] = set()
+        self._accepted = 0
         self._dropped_below = 0
         threading.Thread(target=self._accept, daemon=True).start()
 
     def drop_connections(self) -> None:
         """Let nothing pass on the open connections any more, as a NAT does that has forgotten them."""
-        self._dropped_below = self.connections
+        self._dropped_below = self._accepted
 
     def close(self) -> None:
         self._listener.shutdown(socket.SHUT_RDWR)
@@ -67,11 +68,18 @@ class Network:
         with contextlib.suppress(OSError):
             while True:
                 client, _ = self._listener.accept()
-                number, self.connections = self.connections, self.connections + 1
+                number, self._accepted = self._accepted, self._accepted + 1
+                self.open.add(number)
                 threading.Thread(target=self._carry, args=(client, number), daemon=True).start()
 
     def _carry(self, client: socket.socket, number: int) -> None:
-        with contextlib.suppress(OSError), client, socket.socket() as server:
+        with (
+            contextlib.suppress(OSError),
+            client,
+            socket.socket() as server,
+            contextlib.ExitStack() as stack,
+        ):
+            stack.callback(self.open.discard, number)
             server.connect(("127.0.0.1", self._port))
             for end in (client, server):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

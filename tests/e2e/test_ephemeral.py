@@ -8,6 +8,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import aft
@@ -91,7 +92,6 @@ def test_the_first_request_after_a_thaw_succeeds_without_the_old_connection(
         frozen, client = ephemeral(network.url, "frozen")
         client.put("stock", b"old")
         assert client.get("stock") == b"old"
-        assert network.connections == 1
         frozen.pause()
         network.drop_connections()
         writer.put("stock", b"new")
@@ -105,6 +105,17 @@ def test_the_first_request_after_a_thaw_succeeds_without_the_old_connection(
         network.drop_connections()
         with client.transaction() as txn:
             assert txn.get("stock") == b"newer"
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_concurrent_requests_leave_one_connection(
+    kind: str, stores: Stores, ephemeral: Ephemeral
+) -> None:
+    with contextlib.closing(Network(stores.url(kind))) as network, ThreadPoolExecutor(8) as pool:
+        _, client = ephemeral(network.url, "one")
+        list(pool.map(lambda number: client.put(f"key/{number}", b"value"), range(200)))
+        # On a busy machine, the sidecar may have replaced a connection that was slow.
+        until(lambda: len(network.open) == 1)
 
 
 def test_a_restart_of_redis_without_its_data_is_noticed(stores: Stores, ephemeral: Ephemeral) -> None:

@@ -77,7 +77,7 @@ impl Connected {
             let place = self.sessions.place(&call).await;
             (admission, place, self.sessions.take().await)
         };
-        let (_admission, place, session) = match timeout(send_within, ready).await {
+        let (_admission, mut place, session) = match timeout(send_within, ready).await {
             Ok((admission, place, Ok(session))) => (admission, place, session),
             Ok((.., Err(failure))) => return drop(caller.send(Err(failure))),
             Err(_) => {
@@ -89,11 +89,13 @@ impl Connected {
         };
         // A caller that has given up wants nothing sent any more.
         if !caller.is_closed() {
-            let answer = self.answer(&session, &call, place).await;
+            let answer = self.answer(&session, &call, &mut place).await;
             // The caller may have given up.
             let _ = caller.send(answer);
         }
         self.sessions.give_back(session);
+        // Only now, or the next call would find no idle session and make one too many.
+        drop(place);
     }
 
     /// Waits for the end of the statement, or for another primary. `place` is the statement's place among the sessions.
@@ -101,7 +103,7 @@ impl Connected {
         &self,
         session: &Session,
         call: &Call,
-        mut place: Option<OwnedSemaphorePermit>,
+        place: &mut Option<OwnedSemaphorePermit>,
     ) -> Result<Reply, Failure> {
         let running = pin!(async {
             tokio::select! {
@@ -115,12 +117,11 @@ impl Connected {
             Either::Left((answer, _)) => answer,
             Either::Right((_, running)) => {
                 if let Some(overdue) = self.sessions.place_for_overdue() {
-                    place = Some(overdue);
+                    *place = Some(overdue);
                 }
                 running.await
             }
         };
-        drop(place);
         let reply = answer.map_err(|Fault { failure, remedy }| {
             if remedy == Remedy::Reconnect {
                 self.sessions.renew(session);

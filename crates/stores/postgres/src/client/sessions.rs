@@ -62,6 +62,8 @@ pub(super) struct Sessions {
     searched: tokio::sync::Mutex<Option<Searched>>,
     /// The sessions that wait for work, with the time since when. The last one was used last.
     idle: Mutex<Vec<(Session, Instant)>>,
+    /// Sessions beyond this number were made while statements were overdue.
+    sessions_max: usize,
     generation: AtomicU64,
     commits: Arc<Semaphore>,
     reads: Arc<Semaphore>,
@@ -85,6 +87,7 @@ impl Sessions {
             primary: Mutex::default(),
             searched: tokio::sync::Mutex::default(),
             idle: Mutex::default(),
+            sessions_max,
             generation: AtomicU64::new(0),
             commits: share(commits),
             reads: share(reads),
@@ -143,7 +146,8 @@ impl Sessions {
         let now = Instant::now();
         let mut idle = self.idle.lock();
         idle.retain(|(_, since)| now.duration_since(*since) < IDLE_MAX);
-        if session.generation == self.generation.load(Ordering::Relaxed) {
+        let is_current = session.generation == self.generation.load(Ordering::Relaxed);
+        if is_current && idle.len() < self.sessions_max {
             idle.push((session, now));
         }
     }
