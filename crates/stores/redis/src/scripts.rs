@@ -73,6 +73,8 @@ impl Script {
                 include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
                 include_str!("lua/decide.lua"),
+                include_str!("lua/names.lua"),
+                include_str!("lua/rewritten.lua"),
                 include_str!("lua/commit.lua")
             ),
             Self::Guarded => concat!(
@@ -85,6 +87,7 @@ impl Script {
                 include_str!("lua/names.lua"),
                 include_str!("lua/index.lua"),
                 include_str!("lua/range.lua"),
+                include_str!("lua/rewritten.lua"),
                 include_str!("lua/guarded.lua")
             ),
             Self::Claim => include_str!("lua/claim.lua"),

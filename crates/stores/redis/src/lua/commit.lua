@@ -2,7 +2,7 @@
 --
 -- KEYS: outcomes, log, sequence, late, floors; then the versions that must exist.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds.
-local found = redis.call('HGET', KEYS[1], ARGV[1])
+local found = find_outcome(KEYS[1], KEYS[2], ARGV[1], ARGV[2])
 if found then
     return found
 end

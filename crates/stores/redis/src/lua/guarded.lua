@@ -10,7 +10,7 @@
 -- written keys that follow, the number of checked ranges, 1 if a read version may still arrive; then the written keys of a small commit; then the two bounds of
 -- each range in the form of `ZRANGEBYLEX`; then the checked keys, each followed by the version that was read. The version is
 -- empty if none was found.
-local found = redis.call('HGET', KEYS[1], ARGV[1])
+local found = find_outcome(KEYS[1], KEYS[2], ARGV[1], ARGV[2])
 if found then
     return found
 end
