@@ -13,6 +13,7 @@ use crate::common::postgres::PostgresServer;
 use crate::common::proxy::{Mode, Proxy};
 use aft_core::{Outcome, TransactionId};
 use aft_ops::clock::random_seed;
+use aft_storage::collector::Collectable;
 use aft_storage::runtime::TokioRuntime;
 use aft_storage::{
     CommitBatch, Garbage, Guards, LogPosition, LogScope, Storage, StorageError, Superseded, codec,
@@ -205,6 +206,22 @@ async fn a_follower_misses_no_commit_that_becomes_visible_late() {
     }
     other.run("COMMIT");
     assert_eq!(follower.news().await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_collector_misses_no_commit_that_becomes_visible_late() {
+    let server = PostgresServer::start(&[]);
+    let store = open_at(&server.url()).await;
+    let mut slow = server.session();
+    let late = small("late", 1);
+    slow.run("BEGIN");
+    slow.run(&decide(&id_of(&late), Some(&late)));
+    store.commit(small("early", 2)).await.unwrap();
+    let first = store.log_page(&LogPosition::default()).await.unwrap();
+    slow.run("COMMIT");
+    let second = store.log_page(&first.next).await.unwrap();
+    assert_eq!(second.commits, [late.commit]);
+    assert_eq!(store.log_page(&second.next).await.unwrap().commits, []);
 }
 
 /// Commits from several tasks during `trouble`, and checks that each commit is there once in the end.

@@ -14,9 +14,10 @@ use crate::common::redis_faults::{Fate, FaultyRedis, Rule};
 use crate::storage_redis::{
     answered, assert_committed, batch, commit, log_of, open, options, sweep, until,
 };
-use aft_core::{KeyRange, Outcome, TransactionId};
+use aft_core::{Commit, KeyRange, Outcome, Timestamp, TransactionId};
 use aft_storage::{
-    CommitBatch, Garbage, KeyPage, LogPosition, LogScope, Storage, StorageError, Superseded, codec,
+    CommitBatch, Garbage, KeyPage, LogPosition, LogScope, Share, Storage, StorageError, Superseded,
+    Sweep, codec,
 };
 use aft_store_redis::{RedisOptions, RedisStore};
 use tokio::net::TcpListener;
@@ -611,4 +612,33 @@ async fn a_refusal_deletes_no_values_of_a_commit_that_was_made() {
     let answer = pair.store.commit(batch.clone()).await;
     assert!(matches!(answer, Err(StorageError::Stale(_))), "{answer:?}");
     assert_committed(&pair.direct, &[batch]).await;
+}
+
+/// Ephemeral sidecars have no sweep that would find these records.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_collector_deletes_the_records_that_an_interrupted_step_has_left() {
+    let pair = Pair::start(|options| options).await;
+    let mut ended = batch("ended.1", 1, 2);
+    let mut keys = ended.commit.keys.to_vec();
+    keys[0].expires = Timestamp(3);
+    ended.commit = Commit::new(ended.commit.version.clone(), keys, "127.0.0.1".into()).into();
+    for batch in [&batch("replaced.1", 1, 1), &ended] {
+        commit(&pair.direct, batch).await;
+    }
+    for (ended_before, left) in [(0, vec![ended.commit.clone()]), (100, vec![])] {
+        let now = Timestamp(1_000 + ended_before);
+        let sweep = Sweep {
+            superseded_before: Timestamp(100 + ended_before),
+            ended_before: Timestamp(ended_before),
+            outcomes_before: Timestamp(0),
+            late_before: Timestamp(0),
+            orphans_before: Timestamp(0),
+            share: Share::ALL,
+            entries_max: 100,
+        };
+        pair.proxy.set(&[rule("forget", Fate::Instead(NOT_DONE[0]))]);
+        assert!(pair.store.follow_log(&sweep, now).await.is_err());
+        while !pair.store.follow_log(&sweep, now).await.expect("a step").end {}
+        assert_eq!(log_of(&pair.direct).await, left);
+    }
 }

@@ -94,6 +94,8 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
 pub async fn run_collector(store: Arc<dyn Storage>, run: u64) {
     let on = StoreUnderTest { store, run };
     collector::the_collector_deletes_what_is_replaced_or_has_ended(&on).await;
+    collector::the_collector_finds_a_commit_that_arrives_late(&on).await;
+    collector::a_repeated_commit_brings_no_collected_value_back(&on).await;
 }
 
 /// Runs the checks for a store that several processes use at the same time. Each element of `stores` is the store as

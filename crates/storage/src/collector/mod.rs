@@ -158,7 +158,9 @@ impl Step<'_> {
         let page = self.store.log_page(&LogPosition(unseen.position.clone())).await?;
         // A commit of a wrong clock would hold up all others. A sweep handles it when its time has come.
         let ahead = self.now.0.saturating_add(AHEAD_MAX_NS);
-        let portion = self.portion(&page, &unseen, |commit| commit.version.timestamp.0 <= ahead);
+        let mut portion =
+            self.portion(&page, &unseen, |commit| commit.version.timestamp.0 <= ahead);
+        portion.add_late(&page, &unseen, self.sweep.entries_max);
         let written = portion.commits.iter().flat_map(|commit| &commit.keys);
         let keys = written.map(|written| written.key.clone()).collect();
         if !self.delete(keys, &portion.commits).await? {
@@ -279,6 +281,23 @@ impl Step<'_> {
 }
 
 impl Portion {
+    /// Adds the commits that count as done by their timestamps, but may have entered the log since, as that of a frozen process
+    /// does. They follow a commit in the log that was not done then. Takes the oldest ones, with about `keys_max` keys.
+    fn add_late(&mut self, page: &LogPage, of: &LogStretch, keys_max: usize) {
+        let done = of.done_before..self.end(of);
+        let behind = page.commits.iter().skip_while(|one| !done.contains(&one.version.timestamp.0));
+        let mut late: Vec<_> =
+            behind.filter(|one| one.version.timestamp.0 < of.done_before).cloned().collect();
+        late.sort_by_key(|commit| commit.version.timestamp);
+        let mut keys = 0;
+        late.retain(|commit| {
+            let has_room = keys <= keys_max;
+            keys += commit.keys.len();
+            has_room
+        });
+        self.commits.splice(..0, late);
+    }
+
     /// The timestamp before which the page's commits are done after this portion.
     fn end(&self, of: &LogStretch) -> u64 {
         self.commits.last().map_or(of.done_before, |last| last.version.timestamp.0 + 1)

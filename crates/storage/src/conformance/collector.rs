@@ -57,6 +57,33 @@ pub(super) async fn the_collector_deletes_what_is_replaced_or_has_ended(on: &Sto
     on.assert_readable(&young).await;
 }
 
+pub(super) async fn the_collector_finds_a_commit_that_arrives_late(on: &StoreUnderTest) {
+    let at = long_ago(on) + 10 * MINUTE_NS;
+    let new = on.batch("overtaking", at + 1, &["overtaken/k"]);
+    on.commit(&new).await;
+    on.commit(&on.batch("overtaking-young", at + 2 * MINUTE_NS, &["overtaken/l"])).await;
+    follow_up_to(on, at + MINUTE_NS).await;
+
+    let late = on.batch("overtaken", at, &["overtaken/k"]);
+    on.commit(&late).await;
+    follow_up_to(on, at + 3 * MINUTE_NS).await;
+    assert_eq!(on.store.versions(&versions_of(&late)).await, Ok(vec![None]));
+    on.assert_readable(&new).await;
+}
+
+pub(super) async fn a_repeated_commit_brings_no_collected_value_back(on: &StoreUnderTest) {
+    let at = long_ago(on) + 20 * MINUTE_NS;
+    let first = on.batch("resent", at, &["resent/k", "resent/l"]);
+    on.commit(&first).await;
+    on.commit(&ending(on.batch("resent-end", at + 1, &["resent/k"]), at + 2)).await;
+    follow_up_to(on, at + MINUTE_NS).await;
+
+    on.commit(&first).await;
+    let stored = on.store.versions(&versions_of(&first)).await;
+    assert_eq!(stored, Ok(vec![None, first.values.get(1).cloned()]));
+    assert_eq!(on.store.latest_versions(&[on.key("resent/k")]).await, Ok(vec![None]));
+}
+
 fn ending(batch: CommitBatch, expires: u64) -> CommitBatch {
     let mut keys = batch.commit.keys.to_vec();
     keys.iter_mut().for_each(|written| written.expires = Timestamp(expires));

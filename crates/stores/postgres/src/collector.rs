@@ -26,17 +26,15 @@ impl Collectable for PostgresStore {
         Ok(self.server.ask(call).await? == Reply::Done)
     }
 
-    /// A position is only the number of an entry. The collector passes no commit that is younger than the longest transaction, so
-    /// all smaller numbers have become visible by then.
     async fn log_page(&self, position: &LogPosition) -> Result<LogPage, StorageError> {
-        let from = position.0.clone().try_get_i64().unwrap_or_default();
-        let after = LogMark { end: from, ..LogMark::default() };
+        let after = decode_position(position);
+        let from = after.end;
         let call = Call::Log { after, except: None, commits_max: PAGE_COMMITS_MAX };
-        let Reply::Log { rows, is_cut, .. } = self.server.ask(call).await? else {
+        let Reply::Log { now, rows, is_cut, .. } = self.server.ask(call).await? else {
             return Err(mismatch());
         };
-        let next = rows.last().map_or(from, |last| last.entry.saturating_add(1));
-        let next = LogPosition(Bytes::copy_from_slice(&next.to_be_bytes()));
+        let end = rows.iter().map(|row| row.entry.saturating_add(1)).fold(from, i64::max);
+        let next = encode_position(end, now.open);
         // The nodes log damaged records when they read the log.
         let decoded = rows.iter().filter_map(|row| codec::decode_commit(row.record.clone()).ok());
         let commits: Vec<_> = decoded.collect();
@@ -100,6 +98,26 @@ impl Collectable for PostgresStore {
         });
         Ok((swept, next.unwrap_or_default()))
     }
+}
+
+/// Most running transactions in a position. The state has 21 positions, and a limited size.
+const OPEN_MAX: usize = 4;
+
+/// A position is the number of the next entry, and the distances to the last transactions before it that still run. They began
+/// before a commit that is older than all transactions of aft, so there are few. One may be a commit that waits for a lock.
+fn encode_position(end: i64, mut open: Vec<i64>) -> LogPosition {
+    open.sort_unstable();
+    let below = open.into_iter().rev().filter(|entry| *entry < end);
+    let distances = below.filter_map(|entry| u32::try_from(end - entry).ok()).take(OPEN_MAX);
+    LogPosition(end.to_be_bytes().into_iter().chain(distances.flat_map(u32::to_be_bytes)).collect())
+}
+
+fn decode_position(position: &LogPosition) -> LogMark {
+    let mut bytes = position.0.clone();
+    let end = bytes.try_get_i64().unwrap_or_default();
+    let distances = std::iter::from_fn(|| bytes.try_get_u32().ok());
+    let open = distances.map(|distance| end.saturating_sub(distance.into())).collect();
+    LogMark { end, open, ..LogMark::default() }
 }
 
 /// The state is stored in the table `floors`, as a key behind this byte, which no user's key has. So a store needs no new table, and

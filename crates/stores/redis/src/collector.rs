@@ -11,7 +11,7 @@ use futures_util::future::try_join_all;
 use super::ended::EndedKeys;
 use super::scan::scan_hash;
 use super::sweep::{OUTCOMES_AT_ONCE, is_forgettable, read_outcome};
-use super::{Command, Partition, Pending, RedisStore, Result, Script, outcomes};
+use super::{Command, Partition, Pending, RedisStore, Result, Script, latest_versions, outcomes};
 use aft_core::{Commit, Key, Timestamp, Version};
 use aft_storage::collector::Collectable;
 use aft_storage::{LogPage, LogPosition, LogScope, StorageError, Sweep, Swept, codec};
@@ -117,8 +117,10 @@ impl RedisStore {
             });
             let gone: Vec<_> = gone.collect();
             removed += gone.len();
-            swept.versions += self.delete_versions(&gone, sweep.superseded_before).await?;
+            // Only the members lead to the records, so they go last. Ephemeral sidecars have no sweep that would find a record.
+            swept.versions += self.delete_values(&gone, sweep.superseded_before).await?;
             swept.records += self.forget_finished(&gone).await?;
+            self.delete_versions(&gone, sweep.superseded_before).await?;
             open =
                 lists.into_iter().filter(|(_, list)| list.len() == each).map(|one| one.0).collect();
         }
@@ -145,13 +147,23 @@ impl RedisStore {
             let ended = commit.keys.iter().filter(|written| written.expires < before);
             ended.map(|written| (written.key.clone(), commit.version.clone()))
         });
-        let (keys, versions): (Vec<_>, Vec<_>) = ended.unzip();
+        let ended: Vec<_> = ended.collect();
+        let keys: Vec<_> = ended.iter().map(|(key, _)| key.clone()).collect();
         let lists = self.versions_before(&keys, Timestamp::NEVER, 2).await?;
-        // Without the latest version, an older one would become the latest again.
-        let alone = keys.into_iter().zip(versions).zip(lists);
-        let alone = alone.filter(|((_, version), list)| list == std::slice::from_ref(version));
-        let gone: Vec<_> = alone.map(|(ended, _)| ended).collect();
-        let versions = EndedKeys::of(Pending::from_iter(gone.clone())).forget(self).await?;
+        let exist = self.exist(&ended).await?;
+        let mut gone = Vec::new();
+        for ((ended, list), exists) in ended.into_iter().zip(lists).zip(exist) {
+            // Without the latest version, an older one would become the latest again.
+            let is_alone = list == std::slice::from_ref(&ended.1);
+            // A step that was interrupted may have deleted the value, and left the latest version or the record.
+            let is_half_gone = !exists && list.iter().all(|other| *other > ended.1);
+            if is_alone || is_half_gone {
+                gone.push(ended);
+            }
+        }
+        let mut latest = Pending::new();
+        latest_versions::add(&mut latest, gone.iter().map(|(key, version)| (key, version)));
+        let versions = EndedKeys::of(latest).forget(self).await?;
         Ok(Swept { versions, records: self.forget_finished(&gone).await?, ..Swept::default() })
     }
 

@@ -26,7 +26,7 @@ const FORGOTTEN_AT_ONCE: usize = 100;
 pub(super) struct EndedKeys(Pending);
 
 impl EndedKeys {
-    /// The caller has made sure that each version is the only one of its key.
+    /// The caller has made sure that no key has an older version.
     pub fn of(versions: Pending) -> Self {
         Self(versions)
     }

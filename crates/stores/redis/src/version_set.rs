@@ -92,6 +92,25 @@ impl RedisStore {
         gone: &[(Key, Version)],
         up_to: Timestamp,
     ) -> Result<u64> {
+        self.remove(gone, up_to, member).await
+    }
+
+    /// The same, but the members stay, so that the versions are found again if the caller is interrupted.
+    pub(super) async fn delete_values(
+        &self,
+        gone: &[(Key, Version)],
+        up_to: Timestamp,
+    ) -> Result<u64> {
+        // No member is empty.
+        self.remove(gone, up_to, |_, _| Vec::new()).await
+    }
+
+    async fn remove(
+        &self,
+        gone: &[(Key, Version)],
+        up_to: Timestamp,
+        member: fn(&Key, &Version) -> Vec<u8>,
+    ) -> Result<u64> {
         let Some(only) = self.only_partition() else {
             return self.delete(self.names_of(gone)).await;
         };
@@ -146,7 +165,7 @@ impl RedisStore {
     }
 
     /// Whether the value of each version exists.
-    async fn exist(&self, versions: &[(Key, Version)]) -> Result<Vec<bool>> {
+    pub(super) async fn exist(&self, versions: &[(Key, Version)]) -> Result<Vec<bool>> {
         let mut exist = Vec::with_capacity(versions.len());
         for names in self.names_of(versions).chunks(MEMBERS_AT_ONCE) {
             // Nearly always all exist, which one command can tell.
