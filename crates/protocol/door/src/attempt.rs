@@ -14,6 +14,8 @@ use aft_node::{Address, Advice, ClientReply, Event, Isolation, Refusal, SessionT
 pub(crate) const READER: &str = "reader-";
 /// How many successors of an aborted id are followed.
 pub(crate) const SUCCESSORS_MAX: usize = 1_024;
+/// How many of them questions for the outcome may abort. The others stay for retries, however often a client asks.
+const SETTLED_MAX: usize = 32;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Attempt {
@@ -168,16 +170,35 @@ impl Task {
         id: &str,
         keep_open: bool,
     ) -> Result<(String, Found), Failure> {
+        let settled = if keep_open { None } else { Some(self.place_to_settle(id).await?) };
         let mut tried = id.to_owned();
         for successors in 0..SUCCESSORS_MAX {
-            // A successor stays open, since a retry of the work would go on under it.
-            match self.outcome_of(&name_of(&tried)?, keep_open || successors > 0).await? {
+            // Later successors stay open, since a retry of the work would go on under them.
+            match self.outcome_of(&name_of(&tried)?, settled != Some(successors)).await? {
                 Found::Aborted => tried = ids::successor(&tried),
                 Found::Open if !keep_open || successors > 0 => break,
                 found => return Ok((tried, found)),
             }
         }
         Ok((id.to_owned(), Found::Aborted))
+    }
+
+    /// Which of an id and its successors a question for the outcome must abort, counted from 0.
+    ///
+    /// After the answer "aborted", only an attempt that begins later may take effect. No probe finds the attempts of an ephemeral
+    /// node. So on a store that may have such nodes, the question aborts the successor in use.
+    async fn place_to_settle(&self, id: &str) -> Result<usize, Failure> {
+        if !(self.shared.node.shares_store && self.shared.node.index_is_cache) {
+            return Ok(0);
+        }
+        let mut tried = id.to_owned();
+        for place in 0..SETTLED_MAX {
+            match self.outcome_of(&name_of(&tried)?, true).await {
+                Ok(Found::Aborted) => tried = ids::successor(&tried),
+                _ => return Ok(place),
+            }
+        }
+        Ok(0)
     }
 
     /// The outcome of one id. Without `keep_open`, an id that no node works on becomes aborted.

@@ -127,6 +127,13 @@ impl Driver {
         driver.with_node(config, 3)
     }
 
+    /// A node on a shared store that may have ephemeral nodes, too.
+    pub fn among_strangers() -> Self {
+        let driver = Self::with(true, Config::default());
+        let config = NodeConfig { index_is_cache: true, ..driver.node.config().clone() };
+        driver.with_node(config, 3)
+    }
+
     /// Another node on the same store. Neither hears of the other's commits.
     pub fn beside(&self) -> Self {
         let driver = Self { store: self.store.clone(), elapsed: self.elapsed, ..Self::new() };

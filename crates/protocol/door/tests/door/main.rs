@@ -5,6 +5,7 @@ mod allocations;
 mod contention;
 mod driver;
 mod fresh;
+mod ids;
 mod locks;
 mod outbox;
 mod queue;

@@ -16,7 +16,7 @@ use super::chains::Fate;
 use super::store_continuation::StoreContinuation;
 use crate::attempts::{Decided, FastBallotRight, Phase, Wants, committed};
 use crate::effect::{AttemptEnd, ClientReply};
-use crate::event::{Isolation, PendingRequest};
+use crate::event::{Isolation, PendingRequest, nanos};
 use crate::peer::{Address, SessionToken};
 use crate::{Now, Refusal, StoreRequest, Turn};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, Version, Write, WrittenKey};
@@ -158,6 +158,9 @@ impl Transactions {
             Ok(timestamp) => timestamp,
             Err(why) => return self.commit_not_made(turn, txn, why),
         };
+        if self.has_outlasted_its_id(turn.now, txn) {
+            return self.commit_not_made(turn, txn, Refusal::Lifetime(self.config.lifetime_max));
+        }
         let version = Version { timestamp, writer: txn.clone() };
         let batch = self.batch(version, draft.fast_ballot, draft.writes.into_iter());
         let batch = CommitBatch { guards: guards.map(Box::new), ..batch };
@@ -169,6 +172,14 @@ impl Transactions {
         let continuation = StoreContinuation::Commit { attempt: txn.clone() };
         self.store_ops.send(turn, StoreRequest::Commit(batch), continuation, None);
         self.link(turn.now.elapsed, *turn.last_op);
+    }
+
+    /// Whether an attempt began more than a retry window ago by the wall clock. The elapsed time may stand still in a freeze. Meanwhile
+    /// another attempt of the id may have committed, and the store may have forgotten that.
+    fn has_outlasted_its_id(&self, now: Now, txn: &AttemptId) -> bool {
+        let began_ns = self.attempts.get(txn).map_or(now.wall_ns, |attempt| attempt.as_of.0);
+        self.config.shares_store
+            && now.wall_ns.saturating_sub(began_ns) > nanos(self.config.retry_window)
     }
 
     /// Keys whose latest version the node must look up in the store before it assigns the timestamp of the commit.
