@@ -17,6 +17,7 @@ impl World<'_> {
         self.note(number, 0, &"freeze");
         self.report.freezes += 1;
         self.report.counts.note("node: freezes");
+        self.doors.freezes.push((number, self.elapsed..self.elapsed + time));
         let site = &mut self.sites[number];
         let incarnation = site.incarnation;
         site.frozen = Some(Vec::new());

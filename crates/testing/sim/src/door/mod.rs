@@ -21,6 +21,7 @@ mod requests;
 pub(crate) mod watch;
 mod writers;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use aft_core::Key;
@@ -43,12 +44,14 @@ pub(crate) struct DoorRun {
     callers: Callers,
     /// The times of the store's failovers.
     pub(crate) failovers: Vec<Duration>,
+    /// The sites that were frozen, and when.
+    pub(crate) freezes: Vec<(usize, Range<Duration>)>,
 }
 
 impl DoorRun {
     pub(crate) fn new(seed: u64, sites: usize) -> Self {
         let callers = Callers::new(Rng::with_seed(!seed), (0..sites).collect());
-        Self { callers, failovers: Vec::new() }
+        Self { callers, failovers: Vec::new(), freezes: Vec::new() }
     }
 }
 
@@ -77,6 +80,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         retry_window: world.retry_window(),
         failed_over: world.doors.failovers.last().copied(),
         failovers: world.doors.failovers.clone(),
+        freezes: world.doors.freezes.clone(),
         had_wrong_clock: world.sites.iter().any(|site| site.clock.was_ever_wrong()),
         had_wild_clock: world.was_wild(),
         is_unreadable: world.is_unreadable,

@@ -11,6 +11,7 @@ mod queue;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use aft_api::v1::Entry;
@@ -33,6 +34,8 @@ pub(crate) struct Circumstances {
     pub(crate) failed_over: Option<Duration>,
     /// The times of all such failovers.
     pub(crate) failovers: Vec<Duration>,
+    /// The sites that were frozen, and when.
+    pub(crate) freezes: Vec<(usize, Range<Duration>)>,
     /// A clock was wrong by more than nodes accept, or nearly so.
     pub(crate) had_wrong_clock: bool,
     /// A clock was wrong by years, so results and undeclared groups may have expired.
@@ -95,8 +98,8 @@ impl<'a> Judge<'a> {
             }
         }
         self.messages_have_commits();
-        // All works share the counter, the register and the topics, so one lost commit voids these promises.
-        if self.circumstances.failed_over.is_none() {
+        // All works share the counter, the register and the topics, so one lost or doubled commit voids these promises.
+        if !self.is_any_excused() {
             self.all_was_read();
             self.counter();
             self.checks();
@@ -118,9 +121,15 @@ impl<'a> Judge<'a> {
         self.record.tries.iter().enumerate()
     }
 
-    /// Whether a failover may have lost an outcome of the work.
+    /// Whether the store may have lost or forgotten an outcome of the work before its last try.
     fn is_excused(&self, work: usize) -> bool {
         self.circumstances.failed_over.is_some_and(|at| self.record.works[work].began <= at)
+            || self.has_late_copy(work)
+    }
+
+    fn is_any_excused(&self) -> bool {
+        self.circumstances.failed_over.is_some()
+            || (0..self.record.works.len()).any(|work| self.has_late_copy(work))
     }
 
     fn last_read(&self, key: &str) -> Option<&'a Entry> {
@@ -133,8 +142,7 @@ impl<'a> Judge<'a> {
             _ => (own_key(number), self.versions.contains_key(own_key(number).as_str())),
         };
         // A later add may rest on a commit that the store has lost.
-        let is_lost =
-            self.is_excused(one.work) || key == COUNTER && self.circumstances.failed_over.is_some();
+        let is_lost = self.is_excused(one.work) || key == COUNTER && self.is_any_excused();
         match is_shown {
             _ if !one.exchanges.iter().any(|exchange| exchange.commits()) && !is_shown => {
                 Effect::None

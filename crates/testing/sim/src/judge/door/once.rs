@@ -1,7 +1,7 @@
 //! Judges works: at most one try of a work takes effect, as a whole, and each reply says the truth about it.
 
 use aft_api::ErrorCode;
-use aft_api::v1::{ResultFormat, State, TransactResponse};
+use aft_api::v1::{Once, ResultFormat, State, TransactResponse};
 use aft_core::TransactionId;
 
 use super::{Effect, Judge};
@@ -25,6 +25,20 @@ impl Judge<'_> {
             }
         }
         self.record.works[work].questions.iter().for_each(|asked| self.outcome(work, asked));
+    }
+
+    /// Whether a request that is the whole work waited at a frozen node until the retry window was over. If its id does not tell
+    /// its age, no node can tell the request from a new one, and it may take effect again.
+    pub(super) fn has_late_copy(&self, work: usize) -> bool {
+        let named = &self.record.works[work];
+        let end = named.began + self.circumstances.retry_window;
+        let frozen = self.circumstances.freezes.iter().filter(|(_, time)| time.contains(&end));
+        let waits_at = |site: usize| {
+            let whole = self.record.tries_of(work).filter(|(_, one)| one.is_whole);
+            let mut sent = whole.flat_map(|(_, one)| &one.exchanges);
+            sent.any(|exchange| exchange.site == site && exchange.reply.is_none())
+        };
+        frozen.map(|(site, _)| *site).any(waits_at) && !has_age(&named.once)
     }
 
     /// Checks that the keys of a try have one version, and stay.
@@ -160,9 +174,7 @@ impl Judge<'_> {
             return;
         }
         let named = &self.record.works[work];
-        let has_age = named.once.scope.is_empty()
-            && TransactionId::of(&named.once.id).is_ok_and(|id| id.created_ns().is_some());
-        if !has_age && reply.at > named.began + self.circumstances.retry_window {
+        if !has_age(&named.once) && reply.at > named.began + self.circumstances.retry_window {
             return;
         }
         for winner in self.winners(work) {
@@ -179,6 +191,11 @@ impl Judge<'_> {
             }
         }
     }
+}
+
+/// Whether an id says when it was made.
+fn has_age(once: &Once) -> bool {
+    once.scope.is_empty() && TransactionId::of(&once.id).is_ok_and(|id| id.created_ns().is_some())
 }
 
 /// Whether a reply says that its own attempt has committed.
