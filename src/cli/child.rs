@@ -116,6 +116,11 @@ fn store_options(url: &str) -> Result<[String; 2], Failure> {
         "http" | "https" | "grpc" | "grpcs" => Err(usage(
             "this URL names a sidecar and no store; give it to the constructor of a client",
         )),
+        // Such as the URLs of SQLAlchemy and JDBC, or one in quotes. The text before :// may hold a password.
+        other if other.contains("postgres") => Err(usage(
+            "the URL must begin with postgres:// or postgresql://, without quotes, jdbc: or the name of a driver such as +psycopg2",
+        )),
+        other if other.starts_with(['"', '\'']) => Err(usage("the URL must not be in quotes")),
         _ => Err(usage(
             "a store is postgres://…, redis://…, or a directory. DynamoDB, S3, Anna and a Redis cluster need a permanent \
              aft sidecar with --grpc or --http; give its URL to the constructor of a client",

@@ -165,6 +165,8 @@ def test_no_password_shows(stores: Stores, capfd: pytest.CaptureFixture[str]) ->
         (f"postgres://u:wrong-secret@127.0.0.1:{free_port()}/db", aft.StoreUnavailable, "refused"),
         ("redis://:wrong-secret#@127.0.0.1", aft.InvalidRequest, "not valid"),
         ("mysql://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "a store is postgres://"),
+        ("postgresql+psycopg2://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "name of a driver"),
+        ('"redis://:wrong-secret@127.0.0.1"', aft.InvalidRequest, "in quotes"),
         ("u:wrong-secret@127.0.0.1/db", aft.InvalidRequest, "no scheme"),
     ]:
         with pytest.raises(kind, match=cause) as raised:
