@@ -313,3 +313,27 @@ fn one_of_the_transactions_that_conflict_commits_in_each_round() {
         assert_eq!(answers.filter(|answer| *answer == Some(true)).count(), 1, "round {round}");
     }
 }
+
+#[test]
+fn a_late_copy_of_a_refused_commit_does_not_pass_when_the_key_has_left_the_store() {
+    let guards = GuardSupport::KeysAndRanges;
+    let config = NodeConfig { guards, collects: true, lists_keys: true, ..NodeConfig::default() };
+    let mut cluster = Cluster::with(2, config);
+    let txn = reader(&mut cluster, 0, &["k"]);
+    assert!(cluster.put(0, &txn, "k", "late"));
+    cluster.holds_store = true;
+    let request = cluster.send_request(0, commit_event(&txn, Isolation::UpdateAtomic));
+    let late = cluster.take_held();
+    cluster.put_back(late.clone());
+    cluster.fail_held();
+    cluster.holds_store = false;
+    let rival = cluster.begin(1);
+    assert!(cluster.put_new(1, &rival, "k", NewValue::DELETION));
+    assert_eq!(cluster.commit(1, &rival), Some(true));
+    assert_eq!(conflict(&cluster.answer(request)).as_deref(), Some("k"));
+    cluster.pass_following(Duration::from_secs(40 * 60));
+    assert_eq!(cluster.usage().keys, 0, "k has left the store");
+    cluster.put_back(late);
+    cluster.release();
+    assert_eq!(cluster.usage().keys, 0);
+}

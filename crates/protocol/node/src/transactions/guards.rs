@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Transactions;
+use super::attempt_probe::SettleReason;
 use super::chains::Fate;
 use super::commit::Draft;
 use super::store_continuation::StoreContinuation;
@@ -163,7 +164,7 @@ impl Transactions {
     }
 
     /// Handles a commit that the store refused because of guards: its own, or those of another commit. No copy of the request
-    /// can take effect later, unless the store [lacks a version](super::lacking_versions).
+    /// can take effect later, unless the store [lacks a version](super::lacking_versions) or forgets a key that is in the way.
     pub(super) fn guards_failed(&mut self, turn: &mut Turn<'_>, id: OpId, error: StorageError) {
         if self.came_early(turn, id, &error) {
             return;
@@ -171,6 +172,7 @@ impl Transactions {
         let Some(StoreOp {
             continuation: StoreContinuation::Commit { attempt },
             request: StoreRequest::Commit(batch),
+            last_error,
             ..
         }) = self.store_ops.close(turn, id)
         else {
@@ -197,6 +199,11 @@ impl Transactions {
                     return self.send_again(turn, &attempt, batch, None);
                 }
                 let why = Refusal::Conflict(self.key_in_conflict(&attempt, &commits));
+                // An unconfirmed copy would pass when the key in the way has been deleted, and has left the store.
+                if last_error.is_some() && self.config.forgets_keys() && guards_absence(&batch) {
+                    let then = SettleReason::Attempt { why, wrote: true };
+                    return self.settle_unless_tried_again(turn, attempt, then);
+                }
                 self.commit_not_made(turn, &attempt, why);
             }
             error => self.commit_refused(turn, &attempt, error),
@@ -255,4 +262,11 @@ impl Transactions {
             commits.iter().flat_map(|commit| &commit.keys).map(|written| &written.key);
         written.find(was_read).cloned().unwrap_or_else(Key::unknown)
     }
+}
+
+/// Whether a commit relies on a key that has no version.
+fn guards_absence(batch: &CommitBatch) -> bool {
+    batch.guards.as_ref().is_some_and(|guards| {
+        !guards.ranges.is_empty() || guards.keys.iter().any(|(_, read)| read.is_none())
+    })
 }
