@@ -49,3 +49,11 @@ pub(super) fn commit(timestamp: u64, keys: &[&str]) -> Arc<Commit> {
     let keys = keys.iter().map(|name| WrittenKey::new(key(name), false)).collect();
     Arc::new(Commit::new(version, keys, "10.0.0.2".into()))
 }
+
+/// A commit of another node that deletes one key, and writes others that sort before it.
+pub(super) fn deletion(timestamp: u64, deleted: &str, others: &[&str]) -> Arc<Commit> {
+    let writes = commit(timestamp, others);
+    let deleted = WrittenKey { expires: Timestamp(0), ..WrittenKey::new(key(deleted), false) };
+    let keys = writes.keys.iter().cloned().chain([deleted]).collect();
+    Arc::new(Commit::new(writes.version.clone(), keys, writes.replica.clone()))
+}

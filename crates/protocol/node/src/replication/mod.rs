@@ -53,6 +53,8 @@ pub(crate) struct Replication {
     expiry_time: Timestamp,
     /// See [`keys_forgotten_before`](Self::keys_forgotten_before).
     forgotten_before: Timestamp,
+    /// The newest version that has left the index together with its deleted key.
+    newest_dropped: Timestamp,
     forgotten_keys: ForgottenKeys,
     clocks: Clocks,
     /// All commits that this node knows: found in the store, or announced by other nodes. Reads see no other commits.
@@ -80,6 +82,7 @@ impl Replication {
             clock: HybridClock::new(config.node_tag),
             expiry_time: Timestamp::default(),
             forgotten_before: Timestamp::default(),
+            newest_dropped: Timestamp::default(),
             forgotten_keys: ForgottenKeys::new(hasher),
             clocks: Clocks::default(),
             index: empty_index(&config, hasher),
@@ -105,7 +108,9 @@ impl Replication {
     /// Adds a commit to the version index, so that reads see it from now on.
     pub(crate) fn load(&mut self, now: Now, commit: &Arc<Commit>) {
         self.follow_clock(now, commit.version.timestamp);
+        let maybe_deleted = self.keys_maybe_dropped(commit);
         self.index.install(commit);
+        maybe_deleted.into_iter().for_each(|key| self.is_gone(key));
         self.latest_versions.appeared(commit);
     }
 

@@ -46,8 +46,21 @@ impl Replication {
             unconfirmed.get(version).is_none() && !latest_versions.is_looked_up(key)
         };
         let dropped = self.index.drop_ended(before, max, may_go);
-        dropped.iter().for_each(|(key, version)| self.values.remove(key, version));
+        for (key, version) in &dropped {
+            self.values.remove(key, version);
+            self.newest_dropped = self.newest_dropped.max(version.timestamp);
+        }
         dropped.len() as u64
+    }
+
+    /// The keys of a commit that the index may have dropped after a newer deletion. A session token or a retry can bring such a
+    /// commit back, and the store has its values until the next sweep.
+    pub(super) fn keys_maybe_dropped<'a>(&self, commit: &'a Commit) -> Vec<&'a Key> {
+        if commit.version.timestamp > self.newest_dropped {
+            return Vec::new();
+        }
+        let keys = commit.keys.iter().map(|written| &written.key);
+        keys.filter(|key| self.index.is_new(key)).collect()
     }
 
     /// Selects keys to evict if the version index has too many. Returns at most `max` keys, each with its only version.
@@ -98,7 +111,7 @@ mod tests {
 
     use super::*;
     use crate::NodeConfig;
-    use crate::testing::{Turns, commit, key};
+    use crate::testing::{Turns, commit, deletion, key};
 
     #[test]
     fn an_announced_commit_supersedes_nothing_until_the_store_confirms_it() {
@@ -115,6 +128,20 @@ mod tests {
             replication.learn_confirmed(&mut turns.at(0), &new);
         }
         assert_eq!(replication.index().known(&key("k")).versions, [new]);
+    }
+
+    #[test]
+    fn an_old_commit_does_not_bring_a_dropped_key_back() {
+        const LATER_MS: u64 = 86_400_000;
+        let mut turns = Turns::new();
+        let config = NodeConfig { collects: true, shares_store: false, ..NodeConfig::default() };
+        let mut replication = Replication::new(Arc::new(config), &FixedState::with_seed(1));
+        let (old, deletion) = (commit(1, &["a", "k"]), deletion(2, "k", &[]));
+        replication.learn_confirmed(&mut turns.at(0), &deletion);
+        let later = turns.at(LATER_MS).now;
+        assert!(replication.drop_ended(later, 9) > 0);
+        replication.learn_confirmed(&mut turns.at(LATER_MS), &old);
+        assert!(replication.lacks_latest_version(later.elapsed, &key("k")));
     }
 
     #[test]
