@@ -307,3 +307,27 @@ fn a_node_still_lists_keys_from_its_index_after_a_long_outage() {
     let mut cluster = with_missed_deletion(config, &[("a", "1"), ("b", "1")], Miss::Outage);
     assert_eq!(cluster.list(1, None, ""), ["a", "x"]);
 }
+
+/// The store names the late commit as the latest version of `b`, although the commit of `c` wrote a newer one.
+#[test]
+fn a_commit_that_lands_after_a_newer_deletion_has_left_hinders_no_read() {
+    let mut cluster = collecting(1);
+    let txn = cluster.begin(0);
+    assert!(cluster.put(0, &txn, "a", "late") && cluster.put(0, &txn, "b", "late"));
+    cluster.holds_store = true;
+    cluster.send_request(0, Cluster::commit_event(&txn, &[]));
+    let late = cluster.take_held();
+    cluster.holds_store = false;
+    cluster.restart(0);
+    cluster.settle();
+    cluster.write(0, &[("b", "2"), ("c", "2")]);
+    delete(&mut cluster, "b");
+    cluster.write(0, &[("x", "1"), ("y", "1")]);
+    cluster.pass_following(LONG);
+    cluster.put_back(late);
+    cluster.release();
+    cluster.pass_following(Duration::from_secs(5));
+    let keys = vec![key("b"), key("c")];
+    let request = cluster.send_request(1, |request_id| Event::Get { request_id, txn: None, keys });
+    assert_eq!(cluster.values(request), Ok(vec![None, some("2")]));
+}

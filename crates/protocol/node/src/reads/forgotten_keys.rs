@@ -67,6 +67,12 @@ impl ForgottenSearch {
         }
         let mut has_found = false;
         for commit in passed_over(versions, choice) {
+            if matches!(choice, Choice::NoConsistentVersion) {
+                let standing = self.standings.entry(commit.version.clone());
+                let standing = standing
+                    .or_insert_with(|| chooser.replication.standing_of(chooser.now, commit));
+                *standing = standing.of_any_age();
+            }
             if self.blocked.contains(&commit.version)
                 || !self.examined.insert((commit.version.clone(), reads.reports()))
             {

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,6 +52,8 @@ pub(crate) struct Get {
     /// Keys whose latest version was looked up in the store, each with the newest version known at that time. The index
     /// may have evicted the key since.
     pub(super) latest_versions: Map<Key, Option<Arc<Commit>>>,
+    /// Unconfirmed versions that were newer than those in `latest_versions`. Earlier reads may have shown them.
+    pub(super) announced: Vec<(Key, Version)>,
     /// Commits that the index knows at only some of their keys. The node asks the store about them after the choice.
     pub(super) suspects: Vec<Arc<Commit>>,
     /// What the store has told this get about versions below those in the index.
@@ -87,6 +89,7 @@ impl Get {
             plain: Map::with_hasher(hasher.clone()),
             plain_hashes: BTreeMap::new(),
             latest_versions: Map::with_hasher(hasher.clone()),
+            announced: Vec::new(),
             suspects: Vec::new(),
             older: Map::with_hasher(hasher.clone()),
             fetched: Map::with_hasher(hasher.clone()),
@@ -217,6 +220,18 @@ impl Reads {
 
     /// Chooses a version for each key, or starts to look up what the choice needs.
     pub(super) fn choose(&mut self, turn: &mut Turn<'_>, txns: &mut Transactions, mut get: Get) {
+        // If such a version has left the index while the get waited, the key is looked up again.
+        for (key, version) in &get.announced {
+            let newest = txns.replication.index().known(key).versions.last();
+            let is_older = |head: &Option<Arc<Commit>>| {
+                head.as_ref().map(|head| &head.version) < Some(version)
+            };
+            if newest.is_none_or(|newest| newest.version < *version)
+                && get.latest_versions.get(key).is_some_and(is_older)
+            {
+                get.latest_versions.remove(key);
+            }
+        }
         for (key, head) in &get.latest_versions {
             head.iter().for_each(|commit| txns.replication.remember(key, commit));
         }
@@ -340,8 +355,13 @@ impl Reads {
     ) {
         txns.replication.latest_versions.end(&asked);
         let mut unproven = Vec::new();
+        for (key, head) in asked.iter().zip(&latest_versions) {
+            txns.replication.latest_version_found(turn, key, head.as_ref());
+        }
+        txns.replication.compare_latest_versions(turn, &asked, &get.keys);
+        let looked_up: BTreeSet<_> = asked.iter().collect();
+        get.announced.retain(|(key, _)| !looked_up.contains(key));
         for (key, head) in asked.into_iter().zip(latest_versions) {
-            txns.replication.latest_version_found(turn, &key, head.as_ref());
             if head.is_none() {
                 let known = txns.replication.maybe_deleted(turn.now, &key);
                 unproven.extend(known.map(|commit| (key.clone(), commit)));
@@ -349,6 +369,12 @@ impl Reads {
             // The store's answer may be older than what is known here. The index may evict that knowledge while the get
             // waits for something else.
             let newest = txns.replication.newest_confirmed(&key);
+            let known = txns.replication.index().known(&key).versions.last();
+            if let Some(known) = known.filter(|known| {
+                Some(&known.version) > newest.as_ref().map(|newest| &newest.version)
+            }) {
+                get.announced.push((key.clone(), known.version.clone()));
+            }
             get.latest_versions.insert(key, newest);
         }
         match unproven.is_empty() {

@@ -58,16 +58,26 @@ pub(crate) struct CommitStanding {
     is_old: bool,
     /// Whether the commit is stored, and lies ahead of the clock. The clock was set back, and cannot tell the commit's age.
     is_ahead: bool,
+    is_confirmed: bool,
+}
+
+impl CommitStanding {
+    /// For a read that would fail otherwise. A sweep may have forgotten keys early, while a clock was ahead.
+    pub(crate) fn of_any_age(self) -> Self {
+        Self { is_ahead: self.is_confirmed, ..self }
+    }
 }
 
 impl Replication {
     pub(crate) fn standing_of(&self, now: Now, commit: &Commit) -> CommitStanding {
+        let is_confirmed = self.unconfirmed_commits.get(&commit.version).is_none();
         CommitStanding {
+            is_confirmed,
             was_indexed: self.index.has_had_all_keys_of(commit),
             is_old: self.is_old(now, commit),
             is_ahead: commit.version.timestamp.0
                 > now.wall_ns.saturating_add(self.clock_bound_ns())
-                && self.unconfirmed_commits.get(&commit.version).is_none(),
+                && is_confirmed,
         }
     }
 
@@ -134,6 +144,13 @@ impl Replication {
         if is_forgotten {
             self.forgotten_keys.note(key, &commit.version);
             self.index.forget_up_to(key, &commit.version);
+            if !self.is_old(turn.now, commit) {
+                // A failover may have lost the whole commit. Then the store lacks its other values, too.
+                commit
+                    .keys
+                    .iter()
+                    .for_each(|other| self.values.remove(&other.key, &commit.version));
+            }
         } else {
             self.latest_version_found(turn, key, latest);
         }

@@ -1,6 +1,7 @@
 //! Latest versions: the node looks up the latest version of a key in the store if it has evicted the key, or may not
 //! know the key's newest commits.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -187,6 +188,51 @@ impl Replication {
         if self.config.follows_no_log() {
             // The answer serves only the request that has asked.
             self.index.mark_incomplete(key);
+        }
+    }
+
+    /// Corrects the keys that were just `asked` for by the commits of all keys of one `read`.
+    ///
+    /// An old commit may reach the store after a newer deletion has left it. The store then has an outdated version or value of
+    /// that key for good. A read that took it could not read the other keys of the newer commits.
+    pub(crate) fn compare_latest_versions(
+        &mut self,
+        turn: &mut Turn<'_>,
+        asked: &[Key],
+        read: &[Key],
+    ) {
+        if read.len() < 2 || !self.config.forgets_keys() {
+            return;
+        }
+        let newest = read.iter().filter_map(|key| self.newest_confirmed(key));
+        let old = newest.filter(|commit| self.may_have_forgotten_keys(turn.now, commit));
+        let old: BTreeMap<_, _> = old.map(|commit| (commit.version.clone(), commit)).collect();
+        let asked: BTreeSet<_> = asked.iter().collect();
+        for commit in old.values() {
+            // Each of the two lists may be very long.
+            let keys: Vec<_> = match commit.keys.len() < asked.len() {
+                true => {
+                    commit.keys.iter().map(|w| &w.key).filter(|key| asked.contains(key)).collect()
+                }
+                false => {
+                    asked.iter().copied().filter(|key| commit.written(key).is_some()).collect()
+                }
+            };
+            for key in keys {
+                match self
+                    .index
+                    .known(key)
+                    .versions
+                    .last()
+                    .map(|known| known.version < commit.version)
+                {
+                    Some(true) => self.latest_version_found(turn, key, Some(commit)),
+                    None if !commit.has_value(key, Timestamp(0)) => {
+                        self.forgotten_keys.note(key, &commit.version);
+                    }
+                    Some(false) | None => {}
+                }
+            }
         }
     }
 

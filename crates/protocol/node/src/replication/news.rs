@@ -36,15 +36,22 @@ impl NewsFeed {
 impl Replication {
     /// Notes that a read shows this version of a key. A look-up of another key may have found the commit before the log
     /// brings it. The index then has an older version of this key, to which the next read of a watch must not go back.
-    pub(crate) fn note_shown_version(&mut self, key: &Key, commit: &Commit) {
+    pub(crate) fn note_shown_version(&mut self, key: &Key, commit: &Arc<Commit>) {
         if self.news.0.is_none() {
             return;
         }
         let is_older = |newest: &Arc<Commit>| newest.version < commit.version;
         match self.index.known(key).versions.last().map(is_older) {
             Some(true) => self.is_gone(key),
-            Some(false) => {}
+            Some(false) => return,
             None => self.latest_versions.absent.forget(key),
+        }
+        // A look-up alone is not enough, because a store may record the latest version of a key late.
+        if self.unconfirmed_commits.get(&commit.version).is_none()
+            && let Some(known) = self.index.find(commit).cloned()
+            && known.written(key).is_some()
+        {
+            self.index.remember(key, &known);
         }
     }
 }
@@ -66,5 +73,28 @@ impl Node {
         let attempt = self.parts.transactions.attempts.get(attempt);
         let pins = attempt.into_iter().flat_map(|attempt| attempt.reads.pins());
         pins.filter_map(|(key, pinned)| Some((key.clone(), pinned.commit()?.clone()))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use foldhash::fast::FixedState;
+
+    use super::*;
+    use crate::NodeConfig;
+    use crate::testing::{Turns, commit, key};
+
+    #[test]
+    fn a_late_answer_of_the_store_hides_no_version_that_was_shown() {
+        let mut turns = Turns::new();
+        let config = NodeConfig { collects: true, ..NodeConfig::default() };
+        let mut replication = Replication::new(Arc::new(config), &FixedState::with_seed(1));
+        replication.news.0 = Some(News::default());
+        replication.distrust_log();
+        let (old, new) = (commit(1, &["b"]), commit(2, &["a", "b"]));
+        replication.latest_version_found(&mut turns.at(0), &key("a"), Some(&new));
+        replication.note_shown_version(&key("b"), &new);
+        replication.latest_version_found(&mut turns.at(0), &key("b"), Some(&old));
+        assert_eq!(replication.newest_confirmed(&key("b")), Some(new));
     }
 }
