@@ -267,9 +267,12 @@ impl Watcher<'_> {
     }
 }
 
-/// The last read of a state in several results must know all commits that the earlier ones have shown in part.
+/// The last read of a state in several results must know all commits that the earlier ones have shown in part. The reads
+/// before it need not, and a log scan for each of them would hold the state up.
 fn needs_catching_up(watch: &Watch) -> bool {
-    watch.is_behind || watch.backlog.is_partial && watch.backlog.listing == Listing::Done
+    let backlog = &watch.backlog;
+    let may_be_last = backlog.listing == Listing::Done && backlog.changed() <= watch.keys_max;
+    watch.is_behind || backlog.is_partial && may_be_last
 }
 
 /// Takes the next read from the backlog.

@@ -321,3 +321,15 @@ fn bad_watches_are_refused() {
     assert_eq!(reason(&mut driver, begun), "request");
     assert_eq!(driver.watches(), 0);
 }
+
+#[test]
+fn only_the_last_parts_of_a_state_wait_for_the_log() {
+    let mut driver = Driver::with(true, Config::default());
+    let mut watcher = Watcher::of_prefix("a/", 1);
+    driver.scan_log();
+    assert_eq!(watcher.next_state(&mut driver), [""; 0]);
+    driver.ask(2, alone(put((10..30).map(|number| format!("a/{number}")))));
+    for _ in 0..15 {
+        assert_eq!(watcher.step(&mut driver).entries.len(), 1);
+    }
+}
