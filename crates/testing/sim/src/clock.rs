@@ -1,11 +1,12 @@
 //! Wall clocks that are wrong: when a node starts, or after a step or a drift while the node runs, by seconds
 //! or by decades. The store may have a clock of its own, which is right.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::site::FOLLOWED_EACH;
 use super::world::{EPOCH_NS, SimEvent, World};
-use aft_core::Timestamp;
+use aft_core::{AttemptId, Timestamp, TransactionId};
 use aft_node::{Event, Refusal};
 use aft_storage::ClockReading;
 
@@ -31,6 +32,8 @@ const ABLE: &str = "a node whose clock is right commits";
 /// A wall clock with its errors.
 #[derive(Default)]
 pub(super) struct WallClock {
+    /// When the node first asked the store to abort each id. It reports a refusal only after the store's answer.
+    pub(super) settling: BTreeMap<TransactionId, Duration>,
     offset_ns: i64,
     /// Drift in millionths. A positive drift makes the clock too fast. It began at `drifts_from`.
     drift_ppm: i64,
@@ -179,12 +182,13 @@ impl World<'_> {
 
     /// A node has refused a commit. If the reason is a clock, the refusal is a violation unless this node's
     /// clock or another one was wrong recently.
-    pub(super) fn clock_refused(&mut self, number: usize, why: &Refusal) {
+    pub(super) fn clock_refused(&mut self, number: usize, attempt: &AttemptId, why: &Refusal) {
         let is_ahead = matches!(why, Refusal::AheadOfTime(_));
         if !is_ahead && !matches!(why, Refusal::ClockSkew(_)) {
             return;
         }
-        let elapsed = self.elapsed;
+        let settling = self.sites[number].clock.settling.get(&attempt.transaction_id());
+        let elapsed = settling.copied().unwrap_or(self.elapsed);
         let others = self.sites.iter().enumerate().filter(|(site, _)| *site != number);
         let wrong = others.filter(|(_, site)| !site.clock.is_right(elapsed)).count();
         // A commit that is ahead of all right clocks can stop transactions that touch its keys.

@@ -502,7 +502,7 @@ impl World<'_> {
                     self.history.note_empty(&attempt, self.elapsed, false);
                 }
                 if let AttemptEnd::Aborted(why) = &end {
-                    self.clock_refused(number, why);
+                    self.clock_refused(number, &attempt, why);
                 }
             }
             Effect::Expect(_) => {}

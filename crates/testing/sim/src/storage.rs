@@ -31,6 +31,9 @@ pub(super) type CommitWaiters = BTreeMap<AttemptId, Vec<RequestId>>;
 
 impl World<'_> {
     pub(super) fn store_is_asked(&mut self, site: usize, op: OpId, request: StoreRequest) {
+        if let StoreRequest::SettleAborted(id) = &request {
+            self.sites[site].clock.settling.entry(id.clone()).or_insert(self.elapsed);
+        }
         if self.options.flaw == Some(Flaw::StaleLatestVersion)
             && let StoreRequest::LatestVersions(keys) | StoreRequest::ReadLatest(keys, _) = &request
             && let Some(named) = self.stale_latest_versions(keys)
