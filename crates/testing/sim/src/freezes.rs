@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::door::DoorEvent;
 use super::world::{SimEvent, World};
+use aft_node::Event;
 
 impl World<'_> {
     /// Freezes a node, often for longer than any of its timeouts.
@@ -36,7 +37,8 @@ impl World<'_> {
     }
 
     /// Keeps the events of a frozen node until it goes on.
-    pub(super) fn hold_if_frozen(&mut self, sim_event: SimEvent) -> Option<SimEvent> {
+    pub(super) fn hold_if_frozen(&mut self, mut sim_event: SimEvent) -> Option<SimEvent> {
+        self.read_clock_after_thaw(&mut sim_event);
         let (SimEvent::Arrive { site, .. }
         | SimEvent::Answered { site, .. }
         | SimEvent::Follow { site, .. }
@@ -50,6 +52,21 @@ impl World<'_> {
                 None
             }
             None => Some(sim_event),
+        }
+    }
+
+    /// A sidecar scans the log only once its node knows of the scan. So a scan that begins in a freeze reads the store's clock
+    /// after the thaw. The simulated backend does not wait, and its reading is moved to that time.
+    fn read_clock_after_thaw(&self, sim_event: &mut SimEvent) {
+        let SimEvent::Arrive { site, event: Event::StoreClock(reading), .. } = sim_event else {
+            return;
+        };
+        let mut held = self.sites[*site].frozen.iter().flatten();
+        if held.any(|one| matches!(one, SimEvent::Arrive { event: Event::LogScanStarted, .. }))
+            && let Some((_, freeze)) = self.doors.freezes.iter().rfind(|(frozen, _)| frozen == site)
+        {
+            let left = freeze.end.saturating_sub(self.elapsed);
+            reading.wall_ns += u64::try_from(left.as_nanos()).unwrap_or(0);
         }
     }
 }
