@@ -62,8 +62,8 @@ impl RepeatingServer {
         loop {
             let answer = self.send(call.clone(), began).await?;
             let failure = match answer {
-                // The version may still arrive, and an earlier sending after it.
-                Ok(Reply::Overtaken(keys)) if keys.is_empty() && may_be_done => {
+                // A missing version may still arrive, or a key in the way may leave. An earlier sending can pass after that.
+                Ok(Reply::Overtaken(_)) if may_be_done => {
                     let why = "an earlier sending of the commit has no answer".to_owned();
                     return Err(StorageError::Unconfirmed(why));
                 }

@@ -29,7 +29,7 @@ pub enum FaultKind {
     TooLate,
     /// The commit is not above the floor of a key that it writes. No copy of the request can take effect later.
     Stale,
-    /// The commit relies on a key that has another version. If that one is newer, no copy of the request can take effect later.
+    /// The commit relies on a key that has another version. If that one leaves the store, an earlier copy of the request may pass.
     Conflict,
     /// The commit relies on a version that is on its way to the server. An earlier copy of the request may still take effect.
     Early,
@@ -111,7 +111,7 @@ impl Fault {
     /// attempt may have taken effect.
     pub(crate) fn after(self, may_be_done: bool) -> Self {
         match self.kind {
-            Unanswered | Unknown | Mismatch | Stale | Conflict => self,
+            Unanswered | Unknown | Mismatch | Stale => self,
             _ if may_be_done => Self { kind: Unanswered, ..self },
             Redirected => Self { kind: Refused, ..self },
             _ => self,
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn nothing_is_not_done_after_a_sending_that_may_have_been() {
-        for kind in [NotSent, Refused, Transient, WrongType, NoScript] {
+        for kind in [NotSent, Refused, Transient, WrongType, NoScript, Conflict] {
             let fault = Fault::new(kind, "why");
             assert_eq!(fault.clone().after(false), fault);
             assert_eq!(fault.after(true).kind, Unanswered);
