@@ -126,6 +126,7 @@ pub struct SocketStatus {
     /// Number of clients that are connected to the socket `call`.
     pub callers: usize,
     /// Whether a consumer waits, or the messages of a disconnected one are not released yet.
+    #[serde(skip)]
     pub serves_consumers: bool,
     /// Number of connections of clients and other nodes to ZeroMQ sockets.
     pub connections: usize,
