@@ -136,8 +136,11 @@ def run(cluster: Cluster, seconds: float, disturb: Callable[[float], None]) -> l
     sessions = [Session(number, cluster) for number in range(SESSIONS)]
     failures: list[BaseException] = []
     over = time.monotonic() + seconds
+    is_calm = threading.Event()
 
     def goes_on() -> bool:
+        if not is_calm.is_set():
+            return True
         late = time.monotonic() - over
         return late < 0 or (late < 60 and sum(len(session.done) for session in sessions) <= ENOUGH)
 
@@ -153,7 +156,10 @@ def run(cluster: Cluster, seconds: float, disturb: Callable[[float], None]) -> l
     threads = [threading.Thread(target=serve, args=(session,)) for session in sessions]
     for thread in threads:
         thread.start()
-    disturb(over)
+    try:
+        disturb(over)
+    finally:
+        is_calm.set()
     for thread in threads:
         thread.join()
     assert not failures, failures
@@ -187,15 +193,13 @@ def test_while_nodes_are_killed(cluster: Cluster) -> None:
     killed = []
 
     def kill(over: float) -> None:
-        while (now := time.monotonic()) < over:
-            pause = threading.Event()
-            pause.wait(min(dice.uniform(0.2, 0.6), over - now))
+        while time.monotonic() < over or len(killed) <= 3:
+            threading.Event().wait(dice.uniform(0.2, 0.6))
             node = dice.choice(cluster.nodes)
             node.restart()
             killed.append(node)
 
     transactions = history(run(cluster, 5.0, kill))
-    assert len(killed) > 3
     assert len(transactions) > ENOUGH
     check(transactions)
     # All nodes end with the same values. Each value comes from a committed transaction.
