@@ -129,6 +129,16 @@ fn the_rest_of_a_lost_reply_does_not_overtake_a_failed_message() {
 }
 
 #[test]
+fn a_new_message_does_not_overtake_the_rest_of_a_lost_reply() {
+    let driver = &mut Driver::new();
+    emit(driver, &["a", "b", "c"]);
+    next(driver, v1::Consume { limit: 2, ..consumer("one") });
+    let first = next(driver, consumer("one")).unwrap();
+    take(driver, ack(&first));
+    assert_eq!(drain(driver, "one"), ["b", "c"]);
+}
+
+#[test]
 fn a_standby_takes_over_when_the_lease_ends() {
     let driver = &mut Driver::new();
     emit(driver, &["a", "b"]);

@@ -133,7 +133,11 @@ impl Round<'_> {
         let known: BTreeSet<_> = call.reports.holding.iter().map(|one| &one.id).collect();
         let unknown = own.held.iter().filter(|delivery| !known.contains(&delivery.message_id));
         let mut bytes = 0;
-        for delivery in unknown.take(call.limit).cloned().collect::<Vec<_>>() {
+        for delivery in unknown.cloned().collect::<Vec<_>>() {
+            // A message that is handled or gone does not count. Otherwise new messages would overtake the rest.
+            if reply.messages.len() >= call.limit {
+                break;
+            }
             let id = &delivery.message_id;
             let mut payload = self.open_payload(id).await?;
             if payload.is_none() && !self.progress_of(id).await?.is_handled {
