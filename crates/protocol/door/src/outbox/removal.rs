@@ -17,6 +17,7 @@ use aft_api::reserved::{ACKNOWLEDGED, GROUPS};
 use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::NewValue;
+use aft_storage::GuardSupport;
 
 /// The pause between two rounds of tidying on a store that is not shared.
 const TIDY_EACH: Duration = Duration::from_secs(1);
@@ -87,6 +88,7 @@ impl Untidy {
 }
 
 /// A message whose acknowledgements can be deleted.
+#[derive(Clone)]
 struct Removal {
     id: String,
     /// Whether all groups have handled the message, so that it is deleted, too. A message that only seems missing is not: this
@@ -229,7 +231,7 @@ async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<usize,
         let (handled, gone): (Vec<_>, Vec<_>) = done.into_iter().partition(|one| one.is_handled);
         for handled in handled.chunks(messages_at_once(&groups)) {
             task.restart_deadline();
-            delete(task, deletions(topic, handled, &groups)?).await?;
+            delete_handled(task, topic, handled.to_vec(), &groups).await?;
         }
         for gone in gone.chunks(messages_at_once(&groups)) {
             task.restart_deadline();
@@ -240,6 +242,40 @@ async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<usize,
         }
     }
     Ok(removed)
+}
+
+/// Deletes handled messages with their acknowledgements. A failover may have lost an acknowledgement, together with the consumer's
+/// writes or a dead letter. So the commit guards the acknowledgements on a store that checks guards in the step that decides.
+async fn delete_handled(
+    task: &Task,
+    topic: &str,
+    mut handled: Vec<Removal>,
+    groups: &BTreeSet<Group>,
+) -> Result<(), Failure> {
+    let node = &task.shared.node;
+    if !node.shares_store || node.guards != GuardSupport::KeysAndRanges {
+        return delete(task, deletions(topic, &handled, groups)?).await;
+    }
+    let mut tries = Tries::default();
+    loop {
+        let mut change = Change::default();
+        for Removal { id, .. } in &handled {
+            for group in groups.iter().filter(|group| group.gets(id)) {
+                change.guard(group.acknowledgement_key(id)?, Some(Bytes::new()));
+            }
+        }
+        for key in deletions(topic, &handled, groups)? {
+            change.write(key, NewValue::DELETION);
+        }
+        let result = tries.commit(task, change).await;
+        if tries.end(task, result).await?.is_some() {
+            return Ok(());
+        }
+        // Mostly, another node has removed some of the messages.
+        let ids = handled.into_iter().map(|one| one.id).collect();
+        (handled, _) = sort_out(task, topic, ids, groups, None).await?;
+        handled.retain(|one| one.is_handled);
+    }
 }
 
 async fn delete(task: &Task, keys: Vec<Key>) -> Result<(), Failure> {

@@ -157,6 +157,12 @@ impl Driver {
         self.event(Event::LogScanFinished);
     }
 
+    /// The same before the node notices it. Returns the new server.
+    pub fn lose_store_unnoticed(&mut self) -> Arc<dyn Storage> {
+        self.store = Arc::new(MemoryStore::new());
+        self.store.clone()
+    }
+
     pub fn close(&mut self, connection: u64) {
         self.door.closed(connection);
         self.serve_door();
