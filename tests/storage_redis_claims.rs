@@ -125,6 +125,24 @@ async fn a_latest_version_whose_commit_is_lost_gives_way() {
     commit(&store, &relying_on(Some(&kept), batch("next", 1, 8))).await;
 }
 
+/// The master with the latest version fails over, and the node has not read the log since.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_evicted_key_does_not_go_back_when_its_latest_version_is_lost() {
+    let server = RedisServer::start_cluster(&["--enable-debug-command", "yes"]);
+    let store = open(options(&server.url())).await;
+    let kept = batch("kept", 1, 5);
+    commit(&store, &kept).await;
+    let key = kept.commit.keys[0].key.clone();
+    store.set_latest_versions(&[(key.clone(), kept.commit.clone())]).await.expect("eviction");
+    let (keys, latest) = ([key], Ok(vec![Some(kept.commit.clone())]));
+    assert_eq!(store.latest_versions(&keys).await, latest);
+    for heads in hashes(&server, "heads") {
+        assert_eq!(server.cli(&["DEL", &heads]), "1");
+    }
+    assert_eq!(server.cli(&["DEBUG", "CHANGE-REPL-ID"]), "OK");
+    assert_eq!(store.latest_versions(&keys).await, latest);
+}
+
 /// The master with the claims fails over, and the master with the outcome does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_whose_claims_are_lost_is_listed_and_guarded() {

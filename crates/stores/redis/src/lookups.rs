@@ -38,6 +38,9 @@ impl RedisStore {
                 }
             }
             Some(_) if must_index => self.index_log().await?,
+            None if self.keeps_versions.load(Ordering::Relaxed) => {
+                return Ok(LatestVersion::without_values(self.repaired_commits(keys).await?));
+            }
             _ => {}
         }
         // This way also names what is damaged, and starts its repair.

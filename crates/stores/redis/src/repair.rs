@@ -9,23 +9,28 @@
 //! 3. Each version of step 1 is replaced by the newest one that step 2 has met, unless it has changed meanwhile.
 //!
 //! The store notes the history that was repaired last. So one process repairs for all, also one that has started since the
-//! failover. Guarded commits wait for the repair. A single server loses only the end of all its writes, and needs no repair.
+//! failover. Guarded commits wait for the repair, and so do the look-ups of a node that evicts keys. A single server loses only the
+//! end of all its writes, and needs no repair.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::try_join_all;
 
 use super::scan::scan_hash;
 use super::{
-    Command, Names, Partition, Pending, RedisStore, Result, Script, latest_versions, names,
+    Command, Fault, FaultKind, Names, Partition, Pending, RedisStore, Result, Script,
+    latest_versions, names,
 };
-use aft_core::{Key, Version};
+use aft_core::{Commit, Key, Version};
 use aft_storage::{LogPosition, LogScope};
 
 /// The field of the hash `format` with the history that was repaired last.
 const REPAIRED: &str = "repaired";
 /// Number of latest versions that are examined at once.
 const EXAMINED_AT_ONCE: usize = 1_000;
+/// Number of repairs for which one look-up waits.
+const REPAIRS_MAX: usize = 3;
 
 /// What this process knows about repairs.
 #[derive(Debug, Default)]
@@ -34,8 +39,10 @@ pub(super) struct Repair {
     history: AtomicU64,
     /// A look-up has found a latest version without a commit.
     is_demanded: AtomicBool,
-    /// The history that is known to be repaired. The lock is held during a repair.
-    repaired: tokio::sync::Mutex<u64>,
+    /// The history that is known to be repaired.
+    repaired: AtomicU64,
+    /// Held during a repair.
+    running: tokio::sync::Mutex<()>,
 }
 
 impl Repair {
@@ -55,12 +62,12 @@ impl RedisStore {
         if self.names.partitions().len() == 1 {
             return Ok(());
         }
-        let mut repaired = self.repair.repaired.lock().await;
+        let _running = self.repair.running.lock().await;
         if self.repair.is_demanded.swap(false, Ordering::Relaxed) {
             self.repair_latest_versions().await?;
         }
         let history = self.repair.history.load(Ordering::Relaxed);
-        if history == *repaired {
+        if history == self.repair.repaired.load(Ordering::Relaxed) {
             return Ok(());
         }
         let (format, text) = (Names::format(&self.options.prefix), format!("{history:016x}"));
@@ -71,8 +78,23 @@ impl RedisStore {
                 .ask::<u64>(Command::new("HSET").arg(&format).arg(REPAIRED).arg(&text))
                 .await?;
         }
-        *repaired = history;
+        self.repair.repaired.store(history, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// The commits of the latest versions, from a history that is repaired. A master may have lost the latest version that a node
+    /// stored before it evicted the key, while another master still has the commit.
+    pub(super) async fn repaired_commits(&self, keys: &[Key]) -> Result<Vec<Option<Arc<Commit>>>> {
+        for _ in 0..=REPAIRS_MAX {
+            let repaired = self.repair.repaired.load(Ordering::Relaxed);
+            let found = self.latest_commits(keys).await;
+            // Only a history that is read afterwards covers the servers that have answered.
+            if self.history().await? == repaired {
+                return found;
+            }
+            self.repair_if_due().await?;
+        }
+        Err(Fault::new(FaultKind::Unanswered, "the masters of the cluster keep changing"))
     }
 
     async fn repair_latest_versions(&self) -> Result<()> {
