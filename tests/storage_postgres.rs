@@ -11,7 +11,7 @@ use crate::common::commits::{
 use crate::common::pause;
 use crate::common::postgres::PostgresServer;
 use crate::common::proxy::{Mode, Proxy};
-use aft_core::{Outcome, TransactionId};
+use aft_core::{IdSource, Outcome, TransactionId};
 use aft_ops::clock::random_seed;
 use aft_storage::collector::Collectable;
 use aft_storage::runtime::TokioRuntime;
@@ -340,6 +340,24 @@ async fn a_commit_whose_answer_was_lost_is_unconfirmed_and_can_be_repeated() {
     proxy.set(Mode::Pass);
     assert_eq!(commit_at_last(&store, &batch).await, committed(&batch));
     assert_committed(&store, &[batch]).await;
+}
+
+/// A node with a frozen clock takes the id for a young one.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_id_whose_outcome_may_be_forgotten_is_not_aborted() {
+    let server = PostgresServer::start(&[]);
+    let store = open_at(&server.url()).await;
+    let late_before = 1_700_000_000_000_000_000_u64;
+    let id = |seed, made| IdSource::new(seed).first_attempt(made).transaction_id();
+    let (known, old) = (id(1, late_before - 1_000_000), id(2, late_before - 1_000_000));
+    assert_eq!(store.settle_aborted(&known).await, Ok(Outcome::Aborted));
+    server.sql(&format!("UPDATE aft.store SET late_before = {late_before}"));
+    let answer = store.settle_aborted(&old).await;
+    assert!(matches!(answer, Err(StorageError::Forgotten(_))), "{answer:?}");
+    assert_eq!(store.outcome(&old).await, Ok(None));
+    for id in [known, id(3, late_before)] {
+        assert_eq!(store.settle_aborted(&id).await, Ok(Outcome::Aborted));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -464,6 +464,7 @@ async fn a_commit_does_not_come_after_another_process_has_forgotten_its_abort() 
     let (sends, sweeps) = (open(options(&server.url())).await, open(options(&server.url())).await);
     let made = 170_000_000_000_000_000;
     for keys in [0, 1] {
+        let made = made + keys * 2_000_000_000;
         let writer = IdSource::new(keys).first_attempt(made);
         let late = batch(writer.as_str(), keys as usize, made + 1);
         assert_eq!(sweeps.settle_aborted(&writer.transaction_id()).await, Ok(Outcome::Aborted));
@@ -479,6 +480,9 @@ async fn a_commit_does_not_come_after_another_process_has_forgotten_its_abort() 
         };
         assert_eq!(sweeps.sweep(&all).await.expect("a sweep").outcomes, 1);
         let answer = sends.commit(late).await;
+        assert!(matches!(answer, Err(StorageError::Forgotten(_))), "{answer:?}");
+        // The forgotten outcome may as well have been a commit.
+        let answer = sends.settle_aborted(&writer.transaction_id()).await;
         assert!(matches!(answer, Err(StorageError::Forgotten(_))), "{answer:?}");
         assert_eq!(sends.outcome(&writer.transaction_id()).await, Ok(None));
     }

@@ -235,7 +235,8 @@ pub trait Storage: Send + Sync + 'static {
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError>;
 
     /// Makes `Aborted` the durable outcome of a transaction id, unless the id already has an outcome. Returns the
-    /// outcome that the id has afterwards.
+    /// outcome that the id has afterwards. A store that knows that it may have forgotten an outcome of the id refuses with
+    /// [`StorageError::Forgotten`].
     async fn settle_aborted(&self, id: &TransactionId) -> Result<Outcome, StorageError>;
 
     /// Returns the values of the wanted versions, in the order of `wanted`. The entry is `None` for a version that does

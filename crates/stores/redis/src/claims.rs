@@ -62,7 +62,7 @@ impl ClaimStore for RedisStore {
     }
 
     async fn abort(&self, id: &TransactionId) -> Result<(), StorageError> {
-        self.settle_aborted(id).await.map(drop)
+        Ok(self.abort_leftover(id).await.map(drop)?)
     }
 
     async fn has_value(&self, key: &Key, version: &Version) -> Result<bool, StorageError> {

@@ -20,7 +20,7 @@ use super::guarded::Checks;
 use super::{
     Command, Fault, FaultKind, RedisStore, Result, Script, Topology, latest_versions, names,
 };
-use aft_core::{Commit, Outcome, TransactionId};
+use aft_core::{Commit, Outcome, Timestamp, TransactionId};
 use aft_storage::{CommitBatch, Guards, StorageError, codec};
 
 /// Values of this size in bytes count as large. A server may be set to reject strings from 1 MiB on
@@ -42,7 +42,8 @@ impl RedisStore {
         let id = commit.version.writer.transaction_id();
         let guards = guards.filter(|guards| !guards.keys.is_empty() || !guards.ranges.is_empty());
         if commit.keys.is_empty() && guards.is_none() {
-            return Ok(self.settle(&id, Outcome::Committed(commit.clone())).await?);
+            let dated = Some(commit.version.timestamp);
+            return Ok(self.settle(&id, Outcome::Committed(commit.clone()), dated).await?);
         }
         if guards.is_some() {
             // The script looks at the end of the log only.
@@ -192,24 +193,37 @@ impl RedisStore {
         }
     }
 
-    /// Stores an outcome that names no version, unless the id has an outcome. Returns the outcome of the id.
-    pub(super) async fn settle(&self, id: &TransactionId, outcome: Outcome) -> Result<Outcome> {
+    /// Makes ABORTED the outcome of an id, unless the id has one. Refuses if the id may have had an outcome that is forgotten.
+    pub(super) async fn abort_unless_forgotten(&self, id: &TransactionId) -> Result<Outcome> {
+        self.settle(id, Outcome::Aborted, id.created_ns().map(Timestamp)).await
+    }
+
+    /// Makes ABORTED the outcome of an id of any age, unless the id has one. Then its values and claims can go.
+    pub(super) async fn abort_leftover(&self, id: &TransactionId) -> Result<Outcome> {
+        self.settle(id, Outcome::Aborted, None).await
+    }
+
+    /// Stores an outcome that names no version, unless the id has an outcome or `dated` is too old. Returns the outcome of the id.
+    async fn settle(
+        &self,
+        id: &TransactionId,
+        outcome: Outcome,
+        dated: Option<Timestamp>,
+    ) -> Result<Outcome> {
         if let Some(why) = self.server.refusal() {
             return self.find_outcome(id).await?.ok_or(Fault::new(FaultKind::Refused, why));
         }
-        let partition = self.names.partition_of_id(id);
-        let call = |keys: &[&str], record: &[u8]| {
-            self.server.call(Script::Settle, keys).arg(id.as_str()).arg(self.sign(record))
+        let record = match &outcome {
+            Outcome::Committed(commit) => self.sign(&codec::encode_commit(commit)),
+            Outcome::Aborted => self.sign(&codec::encode_aborted(id, self.wall_ns().await?)),
         };
-        let call = match &outcome {
-            Outcome::Committed(commit) => {
-                call(&[&partition.outcomes, &partition.late], &codec::encode_commit(commit))
-                    .arg(names::time(commit.version.timestamp))
-            }
-            Outcome::Aborted => {
-                let wall_ns = self.wall_ns().await?;
-                call(&[&partition.outcomes], &codec::encode_aborted(id, wall_ns))
-            }
+        let partition = self.names.partition_of_id(id);
+        let call = |keys| self.server.call(Script::Settle, keys).arg(id.as_str()).arg(record);
+        let keys = [partition.outcomes.as_str(), &partition.late];
+        let call = match dated.map(names::time) {
+            Some(time) if outcome == Outcome::Aborted => call(&keys).arg(time).number(1),
+            Some(time) => call(&keys).arg(time),
+            None => call(&keys[..1]),
         };
         match earlier(id, self.server.write(call).await?) {
             Some(stored) => self.replicated(id, stored).await,

@@ -325,7 +325,7 @@ impl Storage for RedisStore {
     }
 
     async fn settle_aborted(&self, id: &TransactionId) -> Result<Outcome, StorageError> {
-        Ok(self.settle(id, Outcome::Aborted).await?)
+        Ok(self.abort_unless_forgotten(id).await?)
     }
 
     async fn versions(

@@ -285,7 +285,7 @@ impl Step<'_> {
             // still arrives has no effect, because its values are gone.
             let is_old = versions.iter().all(|(_, v)| v.timestamp < sweep.outcomes_before);
             let is_open = !outcomes.has(id) && !is_old;
-            if is_open && store.settle(id, Outcome::Aborted).await? != Outcome::Aborted {
+            if is_open && store.abort_leftover(id).await? != Outcome::Aborted {
                 // The commit has arrived after all.
                 continue;
             }

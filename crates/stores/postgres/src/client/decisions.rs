@@ -7,9 +7,9 @@ use bytes::{Buf, Bytes};
 use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
-use super::fault::Fault;
+use super::fault::{Fault, Remedy};
 use super::statements::{Parameter, bytes, only};
-use crate::call::{Decision, NewCommit, NewValue, Reply, StoredGuards};
+use crate::call::{Decision, Failure, NewCommit, NewValue, Reply, StoredGuards};
 
 /// The answer of the function `decide_group` for a commit about which only the function `decide` can tell.
 const ASK_ALONE: &[u8] = &[3];
@@ -165,7 +165,7 @@ impl<'a> GuardColumns<'a> {
     }
 }
 
-/// The answer of the function `decide`. No `TransactionRecord` begins with one of the first three bytes.
+/// The answer of the function `decide`. No `TransactionRecord` begins with one of the first five bytes.
 fn decided(answer: Option<Bytes>) -> Result<Reply, Fault> {
     let Some(mut answer) = answer else { return Ok(Reply::Outcome(None)) };
     let short = |_| Fault::unexpected("a refusal ends too early");
@@ -181,6 +181,7 @@ fn decided(answer: Option<Bytes>) -> Result<Reply, Fault> {
             }
             Ok(Reply::Overtaken(keys))
         }
+        Some(4) => Err(Fault { failure: Failure::Late, remedy: Remedy::Nothing }),
         _ => Ok(Reply::Outcome(Some(answer))),
     }
 }

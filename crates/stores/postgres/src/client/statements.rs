@@ -103,6 +103,13 @@ const DECIDE_EXACT: &str = concat!(
     ) THEN aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) ELSE '\\x02' END WHERE ",
     waits_for_standbys!()
 );
+/// For ABORTED. The function `decide` refuses only late commits, but an id that is as old may have had a commit as its outcome.
+const DECIDE_ABORTED: &str = concat!(
+    "SELECT CASE WHEN NOT EXISTS (SELECT FROM aft.outcomes WHERE id = $1) AND EXISTS (
+        SELECT FROM aft.store WHERE $2 < late_before AND late_before <= extract(epoch FROM clock_timestamp()) * 1000000000
+    ) THEN '\\x04' ELSE aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) END WHERE ",
+    waits_for_standbys!()
+);
 const DECIDE_GROUP: &str = concat!(
     "SELECT aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) WHERE ",
     waits_for_standbys!()
@@ -313,6 +320,7 @@ pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 pub(crate) struct Statements {
     decide: String,
     decide_exact: String,
+    decide_aborted: String,
     decide_group: String,
     confirm: String,
     enable_guards: String,
@@ -345,6 +353,7 @@ impl Statements {
         Self {
             decide: text(DECIDE),
             decide_exact: text(DECIDE_EXACT),
+            decide_aborted: text(DECIDE_ABORTED),
             decide_group: text(DECIDE_GROUP),
             confirm: text(CONFIRM),
             enable_guards: text(ENABLE_GUARDS),
@@ -372,6 +381,9 @@ impl Statements {
         match call {
             Call::Decide(decision) if decision.must_exist(&[]).any(|must| must) => {
                 decide(client, &self.decide_exact, decision).await
+            }
+            Call::Decide(decision) if decision.commit.is_none() => {
+                decide(client, &self.decide_aborted, decision).await
             }
             Call::Decide(decision) => decide(client, &self.decide, decision).await,
             Call::DecideGroup(group) => decide_group(client, &self.decide_group, group).await,

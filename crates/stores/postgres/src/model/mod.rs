@@ -11,9 +11,7 @@ use bytes::Bytes;
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::{Usage, sizes};
 
-use crate::call::{
-    Call, Decision, Failure, NewCommit, NewValue, Primary, Reply, Status, StoredRecord,
-};
+use crate::call::{Call, Decision, Failure, NewValue, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 use floors::Floors;
@@ -287,9 +285,9 @@ impl Tables {
             return Ok(Reply::Overtaken(Vec::new()));
         }
         let commit = decision.commit.as_ref();
-        let is_late =
-            |commit: &NewCommit| commit.timestamp < self.late_before && self.late_before <= now_ns;
-        if commit.is_some_and(is_late) {
+        let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
+        let is_late = |at: i64| at < self.late_before && self.late_before <= now_ns;
+        if commit.map(|commit| commit.timestamp).or(made).is_some_and(is_late) {
             return Err(Failure::Late);
         }
         if decision.guards().is_some() && !self.floors.is_enabled {
