@@ -43,6 +43,8 @@ mod storage_redis_claims;
 #[cfg(feature = "redis")]
 mod storage_redis_faults;
 #[cfg(feature = "redis")]
+mod storage_redis_garbage;
+#[cfg(feature = "redis")]
 mod storage_redis_keys;
 #[cfg(feature = "redis")]
 mod storage_redis_model;

@@ -188,7 +188,7 @@ impl RedisStore {
         Ok(records)
     }
 
-    async fn has_values(&self, commit: &Commit) -> Result<bool> {
+    pub(super) async fn has_values(&self, commit: &Commit) -> Result<bool> {
         for names in self.names.versions_of(commit).chunks(CHECKED_AT_ONCE) {
             if self.server.ask::<u64>(Command::new("EXISTS").args(names)).await? > 0 {
                 return Ok(true);

@@ -34,7 +34,25 @@ impl RedisStore {
             .filter(|gone| gone.deletes_record && gone.keys.iter().all(|k| is_superseded(&k)));
         let records: Vec<_> = records.collect();
         let finished = records.chunks(RECORDS_MAX).map(|some| self.without_values(some));
-        self.forget(&try_join_all(finished).await?.concat()).await.map(drop)
+        let mut finished = try_join_all(finished).await?.concat();
+        finished.extend(self.finished_unnoticed(garbage).await?);
+        self.forget(&finished).await.map(drop)
+    }
+
+    /// The commits that the node takes for needed, and whose other values the collector has deleted. The collector finds a record
+    /// only through a version, so it would miss these. A key that has ended may still need the record for its latest version.
+    async fn finished_unnoticed<'a>(&self, garbage: &'a Garbage) -> Result<Vec<&'a Commit>> {
+        if self.only_partition().is_none() {
+            return Ok(Vec::new());
+        }
+        let kept = garbage.superseded.iter().filter(|gone| !gone.deletes_record);
+        let kept = kept.map(|gone| &*gone.commit).filter(|commit| !commit.may_end());
+        let (kept, mut finished): (Vec<_>, _) = (kept.collect(), Vec::new());
+        for some in kept.chunks(RECORDS_MAX) {
+            let left = try_join_all(some.iter().map(|commit| self.has_values(commit))).await?;
+            finished.extend(some.iter().zip(left).filter(|(_, left)| !left).map(|one| *one.0));
+        }
+        Ok(finished)
     }
 
     /// The commits without values of keys that were collected earlier. The others keep their records until a sweep has looked

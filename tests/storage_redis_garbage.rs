@@ -1,0 +1,203 @@
+//! What collection and sweeps delete on real Redis servers, also after a server has lost writes.
+
+use crate::common::redis::RedisServer;
+use crate::storage_redis::{
+    answered, assert_committed, batch, commit, log_of, open, options, sweep,
+};
+use aft_core::Outcome;
+use aft_storage::{Garbage, Storage, Superseded};
+use aft_store_redis::RedisOptions;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_superseded_by_a_commit_that_the_server_lost_stays() {
+    let server = RedisServer::start(&["--enable-debug-command", "yes"]);
+    let store = open(options(&server.url())).await;
+    let (kept, lost) = (batch("kept", 1, 5), batch("lost", 1, 6));
+    commit(&store, &kept).await;
+    // A snapshot of the server's data. Restoring it later acts like a failover, or like a file whose end is missing.
+    server.cli(&["SAVE"]);
+    commit(&store, &lost).await;
+    server.cli(&["DEBUG", "RELOAD", "NOSAVE"]);
+    let id = lost.commit.version.writer.transaction_id();
+    assert_eq!(answered(async || store.outcome(&id).await).await, None, "the commit is lost");
+
+    let key = kept.commit.keys[0].key.clone();
+    store.maintain().await.expect("housekeeping");
+    let garbage = Garbage {
+        superseded: vec![Superseded {
+            commit: kept.commit.clone(),
+            keys: vec![key.clone()],
+            deletes_record: true,
+        }],
+        newest: vec![(key.clone(), lost.commit)],
+    };
+    store.collect(&garbage).await.expect("collecting");
+    for _ in 0..2 {
+        assert_eq!(sweep(&store).await.versions, 0);
+    }
+    let latest = store.latest_versions(std::slice::from_ref(&key)).await.expect("heads");
+    assert_eq!(latest, [Some(kept.commit.clone())]);
+    assert_committed(&store, &[kept]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_commit_whose_id_was_aborted_since_is_no_latest_version() {
+    let server = RedisServer::start(&["--enable-debug-command", "yes"]);
+    let store = open(options(&server.url())).await;
+    let (kept, lost) = (batch("kept", 1, 5), batch("lost", 1, 6));
+    commit(&store, &kept).await;
+    store.maintain().await.expect("housekeeping");
+    server.cli(&["SAVE"]);
+    commit(&store, &lost).await;
+    server.cli(&["DEBUG", "RELOAD", "NOSAVE"]);
+    let id = lost.commit.version.writer.transaction_id();
+    assert_eq!(answered(async || store.settle_aborted(&id).await).await, Outcome::Aborted);
+
+    let key = kept.commit.keys[0].key.clone();
+    store.set_latest_versions(&[(key.clone(), lost.commit)]).await.expect("an eviction");
+    assert_eq!(store.latest_versions(&[key]).await, Ok(vec![Some(kept.commit)]));
+}
+
+/// A commit has two keys. One of them was superseded and deleted. Then the server lost both the newer version
+/// and the deletion. Now the other key is superseded.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_came_back_keeps_its_record() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let (kept, newer) = (batch("kept", 2, 5), batch("newer", 1, 6));
+    for batch in [&kept, &newer] {
+        commit(&store, batch).await;
+    }
+    store.maintain().await.expect("housekeeping");
+    let [superseded, other] = [0, 1].map(|place: usize| kept.commit.keys[place].key.clone());
+    let gone =
+        Superseded { commit: kept.commit.clone(), keys: vec![superseded], deletes_record: true };
+    let newest = vec![(newer.commit.keys[0].key.clone(), newer.commit.clone())];
+    store.collect(&Garbage { superseded: vec![gone], newest }).await.expect("collecting");
+    let wanted = [(other.clone(), kept.commit.version.clone())];
+    let found = store.versions(&wanted).await.expect("versions");
+    assert_eq!(found, [Some(kept.values[1].clone())]);
+    assert_eq!(store.latest_versions(&[other]).await, Ok(vec![Some(kept.commit.clone())]));
+    let outcome = store.outcome(&kept.commit.version.writer.transaction_id()).await;
+    assert_eq!(outcome, Ok(Some(Outcome::Committed(kept.commit.clone()))));
+}
+
+/// As if one of several masters had lost its most recent changes in a failover.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_keeps_what_was_superseded_by_a_commit_that_it_lost_a_part_of() {
+    let server = RedisServer::start_cluster(&[]);
+    for lost_part in ["record", "value"] {
+        let prefix = format!("{lost_part}:");
+        let store = open(RedisOptions { prefix: prefix.clone(), ..options(&server.url()) }).await;
+        let (kept, lost) = (batch("kept", 1, 5), batch("lost", 1, 6));
+        for batch in [&kept, &lost] {
+            commit(&store, batch).await;
+        }
+        store.maintain().await.expect("housekeeping");
+        let gone = match lost_part {
+            "value" => vec![server.cli(&["DEL", &format!("{prefix}data/key/0/6/lost")])],
+            _ => {
+                let names = server.cli(&["KEYS", &format!("{prefix}*:outcomes")]);
+                names.lines().map(|name| server.cli(&["HDEL", name, "lost"])).collect()
+            }
+        };
+        assert!(gone.contains(&"1".to_owned()), "{lost_part}: {gone:?}");
+
+        let key = kept.commit.keys[0].key.clone();
+        let superseded = Superseded {
+            commit: kept.commit.clone(),
+            keys: vec![key.clone()],
+            deletes_record: true,
+        };
+        let newest = vec![(key.clone(), lost.commit.clone())];
+        let garbage = Garbage { superseded: vec![superseded], newest };
+        store.collect(&garbage).await.expect("collecting");
+        for _ in 0..2 {
+            assert_eq!(sweep(&store).await.versions, 0, "{lost_part}");
+        }
+        let wanted = [(key.clone(), kept.commit.version.clone())];
+        let found = store.versions(&wanted).await.expect("versions");
+        assert_eq!(found, [Some(kept.values[0].clone())], "{lost_part}");
+        // Without its value, the newest commit is still known as the latest version.
+        let head = if lost_part == "value" { &lost } else { &kept };
+        assert_eq!(
+            store.latest_versions(&[key]).await,
+            Ok(vec![Some(head.commit.clone())]),
+            "{lost_part}"
+        );
+    }
+}
+
+/// As after a failover that lost a commit, and whose id was settled as aborted then.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_superseded_by_a_commit_that_was_decided_otherwise_stays() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let (kept, lost) = (batch("kept", 1, 5), batch("lost", 1, 6));
+    commit(&store, &kept).await;
+    let settled = store.settle_aborted(&lost.commit.version.writer.transaction_id()).await;
+    assert_eq!(settled, Ok(Outcome::Aborted));
+    let keys = vec![kept.commit.keys[0].key.clone()];
+    let newest = vec![(keys[0].clone(), lost.commit)];
+    let superseded = vec![Superseded { commit: kept.commit.clone(), keys, deletes_record: true }];
+    store.collect(&Garbage { superseded, newest }).await.expect("collecting");
+    assert_committed(&store, &[kept]).await;
+}
+
+/// As after a failover that lost a commit. Its id was then decided anew, before the commit was collected.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_collected_commit_takes_no_other_outcome_of_its_id_along() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let (old, newer) = (batch("old", 1, 5), batch("newer", 1, 6));
+    commit(&store, &old).await;
+    commit(&store, &newer).await;
+    let id = old.commit.version.writer.transaction_id();
+    let outcomes = server.cli(&["KEYS", "test:*:outcomes"]);
+    assert_eq!(server.cli(&["HDEL", &outcomes, id.as_str()]), "1");
+    assert_eq!(store.settle_aborted(&id).await, Ok(Outcome::Aborted));
+    let keys = vec![old.commit.keys[0].key.clone()];
+    let newest = vec![(keys[0].clone(), newer.commit.clone())];
+    let superseded = vec![Superseded { commit: old.commit, keys, deletes_record: true }];
+    store.collect(&Garbage { superseded, newest }).await.expect("collecting");
+    assert_eq!(store.outcome(&id).await, Ok(Some(Outcome::Aborted)));
+    assert_committed(&store, &[newer]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_whose_commit_never_came_are_swept() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let live = batch("live", 1, 5);
+    commit(&store, &live).await;
+    server.cli(&["SET", "test:data/key/0/3/dead", "half a commit"]);
+    server.cli(&["SET", "test:data/key/0/900/young", "a commit under way"]);
+    server.cli(&["SET", "test:data/foreign", "something else"]);
+    let swept = sweep(&store).await;
+    assert_eq!(swept.orphans, 1, "{swept:?}");
+    assert_eq!(server.cli(&["EXISTS", "test:data/key/0/3/dead"]), "0");
+    assert_eq!(server.cli(&["EXISTS", "test:data/key/0/900/young"]), "1");
+    let late = store.commit(batch("dead", 1, 3)).await;
+    assert_eq!(late, Ok(Outcome::Aborted), "the dead commit cannot take effect any more");
+    assert_committed(&store, &[live]).await;
+    let usage = store.usage().await.expect("usage");
+    assert_eq!((usage.keys, usage.versions, usage.uncommitted), (1, 2, 1), "{usage:?}");
+}
+
+/// The node's index is a cache, so the node does not know that the commit's other value is gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_record_goes_with_the_last_value() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let (old, new) = (batch("old", 2, 5), batch("new", 2, 6));
+    for batch in [&old, &new] {
+        commit(&store, batch).await;
+    }
+    for (written, records_left) in old.commit.keys.iter().zip([2, 1]) {
+        let (commit, keys) = (old.commit.clone(), vec![written.key.clone()]);
+        let superseded = vec![Superseded { commit, keys, deletes_record: false }];
+        let newest = vec![(written.key.clone(), new.commit.clone())];
+        store.collect(&Garbage { superseded, newest }).await.expect("collecting");
+        assert_eq!(log_of(&store).await.len(), records_left);
+    }
+}
