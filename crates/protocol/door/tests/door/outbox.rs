@@ -25,7 +25,7 @@ fn handle_a_message(driver: &mut Driver) -> Vec<String> {
         })),
     );
     let stored = stored_messages(driver);
-    let acknowledge = vec![stored[0].rsplit('/').next().unwrap().to_owned()];
+    let acknowledge = vec![stored[0].rsplit('/').next().expect("an id").to_owned()];
     let (topic, group) = ("mail".into(), "mailers".into());
     let receive = v1::Receive { topic, group, acknowledge, ..v1::Receive::default() };
     assert_eq!(driver.ask(1, alone(Step::Receive(receive))).error, None);
