@@ -410,7 +410,8 @@ impl Engine {
         segment::mark_settled(&self.objects, name).await
     }
 
-    /// Removes the open entries whose transaction ids have other outcomes. Their writer would do the same, if it lives.
+    /// Removes the open entries whose transaction ids have other outcomes, as their writer would do if it lived. Also removes
+    /// those of commits whose collection stopped halfway: readers skip them, so no newer version may be left to supersede them.
     async fn remove_lost_entries(
         &self,
         name: &str,
@@ -423,7 +424,7 @@ impl Engine {
         let is_lost = |entry: &Entry| {
             let version = &entry.commit.version;
             let found = outcomes.get(&version.writer.transaction_id());
-            matches!(found, Some(Ok((found, _))) if !found.commits(version))
+            matches!(found, Some(Ok((found, _))) if !found.commits(version) || found.is_only_remains())
         };
         if segment.entries.iter().any(is_lost) {
             segment::remove_from(&self.objects, name, &is_lost, Removal::Void).await?;

@@ -14,7 +14,9 @@ use crate::service::{Answer, Failure, ObjectService, Profile, Request};
 use crate::{ObjectStore, inspect, names};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, Version, WrittenKey};
 use aft_storage::runtime::{Runtime, Task, TokioRuntime};
-use aft_storage::{CommitBatch, LogPosition, LogScope, Share, Storage, Sweep, codec};
+use aft_storage::{
+    CommitBatch, Garbage, LogPosition, LogScope, Share, Storage, Superseded, Sweep, codec,
+};
 
 /// The machine's runtime. A test can make the first pause of a repair pass at once.
 #[derive(Debug, Default)]
@@ -302,5 +304,28 @@ async fn the_mark_of_a_deletion_goes_when_all_shares_were_swept() {
             while !store.sweep(&sweep).await.unwrap().end {}
         }
         assert_eq!(service.names(names::DELETION_MARKS).len(), marks);
+    }
+}
+
+/// The process that collected the commit died before it removed the entry, which is the last one of a dead writer.
+#[tokio::test]
+async fn the_open_entry_of_a_collected_commit_leaves_the_log() {
+    for profile in [OBJECTS, TABLE] {
+        let service = Arc::new(MemoryService::new(profile, 1000));
+        let open = |incarnation| {
+            ObjectStore::new(service.clone(), Arc::new(TokioRuntime), incarnation, "node")
+        };
+        let collected = write("collected", 1);
+        open(1).commit(collected.clone()).await.unwrap();
+        let name = segment(&service).await;
+        let get = Request::Get { names: vec![name.clone()], is_consistent: true };
+        let Answer::Objects { found, .. } = service.apply(&get, 0) else { panic!("no objects") };
+        let gone = Superseded { commit: collected.commit, keys: vec![key()], deletes_record: true };
+        open(2).collect(&Garbage { superseded: vec![gone], newest: Vec::new() }).await.unwrap();
+        service.apply(&Request::Create { name, bytes: found[0].bytes.clone() }, 0);
+        let store = open(3);
+        assert_eq!(store.usage().await.unwrap().log_entries, 1);
+        while !store.sweep(&sweep_long_after()).await.unwrap().end {}
+        assert_eq!(store.usage().await.unwrap().log_entries, 0);
     }
 }
