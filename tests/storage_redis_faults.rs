@@ -186,6 +186,54 @@ async fn a_failed_repetition_deletes_no_value_of_a_commit() {
     }
 }
 
+fn superseded(old: &CommitBatch, new: &CommitBatch) -> Garbage {
+    let key = new.commit.keys[0].key.clone();
+    let (commit, keys) = (old.commit.clone(), vec![key.clone()]);
+    let deletes_record = old.commit.keys.len() == 1;
+    let superseded = vec![Superseded { commit, keys, deletes_record }];
+    Garbage { superseded, newest: vec![(key, new.commit.clone())] }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repetition_that_loses_its_script_brings_no_collected_value_back() {
+    let pair = Pair::start(|options| options).await;
+    let (old, new) = (batch("old", 2, 1), batch("new", 1, 2));
+    commit(&pair.store, &old).await;
+    commit(&pair.direct, &new).await;
+    pair.direct.collect(&superseded(&old, &new)).await.expect("collecting");
+
+    pair.proxy.set(&[Rule { kind: "commit", fate: Fate::CutBefore, times: 1000 }]);
+    pair.store.commit(old.clone()).await.expect_err("no script arrives");
+    let wanted = [(old.commit.keys[0].key.clone(), old.commit.version.clone())];
+    assert_eq!(answered(async || pair.direct.versions(&wanted).await).await, [None]);
+}
+
+/// Ephemeral sidecars have no sweep.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_collector_finds_the_record_that_an_interrupted_collection_has_left() {
+    let pair = Pair::start(|options| options).await;
+    let (old, new) = (batch("old", 1, 1), batch("new", 1, 2));
+    for batch in [&old, &new] {
+        commit(&pair.direct, batch).await;
+    }
+    let key = old.commit.keys[0].key.clone();
+    pair.direct.older_versions(&[(key, Timestamp(2))]).await.expect("the versions are listed");
+    pair.proxy.set(&[Rule { kind: "forget", fate: Fate::Instead(NOT_DONE[0]), times: 1000 }]);
+    pair.store.collect(&superseded(&old, &new)).await.expect_err("the record stays");
+
+    let step = Sweep {
+        superseded_before: Timestamp(9),
+        ended_before: Timestamp(0),
+        outcomes_before: Timestamp(0),
+        late_before: Timestamp(0),
+        orphans_before: Timestamp(0),
+        share: Share::ALL,
+        entries_max: 100,
+    };
+    while !answered(async || pair.direct.follow_log(&step, Timestamp(9)).await).await.end {}
+    assert_eq!(log_of(&pair.direct).await, [new.commit]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wait_for_replicas_says_nothing_of_what_was_written() {
     let pair = Pair::start(|options| RedisOptions { wait: 1, ..options }).await;

@@ -79,14 +79,21 @@ impl VersionEncoder {
 
     /// Encodes one version. The returned bytes are valid until the next call.
     pub fn encode(&mut self, key: &Key, value: &Bytes) -> &[u8] {
+        let mut stored = std::mem::take(&mut self.stored);
+        stored.clear();
+        self.append(key, value, &mut stored);
+        self.stored = stored;
+        &self.stored
+    }
+
+    /// Appends one encoded version to a buffer.
+    pub fn append(&mut self, key: &Key, value: &Bytes, buffer: &mut Vec<u8>) {
         self.pair.key.clear();
         self.pair.key.push_str(key.as_str());
         self.pair.value = value.clone();
-        self.stored.clear();
         // The encoding cannot fail, because a vector grows as needed.
-        let encoded = self.pair.encode(&mut self.stored);
+        let encoded = self.pair.encode(buffer);
         debug_assert!(encoded.is_ok());
-        &self.stored
     }
 }
 

@@ -12,6 +12,9 @@
 //! - If the server rejects only the script, no record names the versions. They stay until a sweep. The sweep first makes
 //!   ABORTED the outcome of the id, because an earlier request of this process for the same commit may have taken effect,
 //!   or may still do so.
+//! - A repetition writes the versions only if the id has no outcome. They may have been collected since the first copy.
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -120,19 +123,31 @@ impl RedisStore {
         let is_single = self.server.topology == Topology::One;
         let has_large = values.iter().any(|value| value.len() >= LARGE_BYTES);
         let versions = names.iter().zip(commit.keys.iter().zip(values));
+        let timestamp = commit.version.timestamp.0;
+        let may_be_repeated = self.newest_sent.fetch_max(timestamp, Ordering::Relaxed) >= timestamp;
+        let repeatable = |write: Command| match self.only_partition().filter(|_| is_single) {
+            Some(only) if may_be_repeated => {
+                write.of_commit(&only.outcomes, id.as_str()).repetition()
+            }
+            Some(only) => write.of_commit(&only.outcomes, id.as_str()),
+            None => write,
+        };
         if is_single && !has_large {
-            let mut write = Command::new("MSET");
+            // A value is stored with a little more than its name has.
+            let room = bytes + names.iter().map(|name| 2 * name.len() + 32).sum::<usize>();
+            let mut write = Command::with_room("MSET", room);
             for (name, (written, value)) in versions {
-                write = write.arg(name).arg(encoder.encode(&written.key, value));
+                write = write.arg(name).arg_from(|to| encoder.append(&written.key, value, to));
             }
             // `MSET` writes all versions or none, so the script only checks the last one.
             let call = self.decision(id, commit, std::slice::from_ref(last), checks);
-            return self.server.write_all(vec![write, call], 0).await;
+            return self.server.write_all(vec![repeatable(write), call], 0).await;
         }
         // The versions of a commit lie in different slots of a cluster.
         let writes = versions.map(|(name, (written, value))| {
-            let write = Command::new("SET").arg(name).arg(encoder.encode(&written.key, value));
-            self.server.write_all::<()>(vec![write], bytes)
+            let write = Command::with_room("SET", value.len() + 2 * name.len() + 32).arg(name);
+            let write = write.arg_from(|to| encoder.append(&written.key, value, to));
+            self.server.write_all::<()>(vec![repeatable(write)], bytes)
         });
         let written = try_join_all(writes.collect::<Vec<_>>()).await;
         // A server that rejects a value closes the connection, and its error message is often lost. Without the values

@@ -27,8 +27,8 @@ impl RedisStore {
             keys.map(|key| (key.clone(), gone.commit.version.clone()))
         });
         let versions: Vec<_> = versions.collect();
-        self.delete_versions(&versions, garbage.superseded_up_to()).await?;
-        // The records go last. If the process dies in between, they still tell which versions exist.
+        self.delete_values(&versions, garbage.superseded_up_to()).await?;
+        // If the process dies in between, the records still tell which versions exist.
         let records = garbage.superseded.iter();
         let records = records
             .filter(|gone| gone.deletes_record && gone.keys.iter().all(|k| is_superseded(&k)));
@@ -36,7 +36,12 @@ impl RedisStore {
         let finished = records.chunks(RECORDS_MAX).map(|some| self.without_values(some));
         let mut finished = try_join_all(finished).await?.concat();
         finished.extend(self.finished_unnoticed(garbage).await?);
-        self.forget(&finished).await.map(drop)
+        self.forget(&finished).await?;
+        if self.only_partition().is_some() {
+            // Only the members lead the collector to the records, so they go last.
+            self.delete_versions(&versions, garbage.superseded_up_to()).await?;
+        }
+        Ok(())
     }
 
     /// The commits that the node takes for needed, and whose other values the collector has deleted. The collector finds a record

@@ -28,7 +28,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -171,6 +171,8 @@ pub struct RedisStore {
     /// The same for the set of all versions.
     keeps_versions: AtomicBool,
     answers_without_log: AtomicBool,
+    /// The greatest timestamp of a commit that this process has sent. A commit above it is no repetition.
+    newest_sent: AtomicU64,
     collector: Collector,
 }
 
@@ -223,6 +225,7 @@ impl RedisStore {
             has_listed: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
             answers_without_log: AtomicBool::new(false),
+            newest_sent: AtomicU64::new(0),
             collector: Collector::default(),
         }
     }

@@ -1,4 +1,4 @@
--- A repeated commit writes its values again, also those that were collected since its first copy. Such a value has no
+-- A delayed copy of a commit writes its values again, also those that were collected since. Such a value has no
 -- member in the sorted set of all versions, so it would outlast a deletion of its key, and then become the latest version.
 
 -- Most log entries that are searched for the commit.
