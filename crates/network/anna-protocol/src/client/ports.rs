@@ -10,13 +10,15 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const CHOSEN_BY_SYSTEM: std::ops::Range<u16> = 32_768..61_000;
 /// The port to which Anna's storage threads send the new values of the keys that a machine has reported as cached.
 const UPDATES: u16 = 7150;
+/// Number of ports that belong to one reply socket of a name. Any connection of the machine may occupy one.
+const PORTS_OF_A_NAME: u64 = 8;
 /// Time between two tries to bind [`UPDATES`].
 const UPDATES_PAUSE: Duration = Duration::from_secs(1);
 
 /// Binds the reply socket with this number, and returns its endpoint.
 ///
 /// Each thread of Anna keeps a socket for each reply address for ever, with the answers that it could not deliver. So a client
-/// with a `name` takes the same port in each run, if that port is free.
+/// with a `name` takes the first free one of the same few ports in each run.
 pub(super) fn bind_replies(
     sockets: &mut Sockets,
     ip: IpAddr,
@@ -24,8 +26,9 @@ pub(super) fn bind_replies(
     number: usize,
     message_bytes_max: usize,
 ) -> Result<String, TransportError> {
-    let own = name.map(|name| endpoint(ip, port_of(name, number)));
-    if let Some(own) = own.filter(|own| sockets.bind(own, message_bytes_max).is_ok()) {
+    let ports = name.into_iter().flat_map(|name| ports_of(name, number));
+    let mut own = ports.map(|port| endpoint(ip, port));
+    if let Some(own) = own.find(|own| sockets.bind(own, message_bytes_max).is_ok()) {
         return Ok(own);
     }
     let any = match ip {
@@ -36,9 +39,12 @@ pub(super) fn bind_replies(
     sockets.inbox(number).map_or(Ok(any), Inbox::endpoint)
 }
 
-fn port_of(name: &str, number: usize) -> u16 {
-    let place = xxh3_64_with_seed(name.as_bytes(), number as u64) % CHOSEN_BY_SYSTEM.len() as u64;
-    CHOSEN_BY_SYSTEM.start + u16::try_from(place).unwrap_or_default()
+fn ports_of(name: &str, number: usize) -> impl Iterator<Item = u16> {
+    (0..PORTS_OF_A_NAME).map(move |choice| {
+        let hash = xxh3_64_with_seed(name.as_bytes(), choice << 8 | number as u64);
+        let place = hash % CHOSEN_BY_SYSTEM.len() as u64;
+        CHOSEN_BY_SYSTEM.start + u16::try_from(place).unwrap_or_default()
+    })
 }
 
 fn endpoint(ip: IpAddr, port: u16) -> String {
@@ -86,5 +92,25 @@ impl Updates {
                 "leaves Anna's updates to the process that has their port, until that port is free: {why}"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use aft_transport::OutboxLimits;
+
+    use super::*;
+
+    #[test]
+    fn a_client_whose_port_is_taken_takes_another_one_of_its_name() {
+        let (ip, name) = (IpAddr::V4(Ipv4Addr::LOCALHOST), "a node");
+        let own: Vec<_> = ports_of(name, 0).collect();
+        // If this fails, another program occupies the port.
+        let _occupied = TcpListener::bind((ip, own[0]));
+        let mut sockets = Sockets::new(OutboxLimits::default()).expect("sockets");
+        let bound = bind_replies(&mut sockets, ip, Some(name), 0, 1_000).expect("a port");
+        assert!(own[1..].iter().any(|port| endpoint(ip, *port) == bound), "{bound}");
     }
 }
