@@ -48,6 +48,17 @@ def test_a_sidecar_starts_empty_on_a_large_store(start: Callable[..., Daemon], s
         assert list(client.scan("key/2099", limit=2)) == [name(20_990), name(20_991)]
 
 
+def test_eviction_keeps_up_with_a_scan(start: Callable[..., Daemon], store: list[str]) -> None:
+    daemon = start(*store, "--index-keys-max", "100")
+    with aft.Client(daemon.ipc) as client:
+        for first in range(0, 3 * KEYS, 1_000):
+            client.put_many({name(number): b"" for number in range(first, first + 1_000)})
+        until(lambda: daemon.status()["node"]["keys"] <= 100)
+        sizes = [daemon.status()["node"]["keys"] for key in client.scan("key/") if key.endswith("0000")]
+    assert len(sizes) == 7
+    assert max(sizes) < 8_000, sizes
+
+
 @pytest.fixture(params=["redis", "postgres"])
 def server(request: pytest.FixtureRequest, place: Path) -> Iterator[tuple[Redis | Postgres, list[str]]]:
     """A server that keeps its data over a kill, with the options of its sidecars."""

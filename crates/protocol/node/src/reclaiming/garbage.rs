@@ -35,8 +35,9 @@ use aft_storage::{Garbage, Share, StorageError, Superseded, Swept};
 const KEYS_AT_ONCE: usize = 512;
 /// Most versions that are dropped in one step.
 const VERSIONS_AT_ONCE: usize = 1024;
-/// Most keys that are evicted in one step.
-const EVICTED_AT_ONCE: usize = 256;
+/// Most keys that are evicted in one step. A step takes a round trip to the store, as a page of a scan does, so it must
+/// outdo several pages.
+const EVICTED_AT_ONCE: usize = 4_096;
 /// Pause between two steps that drop parts of a cut. Also the shortest pause between two steps of a sweep.
 pub(super) const PART_PAUSE: Duration = Duration::from_millis(1);
 /// After this many failed deletions, the node leaves the garbage to a sweep.
