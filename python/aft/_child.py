@@ -70,13 +70,14 @@ class Child:
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_process": None}
 
-    def launch(self, directory: str | None = None) -> None:
-        """Start the program. `wait_until_ready` must follow."""
+    def launch(self, directory: str | None = None, *, is_first: bool = True) -> None:
+        """Start the program. `wait_until_ready` must follow. Only the first start may create the store."""
         if self._process is not None:
             self._process.let_go()
         is_named = any(flag.startswith("--ipc-dir") for flag in self._flags)
         place = [] if directory is None or is_named else ["--ipc-dir", directory]
-        command = [self._program, "child", *place, *self._flags]
+        flags = [flag for flag in self._flags if is_first or not flag.startswith("--create")]
+        command = [self._program, "child", *place, *flags, *([] if is_first else ["--create=false"])]
         try:
             self._process = _Process(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         except OSError as error:

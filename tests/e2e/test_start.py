@@ -99,6 +99,19 @@ def test_the_child_is_started_again_and_ends_with_its_client(kind: str, stores: 
         assert again.get("key") == [2]
 
 
+def test_a_child_that_is_started_again_makes_no_empty_store(place: Path) -> None:
+    data, moved = place / "data", place / "moved"
+    with aft.start(data, flags=["--create"], restart_deadline=0.1, deadline=5) as client:
+        client.put("key", b"value")
+        kill_child(client)
+        data.rename(moved)
+        with pytest.raises(aft.SidecarUnavailable, match="holds no store"):
+            client.get("key")
+        assert not data.exists()
+        moved.rename(data)
+        assert client.get("key") == b"value"
+
+
 def test_an_asyncio_client_starts_its_child_again(place: Path) -> None:
     async def use() -> None:
         async with await aft.aio.start(place / "data") as client:

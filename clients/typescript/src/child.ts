@@ -129,7 +129,10 @@ export class ChildTransport implements Transport {
   async #spawn(): Promise<void> {
     this.#child?.stdin?.end();
     const place = this.#directory && !this.flags.some((flag) => flag.startsWith("--ipc-dir"));
-    const given = ["child", ...(place ? ["--ipc-dir", this.#directory!] : []), ...this.flags];
+    // Only the first start may create the store.
+    const again = [...this.flags.filter((flag) => !flag.startsWith("--create")), "--create=false"];
+    const flags = this.#directory ? again : this.flags;
+    const given = ["child", ...(place ? ["--ipc-dir", this.#directory!] : []), ...flags];
     const child = (this.#child = spawn(this.program, given, { stdio: ["pipe", "pipe", "inherit"] }));
     // No process list shows the input. The child ends when its input does, so also after a kill of this process.
     child.stdin?.on("error", () => undefined).write(`${this.#url}\n`);

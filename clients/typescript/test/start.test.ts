@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { type TestContext, test } from "node:test";
 import { inspect } from "node:util";
 import { type Client, InvalidRequestError, UnavailableError, start } from "../src/index.js";
@@ -71,6 +71,16 @@ test("a child that dies is started again, once for all calls", async (context) =
   await client.close();
   writeFileSync(site.program, "#!/bin/sh\necho the disk is gone\nexit 64\n");
   await assert.rejects(client.get("n", { deadlineMs: 0 }), { code: "SIDECAR_UNAVAILABLE", message: /disk is gone/ });
+});
+
+test("a child that is started again makes no empty store", async (context) => {
+  const site = new Site(context);
+  const client = await site.start();
+  await client.increment("n");
+  process.kill(site.children()[0]!, "SIGKILL");
+  await until(() => hasEnded(site.children()[0]!));
+  renameSync(site.store, `${site.store}.moved`);
+  await assert.rejects(client.get("n", { deadlineMs: 0 }), { code: "SIDECAR_UNAVAILABLE", message: /holds no store/ });
 });
 
 test("the child keeps no process alive, and ends with its parent, also after a kill", async (context) => {

@@ -63,7 +63,8 @@ class ChildTransport(LocalTransport):
             if not self._is_served():
                 # A worker that has changed its user needs a directory of its own.
                 path = self.directory.path
-                self._child.launch(path if os.access(os.path.dirname(path), os.W_OK) else None)
+                is_ours = os.access(os.path.dirname(path), os.W_OK)
+                self._child.launch(path if is_ours else None, is_first=False)
                 self.directory.path = os.path.realpath(self._child.wait_until_ready())
         finally:
             starting.release()

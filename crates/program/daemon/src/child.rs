@@ -20,6 +20,7 @@ use super::worker::{Command, Handle};
 use aft_config::Config;
 use aft_ops::startup::system;
 use aft_storage::clock::since_boot;
+use aft_store_open::{StorageKind, Store, StoreError};
 use aft_unix_zeromq::{DirectoryError, SocketDirectory, UNIX_SOCKET_NAME};
 
 /// How long a child waits for another sidecar that has locked the directory, and does not serve yet.
@@ -44,6 +45,7 @@ pub(super) struct Child {
 /// `has_directory`, chooses the socket directory.
 pub fn run(mut loaded: Loaded, has_directory: bool) -> Result<(), SidecarError> {
     let config = &mut loaded.config;
+    refuse_to_create(&config.store)?;
     if !has_directory {
         config.serving.ipc_dir = directory::choose(&config.store)?;
     }
@@ -56,6 +58,19 @@ pub fn run(mut loaded: Loaded, has_directory: bool) -> Result<(), SidecarError> 
     let ended = sidecar::serve(loaded, None, Some(Child { directory: locked, orphaned }));
     directory::tidy_up(&path);
     ended
+}
+
+/// A client that starts its child again must not go on with an empty store.
+fn refuse_to_create(store: &Store) -> Result<(), StoreError> {
+    let is_empty = || store.data_dir.read_dir().is_ok_and(|mut names| names.next().is_none());
+    if store.create || store.kind != StorageKind::Embedded {
+        return Ok(());
+    }
+    if store.data_dir.exists() && !is_empty() {
+        return Ok(());
+    }
+    let path = store.data_dir.display();
+    Err(StoreError::Unusable(format!("{path} holds no store; it may have been moved or deleted")))
 }
 
 /// Locks the directory. Returns `None` if another sidecar serves there.
