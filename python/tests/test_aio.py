@@ -143,11 +143,28 @@ def test_the_deadline_counts_from_the_call(ipc_dir: Path, responder: Responder) 
             errors = await asyncio.gather(*asked, return_exceptions=True)
             took.append(time.monotonic() - begin)
             assert all(isinstance(error, aft.SidecarUnavailable) for error in errors)
-            assert any("other requests were under way" in str(error) for error in errors)
 
     took: list[float] = []
     go(work())
     assert took[0] < 1.5 * 2, "the deadline includes the wait for a channel"
+
+
+def test_a_call_that_gets_no_channel_says_so(ipc_dir: Path, responder: Responder) -> None:
+    async def work() -> None:
+        async with aft.aio.AsyncClient(ipc_dir, deadline=50) as client:
+            await client.get("warm")
+            for _ in range(CHANNELS_MAX):
+                responder.next(Kind.GET, responder.hold)
+            others = [asyncio.create_task(client.get("a")) for _ in range(CHANNELS_MAX)]
+            await asyncio.to_thread(until, lambda: len(responder.held) == CHANNELS_MAX)
+            hasty = client.with_codec(aft.JSON)
+            hasty._settings.deadline_s = hasty._settings.restart_deadline_s = 0.2
+            with pytest.raises(aft.SidecarUnavailable, match="other requests were under way"):
+                await hasty.get("b")
+            responder.release()
+            await asyncio.gather(*others)
+
+    go(work())
 
 
 def test_a_task_that_is_cancelled_when_its_turn_comes_asks_nothing(
