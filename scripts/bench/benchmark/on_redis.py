@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 import subprocess
+import time
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -26,6 +28,13 @@ def _plain_commands(redis: Redis, keys: Iterator[str]) -> None:
         redis.get(next(keys))
 
 
+def _pipelined_commands(redis: Redis, keys: Iterator[str]) -> None:
+    for _ in range(2):
+        # The library's types depend on its version.
+        pipeline: Any = redis.pipeline(transaction=False)
+        pipeline.set(next(keys), work.VALUE).get(next(keys)).get(next(keys)).execute()
+
+
 def _fill(client: aft.Client, url: str) -> None:
     values = dict.fromkeys(work.KEYS, work.VALUE)
     client.put_many(values)
@@ -45,7 +54,7 @@ def paper(rig: Rig) -> list[Figure]:
     client = rig.on_redis(url)
     _fill(client, url)
     own, peer = medians_us(rig.effort, *_paper_works(client, url))
-    return [Figure("the paper's transaction", "us", own, PLAIN, peer, at_most=1)]
+    return [Figure("the paper's transaction", "us", own, PLAIN, peer, at_most=0.9)]
 
 
 def paper_crowd(rig: Rig) -> list[Figure]:
@@ -56,6 +65,34 @@ def paper_crowd(rig: Rig) -> list[Figure]:
     own, peer = crowds(rig.effort, lambda _: _paper_works(client, url))
     title = f"the paper's transaction, {PROCESSES} processes"
     return [Figure(title, RATE, own.per_s, PLAIN, peer.per_s, at_least=1)]
+
+
+def paper_batch(rig: Rig) -> list[Figure]:
+    """The same with one batch for each function."""
+    url, keys = rig.redis(), work.popular_keys()
+    client = rig.on_redis(url)
+    _fill(client, url)
+    own, peer = medians_us(
+        rig.effort,
+        partial(work.paper_in_batches, client, keys),
+        partial(_pipelined_commands, Redis.from_url(url), keys),
+    )
+    title = "the paper's transaction, one batch for each function"
+    return [Figure(title, "us", own, "redis-py's pipelines, no guarantees", peer, at_most=1.4)]
+
+
+def paper_steady(rig: Rig) -> list[Figure]:
+    """Its throughput while the garbage is collected."""
+    url = rig.redis()
+    client = rig.on_redis(url, "--txn-timeout=1s", "--txn-lifetime=1s", "--clock-bound=500ms")
+    _fill(client, url)
+    # The collection begins in the first round, and must not slow the peer. So the two take one turn each.
+    effort = replace(rig.effort, crowd_turn_s=2 * rig.effort.crowd_turn_s)
+    (own,) = crowds(effort, lambda _: _paper_works(client, url)[:1])
+    time.sleep(rig.effort.settle_s / 5)
+    (peer,) = crowds(rig.effort, lambda _: _paper_works(client, url)[1:])
+    title = f"the paper's transaction, {PROCESSES} processes, while garbage is collected"
+    return [Figure(title, RATE, own.per_s, PLAIN, peer.per_s, at_least=0.9)]
 
 
 def paper_far(rig: Rig) -> list[Figure]:
@@ -113,7 +150,7 @@ def transfer(rig: Rig) -> list[Figure]:
     )
     own, peer = medians_us(rig.effort, *works)
     return [
-        Figure("transfer under an id", "us", own, "redis-py, `WATCH` and `MULTI`", peer, at_most=1.5)
+        Figure("transfer under an id", "us", own, "redis-py, `WATCH` and `MULTI`", peer, at_most=1.3)
     ]
 
 

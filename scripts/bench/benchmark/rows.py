@@ -16,7 +16,9 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
     row.__name__.replace("_", "-"): row
     for row in (
         on_redis.paper,
+        on_redis.paper_batch,
         on_redis.paper_crowd,
+        on_redis.paper_steady,
         on_redis.paper_far,
         on_redis.anomalies,
         on_redis.chain,

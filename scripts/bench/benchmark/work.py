@@ -38,6 +38,14 @@ def paper_function(txn: aft.Transaction, keys: Iterator[str]) -> None:
     txn.get(next(keys))
 
 
+def paper_in_batches(client: aft.Client, keys: Iterator[str]) -> None:
+    """Run the same transaction, with one call for the two reads of each function."""
+    with client.transaction() as txn:
+        for _ in range(2):
+            txn.put(next(keys), VALUE)
+            txn.get_many((next(keys), next(keys)))
+
+
 def two_accounts() -> list[str]:
     """Choose the payer and the payee of a transfer."""
     return random.sample(ACCOUNTS, 2)
