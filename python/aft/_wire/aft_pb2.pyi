@@ -321,7 +321,7 @@ class MetadataRequest(_message.Message):
     def __init__(self, tid: _Optional[str] = ..., responseAddress: _Optional[str] = ..., address: _Optional[str] = ..., traceparent: _Optional[str] = ...) -> None: ...
 
 class NodeLogs(_message.Message):
-    __slots__ = ["ended", "firsts", "gone"]
+    __slots__ = ["ended", "firsts", "gone", "with_tombstones"]
     class FirstsEntry(_message.Message):
         __slots__ = ["key", "value"]
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -332,10 +332,12 @@ class NodeLogs(_message.Message):
     ENDED_FIELD_NUMBER: _ClassVar[int]
     FIRSTS_FIELD_NUMBER: _ClassVar[int]
     GONE_FIELD_NUMBER: _ClassVar[int]
+    WITH_TOMBSTONES_FIELD_NUMBER: _ClassVar[int]
     ended: _containers.RepeatedScalarFieldContainer[str]
     firsts: _containers.ScalarMap[str, int]
     gone: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, gone: _Optional[_Iterable[str]] = ..., ended: _Optional[_Iterable[str]] = ..., firsts: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    with_tombstones: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, gone: _Optional[_Iterable[str]] = ..., ended: _Optional[_Iterable[str]] = ..., firsts: _Optional[_Mapping[str, int]] = ..., with_tombstones: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class NumberedRecord(_message.Message):
     __slots__ = ["apart", "number", "record"]

@@ -54,9 +54,13 @@ impl<K: KeyValue> AnnaStore<K> {
                 claim > 0 && before.claim == claim && followed > before.followed + 1
             });
             if stood_still && sweep.share.has(node) {
-                for log in read::logs_of(&*self.kv, node).await?.0 {
+                let (logs, about) = read::logs_of(&*self.kv, node).await?;
+                for log in logs {
                     self.adopt_log(&log, sweep).await?;
                     self.take_over_tombstones(&log, true).await?;
+                }
+                for list in read::lists_without_logs(node, &about) {
+                    self.take_over_tombstones(&list, false).await?;
                 }
             }
         }

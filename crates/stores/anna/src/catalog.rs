@@ -49,7 +49,11 @@ pub(super) struct Search {
 #[derive(Default)]
 pub(super) struct Catalog {
     logs: Mutex<BTreeMap<LogName, Known>>,
+    tombstones: Mutex<BTreeMap<LogName, Made>>,
 }
+
+/// For each closed bucket of a list of tombstones: when the ids with outcomes in it were made.
+type Made = BTreeMap<u64, Option<RangeInclusive<u64>>>;
 
 /// What this process has seen of one log.
 struct Known {
@@ -63,16 +67,20 @@ struct Known {
     next: u64,
     /// The later buckets that were seen closed.
     closed: BTreeSet<u64>,
-    /// For each closed bucket of tombstones: when the ids with outcomes in it were made.
-    tombstones: BTreeMap<u64, Option<RangeInclusive<u64>>>,
 }
 
-/// Where the buckets of a log and of its tombstones are at one moment.
+/// Where the buckets of all logs and of all tombstones are at one moment.
 #[derive(PartialEq)]
 struct Survey {
-    extent: Extent,
-    tombstones: Chain,
-    first_tombstones: u64,
+    logs: Vec<Extent>,
+    lists: Vec<List>,
+}
+
+/// Where the buckets of a list of tombstones are.
+#[derive(PartialEq)]
+struct List {
+    chain: Chain,
+    first: u64,
 }
 
 impl Search {
@@ -181,12 +189,14 @@ impl Catalog {
         }
         let mut before = survey(kv).await?;
         for _ in 0..PASSES {
-            self.follow(before.iter().map(|one| &one.extent));
-            for one in &before {
-                self.search_log(kv, &one.extent, search).await?;
+            self.follow(before.logs.iter());
+            let exists = |log: &LogName| before.lists.iter().any(|one| one.chain.name.log == *log);
+            self.tombstones.lock().retain(|log, _| exists(log));
+            for extent in &before.logs {
+                self.search_log(kv, extent, search).await?;
             }
-            for one in &before {
-                self.search_tombstones(kv, one, search).await?;
+            for list in &before.lists {
+                self.search_tombstones(kv, list, search).await?;
             }
             if search.missing.is_empty() {
                 return Ok(());
@@ -252,19 +262,19 @@ impl Catalog {
     async fn search_tombstones(
         &self,
         kv: &impl KeyValue,
-        survey: &Survey,
+        list: &List,
         search: &mut Search,
     ) -> Result<(), StorageError> {
-        let mut next = survey.first_tombstones;
+        let mut next = list.first;
         while !search.missing.is_empty() {
-            let numbers = self.tombstones_to_read(survey, next, search);
-            let reads = numbers.iter().map(|at| survey.tombstones.read::<GraveBucket>(kv, *at));
+            let numbers = self.tombstones_to_read(list, next, search);
+            let reads = numbers.iter().map(|at| list.chain.read::<GraveBucket>(kv, *at));
             let found = together(reads).await?;
             for (number, stored) in numbers.iter().zip(found) {
                 // Each bucket was written before the next one was started.
                 let Some(stored) = stored else { return Ok(()) };
                 search.look_among(&stored.bucket.graves);
-                self.observe_tombstones(survey, *number, &stored.bucket);
+                self.observe_tombstones(list, *number, &stored.bucket);
                 next = number + 1;
             }
         }
@@ -272,16 +282,16 @@ impl Catalog {
     }
 
     /// The next buckets of tombstones that may have one of the missing ids.
-    fn tombstones_to_read(&self, survey: &Survey, from: u64, search: &Search) -> Vec<u64> {
-        let logs = &mut *self.logs.lock();
-        let seen = &mut Known::of(logs, &survey.extent.chain).tombstones;
-        *seen = seen.split_off(&survey.first_tombstones);
+    fn tombstones_to_read(&self, list: &List, from: u64, search: &Search) -> Vec<u64> {
+        let lists = &mut *self.tombstones.lock();
+        let seen = lists.entry(list.chain.name.log.clone()).or_default();
+        *seen = seen.split_off(&list.first);
         let may_have =
             |number: &u64| seen.get(number).is_none_or(|made| search.may_be_in(made.as_ref()));
         (from..).filter(may_have).take(READ_AHEAD as usize).collect()
     }
 
-    fn observe_tombstones(&self, survey: &Survey, number: u64, bucket: &GraveBucket) {
+    fn observe_tombstones(&self, list: &List, number: u64, bucket: &GraveBucket) {
         if !bucket.closed {
             return;
         }
@@ -289,7 +299,11 @@ impl Catalog {
         let made: Vec<_> =
             holding.filter_map(|one| TransactionId::parse(&one.id).ok()?.created_ns()).collect();
         let range = made.iter().min().zip(made.iter().max()).map(|(min, max)| *min..=*max);
-        Known::of(&mut self.logs.lock(), &survey.extent.chain).tombstones.insert(number, range);
+        self.tombstones
+            .lock()
+            .entry(list.chain.name.log.clone())
+            .or_default()
+            .insert(number, range);
     }
 }
 
@@ -302,7 +316,6 @@ impl Known {
             first: 0,
             next: 0,
             closed: BTreeSet::new(),
-            tombstones: BTreeMap::new(),
         });
         if chain.rings() > known.chain.rings() {
             known.chain = chain.clone();
@@ -341,16 +354,15 @@ impl Known {
     }
 }
 
-async fn survey(kv: &impl KeyValue) -> Result<Vec<Survey>, StorageError> {
-    try_join_all(read::logs(kv).await?.into_iter().map(|extent| survey_log(kv, extent))).await
+async fn survey(kv: &impl KeyValue) -> Result<Survey, StorageError> {
+    let (logs, lists) = read::logs_and_lists(kv).await?;
+    Ok(Survey { logs, lists: try_join_all(lists.iter().map(|log| list_of(kv, log))).await? })
 }
 
-async fn survey_log(kv: &impl KeyValue, extent: Extent) -> Result<Survey, StorageError> {
-    let log = &extent.chain.name.log;
+async fn list_of(kv: &impl KeyValue, log: &LogName) -> Result<List, StorageError> {
     let first = log.first_tombstones();
-    let (tombstones, first_tombstones) =
-        try_join(Chain::load(kv, log.tombstones()), read_max(kv, &first)).await?;
-    Ok(Survey { extent, tombstones, first_tombstones })
+    let (chain, first) = try_join(Chain::load(kv, log.tombstones()), read_max(kv, &first)).await?;
+    Ok(List { chain, first })
 }
 
 /// The hash of the transaction id in the text of an attempt id.

@@ -53,7 +53,8 @@ pub(super) async fn seal(kv: &impl KeyValue, log: &LogName) -> Result<(), Storag
     write_max(kv, &log.seal(), 1).await
 }
 
-async fn is_sealed(kv: &impl KeyValue, log: &LogName) -> Result<bool, StorageError> {
+/// Whether a successor has begun to take the log over.
+pub(super) async fn is_sealed(kv: &impl KeyValue, log: &LogName) -> Result<bool, StorageError> {
     Ok(read_max(kv, &log.seal()).await? > 0)
 }
 

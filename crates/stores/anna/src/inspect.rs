@@ -85,7 +85,7 @@ struct HeldOutcome {
 /// All outcomes of an id that logs and tombstones hold.
 fn held_outcomes(id: &TransactionId, find: Find<'_>) -> Vec<HeldOutcome> {
     let is_its = |attempt: &str| attempt.starts_with(id.as_str());
-    let logs = if id.is_generated() { logs(find) } else { Vec::new() };
+    let (logs, only_lists) = if id.is_generated() { logs(find) } else { Default::default() };
     let mut held = Vec::new();
     for log in &logs {
         let is_sealed = number(find, &log.seal()) > 0;
@@ -96,7 +96,7 @@ fn held_outcomes(id: &TransactionId, find: Find<'_>) -> Vec<HeldOutcome> {
             held.push(HeldOutcome { outcome: entry.outcome, is_open, is_sealed });
         }
     }
-    for log in &logs {
+    for log in logs.iter().chain(&only_lists) {
         let buckets = buckets::<GraveBucket>(find, log.tombstones(), &log.first_tombstones());
         let graves = buckets.iter().flat_map(|bucket| &bucket.graves);
         let outcomes = graves.filter(|one| is_its(&one.id) && tombstones::holds_outcome(one));
@@ -110,15 +110,17 @@ fn held_outcomes(id: &TransactionId, find: Find<'_>) -> Vec<HeldOutcome> {
     held
 }
 
-fn logs(find: Find<'_>) -> Vec<LogName> {
-    let mut logs = Vec::new();
+/// The incarnations with a log, and those of which only tombstones are left.
+fn logs(find: Find<'_>) -> (Vec<LogName>, Vec<LogName>) {
+    let (mut logs, mut only_lists) = (Vec::new(), Vec::new());
     for node in string_set(find(names::NODES)).unwrap_or_default() {
-        let gone = message::<NodeLogs>(find, &names::node_logs(&node)).gone;
+        let about = message::<NodeLogs>(find, &names::node_logs(&node));
+        only_lists.extend(super::read::lists_without_logs(&node, &about));
         let all = string_set(find(&names::incarnations(&node))).unwrap_or_default();
-        let left = all.into_iter().filter(|incarnation| !gone.contains(incarnation));
+        let left = all.into_iter().filter(|incarnation| !about.gone.contains(incarnation));
         logs.extend(left.map(|incarnation| LogName { node: node.clone(), incarnation }));
     }
-    logs
+    (logs, only_lists)
 }
 
 /// The buckets of a chain. `first` names the object with the number of its first bucket.

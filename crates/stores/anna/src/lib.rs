@@ -20,8 +20,9 @@
 //! - **Plain keys** (`plain.rs`) contain the newest committed value of each key, for other programs (`publish.rs`), or
 //!   values of these programs (`foreign.rs`).
 //!
-//! A later incarnation takes over the logs of the earlier ones (`recover.rs`). Other nodes take over the logs of nodes
-//! that do not come back (`adopt.rs`). The backend reads the data of the original AFT where it is (`original.rs`).
+//! A later incarnation takes over the logs of the earlier ones (`recover.rs`), and looks after their tombstones
+//! (`inherited.rs`). Other nodes take over the logs of nodes that do not come back (`adopt.rs`).
+//! The backend reads the data of the original AFT where it is (`original.rs`).
 //!
 //! | name | object |
 //! | --- | --- |
@@ -55,6 +56,7 @@ mod foreign;
 mod format;
 mod held;
 mod ids;
+mod inherited;
 mod inspect;
 mod kv;
 mod latest_versions;
@@ -102,6 +104,7 @@ use aft_storage::{
 use aft_wire::lattice::Lattice;
 use foreign::Foreign;
 use ids::Ids;
+use inherited::Inherited;
 use log::Log;
 use names::LogName;
 use original::Original;
@@ -175,6 +178,7 @@ pub struct AnnaStore<K> {
     outage: Mutex<Outage>,
     upgrade: Mutex<Upgrade>,
     tombstones: TombstoneList,
+    inherited: Mutex<Inherited>,
     /// Held while closed buckets of the log are compacted or reduced.
     compacting: tokio::sync::Mutex<()>,
     sweep_cursor: Mutex<SweepCursor>,
@@ -235,6 +239,7 @@ impl<K: KeyValue> AnnaStore<K> {
         let proposer = Proposer::new(kv.clone(), &log);
         Self {
             tombstones: TombstoneList::new(log.clone()),
+            inherited: Mutex::default(),
             log: Log::new(log, options.bucket_entries, proposer.catalog.clone()),
             proposer,
             registration: Registration::default(),

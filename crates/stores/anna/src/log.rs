@@ -248,16 +248,21 @@ impl Log {
     ) -> Option<FlushPoint> {
         let state = &mut *self.state.lock();
         let bucket = state.buckets.get_mut(&number)?;
+        let unchanged = bucket.generation;
         for entry in bucket.entries.iter_mut().filter(|entry| holds_commit(entry)) {
             let Some((left, is_dead)) = reduce(entry) else { continue };
             entry.outcome = left;
+            bucket.generation = unchanged + 1;
             if is_dead {
                 state.alive.remove(&hash(&entry.id));
             }
         }
-        // The write also takes a restored bucket out of memory again.
-        bucket.generation += 1;
-        Some(FlushPoint { bucket: number, generation: bucket.generation })
+        let generation = bucket.generation;
+        // Otherwise the write takes a restored bucket out of memory again.
+        if bucket.is_final() && bucket.durable == generation {
+            state.buckets.remove(&number);
+        }
+        Some(FlushPoint { bucket: number, generation })
     }
 
     /// Forgets an entry whose bucket another node has adopted, or the store has lost.

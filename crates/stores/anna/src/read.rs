@@ -24,7 +24,7 @@ use super::log::READ_AHEAD;
 use super::names::{self, LogName};
 use super::objects::{read_max, read_message, string_set};
 use super::pack::DecodedOutcome;
-use super::paxos::{ConsensusState, Proposer};
+use super::paxos::{self, ConsensusState, Proposer};
 use super::publish::Place;
 use super::together;
 use aft_core::{AttemptId, Commit, TransactionId};
@@ -100,6 +100,8 @@ struct Part {
     finished: bool,
     /// Number of damaged entries that were not reported before.
     damaged: u64,
+    /// An id that cannot be decided now.
+    contested: Option<TransactionId>,
 }
 
 /// The contents of one page.
@@ -108,6 +110,7 @@ struct News {
     commits: Vec<Arc<Commit>>,
     unpublished: Vec<(Place, Arc<Commit>)>,
     damaged: u64,
+    contested: Option<TransactionId>,
 }
 
 /// What a reader has found.
@@ -145,23 +148,44 @@ pub(super) async fn commits_since(
         cursor.unfinished.retain(|number, _| *number >= extent.first);
         end &= advance(proposer, extent, cursor, &mut news).await?;
     }
+    // A client may have been told of the commit of a contested id, so no scan ends without it.
+    if let Some(id) = news.contested.as_ref().filter(|_| end) {
+        if news.commits.is_empty() && news.damaged == 0 {
+            return Err(paxos::contested(id));
+        }
+        end = false;
+    }
     end = end && self::logs(&*proposer.kv).await? == logs;
     let next = position::encode_json(&position)?;
     let mut seen = position.logs.values().flat_map(|cursor| cursor.unfinished.values());
     let is_whole = seen.all(|seen| seen.damaged == 0);
-    let News { commits, unpublished, damaged } = news;
+    let News { commits, unpublished, damaged, .. } = news;
     Ok(Found { page: LogPage { commits, next, end, damaged }, is_whole, unpublished })
 }
 
 /// Returns all logs with the ranges of their buckets.
 pub(super) async fn logs(kv: &impl KeyValue) -> Result<Vec<Extent>, StorageError> {
+    Ok(logs_and_lists(kv).await?.0)
+}
+
+/// Returns all logs, and the incarnations of all lists of tombstones.
+pub(super) async fn logs_and_lists(
+    kv: &impl KeyValue,
+) -> Result<(Vec<Extent>, Vec<LogName>), StorageError> {
     let nodes = string_set(kv.get_newest(names::NODES).await?)?;
     let of_nodes = try_join_all(nodes.iter().map(|node| logs_of(kv, node))).await?;
-    let mut extents = Vec::new();
-    for (logs, about) in &of_nodes {
+    let (mut extents, mut lists) = (Vec::new(), Vec::new());
+    for (node, (logs, about)) in nodes.iter().zip(&of_nodes) {
         extents.extend(logs.iter().map(|log| extent_of(kv, log, about)));
+        lists.extend(logs.iter().cloned().chain(lists_without_logs(node, about)));
     }
-    try_join_all(extents).await
+    Ok((try_join_all(extents).await?, lists))
+}
+
+/// The incarnations of a node of which only tombstones are left.
+pub(super) fn lists_without_logs(node: &str, about: &NodeLogs) -> Vec<LogName> {
+    let log = |one: &String| LogName { node: node.to_owned(), incarnation: one.clone() };
+    about.with_tombstones.iter().map(log).collect()
 }
 
 /// Returns the range of a log's buckets.
@@ -231,6 +255,7 @@ async fn advance(
         news.unpublished
             .extend(part.unpublished.into_iter().map(|one| ((log.clone(), number), one)));
         news.damaged += part.damaged;
+        news.contested = news.contested.take().or(part.contested);
         if part.finished {
             cursor.unfinished.remove(&number);
         } else {
@@ -299,7 +324,11 @@ async fn read_bucket(
                 part.commits.push(commit);
             }
             Ok(Resolved::Void) => {}
-            Ok(Resolved::Open | Resolved::Contested(_)) => part.seen.open.push(index),
+            Ok(Resolved::Open) => part.seen.open.push(index),
+            Ok(Resolved::Contested(id)) => {
+                part.seen.open.push(index);
+                part.contested = Some(id);
+            }
             Err(StorageError::Damaged(why)) => {
                 part.seen.open.push(index);
                 part.seen.damaged += 1;

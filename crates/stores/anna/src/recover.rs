@@ -84,17 +84,15 @@ impl<K: KeyValue> AnnaStore<K> {
         }
         dead.retain(|log| !damaged.contains(log));
         self.copy_live_commits(&contents, wall_ns).await?;
-        // Tombstones hold outcomes, and no search looks at those of a log that is gone.
-        for log in &dead {
-            self.take_over_tombstones(log, false).await?;
-        }
         let is_dead = |one: &String| dead.iter().any(|log| log.incarnation == *one);
         self.update_node_logs(|logs| {
             logs.ended.retain(|one| !is_dead(one));
             logs.firsts.retain(|one, _| !is_dead(one));
-            logs.gone.extend(dead.iter().map(|log| log.incarnation.clone()));
-            logs.gone.sort();
-            logs.gone.dedup();
+            for list in [&mut logs.gone, &mut logs.with_tombstones] {
+                list.extend(dead.iter().map(|log| log.incarnation.clone()));
+                list.sort();
+                list.dedup();
+            }
         })
         .await?;
         for (chain, numbers) in contents.buckets {
@@ -167,13 +165,7 @@ impl<K: KeyValue> AnnaStore<K> {
             )));
         }
         contents.buckets.push((extent.chain, numbers));
-        let (rings, tombstone_rings) = (log.buckets().rings(), log.tombstones().rings());
-        contents.objects_to_delete.extend([
-            log.first(),
-            rings,
-            log.first_tombstones(),
-            tombstone_rings,
-        ]);
+        contents.objects_to_delete.extend([log.first(), log.buckets().rings()]);
         Ok(contents)
     }
 

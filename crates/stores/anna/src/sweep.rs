@@ -96,9 +96,13 @@ impl<K: KeyValue> AnnaStore<K> {
             let sweep_cursor = &mut *self.sweep_cursor.lock();
             (sweep_cursor.next, sweep_cursor.before) = (0, std::mem::take(&mut sweep_cursor.seen));
         }
+        // If the write of a reduced bucket has failed, its entries are dead in memory, and no deletion comes back to them.
+        self.log.flush_all(&*self.kv).await?;
         pass_over_damage(self.compact().await)?;
         pass_over_damage(self.adopt(sweep).await)?;
         swept.outcomes = self.forget_old(sweep.outcomes_before).await?;
+        let inherited = self.forget_inherited(sweep.outcomes_before).await;
+        pass_over_damage(inherited.map(|count| swept.outcomes += count))?;
         swept.end = true;
         Ok(swept)
     }
@@ -183,13 +187,23 @@ impl<K: KeyValue> AnnaStore<K> {
         let mut count = 0;
         for number in self.tombstones.due(&*self.kv, before).await? {
             let graves = self.tombstones.read(&*self.kv, number).await?;
-            let is_old = |tombstone: &Grave| tombstone.timestamp < before.0.cast_signed();
-            let (old, young): (Vec<_>, Vec<_>) = graves.into_iter().partition(is_old);
-            let forgotten = together(old.iter().map(|tombstone| self.forget(tombstone))).await?;
-            count += forgotten.into_iter().filter(|was_there| *was_there).count() as u64;
+            let (forgotten, young) = self.forget_graves(graves, before).await?;
+            count += forgotten;
             self.tombstones.keep(&*self.kv, number, young).await?;
         }
         Ok(count)
+    }
+
+    /// Forgets the outcomes of the tombstones from before a time. Returns their number, and the other tombstones.
+    pub(super) async fn forget_graves(
+        &self,
+        graves: Vec<Grave>,
+        before: Timestamp,
+    ) -> Result<(u64, Vec<Grave>), StorageError> {
+        let is_old = |tombstone: &Grave| tombstone.timestamp < before.0.cast_signed();
+        let (old, young): (Vec<_>, Vec<_>) = graves.into_iter().partition(is_old);
+        let forgotten = together(old.iter().map(|tombstone| self.forget(tombstone))).await?;
+        Ok((forgotten.into_iter().filter(|was_there| *was_there).count() as u64, young))
     }
 
     /// Forgets the outcome of an id if the outcome has no write set. Returns whether there was such an outcome.

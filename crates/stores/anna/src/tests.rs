@@ -24,7 +24,7 @@ struct Objects {
     map: Mutex<Map>,
     /// The store refuses writes of names with this prefix.
     refused: Mutex<Option<&'static str>>,
-    /// The store performs writes of names with this prefix, but does not confirm them.
+    /// The store performs writes of names with this prefix, but does not confirm them. With an empty prefix, a replica is dead.
     unconfirmed: Mutex<Option<&'static str>>,
     puts: Mutex<Vec<String>>,
 }
@@ -47,6 +47,10 @@ impl KeyValue for Objects {
             true => Err(StorageError::Unconfirmed("told to".into())),
             false => Ok(()),
         }
+    }
+
+    fn is_read_only(&self) -> bool {
+        *self.unconfirmed.lock() == Some("")
     }
 }
 

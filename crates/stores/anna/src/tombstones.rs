@@ -259,7 +259,7 @@ impl State {
 }
 
 impl<K: KeyValue> AnnaStore<K> {
-    /// Takes over the tombstones of another incarnation, bucket by bucket. With `keeps_last`, the last bucket stays,
+    /// Takes over the tombstones of another node's incarnation, bucket by bucket. With `keeps_last`, the last bucket stays,
     /// because its owner may still write to the bucket.
     pub(super) async fn take_over_tombstones(
         &self,
@@ -280,10 +280,6 @@ impl<K: KeyValue> AnnaStore<K> {
             number += 1;
             write_max(kv, &log.first_tombstones(), number).await?;
             chain.delete(kv, [number - 1]).await?;
-        }
-        if !keeps_last && read_max(kv, &log.first_tombstones()).await? > number {
-            let why = format!("another node adopts the tombstones of {log} now");
-            return Err(StorageError::Unconfirmed(why));
         }
         Ok(())
     }

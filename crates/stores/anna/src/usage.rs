@@ -34,9 +34,11 @@ impl<K: KeyValue> AnnaStore<K> {
     /// Counts the contents of the store. Objects that no log leads to are not counted.
     pub(super) async fn count(&self) -> Result<Usage, StorageError> {
         let mut count = Count::default();
-        for extent in read::logs(&*self.kv).await? {
-            self.count_log(&extent, &mut count).await?;
-            let log = &extent.chain.name.log;
+        let (extents, lists) = read::logs_and_lists(&*self.kv).await?;
+        for extent in &extents {
+            self.count_log(extent, &mut count).await?;
+        }
+        for log in lists {
             let chain = Chain::load(&*self.kv, log.tombstones()).await?;
             let mut number = read_max(&*self.kv, &log.first_tombstones()).await?;
             while let Some(bucket) = tombstones::bucket(&*self.kv, &chain, number).await? {

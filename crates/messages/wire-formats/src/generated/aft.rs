@@ -521,6 +521,9 @@ pub struct NodeLogs {
         ::prost::alloc::string::String,
         u64,
     >,
+    /// Incarnations whose logs are deleted, and whose tombstones are still stored.
+    #[prost(string, repeated, tag = "4")]
+    pub with_tombstones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The names of the buckets of one log, or of one list of tombstones.
 #[derive(Clone, PartialEq, ::prost::Message)]

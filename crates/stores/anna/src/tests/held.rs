@@ -55,6 +55,30 @@ async fn the_number_of_names_does_not_depend_on_the_number_of_commits() {
 }
 
 #[tokio::test]
+async fn a_start_copies_no_tombstones_and_forgets_them_when_they_are_old() {
+    let kv = Arc::new(Objects::default());
+    overwrite(&*open_small(&kv, "first").await, 0..3_000).await;
+    let before = names(&kv, "aft~d~");
+    for round in 0..3 {
+        let next = open_small(&kv, &format!("next{round}")).await;
+        next.recover_dead_logs(u64::MAX).await.unwrap();
+        sweep_twice(&next, &sweep(FAR, 0)).await;
+    }
+    assert!(names(&kv, "aft~d~") <= before + 1, "{before} names became {}", names(&kv, "aft~d~"));
+
+    let last = open_small(&kv, "last").await;
+    last.recover_dead_logs(u64::MAX).await.unwrap();
+    assert_eq!(sweep_twice(&last, &sweep(FAR, 1_001 * MS)).await.outcomes, 1_000);
+    let other = open_as(&kv, "other", "1").await;
+    for young in [1_000, 2_000].map(generated) {
+        assert_eq!(other.outcome(&id_of(&young)).await, Ok(Some(remains::of(&young.commit))));
+    }
+    assert_eq!(sweep_twice(&last, &sweep(FAR, FAR)).await.outcomes, 1_990);
+    let (_, about) = crate::read::node_logs(&*kv, "127.0.0.1").await.unwrap();
+    assert_eq!(about.with_tombstones, [] as [&str; 0]);
+}
+
+#[tokio::test]
 async fn each_node_finds_an_outcome_in_a_log_in_a_tombstone_and_after_a_takeover() {
     let kv = Arc::new(Objects::default());
     let store = open_small(&kv, "1").await;
@@ -113,6 +137,55 @@ async fn a_commit_in_a_log_that_is_taken_over_keeps_its_outcome() {
     assert_eq!(believed_dead.commit(late.clone()).await, Ok(committed(&late)));
     assert_eq!(next.settle_aborted(&id_of(&late)).await, Ok(committed(&late)));
     assert_readable(&next, &[late]).await;
+}
+
+#[tokio::test]
+async fn no_scan_ends_without_a_commit_that_cannot_be_decided_now() {
+    let kv = Arc::new(Objects::default());
+    let (one, other) = (open_as(&kv, "one", "1").await, open_as(&kv, "other", "1").await);
+    let confirmed = generated(0);
+    assert_eq!(one.commit(confirmed.clone()).await, Ok(committed(&confirmed)));
+    // The other node leaves a promise, and the entry is still open in the store.
+    *kv.refused.lock() = Some("aft~o~");
+    other.settle_aborted(&id_of(&confirmed)).await.unwrap_err();
+    *kv.refused.lock() = None;
+
+    *kv.unconfirmed.lock() = Some("");
+    let page = other.commits_since(&LogPosition::default(), LogScope::All).await;
+    assert!(matches!(page, Err(StorageError::Unconfirmed(_))), "{page:?}");
+    *kv.unconfirmed.lock() = None;
+    assert_eq!(log(&other).await, [confirmed.commit]);
+}
+
+#[tokio::test]
+async fn a_sweep_writes_the_bucket_of_a_failed_deletion() {
+    let kv = Arc::new(Objects::default());
+    let store = open_small(&kv, "1").await;
+    overwrite(&store, 0..10).await;
+    let new = generated(10);
+    store.commit(new.clone()).await.unwrap();
+    *kv.refused.lock() = Some("aft~l~");
+    store.collect(&garbage(&generated(0), &new)).await.unwrap_err();
+    *kv.refused.lock() = None;
+    sweep_twice(&store, &sweep(FAR, 0)).await;
+    let old = generated(0).commit;
+    let wanted = [(old.keys[0].key.clone(), old.version.clone())];
+    assert_eq!(open_as(&kv, "other", "1").await.versions(&wanted).await, Ok(vec![None]));
+}
+
+#[tokio::test]
+async fn a_sweep_writes_no_bucket_that_is_unchanged() {
+    let kv = Arc::new(Objects::default());
+    let store = open_small(&kv, "1").await;
+    let writer = aft_core::IdSource::new(99).first_attempt(MS);
+    let half_live = batch(writer.as_str(), MS, &[("k0", "old".into()), ("stays", "v".into())]);
+    store.commit(half_live.clone()).await.unwrap();
+    publish(&store, &half_live).await;
+    overwrite(&store, 0..10).await;
+    assert_eq!(sweep_twice(&store, &sweep(FAR, 0)).await.versions, 1);
+    kv.puts.lock().clear();
+    sweep_twice(&store, &sweep(FAR, 0)).await;
+    assert_eq!(*kv.puts.lock(), [] as [&str; 0]);
 }
 
 #[tokio::test]

@@ -1,0 +1,94 @@
+//! The tombstones that earlier incarnations of this node have left.
+//!
+//! They stay where they are until they are old enough to be forgotten. A copy would cost new names at each start, as many as
+//! the commits of two retry windows need. `NodeLogs` names these lists, so that searches still read them.
+
+use std::collections::BTreeMap;
+
+use super::chain::Chain;
+use super::kv::KeyValue;
+use super::names::LogName;
+use super::objects::{delete, read_max, write_max};
+use super::{AnnaStore, held, read, tombstones};
+use aft_core::Timestamp;
+use aft_storage::StorageError;
+
+/// For each list, the lowest timestamp in each of its buckets. So a sweep reads only the buckets that are due.
+pub(super) type Inherited = BTreeMap<LogName, BTreeMap<u64, i64>>;
+
+impl<K: KeyValue> AnnaStore<K> {
+    /// Forgets the old outcomes in the lists of earlier incarnations. Returns their number.
+    pub(super) async fn forget_inherited(&self, before: Timestamp) -> Result<u64, StorageError> {
+        let own = &self.log.name;
+        let (_, about) = read::node_logs(&*self.kv, &own.node).await?;
+        let lists = read::lists_without_logs(&own.node, &about);
+        self.inherited.lock().retain(|log, _| lists.contains(log));
+        let mut count = 0;
+        for log in lists.iter().filter(|_| !about.gone.contains(&own.incarnation)) {
+            count += self.forget_in_list(log, before).await?;
+        }
+        Ok(count)
+    }
+
+    /// Removes the buckets up to the last one that is due. Their young tombstones move into this incarnation's list.
+    async fn forget_in_list(&self, log: &LogName, before: Timestamp) -> Result<u64, StorageError> {
+        let kv = &*self.kv;
+        let mut first = read_max(kv, &log.first_tombstones()).await?;
+        let chain = Chain::load(kv, log.tombstones()).await?;
+        let due_until = self.due_until(&chain, first, before).await?;
+        let mut count = 0;
+        while let Some(bucket) = tombstones::bucket(kv, &chain, first).await? {
+            if first >= due_until {
+                return Ok(count);
+            }
+            let (forgotten, young) = self.forget_graves(bucket.graves, before).await?;
+            count += forgotten;
+            if !young.is_empty() {
+                self.tombstones.note(young);
+                self.tombstones.flush(kv).await?;
+                // A successor may have given this incarnation's list up.
+                if held::is_sealed(kv, &self.log.name).await? {
+                    return Ok(count);
+                }
+            }
+            first += 1;
+            write_max(kv, &log.first_tombstones(), first).await?;
+            chain.delete(kv, [first - 1]).await?;
+        }
+        // Otherwise another process has deleted the bucket that looked like the end.
+        if read_max(kv, &log.first_tombstones()).await? == first {
+            self.give_up_list(&chain, first).await?;
+        }
+        Ok(count)
+    }
+
+    /// The number behind the last bucket with a tombstone from before the time `before`.
+    async fn due_until(
+        &self,
+        chain: &Chain,
+        first: u64,
+        before: Timestamp,
+    ) -> Result<u64, StorageError> {
+        let log = &chain.name.log;
+        let mut oldest = self.inherited.lock().remove(log).unwrap_or_default().split_off(&first);
+        let mut next = oldest.keys().last().map_or(first, |last| last + 1);
+        while let Some(bucket) = tombstones::bucket(&*self.kv, chain, next).await? {
+            let times = bucket.graves.iter().map(|grave| grave.timestamp);
+            oldest.insert(next, times.min().unwrap_or(i64::MIN));
+            next += 1;
+        }
+        let due = oldest.iter().rfind(|(_, at)| **at < before.0.cast_signed());
+        let until = due.map_or(first, |(number, _)| number + 1);
+        self.inherited.lock().insert(log.clone(), oldest);
+        Ok(until)
+    }
+
+    async fn give_up_list(&self, chain: &Chain, end: u64) -> Result<(), StorageError> {
+        let log = &chain.name.log;
+        // The process that has moved the start may have died before this deletion.
+        chain.delete(&*self.kv, end.checked_sub(1)).await?;
+        self.update_node_logs(|logs| logs.with_tombstones.retain(|one| *one != log.incarnation))
+            .await?;
+        delete(&*self.kv, [log.first_tombstones(), log.tombstones().rings()]).await
+    }
+}
