@@ -147,7 +147,8 @@ pub struct Outbox {
     queued_bytes: usize,
     used: u64,
     elapsed: Duration,
-    can_flush: bool,
+    /// When a tick sends the waiting messages.
+    flush_at: Option<Duration>,
     sent_tags: Vec<u64>,
     drops: DropCounts,
 }
@@ -163,7 +164,7 @@ impl Outbox {
             queued_bytes: 0,
             used: 0,
             elapsed: Duration::ZERO,
-            can_flush: false,
+            flush_at: None,
             sent_tags: Vec::new(),
             drops: DropCounts::default(),
         }
@@ -286,7 +287,14 @@ impl Outbox {
     /// Notes that a slow peer can take more. The next [`tick`](Self::tick) sends the waiting messages, because only a
     /// tick knows the time.
     pub(super) fn can_flush(&mut self) {
-        self.can_flush = true;
+        self.flush_at = Some(Duration::ZERO);
+    }
+
+    /// Lets a tick try the waiting messages again after a pause. Each try costs a system call for each peer, also for a
+    /// dead one.
+    pub(super) fn flush_after(&mut self, pause: Duration) {
+        let due = self.elapsed + pause;
+        self.flush_at = Some(self.flush_at.map_or(due, |earlier| earlier.min(due)));
     }
 
     fn flush(&mut self) {
@@ -324,7 +332,7 @@ impl Outbox {
     pub fn tick(&mut self, elapsed: Duration) {
         self.elapsed = elapsed;
         self.send_deferred();
-        if std::mem::take(&mut self.can_flush) {
+        if self.flush_at.take_if(|due| *due <= elapsed).is_some() {
             self.flush();
         }
         if self.backlogged == 0 {

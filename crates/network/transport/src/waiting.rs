@@ -9,6 +9,8 @@ use super::{
 
 /// How long to wait before checking again whether a slow peer takes more, when no event signals it.
 const RETRY: Duration = Duration::from_millis(5);
+/// The same while the thread is awake anyway.
+const BUSY_RETRY: Duration = Duration::from_millis(1);
 /// How long to wait before checking again whether a new connection is established, when no event signals it.
 const RETRY_CONNECTING: Duration = Duration::from_micros(200);
 
@@ -40,7 +42,7 @@ impl Sockets {
             // The runtime gets no event when a slow peer can take more, or when a new connection is established.
             let retry = if self.outbox.is_connecting() { RETRY_CONNECTING } else { RETRY };
             timeout = Some(retry.min(timeout.unwrap_or(retry)));
-            self.outbox.can_flush();
+            self.outbox.flush_after(retry.min(BUSY_RETRY));
         }
         let has_served_all = self.poller.has_found_only_requests()
             && self.unix_server.as_mut().is_none_or(UnixServer::has_left_nothing);
