@@ -461,6 +461,7 @@ async fn the_store_recovers_from_failed_background_writes() {
     let store = open(dir.path());
     let mut expected = BTreeSet::new();
     loop {
+        assert!(expected.len() < 400, "the store reopens for each commit, and never pauses");
         let name = format!("failing-{}", expected.len());
         let batch = batch(&name, 2, 1 << 20);
         expected.insert(name);

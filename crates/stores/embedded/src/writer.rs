@@ -48,6 +48,8 @@ const BATCH_BYTES_MAX: u64 = 32 << 20;
 const OVERHEAD_BYTES: u64 = 512;
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
+/// A reopened engine takes a batch before its background writes fail again. So only a later batch shows that it works.
+const PROBATION: Duration = Duration::from_secs(1);
 /// Longest time for flushing when the store closes. A service manager kills a process that does not end soon.
 /// The next start reads unflushed data from the journal.
 const FLUSH_AT_END_MAX: Duration = Duration::from_secs(2);
@@ -178,8 +180,10 @@ pub struct Writer {
     synced: Synced,
     /// Whether the engine has failed. The disk may then lack data that can be read.
     suspect: bool,
-    /// Number of failures since the last successful batch.
+    /// Number of failures since the engine last worked.
     failures: u32,
+    /// Time since the machine started from which a successful batch shows that the engine works.
+    probation_until: Duration,
     /// Time since the machine started at which the writer may open the engine again.
     retry_at: Duration,
     runtime: Arc<dyn Runtime>,
@@ -215,6 +219,7 @@ impl Writer {
             synced: Synced::new(),
             suspect: files.exists(&unsynced).map_err(at(&unsynced))?,
             failures: 0,
+            probation_until: Duration::ZERO,
             retry_at: Duration::ZERO,
             runtime,
             _ended,
@@ -394,10 +399,13 @@ impl Writer {
                 Ok(engine) => engine,
                 Err(why) => return vec![Err(StorageError::Unconfirmed(why)); waiting.len()],
             };
+            let is_proof = self.failures > 0 && self.runtime.since_boot() >= self.probation_until;
             let attempt = AssertUnwindSafe(|| self.attempt(&engine, waiting));
             let failure = match catch_unwind(attempt) {
                 Ok(Ok(answers)) => {
-                    self.failures = 0;
+                    if is_proof {
+                        self.failures = 0;
+                    }
                     return answers;
                 }
                 Ok(Err(failure)) => failure,
@@ -453,7 +461,10 @@ impl Writer {
             return Err(MOVED.into());
         }
         match self.open_engine() {
-            Ok(()) => tracing::info!(event = "embedded.reopened", "the store is open again"),
+            Ok(()) => {
+                self.probation_until = self.runtime.since_boot() + PROBATION;
+                tracing::info!(event = "embedded.reopened", "the store is open again");
+            }
             Err(error) => {
                 tracing::error!(event = "embedded.not_reopened", code = "STORE_UNAVAILABLE", %error, "cannot reopen the store yet");
                 self.delay();

@@ -145,10 +145,8 @@ async fn no_scan_ends_without_a_commit_that_cannot_be_decided_now() {
     let (one, other) = (open_as(&kv, "one", "1").await, open_as(&kv, "other", "1").await);
     let confirmed = generated(0);
     assert_eq!(one.commit(confirmed.clone()).await, Ok(committed(&confirmed)));
-    // The other node leaves a promise, and the entry is still open in the store.
-    *kv.refused.lock() = Some("aft~o~");
-    other.settle_aborted(&id_of(&confirmed)).await.unwrap_err();
-    *kv.refused.lock() = None;
+    // A successor seals the log, in which the entry is still open.
+    crate::held::seal(&*kv, &one.log.name).await.unwrap();
 
     *kv.unconfirmed.lock() = Some("");
     let page = other.commits_since(&LogPosition::default(), LogScope::All).await;
