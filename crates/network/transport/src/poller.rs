@@ -261,13 +261,13 @@ mod tests {
         let mut sockets = in_runtime();
         sockets.bind("tcp://127.0.0.1:*", 100).unwrap();
         let endpoint = sockets.inbox(0).unwrap().endpoint().unwrap();
-        let (mut readable, until) = (Vec::new(), Instant::now() + 6 * SOON);
+        let (mut readable, began) = (Vec::new(), Instant::now());
         for number in 0..200 {
             sockets.outbox().send(&endpoint, vec![number]);
             loop {
-                assert!(Instant::now() < until, "message {number} is not reported");
+                assert!(began.elapsed() < 6 * SOON, "message {number} is not reported");
                 sockets.wait_in_runtime(Some(Duration::ZERO), &mut readable).await;
-                sockets.tick(Duration::ZERO);
+                sockets.tick(began.elapsed());
                 if readable == [0] && sockets.inbox(0).unwrap().receive().is_some() {
                     break;
                 }

@@ -34,6 +34,9 @@ const DRAIN_MAX: Duration = Duration::from_millis(500);
 /// Tells a parent that waits for the end of its child that other clients keep the child alive.
 const STAYS: &str = "stays for other clients";
 
+/// The file that each embedded store has.
+const FORMAT_FILE: &str = "format";
+
 /// What makes a sidecar a child.
 pub(super) struct Child {
     pub(super) directory: SocketDirectory,
@@ -62,11 +65,8 @@ pub fn run(mut loaded: Loaded, has_directory: bool) -> Result<(), SidecarError> 
 
 /// A client that starts its child again must not go on with an empty store.
 fn refuse_to_create(store: &Store) -> Result<(), StoreError> {
-    let is_empty = || store.data_dir.read_dir().is_ok_and(|mut names| names.next().is_none());
-    if store.create || store.kind != StorageKind::Embedded {
-        return Ok(());
-    }
-    if store.data_dir.exists() && !is_empty() {
+    let has_store = || store.data_dir.join(FORMAT_FILE).exists();
+    if store.create || store.kind != StorageKind::Embedded || has_store() {
         return Ok(());
     }
     let path = store.data_dir.display();

@@ -21,7 +21,7 @@ use super::objects::{delete, read_max, string_set, write_max};
 use super::pack::DecodedOutcome;
 use super::paxos::{self, ConsensusState};
 use super::recover::DeadLogContents;
-use super::{AnnaStore, log, names, read};
+use super::{AnnaStore, held, log, names, read};
 use aft_core::Commit;
 use aft_storage::{StorageError, Sweep};
 use aft_wire::{LogBucket, LogState};
@@ -81,11 +81,21 @@ impl<K: KeyValue> AnnaStore<K> {
                     DeadLogContents { is_adopted: true, ..DeadLogContents::default() };
                 self.resolve_bucket(read, &mut contents).await?;
                 self.copy_live_commits(&contents, u64::MAX).await?;
+                self.ensure_copies_count().await?;
                 expected = number + 1;
                 write_max(&*self.kv, &log.first(), expected).await?;
                 delete(&*self.kv, contents.objects_to_delete).await?;
                 extent.chain.delete(&*self.kv, left_before(expected)).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if a successor may have missed the copies that this incarnation has stored. Then their originals must stay.
+    pub(super) async fn ensure_copies_count(&self) -> Result<(), StorageError> {
+        if held::is_sealed(&*self.kv, &self.log.name).await? {
+            let why = format!("another sidecar has taken over the log {}", self.log.name);
+            return Err(StorageError::Unconfirmed(why));
         }
         Ok(())
     }

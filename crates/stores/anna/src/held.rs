@@ -104,7 +104,7 @@ impl<K: KeyValue> Proposer<K> {
         match self.propose_above(promised, id, &outcome, || ()).await {
             Ok(decided) => Ok(ConsensusState::Decided(decided)),
             Err(failed) if failed.is_forgotten => Ok(ConsensusState::Forgotten),
-            // Returning the error would make every log with such an entry unreadable.
+            // The other entries of the log stay readable.
             Err(_) if self.kv.is_read_only() => Ok(ConsensusState::Contested),
             Err(failed) => Err(failed.error),
         }

@@ -9,12 +9,16 @@ use super::chain::Chain;
 use super::kv::KeyValue;
 use super::names::LogName;
 use super::objects::{delete, read_max, write_max};
-use super::{AnnaStore, held, read, tombstones};
+use super::sweep::pass_over_damage;
+use super::{AnnaStore, read, tombstones};
 use aft_core::Timestamp;
 use aft_storage::StorageError;
 
-/// For each list, the lowest timestamp in each of its buckets. So a sweep reads only the buckets that are due.
-pub(super) type Inherited = BTreeMap<LogName, BTreeMap<u64, i64>>;
+/// Most buckets with young tombstones that one sweep copies from a list, to reach old ones behind them.
+const COPIED_MAX: usize = 8;
+
+/// For each list, the lowest and the greatest timestamp in each of its buckets. So a sweep reads only the buckets that are due.
+pub(super) type Inherited = BTreeMap<LogName, BTreeMap<u64, (i64, i64)>>;
 
 impl<K: KeyValue> AnnaStore<K> {
     /// Forgets the old outcomes in the lists of earlier incarnations. Returns their number.
@@ -25,7 +29,8 @@ impl<K: KeyValue> AnnaStore<K> {
         self.inherited.lock().retain(|log, _| lists.contains(log));
         let mut count = 0;
         for log in lists.iter().filter(|_| !about.gone.contains(&own.incarnation)) {
-            count += self.forget_in_list(log, before).await?;
+            let forgotten = self.forget_in_list(log, before).await;
+            pass_over_damage(forgotten.map(|more| count += more))?;
         }
         Ok(count)
     }
@@ -46,10 +51,7 @@ impl<K: KeyValue> AnnaStore<K> {
             if !young.is_empty() {
                 self.tombstones.note(young);
                 self.tombstones.flush(kv).await?;
-                // A successor may have given this incarnation's list up.
-                if held::is_sealed(kv, &self.log.name).await? {
-                    return Ok(count);
-                }
+                self.ensure_copies_count().await?;
             }
             first += 1;
             write_max(kv, &log.first_tombstones(), first).await?;
@@ -62,7 +64,7 @@ impl<K: KeyValue> AnnaStore<K> {
         Ok(count)
     }
 
-    /// The number behind the last bucket with a tombstone from before the time `before`.
+    /// The number behind the last bucket with a tombstone from before the time `before`, unless many young ones precede it.
     async fn due_until(
         &self,
         chain: &Chain,
@@ -70,16 +72,20 @@ impl<K: KeyValue> AnnaStore<K> {
         before: Timestamp,
     ) -> Result<u64, StorageError> {
         let log = &chain.name.log;
-        let mut oldest = self.inherited.lock().remove(log).unwrap_or_default().split_off(&first);
-        let mut next = oldest.keys().last().map_or(first, |last| last + 1);
+        let mut spans = self.inherited.lock().remove(log).unwrap_or_default().split_off(&first);
+        let mut next = spans.keys().last().map_or(first, |last| last + 1);
         while let Some(bucket) = tombstones::bucket(&*self.kv, chain, next).await? {
             let times = bucket.graves.iter().map(|grave| grave.timestamp);
-            oldest.insert(next, times.min().unwrap_or(i64::MIN));
+            let span = times.clone().min().zip(times.max());
+            spans.insert(next, span.unwrap_or((i64::MIN, i64::MIN)));
             next += 1;
         }
-        let due = oldest.iter().rfind(|(_, at)| **at < before.0.cast_signed());
+        let before = before.0.cast_signed();
+        let mut young = spans.iter().filter(|(_, (_, newest))| *newest >= before);
+        let reach = young.nth(COPIED_MAX).map_or(next, |(number, _)| *number);
+        let due = spans.range(..reach).rfind(|(_, (oldest, _))| *oldest < before);
         let until = due.map_or(first, |(number, _)| number + 1);
-        self.inherited.lock().insert(log.clone(), oldest);
+        self.inherited.lock().insert(log.clone(), spans);
         Ok(until)
     }
 
@@ -89,6 +95,7 @@ impl<K: KeyValue> AnnaStore<K> {
         chain.delete(&*self.kv, end.checked_sub(1)).await?;
         self.update_node_logs(|logs| logs.with_tombstones.retain(|one| *one != log.incarnation))
             .await?;
-        delete(&*self.kv, [log.first_tombstones(), log.tombstones().rings()]).await
+        // The start stays: a search that has begun earlier must find it changed.
+        delete(&*self.kv, [log.tombstones().rings()]).await
     }
 }

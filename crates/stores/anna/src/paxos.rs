@@ -140,7 +140,7 @@ impl<K: KeyValue> Proposer<K> {
             Ok(BallotResult::Decided(outcome)) => Ok(ConsensusState::Decided(outcome)),
             Ok(BallotResult::Preempted(_)) => Ok(ConsensusState::Contested),
             Ok(BallotResult::Forgotten) => Ok(ConsensusState::Open),
-            // Returning the error would make every log with such an entry unreadable.
+            // The other entries of a log stay readable.
             Err(StorageError::Unconfirmed(_)) if self.kv.is_read_only() => {
                 Ok(ConsensusState::Contested)
             }
@@ -307,7 +307,7 @@ impl<K: KeyValue> Proposer<K> {
 /// The error for an id that other processes are deciding at the same time.
 pub(super) fn contested(id: &TransactionId) -> StorageError {
     StorageError::Unconfirmed(format!(
-        "other processes are deciding the outcome of {id} now; repeat the operation"
+        "the outcome of {id} is open: other processes are deciding it now, or a replica of Anna is dead; repeat the operation"
     ))
 }
 

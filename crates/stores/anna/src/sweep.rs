@@ -67,7 +67,7 @@ impl SweepCursor {
 }
 
 /// Logs damaged data and skips it, so that the sweep continues with the rest.
-fn pass_over_damage(done: Result<(), StorageError>) -> Result<(), StorageError> {
+pub(super) fn pass_over_damage(done: Result<(), StorageError>) -> Result<(), StorageError> {
     if let Err(StorageError::Damaged(why)) = &done {
         tracing::error!(event = "store.object_damaged", "the sweep skips damaged data: {why}");
         return Ok(());

@@ -277,6 +277,7 @@ impl<K: KeyValue> AnnaStore<K> {
             }
             self.tombstones.note(found.graves);
             self.tombstones.flush(kv).await?;
+            self.ensure_copies_count().await?;
             number += 1;
             write_max(kv, &log.first_tombstones(), number).await?;
             chain.delete(kv, [number - 1]).await?;

@@ -140,6 +140,23 @@ async fn a_commit_in_a_log_that_is_taken_over_keeps_its_outcome() {
 }
 
 #[tokio::test]
+async fn a_sidecar_whose_log_was_taken_over_adopts_nothing() {
+    let kv = Arc::new(Objects::default());
+    let gone = open_with(&kv, AnnaOptions { bucket_entries: 1, ..options("gone", "1") }).await;
+    overwrite(&gone, 0..3).await;
+    gone.maintain().await.unwrap();
+    let (believed_dead, next) = (open(&kv, "1").await, open(&kv, "2").await);
+    next.recover_dead_logs(u64::MAX).await.unwrap();
+    let all = Sweep { orphans_before: Timestamp(FAR), entries_max: 99, ..sweep(0, 0) };
+    for _ in 0..2 {
+        let _ = believed_dead.sweep(&all).await;
+        log(&believed_dead).await;
+        log(&believed_dead).await;
+    }
+    assert_readable(&next, &(0..3).map(generated).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test]
 async fn no_scan_ends_without_a_commit_that_cannot_be_decided_now() {
     let kv = Arc::new(Objects::default());
     let (one, other) = (open_as(&kv, "one", "1").await, open_as(&kv, "other", "1").await);
