@@ -42,6 +42,8 @@ pub(crate) struct Message {
     /// The commit of its transaction. `Unasked` if the transaction aborts.
     pub(crate) emit: Fate,
     pub(crate) cancel: Fate,
+    /// The id that the cancellation names.
+    pub(crate) cancelled_id: String,
 }
 
 #[derive(Debug)]
@@ -62,6 +64,7 @@ pub(crate) struct Group {
 pub(crate) struct Delivery {
     /// The payload, if it is a number.
     pub(crate) message: Option<usize>,
+    pub(crate) id: String,
     pub(crate) consumer: usize,
     /// The count in the reply.
     pub(crate) count: u32,

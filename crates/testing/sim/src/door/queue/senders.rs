@@ -47,8 +47,8 @@ fn draw(line: &Line) -> (usize, Emit) {
     };
     let due = delay.map(|delay| line.now() + delay);
     let number = line.record(|record| {
-        let message = Message { key, due, emit: Fate::Unasked, cancel: Fate::Unasked };
-        record.queue.messages.push(message);
+        let (emit, cancel) = (Fate::Unasked, Fate::Unasked);
+        record.queue.messages.push(Message { key, due, emit, cancel, cancelled_id: String::new() });
         record.queue.messages.len() - 1
     });
     let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or_default();
@@ -69,7 +69,10 @@ async fn cancel(line: Line, number: usize, emitted: Exchange) {
     line.pause(if line.chance(50) { 0..2 } else { 0..2_500 }).await;
     let cancel = Cancel { topic: TOPIC.to_owned(), message_id: result.message_id.clone() };
     let (fate, _) = commit(&line, format!("cancel {number}"), Step::Cancel(cancel)).await;
-    line.record(|record| record.queue.messages[number].cancel = fate);
+    line.record(|record| {
+        let message = &mut record.queue.messages[number];
+        (message.cancel, message.cancelled_id) = (fate, result.message_id.clone());
+    });
 }
 
 /// Commits one step under an id. Also returns the exchange that has confirmed the commit.

@@ -172,6 +172,7 @@ impl Worker {
         for message in &result.messages {
             let delivery = Delivery {
                 message: number_in(&message.payload),
+                id: message.id.clone(),
                 consumer: self.number,
                 count: message.deliveries,
                 got,

@@ -44,7 +44,12 @@ impl Judge<'_> {
             }
         }
         for delivery in &group.deliveries {
-            let cancel = self.message_of(delivery).and_then(|message| message.cancel.confirmed());
+            // If a failover loses an emit, a duplicate of its request may emit the payload under another id.
+            let message = self.message_of(delivery).filter(|message| {
+                message.cancelled_id == delivery.id
+                    || message.emit.confirmed().is_some_and(|emit| self.is_stored(emit))
+            });
+            let cancel = message.and_then(|message| message.cancel.confirmed());
             let Some(cancel) = cancel.filter(|cancel| self.is_stored(*cancel)) else { continue };
             let acked = delivery.acked.confirmed().map(|acked| acked.from);
             if cancel.until < acked.unwrap_or(delivery.got.from) {
