@@ -320,6 +320,10 @@ async fn a_guarded_commit_and_its_collection_take_few_commands() {
     store.collect(&earlier).await.expect("a collection");
     let before = calls(&server, "evalsha");
     store.collect(&Garbage { superseded, newest }).await.expect("a collection");
-    assert_eq!(calls(&server, "evalsha") - before, 4, "latest versions, values, records, and their set");
+    assert_eq!(
+        calls(&server, "evalsha") - before,
+        4,
+        "latest versions, values, records, and their set"
+    );
     assert_eq!(store.usage().await.expect("usage").log_entries, 2);
 }

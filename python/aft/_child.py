@@ -71,7 +71,7 @@ class Child:
         return {**vars(self), "_process": None}
 
     def launch(self, directory: str | None = None, *, is_first: bool = True) -> None:
-        """Start the program. `wait_until_ready` must follow. Only the first start may create the store."""
+        """Start the program. `wait_until_ready` must follow. Only a first start creates a store."""
         if self._process is not None:
             self._process.let_go()
         is_named = any(flag.startswith("--ipc-dir") for flag in self._flags)

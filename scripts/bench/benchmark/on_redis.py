@@ -86,7 +86,7 @@ def paper_steady(rig: Rig) -> list[Figure]:
     url = rig.redis()
     client = rig.on_redis(url, "--txn-timeout=1s", "--txn-lifetime=1s", "--clock-bound=500ms")
     _fill(client, url)
-    # The collection begins in the first round, and must not slow the peer. So the two take one turn each.
+    # The collection begins in the first round, and must not slow the peer. So each has one turn.
     effort = replace(rig.effort, crowd_turn_s=2 * rig.effort.crowd_turn_s)
     (own,) = crowds(effort, lambda _: _paper_works(client, url)[:1])
     time.sleep(rig.effort.settle_s / 5)

@@ -20,7 +20,7 @@ CORES = {"all": "all cores", "one": "one core"}
 def _options(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         "scripts/benchmark",
-        description="Measures aft beside its peers. A whole run takes 20 minutes, and writes the manual.",
+        description="Measures aft beside its peers. All rows take 20 minutes, and write the manual.",
         epilog="rows:\n" + "\n".join(f"  {name:15}{row.__doc__}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
