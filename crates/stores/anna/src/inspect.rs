@@ -110,7 +110,7 @@ fn held_outcomes(id: &TransactionId, find: Find<'_>) -> Vec<HeldOutcome> {
     held
 }
 
-/// The incarnations with a log, and those of which only tombstones are left.
+/// The incarnations with a log, and those that have only tombstones left.
 fn logs(find: Find<'_>) -> (Vec<LogName>, Vec<LogName>) {
     let (mut logs, mut only_lists) = (Vec::new(), Vec::new());
     for node in string_set(find(names::NODES)).unwrap_or_default() {

@@ -182,7 +182,7 @@ pub(super) async fn logs_and_lists(
     Ok((try_join_all(extents).await?, lists))
 }
 
-/// The incarnations of a node of which only tombstones are left.
+/// A node's incarnations that have only tombstones left.
 pub(super) fn lists_without_logs(node: &str, about: &NodeLogs) -> Vec<LogName> {
     let log = |one: &String| LogName { node: node.to_owned(), incarnation: one.clone() };
     about.with_tombstones.iter().map(log).collect()
