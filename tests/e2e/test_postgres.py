@@ -16,7 +16,7 @@ from daemon import Daemon, run, until
 from ports import free_offset
 from postgres_server import Postgres
 from tls import certificate
-from wire import ABORTED, COMMITTED, Raw
+from wire import ABORTED, Raw
 
 DOCS = Path(__file__).parents[2] / "docs" / "stores" / "postgres.md"
 
@@ -104,10 +104,7 @@ def test_a_server_that_dies_under_load(postgres: Postgres, start: Callable[..., 
             for number in itertools.count():
                 if stop.is_set():
                     return
-                tid = raw.start().id
-                raw.put({f"k{number}": b"%d" % number}, tid)
-                # The sidecar answers "not known yet" while the store is unavailable.
-                if until(lambda tid=tid: raw.commit(tid).status, 60) == COMMITTED:  # type: ignore[misc]
+                if raw.try_write({f"k{number}": b"%d" % number}):
                     acknowledged.append(number)
 
     writer = threading.Thread(target=write)

@@ -16,7 +16,7 @@ from daemon import Daemon, run, until
 from ports import free_offset
 from redis_server import Redis
 from tls import certificate
-from wire import ABORTED, COMMITTED, Raw
+from wire import ABORTED, Raw
 
 DOCS = Path(__file__).parents[2] / "docs" / "stores" / "redis.md"
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
@@ -105,10 +105,7 @@ def test_a_server_that_dies_under_load(redis: Redis, start: Callable[..., Daemon
             for number in itertools.count():
                 if stop.is_set():
                     return
-                tid = raw.start().id
-                raw.put({f"k{number}": b"%d" % number}, tid)
-                # The sidecar answers "not known yet" while the store is unavailable.
-                if until(lambda tid=tid: raw.commit(tid).status, 30) == COMMITTED:  # type: ignore[misc]
+                if raw.try_write({f"k{number}": b"%d" % number}):
                     acknowledged.append(number)
 
     writer = threading.Thread(target=write)
@@ -318,13 +315,7 @@ def test_a_master_that_sentinels_watch(
     with Raw(daemon.ipc) as raw:
         master.kill()
         until(lambda: "role:master" in replica.cli("INFO", "replication"), 30)
-
-        def is_written() -> bool:
-            tid = raw.start().id
-            raw.put({"after": b"v"}, tid)
-            return bool(until(lambda: raw.commit(tid).status, 30) == COMMITTED)
-
-        until(is_written, 60)
+        until(lambda: raw.try_write({"after": b"v"}), 60)
         assert raw.get(["before", "after"]) == {"before": b"v", "after": b"v"}
     assert replica.cli("ZCARD", "aft:{0}:log") == "2"
 

@@ -16,6 +16,8 @@ import zmq
 from aft._wire import aft_pb2 as aft
 from aft._wire import anna_pb2 as anna
 
+from daemon import until
+
 if TYPE_CHECKING:
     from typing_extensions import Self
 
@@ -147,6 +149,15 @@ class Raw:
         self.put(values, tid)
         self.end(tid)
         return tid
+
+    def try_write(self, values: Mapping[str, bytes]) -> bool:
+        """Return whether the values were committed. A restart of the store aborts transactions."""
+        tid = self.start().id
+        if any(item.error for item in self.put_response(values, tid).tuples):
+            self.abort(tid)
+            return False
+        # The sidecar answers "not known yet" while the store is unavailable.
+        return bool(until(lambda: self.commit(tid).status, 60) == COMMITTED)
 
     def end(self, tid: str) -> None:
         """Commit, and ask again while the outcome is unknown, because the machine may be busy."""
