@@ -39,9 +39,10 @@ class Site {
   }
 }
 
+/** The sockets of a process stay open until its last thread has ended. */
 function hasEnded(id: number): boolean {
   try {
-    return /\) Z /.test(readFileSync(`/proc/${id}/stat`, "utf8"));
+    return /^State:\tZ.*^Threads:\t1$/ms.test(readFileSync(`/proc/${id}/status`, "utf8"));
   } catch {
     return true;
   }
@@ -80,7 +81,10 @@ test("a child that is started again makes no empty store", async (context) => {
   process.kill(site.children()[0]!, "SIGKILL");
   await until(() => hasEnded(site.children()[0]!));
   renameSync(site.store, `${site.store}.moved`);
-  await assert.rejects(client.get("n", { deadlineMs: 0 }), { code: "SIDECAR_UNAVAILABLE", message: /holds no store/ });
+  const call = () => client.get("n", { deadlineMs: 0 });
+  // The only attempt of this call may be the one that learns of the connection's end.
+  await assert.rejects(call, { code: "SIDECAR_UNAVAILABLE" });
+  await assert.rejects(call, { code: "SIDECAR_UNAVAILABLE", message: /holds no store/ });
 });
 
 test("the child keeps no process alive, and ends with its parent, also after a kill", async (context) => {
