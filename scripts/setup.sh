@@ -71,7 +71,8 @@ causes_in() {
     fi
     awk '/^failures:$/ { is_failure = 1 } /^test result: / { is_failure = 0 }
         is_failure && / panicked at / { left = 4 } /^(stack backtrace:|note: run with )/ { left = 0 }
-        (left-- > 0 && NF || /^(FAILED|ERROR) /) && shown++ < 40 { print substr($0, 1, 400) }
+        /^E +not ok / { left = 9 } /^  +[A-Za-z]*Error: / { left = 1 }
+        (left-- > 0 && NF || /^(FAILED|ERROR) / || /^[^ ]+\.py:[0-9]+: /) && shown++ < 60 { print substr($0, 1, 400) }
         NF { last[lines++ % 5] = substr($0, 1, 400) }
         END { for (i = lines - 5; !shown && i < lines; i++) if (i >= 0) print last[i % 5] }' "$1"
 }
