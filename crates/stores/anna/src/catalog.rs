@@ -28,6 +28,8 @@ use aft_wire::{Grave, GraveBucket, LogBucket, LogState};
 
 /// Most passes of one search. If entries move during each of them, the caller tries again later.
 const PASSES: usize = 5;
+/// Most buckets of a log that a look at its end reads, one after the other.
+const ROUNDS_AT_ENDS: usize = 3;
 
 /// An outcome that a log or a tombstone holds.
 #[derive(Clone)]
@@ -162,20 +164,25 @@ impl Catalog {
         self.look_in(kv, &places, search).await
     }
 
-    /// Looks in the newest buckets of all logs. Gossip brings a commit before a log scan does.
+    /// Looks in the newest buckets of all logs but `skip`. Gossip brings a commit before a log scan does.
     pub(super) async fn look_at_ends(
         &self,
         kv: &impl KeyValue,
         search: &mut Search,
+        skip: Option<&LogName>,
     ) -> Result<(), StorageError> {
-        if search.missing.is_empty() {
-            return Ok(());
+        let mut read = Vec::new();
+        for _ in 0..ROUNDS_AT_ENDS {
+            // The end of a log has moved if its last bucket was found closed.
+            let mut ends = self.places(|known| BTreeSet::from([known.end()]));
+            ends.retain(|end| skip != Some(&end.0.name.log) && !read.contains(end));
+            if ends.is_empty() || search.missing.is_empty() {
+                break;
+            }
+            self.look_in(kv, &ends, search).await?;
+            read.extend(ends);
         }
-        let places = self.places(|known| {
-            let end = known.closed.last().map_or(known.next, |last| last + 1);
-            BTreeSet::from([end, end + 1])
-        });
-        self.look_in(kv, &places, search).await
+        Ok(())
     }
 
     /// Looks everywhere. An id that is not found was in no confirmed bucket when this call began, or is forgotten.
@@ -333,6 +340,11 @@ impl Known {
             self.entries.retain(|(_, number, _)| *number >= first);
             self.entries_pruned = self.entries.len();
         }
+    }
+
+    /// Number of the bucket behind the last one that was seen closed.
+    fn end(&self) -> u64 {
+        self.closed.last().map_or(self.next, |last| last + 1)
     }
 
     fn advance(&mut self) {

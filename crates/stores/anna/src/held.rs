@@ -164,7 +164,7 @@ impl<K: KeyValue> Proposer<K> {
     async fn find(&self, id: &TransactionId) -> Result<Option<Held>, StorageError> {
         let mut search = Search::of([id.clone()]);
         self.catalog.look(&*self.kv, &mut search).await?;
-        self.catalog.look_at_ends(&*self.kv, &mut search).await?;
+        self.catalog.look_at_ends(&*self.kv, &mut search, None).await?;
         self.catalog.look_everywhere(&*self.kv, &mut search).await?;
         Ok(search.get(id).cloned())
     }

@@ -182,6 +182,7 @@ pub struct AnnaStore<K> {
     /// Held while closed buckets of the log are compacted or reduced.
     compacting: tokio::sync::Mutex<()>,
     sweep_cursor: Mutex<SweepCursor>,
+    last_scan: read::LastScan,
     /// Number of complete scans of all logs so far.
     followed: AtomicU64,
     /// Whether a part of the commit log cannot be read. This part may contain the latest version of any key.
@@ -251,6 +252,7 @@ impl<K: KeyValue> AnnaStore<K> {
             upgrade: Mutex::default(),
             compacting: tokio::sync::Mutex::default(),
             sweep_cursor: Mutex::default(),
+            last_scan: read::LastScan::default(),
             followed: AtomicU64::new(0),
             lacks_commits: AtomicBool::new(false),
             sightings: Mutex::default(),
@@ -312,7 +314,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         self.ensure_readable().await?;
         let skip = (scope == LogScope::Others).then_some(&self.log.name);
         let read::Found { page, is_whole, unpublished } =
-            read::commits_since(&self.proposer, position, skip).await?;
+            read::commits_since(&self.proposer, &self.last_scan, position, skip).await?;
         self.watch(&page.commits, unpublished);
         self.lacks_commits.store(!is_whole, Ordering::Relaxed);
         self.followed.fetch_add(u64::from(page.end), Ordering::Relaxed);

@@ -7,13 +7,15 @@
 //! 3. It deletes the old buckets.
 //!
 //! So a reader compares the starts of all logs before and after a scan. If they are the same, the reader has missed
-//! nothing. Otherwise it reads again.
+//! nothing. Otherwise it reads again. Starts only advance, and a log is gone only when a later one of its node exists. So
+//! the starts after one scan also serve as those before the next one. That matters, because Anna keeps the time of each read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join, try_join_all};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::Held;
@@ -122,14 +124,28 @@ pub(super) struct Found {
     pub(super) unpublished: Vec<(Place, Arc<Commit>)>,
 }
 
+/// The position at the end of the last scan, and the logs as they were then.
+#[derive(Default)]
+pub(super) struct LastScan(Mutex<Option<(LogPosition, Vec<Extent>)>>);
+
+impl LastScan {
+    fn take_if_at(&self, position: &LogPosition) -> Option<Vec<Extent>> {
+        self.0.lock().take_if(|(end, _)| end == position).map(|(_, logs)| logs)
+    }
+}
+
 /// Returns the next commits after a position. `skip` is a log to leave out.
 pub(super) async fn commits_since(
     proposer: &Proposer<impl KeyValue>,
+    last_scan: &LastScan,
     position: &LogPosition,
     skip: Option<&LogName>,
 ) -> Result<Found, StorageError> {
+    let logs = match last_scan.take_if_at(position) {
+        Some(logs) => logs,
+        None => logs(&*proposer.kv).await?,
+    };
     let mut position: Position = position::decode_json(position)?;
-    let logs = logs(&*proposer.kv).await?;
     proposer.catalog.follow(logs.iter());
     let names: Vec<_> = logs.iter().map(|extent| extent.chain.name.log.to_string()).collect();
     // The live entries of removed logs are in other logs now.
@@ -157,6 +173,9 @@ pub(super) async fn commits_since(
     }
     end = end && self::logs(&*proposer.kv).await? == logs;
     let next = position::encode_json(&position)?;
+    if end {
+        *last_scan.0.lock() = Some((next.clone(), logs));
+    }
     let mut seen = position.logs.values().flat_map(|cursor| cursor.unfinished.values());
     let is_whole = seen.all(|seen| seen.damaged == 0);
     let News { commits, unpublished, damaged, .. } = news;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+mod accesses;
 mod adoption;
 mod contest;
 mod damage;
@@ -27,12 +28,14 @@ struct Objects {
     /// The store performs writes of names with this prefix, but does not confirm them. With an empty prefix, a replica is dead.
     unconfirmed: Mutex<Option<&'static str>>,
     puts: Mutex<Vec<String>>,
+    gets: Mutex<Vec<String>>,
 }
 
 #[async_trait]
 impl KeyValue for Objects {
     async fn get(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
         tokio::task::yield_now().await;
+        self.gets.lock().push(key.to_owned());
         Ok(read(&self.map.lock(), key))
     }
 

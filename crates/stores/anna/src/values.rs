@@ -50,7 +50,8 @@ impl<K: KeyValue> AnnaStore<K> {
         may_be_held.retain(|version| !found.contains_key(*version));
         let mut search = Search::of(may_be_held.iter().map(|one| one.writer.transaction_id()));
         catalog.look(kv, &mut search).await?;
-        catalog.look_at_ends(kv, &mut search).await?;
+        // The end of this incarnation's log is in memory.
+        catalog.look_at_ends(kv, &mut search, Some(&self.log.name)).await?;
         catalog.look_everywhere(kv, &mut search).await?;
         let mut left = Vec::new();
         for version in may_be_held {

@@ -8,7 +8,7 @@ use aft_storage::remains;
 const MS: u64 = 1_000_000;
 
 /// The first attempt at the generated id with this number. It writes one of ten keys.
-fn generated(number: u64) -> CommitBatch {
+pub(super) fn generated(number: u64) -> CommitBatch {
     let at = (number + 1) * MS;
     let writer = aft_core::IdSource::new(number).first_attempt(at);
     let (key, value) = (format!("k{}", number % 10), Bytes::from(format!("value {number}")));
