@@ -208,6 +208,21 @@ async fn a_repetition_that_loses_its_script_brings_no_collected_value_back() {
     assert_eq!(answered(async || pair.direct.versions(&wanted).await).await, [None]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repetition_in_a_cluster_brings_no_collected_value_back() {
+    let server = RedisServer::start_cluster(&[]);
+    let store = open(options(&server.url())).await;
+    let (old, new) = (batch("old", 2, 1), batch("new", 1, 2));
+    for batch in [&old, &new] {
+        commit(&store, batch).await;
+    }
+    store.collect(&superseded(&old, &new)).await.expect("collecting");
+
+    assert_eq!(decided(&store, &old).await, Outcome::Committed(old.commit.clone()));
+    let wanted = [(old.commit.keys[0].key.clone(), old.commit.version.clone())];
+    assert_eq!(answered(async || store.versions(&wanted).await).await, [None]);
+}
+
 /// Ephemeral sidecars have no sweep.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_collector_finds_the_record_that_an_interrupted_collection_has_left() {

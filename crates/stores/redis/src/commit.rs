@@ -13,6 +13,7 @@
 //!   ABORTED the outcome of the id, because an earlier request of this process for the same commit may have taken effect,
 //!   or may still do so.
 //! - A repetition writes the versions only if the id has no outcome. They may have been collected since the first copy.
+//!   In a cluster, where no script reaches both, the store looks the outcome up first.
 
 use std::sync::atomic::Ordering;
 
@@ -125,6 +126,12 @@ impl RedisStore {
         let versions = names.iter().zip(commit.keys.iter().zip(values));
         let timestamp = commit.version.timestamp.0;
         let may_be_repeated = self.newest_sent.fetch_max(timestamp, Ordering::Relaxed) >= timestamp;
+        if may_be_repeated
+            && !is_single
+            && let Some(stored) = self.stored_outcome(id).await?
+        {
+            return Ok(stored);
+        }
         let repeatable = |write: Command| match self.only_partition().filter(|_| is_single) {
             Some(only) if may_be_repeated => {
                 write.of_commit(&only.outcomes, id.as_str()).repetition()
