@@ -1,0 +1,109 @@
+"""How many instructions and system calls a sidecar needs for the transactions of docs/performance.md.
+
+All threads count. Upkeep runs by the clock, so each test takes the cheapest of several turns.
+"""
+
+import contextlib
+import re
+import subprocess
+
+import aft
+import pytest
+
+from daemon import BINARY, until
+from published import (
+    KEYS,
+    chain,
+    in_batches,
+    one_by_one,
+    options_for,
+    options_for_two_nodes,
+    transfer,
+    transfer_under_an_id,
+)
+
+TURNS, IN_A_TURN = 4, 30
+#: For one transaction, with its upkeep: thousands of instructions of a debug build, and system calls.
+USUAL = {
+    "paper": (800, 24),
+    "paper-batch": (680, 16),
+    "transfer": (780, 20),
+    "postgres": (820, 29),
+    "embedded": (570, 16),
+    "chain": (1030, 29),
+}
+#: A busy machine adds upkeep to each turn, and another compiler makes other code.
+MARGIN = 1.5
+
+
+class Instructions:
+    def __init__(self, place):
+        self.file, self.dumps = place / "profile", 0
+        # Valgrind would take long to read the debug information.
+        self.program = place / "stripped"
+        subprocess.run(["strip", "-o", self.program, BINARY], check=True)
+        self.command = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no"]
+        self.command += [f"--callgrind-out-file={self.file}", f"--vgdb-prefix={place}/vgdb"]
+
+    def tell(self, daemon, *words):
+        # Without a forced wake-up, which needs ptrace: the sidecar's upkeep wakes it each second.
+        command = ["vgdb", self.command[-1], "--max-invoke-ms=0", f"--pid={daemon.process.pid}", *words]
+        subprocess.run(command, check=True, capture_output=True)
+
+    def since_last_call(self, daemon, _client):
+        if not self.dumps:
+            self.tell(daemon, "instrumentation", "on")
+        self.tell(daemon, "dump")
+        self.dumps += 1
+        dump = self.file.with_suffix(f".{self.dumps}")
+        found = until(lambda: dump.exists() and re.search(r"totals: (\d+)\n", dump.read_text()), 120)
+        return int(found[1]) / 1000
+
+
+class SystemCalls:
+    #: Most machines read their clocks without a call. The other two depend on how threads meet.
+    IGNORED = frozenset(["clock_gettime", "futex", "sched_yield"])
+
+    def __init__(self, place):
+        self.file, self.marks, self.program = place / "trace", 0, BINARY
+        self.command = ["strace", "-D", "-f", "-s", "300", "-o", str(self.file)]
+
+    def since_last_call(self, _daemon, client):
+        self.marks += 1
+        mark = f"MARK-{self.marks}-"
+        client.get(mark)
+        until(lambda: mark in self.file.read_text(), 120)
+        turn = self.file.read_text().split(mark)[0].split("MARK-")[-1]
+        names = re.findall(r"^\d+ +(\w+)\(", turn, re.MULTILINE)
+        return sum(name not in self.IGNORED for name in names)
+
+
+def prepared(row, stores, place, start, stack):
+    """Give the options of the measured sidecar, and what its client does."""
+    if row == "embedded":
+        return [], lambda client: client.run(transfer, isolation="update-atomic")
+    if row == "chain":
+        of_first, of_second = options_for_two_nodes(stores, place)
+        first = stack.enter_context(aft.Client(start(*of_first, name="first").ipc))
+        return of_second, lambda client: chain(first, client)
+    function = {"paper": one_by_one, "paper-batch": in_batches}.get(row)
+    options = options_for(stores, "postgres" if row == "postgres" else "redis")
+    return options, (lambda client: client.run(function)) if function else transfer_under_an_id
+
+
+@pytest.mark.parametrize("kind", [Instructions, SystemCalls])
+@pytest.mark.parametrize("row", USUAL)
+def test_a_transaction_costs_no_more_than_usual(row, kind, launch, start, stores, place):
+    meter, counts = kind(place), []
+    with contextlib.ExitStack() as stack:
+        options, work = prepared(row, stores, place, start, stack)
+        daemon = launch(*options, on=meter.command, program=str(meter.program)).wait_until_ready()
+        client = stack.enter_context(aft.Client(daemon.ipc, deadline=120))
+        client.put_many(KEYS)
+        meter.since_last_call(daemon, client)
+        for _ in range(TURNS):
+            for _ in range(IN_A_TURN):
+                work(client)
+            counts.append(meter.since_last_call(daemon, client) / IN_A_TURN)
+    usual = USUAL[row][kind is SystemCalls]
+    assert usual / 4 < min(counts) <= usual * MARGIN, counts
