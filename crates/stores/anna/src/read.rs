@@ -141,10 +141,23 @@ pub(super) async fn commits_since(
     position: &LogPosition,
     skip: Option<&LogName>,
 ) -> Result<Found, StorageError> {
-    let logs = match last_scan.take_if_at(position) {
-        Some(logs) => logs,
-        None => logs(&*proposer.kv).await?,
-    };
+    if let Some(logs) = last_scan.take_if_at(position) {
+        let found = read_page(proposer, last_scan, logs, position, skip).await?;
+        // Otherwise the list was outdated, and the page has nothing.
+        if found.page.end || found.page.next != *position {
+            return Ok(found);
+        }
+    }
+    read_page(proposer, last_scan, logs(&*proposer.kv).await?, position, skip).await
+}
+
+async fn read_page(
+    proposer: &Proposer<impl KeyValue>,
+    last_scan: &LastScan,
+    logs: Vec<Extent>,
+    position: &LogPosition,
+    skip: Option<&LogName>,
+) -> Result<Found, StorageError> {
     let mut position: Position = position::decode_json(position)?;
     proposer.catalog.follow(logs.iter());
     let names: Vec<_> = logs.iter().map(|extent| extent.chain.name.log.to_string()).collect();
@@ -229,10 +242,9 @@ pub(super) async fn logs_of(
     kv: &impl KeyValue,
     node: &str,
 ) -> Result<(Vec<LogName>, NodeLogs), StorageError> {
-    let name = names::incarnations(node);
-    let (incarnations, about) = try_join(kv.get_newest(&name), node_logs(kv, node)).await?;
-    let mut incarnations = string_set(incarnations)?;
-    let (_, about) = about;
+    // In this order, the successor of each log that is gone is among the incarnations.
+    let (_, about) = node_logs(kv, node).await?;
+    let mut incarnations = string_set(kv.get_newest(&names::incarnations(node)).await?)?;
     incarnations.retain(|one| !about.gone.contains(one));
     let log = |incarnation| LogName { node: node.to_owned(), incarnation };
     Ok((incarnations.into_iter().map(log).collect(), about))
@@ -286,7 +298,7 @@ async fn advance(
         return Ok(false);
     }
     cursor.next = cursor.next.max(last.map_or(0, |last| last + 1));
-    Ok(cursor.next < was_next + PAGE_BUCKETS as u64)
+    Ok(cursor.next < was_next + PAGE_BUCKETS as u64 && extent.after_gap(cursor.next).is_none())
 }
 
 /// Reads the buckets with these numbers and returns the part of each that the reader has not received before. The entry

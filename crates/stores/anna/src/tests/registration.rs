@@ -53,6 +53,13 @@ async fn what_was_committed_after_a_loss_is_found_behind_any_number_of_lost_buck
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_scan_ends_at_lost_buckets_behind_some_that_have_survived() {
+    let number = |name: &str| name.strip_prefix("aft~l~127.0.0.1~1~")?.parse::<u64>().ok();
+    let lost = |name: &str| name.starts_with("aft~a~") || number(name).is_some_and(|at| at >= 4);
+    assert_eq!(log_after(&Arc::default(), lost).await.len(), 4 + 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_only_seems_to_be_lost_is_read_as_a_whole() {
     // Replicas that restart empty can cause this.
     let seen = log_after(&Arc::default(), |name| name.starts_with("aft~a~")).await;
