@@ -127,8 +127,9 @@ def test_a_restart_of_redis_without_its_data_is_noticed(stores: Stores, ephemera
     redis.kill()
     redis.start()
     assert client.run(lambda txn: txn.get("stock")).value is None
-    client.put("stock", b"new")
-    assert client.get("stock") == b"new"
+    # The sidecar may notice the restart only now, and then refuses what is under way.
+    client.run(lambda txn: txn.put("stock", b"new"))
+    assert client.run(lambda txn: txn.get("stock")).value == b"new"
 
 
 def test_only_the_socket_call_is_open_and_a_hand_over_is_refused(start: Start) -> None:

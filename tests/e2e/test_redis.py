@@ -250,8 +250,8 @@ def test_a_server_that_begins_to_lose_data(
         assert readiness(accepting) == (True, "ok")
         redis.cli(*end)
         until(lambda: readiness(daemon) == (True, "ok"))
-        raw.write({"k": b"after"})
-        assert raw.get("k") == {"k": b"after"}
+        until(lambda: raw.try_write({"k": b"after"}), 60)
+        assert until(lambda: raw.try_get(["k"])) == {"k": b"after"}
     daemon.wait_for_log("commits are safe again")
     assert daemon.logged().count("commits are refused") == 1
     assert daemon.logged().count("commits are safe again") == 1
@@ -316,7 +316,7 @@ def test_a_master_that_sentinels_watch(
         master.kill()
         until(lambda: "role:master" in replica.cli("INFO", "replication"), 30)
         until(lambda: raw.try_write({"after": b"v"}), 60)
-        assert raw.get(["before", "after"]) == {"before": b"v", "after": b"v"}
+        assert until(lambda: raw.try_get(["before", "after"])) == {"before": b"v", "after": b"v"}
     assert replica.cli("ZCARD", "aft:{0}:log") == "2"
 
 

@@ -36,14 +36,15 @@ class Traced:
     def costs(self, work):
         """The messages and the syncs for one call of `work`. Gets mark the turns in the trace."""
         work()
-        for _ in range(TURNS):
-            self.client.get("MARK")
+        for turn in range(TURNS):
+            self.client.get(f"MARK-{turn}-")
             for _ in range(IN_A_TURN):
                 work()
         self.client.get("MARK-END")
         until(lambda: "MARK-END" in self.trace.read_text())
-        turns = [turn for turn in re.split(".*MARK.*", self.trace.read_text())[1:-1] if len(turn) > 999]
-        assert len(turns) == TURNS
+        # The request and its reply both have the mark.
+        trace = self.trace.read_text()
+        turns = [trace.split(f"MARK-{turn}-")[-1].split("MARK-")[0] for turn in range(TURNS)]
         return [
             min(len(re.findall(rf"^\d+ +({names})\(", turn, re.MULTILINE)) for turn in turns) / IN_A_TURN
             for names in ("writev|sendto", "fdatasync")

@@ -128,6 +128,13 @@ class Raw:
         answer = self.get_response([keys] if isinstance(keys, str) else keys, tid)
         return {item.key: value_of(item, answer.detail) for item in answer.tuples}
 
+    def try_get(self, keys: Sequence[str]) -> dict[str, bytes | None] | None:
+        """None if the read has failed, as it does when the sidecar notices a new server meanwhile."""
+        try:
+            return self.get(keys)
+        except Failed:
+            return None
+
     def put_response(self, values: Mapping[str, bytes], tid: str | None = None) -> anna.KeyResponse:
         request = self.request("put", tid)
         for key, value in values.items():
