@@ -176,6 +176,17 @@ impl World<'_> {
         self.history.lost.iter().any(|lost| self.is_ahead(lost.commit.version.timestamp))
     }
 
+    /// Whether a node has been told of such a commit that does not exist, and the store has not refuted it yet. If the commit
+    /// existed, it would hide a write below it. The check for leaks demands that the node drops it in the end.
+    fn is_announced_ahead(&self, number: usize) -> bool {
+        let Some(node) = &self.sites[number].node else { return false };
+        let mut ahead = self.forged.iter().filter(|one| self.is_ahead(one.version.timestamp));
+        ahead.any(|forged| {
+            let mut known = forged.keys.iter().flat_map(|one| node.known_versions(&one.key, 1));
+            known.any(|known| known.commit.version == forged.version)
+        })
+    }
+
     fn is_ahead(&self, timestamp: Timestamp) -> bool {
         timestamp.0 > self.right_ns() + RIGHT_NS.unsigned_abs()
     }
@@ -192,7 +203,10 @@ impl World<'_> {
         let others = self.sites.iter().enumerate().filter(|(site, _)| *site != number);
         let wrong = others.filter(|(_, site)| !site.clock.is_right(elapsed)).count();
         // A commit that is ahead of all right clocks can stop transactions that touch its keys.
-        let may_be_ahead = is_ahead && (self.is_anything_ahead() || self.was_anything_ahead());
+        let may_be_ahead = is_ahead
+            && (self.is_anything_ahead()
+                || self.was_anything_ahead()
+                || self.is_announced_ahead(number));
         if self.sites[number].clock.is_right(elapsed) && wrong == 0 && !may_be_ahead {
             self.broken(ABLE, format!("node {}: {why}", number + 1));
         }
