@@ -6,6 +6,9 @@ connection can occupy them while a server is stopped.
 
 from __future__ import annotations
 
+import collections
+import fcntl
+import functools
 import itertools
 import os
 import socket
@@ -28,11 +31,14 @@ _offsets = itertools.count(500 + _run % 80 * 100 + 3 * _process, 3 * _processes)
 _anna_offsets = itertools.cycle(
     55_000 + _process % 4 * 1_000 + half + place for half in (0, 500) for place in range(0, 50, 5)
 )
+#: The ports that this process has claimed last. By the time that one leaves, its test has ended.
+_claimed: collections.deque[int] = collections.deque()
+_CLAIMED_MAX = 300
 
 
 def free_port() -> int:
     """A free port on the loopback address."""
-    return next(port for port in _ports if _is_free(port))
+    return next(port for port in _ports if _is_free(port) and _claim([port]))
 
 
 def free_offset() -> str:
@@ -40,13 +46,34 @@ def free_offset() -> str:
     ports.
     """
     free = (n for n in _offsets if all(_is_free(port + n) for port in _NODE_PORTS))
-    return str(next(free))
+    return str(next(n for n in free if _claim([port + n for port in _NODE_PORTS])))
 
 
 def free_anna_offset() -> str:
     """A port offset for `aft anna-server` with up to five threads. No node has one of its ports."""
     offsets = itertools.islice(_anna_offsets, 20)
     return str(next(n for n in offsets if all(_is_free(port + n) for port in _ANNA_PORTS)))
+
+
+@functools.cache
+def _claims() -> int:
+    """A file with a lock on the byte of each claimed port, for all processes of this run."""
+    if run := os.environ.get("PYTEST_XDIST_TESTRUNUID"):
+        return os.open(f"/tmp/aft-e2e-ports-{run}", os.O_RDWR | os.O_CREAT, 0o600)
+    return os.memfd_create("ports")
+
+
+def _claim(ports: list[int]) -> bool:
+    """Keep other processes from ports that nothing listens on yet. Two offsets can share a port."""
+    for port in ports:
+        try:
+            fcntl.lockf(_claims(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+        except BlockingIOError:
+            return False
+        _claimed.append(port)
+        if len(_claimed) > _CLAIMED_MAX and (oldest := _claimed.popleft()) not in _claimed:
+            fcntl.lockf(_claims(), fcntl.LOCK_UN, 1, oldest)
+    return True
 
 
 def _is_free(port: int) -> bool:
