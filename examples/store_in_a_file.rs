@@ -77,6 +77,13 @@ impl FileStore {
     }
 }
 
+impl Drop for State {
+    fn drop(&mut self) {
+        // A child that another thread starts shares the open file for a moment, and would keep the lock.
+        let _ = self.file.unlock();
+    }
+}
+
 impl State {
     /// Reads all entries of the file. If a crash left an incomplete last entry, the store removes this entry: its
     /// commit was never acknowledged.
