@@ -14,6 +14,7 @@ use crate::common::redis_faults::{Fate, FaultyRedis, Rule};
 use crate::storage_redis::{
     answered, assert_committed, batch, commit, log_of, open, options, sweep, until,
 };
+use crate::storage_redis_garbage::superseded;
 use aft_core::{Commit, KeyRange, Outcome, Timestamp, TransactionId};
 use aft_storage::{
     CommitBatch, Garbage, KeyPage, LogPosition, LogScope, Share, Storage, StorageError, Superseded,
@@ -186,14 +187,6 @@ async fn a_failed_repetition_deletes_no_value_of_a_commit() {
     }
 }
 
-fn superseded(old: &CommitBatch, new: &CommitBatch) -> Garbage {
-    let key = new.commit.keys[0].key.clone();
-    let (commit, keys) = (old.commit.clone(), vec![key.clone()]);
-    let deletes_record = old.commit.keys.len() == 1;
-    let superseded = vec![Superseded { commit, keys, deletes_record }];
-    Garbage { superseded, newest: vec![(key, new.commit.clone())] }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repetition_that_loses_its_script_brings_no_collected_value_back() {
     let pair = Pair::start(|options| options).await;
@@ -206,21 +199,6 @@ async fn a_repetition_that_loses_its_script_brings_no_collected_value_back() {
     pair.store.commit(old.clone()).await.expect_err("no script arrives");
     let wanted = [(old.commit.keys[0].key.clone(), old.commit.version.clone())];
     assert_eq!(answered(async || pair.direct.versions(&wanted).await).await, [None]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_repetition_in_a_cluster_brings_no_collected_value_back() {
-    let server = RedisServer::start_cluster(&[]);
-    let store = open(options(&server.url())).await;
-    let (old, new) = (batch("old", 2, 1), batch("new", 1, 2));
-    for batch in [&old, &new] {
-        commit(&store, batch).await;
-    }
-    store.collect(&superseded(&old, &new)).await.expect("collecting");
-
-    assert_eq!(decided(&store, &old).await, Outcome::Committed(old.commit.clone()));
-    let wanted = [(old.commit.keys[0].key.clone(), old.commit.version.clone())];
-    assert_eq!(answered(async || store.versions(&wanted).await).await, [None]);
 }
 
 /// Ephemeral sidecars have no sweep.

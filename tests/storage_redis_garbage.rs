@@ -5,8 +5,32 @@ use crate::storage_redis::{
     answered, assert_committed, batch, commit, log_of, open, options, sweep,
 };
 use aft_core::Outcome;
-use aft_storage::{Garbage, Storage, Superseded};
+use aft_storage::{CommitBatch, Garbage, Storage, Superseded};
 use aft_store_redis::RedisOptions;
+
+pub(crate) fn superseded(old: &CommitBatch, new: &CommitBatch) -> Garbage {
+    let key = new.commit.keys[0].key.clone();
+    let (commit, keys) = (old.commit.clone(), vec![key.clone()]);
+    let deletes_record = old.commit.keys.len() == 1;
+    let superseded = vec![Superseded { commit, keys, deletes_record }];
+    Garbage { superseded, newest: vec![(key, new.commit.clone())] }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repetition_in_a_cluster_brings_no_collected_value_back() {
+    let server = RedisServer::start_cluster(&[]);
+    let store = open(options(&server.url())).await;
+    let (old, new) = (batch("old", 2, 1), batch("new", 1, 2));
+    for batch in [&old, &new] {
+        commit(&store, batch).await;
+    }
+    store.collect(&superseded(&old, &new)).await.expect("collecting");
+
+    let repeated = answered(async || store.commit(old.clone()).await).await;
+    assert_eq!(repeated, Outcome::Committed(old.commit.clone()));
+    let wanted = [(old.commit.keys[0].key.clone(), old.commit.version.clone())];
+    assert_eq!(answered(async || store.versions(&wanted).await).await, [None]);
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_superseded_by_a_commit_that_the_server_lost_stays() {
