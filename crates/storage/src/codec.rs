@@ -49,12 +49,12 @@ pub fn check(batch: &CommitBatch) -> Result<(), StorageError> {
 /// The name of a version in a store with string keys. The name is unambiguous when it is parsed from its right end: a
 /// user key may contain slashes, but a timestamp and an attempt id contain none.
 pub fn version_name(key: &Key, version: &Version) -> String {
-    format!("{VERSIONS}{key}{}", version_suffix(version))
+    [VERSIONS, key.as_str(), &version_suffix(version)].concat()
 }
 
 /// The part of a version's name that follows the key.
 pub fn version_suffix(version: &Version) -> String {
-    format!("/{}/{}", version.timestamp.0, version.writer)
+    ["/", itoa::Buffer::new().format(version.timestamp.0), "/", version.writer.as_str()].concat()
 }
 
 /// Encodes the versions of one commit. The encoder reuses the common fields and the buffer, because one thread encodes

@@ -38,7 +38,9 @@ const NONCE_DIGITS: usize = 16;
 /// transaction id that only looks like one. Clients compute them, too: see `docs/api.md`.
 fn checked_nonce(random: u32) -> String {
     let check = random.wrapping_mul(0x9E37_79B1).wrapping_add(0xAF7A_77E5);
-    format!("{random:08x}{check:08x}")
+    let bits = u64::from(random) << 32 | u64::from(check);
+    let digit = |place| char::from(b"0123456789abcdef"[(bits >> (4 * place)) as usize % 16]);
+    (0..NONCE_DIGITS).rev().map(digit).collect()
 }
 
 /// Replaces the last 16 bits of a UUID by bits that follow from the others. Stored data rely on this function.
@@ -87,7 +89,8 @@ impl TransactionId {
     /// Generates an id as a sidecar does: a UUID of version 7 that ends in 16 check bits.
     pub fn generate(wall_ns: u64, random: [u8; 10]) -> Self {
         let uuid = uuid::Builder::from_unix_timestamp_millis(wall_ns / 1_000_000, &random);
-        Self(with_check_bits(uuid.into_uuid()).to_string().into())
+        let uuid = with_check_bits(uuid.into_uuid()).hyphenated();
+        Self(Arc::from(&*uuid.encode_lower(&mut Uuid::encode_buffer())))
     }
 
     /// Whether the id has the form of [`generate`](Self::generate). A store may keep such ids in another way than the ids
@@ -130,8 +133,10 @@ impl TransactionId {
 
     /// The name of the id: at most [`NAME_BYTES_MAX`] letters, digits, '_', ':', '-' and '='.
     pub fn as_str(&self) -> &str {
-        // From the end, where the short nonce is. An attempt id has one dot at most.
-        let dot = self.0.bytes().rposition(|byte| byte == b'.');
+        // An attempt id has one dot at most, and most nonces have the same length.
+        let bytes = self.0.as_bytes();
+        let usual = bytes.len().checked_sub(NONCE_DIGITS + 1).filter(|at| bytes[*at] == b'.');
+        let dot = usual.or_else(|| bytes.iter().rposition(|byte| *byte == b'.'));
         dot.and_then(|dot| self.0.get(..dot)).unwrap_or(&self.0)
     }
 
@@ -199,7 +204,7 @@ impl AttemptId {
 
     /// The first attempt at an id, in the process that generated the id.
     pub fn first(base: &TransactionId) -> Self {
-        Self(format!("{base}.{FIRST}").into())
+        Self([base.as_str(), ".", FIRST].concat().into())
     }
 
     /// Stands for a question about the outcome of an id, where nodes need the name of an attempt. No such attempt runs.
@@ -316,7 +321,7 @@ impl IdSource {
         let [a, b, c, d, ..] = self.random.u64(..).to_be_bytes();
         // Zero marks a first attempt.
         let random = u32::from_be_bytes([a, b, c, d]).max(1);
-        AttemptId(format!("{base}.{}", checked_nonce(random)).into())
+        AttemptId([base.as_str(), ".", &checked_nonce(random)].concat().into())
     }
 }
 

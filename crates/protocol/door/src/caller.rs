@@ -138,7 +138,7 @@ pub(crate) fn read_only() -> Failure {
 /// The name of an id with the nonce of an attempt, if the attempt has one.
 pub(crate) fn with_nonce(name: &str, attempt: &AttemptId) -> String {
     match attempt.as_str().split_once('.') {
-        Some((_, nonce)) => format!("{name}.{nonce}"),
+        Some((_, nonce)) => [name, ".", nonce].concat(),
         None => name.to_owned(),
     }
 }

@@ -143,6 +143,10 @@ impl Once {
     fn check_late_id(&self, attempt: &Attempt) -> Result<(), Failure> {
         let Some(id) = self.chosen_id() else { return Ok(()) };
         let name = attempt.name.as_str();
+        // The chain would compute a successor, which takes a hash, before it gives its first id.
+        if id == name {
+            return Ok(());
+        }
         let chain = std::iter::successors(Some(id.to_owned()), |id| Some(ids::successor(id)));
         let is_its_id = |id: String| id == name || name_of(&id).is_ok_and(|id| id == attempt.name);
         if chain.take(SUCCESSORS_MAX).any(is_its_id) {

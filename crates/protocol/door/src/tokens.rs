@@ -14,7 +14,7 @@ const TOKEN_BYTES_MAX: usize = 4 * NAME_BYTES_MAX;
 
 /// The bytes of a token in the reply to a commit.
 pub fn encode(token: &SessionToken) -> Vec<u8> {
-    let (id, timestamp) = (token.attempt.to_string(), token.at.0);
+    let (id, timestamp) = (token.attempt.as_str().to_owned(), token.at.0);
     let mut message = CommitToken { id, timestamp, ..CommitToken::default() };
     if let Some((origin, number)) = &token.place {
         message.node = origin.node.to_string();

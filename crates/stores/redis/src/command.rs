@@ -64,7 +64,7 @@ impl Command {
     /// Adds an argument that is a number.
     #[must_use]
     pub fn number(self, number: u64) -> Self {
-        self.arg(number.to_string())
+        self.arg(itoa::Buffer::new().format(number))
     }
 
     /// Adds several arguments.

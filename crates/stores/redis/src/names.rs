@@ -154,12 +154,14 @@ impl Names {
 
 /// A latest version as stored. The order of these texts is the order of the versions.
 pub(super) fn latest_version(version: &Version) -> String {
-    format!("{}/{}", time(version.timestamp), version.writer)
+    [&time(version.timestamp), "/", version.writer.as_str()].concat()
 }
 
 /// A timestamp as 20 digits. The order of these texts is the order of the timestamps.
 pub(super) fn time(timestamp: Timestamp) -> String {
-    format!("{:020}", timestamp.0)
+    let mut digits = itoa::Buffer::new();
+    let digits = digits.format(timestamp.0);
+    [&"00000000000000000000"[digits.len()..], digits].concat()
 }
 
 /// Decodes a stored latest version.

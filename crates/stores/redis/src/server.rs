@@ -199,9 +199,11 @@ impl Server {
             }
             (reply, _) => reply?,
         };
+        if !waits {
+            return Ok(reply);
+        }
         let (wanted, within) = (self.options.wait, self.options.wait_within);
         let why = match next().and_then(u64::of) {
-            _ if !waits => return Ok(reply),
             Ok(acks) if acks >= wanted as u64 => return Ok(reply),
             Ok(acks) => {
                 format!("only {acks} of {wanted} replicas confirmed the write within {within:?}")
