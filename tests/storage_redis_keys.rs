@@ -264,6 +264,30 @@ fn calls(server: &RedisServer, command: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn guarded_commits_in_a_row_do_not_read_the_log() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let creating = |name: &str, at| {
+        guarded(of_keys(&format!("{name}{at}.x"), &[name.to_owned()], at), &[name], vec![])
+    };
+    commit(&store, &creating("a", 10)).await;
+    let before = ["zrangebyscore", "hmget"].map(|command| calls(&server, command));
+    let second = creating("b", 20);
+    commit(&store, &second).await;
+    let after = ["zrangebyscore", "hmget"].map(|command| calls(&server, command));
+    assert_eq!(after, [before[0], before[1] + 1]);
+
+    assert_eq!(floor_of(&store, "b", 19).await, Some(20));
+    let conflict = StorageError::Conflict(vec![second.commit.clone()]);
+    assert_eq!(store.commit(creating("b", 30)).await, Err(conflict));
+    let unguarded = of_keys("plain.x", &["c".to_owned()], 40);
+    commit(&store, &unguarded).await;
+    let conflict = StorageError::Conflict(vec![unguarded.commit.clone()]);
+    assert_eq!(store.commit(creating("c", 50)).await, Err(conflict));
+    assert_eq!(all_keys(&store).await, ["a", "b", "c"].map(key));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_range_of_many_deleted_keys_is_checked_in_small_steps() {
     let server = RedisServer::start(&[]);
     let store = open(options(&server.url())).await;

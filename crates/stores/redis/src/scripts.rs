@@ -68,22 +68,25 @@ impl Script {
     pub fn text(self) -> &'static str {
         match self {
             Self::Commit => concat!(
+                include_str!("lua/decide.lua"),
+                include_str!("lua/usual_commit.lua"),
                 include_str!("lua/late.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
-                include_str!("lua/decide.lua"),
                 include_str!("lua/names.lua"),
                 include_str!("lua/rewritten.lua"),
                 include_str!("lua/commit.lua")
             ),
             Self::Guarded => concat!(
+                include_str!("lua/decide.lua"),
+                include_str!("lua/raise.lua"),
+                include_str!("lua/index_last.lua"),
+                include_str!("lua/usual_guarded.lua"),
                 include_str!("lua/late.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
-                include_str!("lua/decide.lua"),
-                include_str!("lua/raise.lua"),
                 include_str!("lua/names.lua"),
                 include_str!("lua/index.lua"),
                 include_str!("lua/range.lua"),

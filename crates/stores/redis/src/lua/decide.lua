@@ -1,5 +1,5 @@
--- Stores a commit as the outcome of its id, with a log entry, and returns the id and the entry's number. `versions` is the
--- place in KEYS of the first version that must exist.
+-- Stores a commit as the outcome of its id, with a log entry, and returns the id and the entry's number as a text.
+-- `versions` is the place in KEYS of the first version that must exist.
 --
 -- The deciding write is the last one. If a script fails (a missing permission, a key of another type), Redis
 -- does not undo the writes that the script has made. So an error must mean that nothing was decided. If the
@@ -17,8 +17,8 @@ local function decide(versions)
             return redis.error_reply('UNWRITTEN the versions of the commit are not there')
         end
     end
-    local number = redis.call('INCR', KEYS[3])
-    if number == 1 then
+    local number = string.format('%.0f', redis.call('INCR', KEYS[3]))
+    if number == '1' then
         number = ARGV[4]
         redis.call('SET', KEYS[3], number)
     end
