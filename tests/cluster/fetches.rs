@@ -88,3 +88,22 @@ fn gets_wait_until_the_budget_has_room_for_them() {
         assert_eq!(cluster.values(get), Ok(vec![some(VALUE)]));
     }
 }
+
+#[test]
+fn overwritten_values_leave_the_cache_and_stay_readable() {
+    let cache_bytes_max = 1 << 20;
+    let mut cluster = Cluster::with(1, NodeConfig { cache_bytes_max, ..NodeConfig::default() });
+    let value = |round: usize| format!("{round:4096}");
+    cluster.write(0, &[("a", &value(0)), ("b", &value(0))]);
+    let reader = cluster.begin(0);
+    assert_eq!(cluster.get(0, &reader, &["a"]), Ok(vec![some(&value(0))]));
+    for round in 1..=100 {
+        cluster.write(0, &[("a", &value(round)), ("b", &value(round))]);
+    }
+    let cached = cluster.status(0).cached_bytes;
+    assert!((cache_bytes_max / 16..cache_bytes_max / 12).contains(&cached), "{cached}");
+    assert_eq!(cluster.get(0, &reader, &["b"]), Ok(vec![some(&value(0))]));
+    let later = cluster.begin(0);
+    cluster.holds_store = true;
+    assert_eq!(cluster.get(0, &later, &["b"]), Ok(vec![some(&value(100))]));
+}

@@ -269,6 +269,12 @@ impl VersionIndex {
         self.keys.get(key)?.commits.iter().rev().find(|commit| commit.version == *version)
     }
 
+    /// The known version of `key` that comes last before `version`.
+    pub fn before(&self, key: &Key, version: &Version) -> Option<&Version> {
+        let versions = self.keys.get(key)?.commits.iter().map(|commit| &commit.version);
+        versions.rev().find(|known| *known < version)
+    }
+
     /// Whether the index knows this version of `key`.
     pub fn has_at(&self, key: &Key, version: &Version) -> bool {
         self.at(key, version).is_some()

@@ -13,6 +13,15 @@ impl Replication {
         self.index.take_superseded()
     }
 
+    /// Lets the cache drop the values that a commit has overwritten before it drops others.
+    pub(crate) fn note_overwritten_by(&mut self, commit: &Commit) {
+        for key in commit.keys.iter().map(|written| &written.key) {
+            if let Some(older) = self.index.before(key, &commit.version) {
+                self.values.note_overwritten(key, older);
+            }
+        }
+    }
+
     /// Drops the versions of a key that are older than `by`, at most `versions_max` of them. Returns the commits of the
     /// dropped versions.
     pub(crate) fn drop_superseded(

@@ -1,5 +1,6 @@
 //! The value cache: values of committed versions, which never change.
 
+use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
@@ -15,6 +16,10 @@ const ENTRY_OVERHEAD_BYTES: usize = 160;
 const KEYS_TOLD_MAX: usize = 1 << 16;
 /// Assumed size of a value in bytes. It sets the initial size of the cache's tables.
 const TYPICAL_VALUE_BYTES: usize = 4096;
+/// The values that this node has overwritten take at most one in this many bytes of the cache.
+const OVERWRITTEN_SHARE: u64 = 16;
+/// Most overwritten values that are listed. Smaller values than this allows would cost more in the list than they free.
+const OVERWRITTEN_MAX: u64 = 16_384;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Slot(Key, Version);
@@ -39,13 +44,21 @@ struct ByBytes;
 
 impl Weighter<Slot, Bytes> for ByBytes {
     fn weight(&self, slot: &Slot, value: &Bytes) -> u64 {
-        (slot.0.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES) as u64
+        weight(&slot.0, value)
     }
+}
+
+fn weight(key: &Key, value: &Bytes) -> u64 {
+    (key.as_str().len() + value.len() + ENTRY_OVERHEAD_BYTES) as u64
 }
 
 /// The value cache, bounded in bytes.
 pub(crate) struct Values {
     cache: Cache<Slot, Bytes, ByBytes, FixedState>,
+    /// The overwritten values with their weights, oldest first.
+    overwritten: VecDeque<(Slot, u64)>,
+    overwritten_bytes: u64,
+    overwritten_bytes_max: u64,
 }
 
 impl Values {
@@ -53,7 +66,8 @@ impl Values {
         let items = (bytes_max as usize / TYPICAL_VALUE_BYTES).clamp(64, 1 << 20);
         let cache =
             Cache::with(items, bytes_max, ByBytes, hasher.clone(), DefaultLifecycle::default());
-        Self { cache }
+        let overwritten_bytes_max = bytes_max / OVERWRITTEN_SHARE;
+        Self { cache, overwritten: VecDeque::new(), overwritten_bytes: 0, overwritten_bytes_max }
     }
 
     pub(crate) fn get(&self, key: &Key, version: &Version) -> Option<Bytes> {
@@ -67,6 +81,24 @@ impl Values {
 
     pub(crate) fn insert(&mut self, key: Key, version: Version, value: Bytes) {
         self.cache.insert(Slot(key, version), value);
+    }
+
+    /// Notes that a version has a successor. Only transactions that run already may still read it, and the store has it for them.
+    /// Its memory serves new values soon, so that a sidecar under writes does not fill its cache with garbage.
+    pub(super) fn note_overwritten(&mut self, key: &Key, version: &Version) {
+        let Some(value) = self.cache.peek(&SlotRef(key, version)) else { return };
+        let bytes = weight(key, value);
+        if bytes < self.overwritten_bytes_max / OVERWRITTEN_MAX {
+            return;
+        }
+        self.overwritten.push_back((Slot(key.clone(), version.clone()), bytes));
+        self.overwritten_bytes += bytes;
+        while self.overwritten_bytes > self.overwritten_bytes_max
+            && let Some((oldest, bytes)) = self.overwritten.pop_front()
+        {
+            self.overwritten_bytes -= bytes;
+            self.cache.remove(&oldest);
+        }
     }
 
     /// Removes a version that no transaction needs.

@@ -367,6 +367,7 @@ impl Transactions {
 
     /// Caches the values of a commit. If other programs read plain keys, also publishes the values.
     fn keep_values(&mut self, turn: &mut Turn<'_>, batch: &CommitBatch) {
+        self.replication.note_overwritten_by(&batch.commit);
         let written = batch.commit.keys.iter().zip(&batch.values);
         // No read needs the value of a deletion.
         for (written, value) in written.filter(|(written, _)| written.expires != Timestamp(0)) {
