@@ -5,12 +5,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import timedelta
+from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from aft import _telemetry
 from aft._flows import autocommit, dags, runs
 from aft._flows.attempt import Attempt
+from aft._flows.nesting import Block
 from aft._flows.options import Options
+from aft._flows.outcomes import outcome_wait_s
 from aft._flows.settings import Settings
 from aft._functions import calls
 from aft._functions.streams import renewing_partial
@@ -18,6 +21,9 @@ from aft._lock import Lock
 from aft._protocol.arguments import (
     distinct_keys,
 )
+from aft._protocol.encoding import Encoded
+from aft._protocol.flow import Answer, Flow, known
+from aft._protocol.usual_replies import names_or_reply, token_or_reply
 from aft._transport.driver import Driver
 from aft.codecs import V
 from aft.errors import LockLost, OutcomeUnknown, WrongType, quoted
@@ -317,14 +323,74 @@ class Runner(Generic[V]):
     def _run(self, function: Callable[[Transaction[V]], T], options: Options) -> Result[T]:
         driver, settings = self._driver, self._settings
         options.has_tasks = driver.has_tasks
-        last: Attempt | None = None
+        last = runs.usual_attempt(settings, driver.transport, options)
 
         def call(attempt: Attempt) -> T:
             nonlocal last
             last = attempt
             return function(Transaction(driver, attempt, settings.codec))
 
-        result = driver.drive(runs.run(settings, driver.transport, call, options))
+        if last is None:
+            result = driver.drive(runs.run(settings, driver.transport, call, options))
+        elif isinstance(tried := self._try_without_flow(function, last), Result):
+            result = tried
+        else:
+            run = runs.Run(settings, driver.transport, call, options)
+            result = driver.drive(run.take_over(last, tried))
         if last is not None and last.has_callbacks_due:
             driver.call_back(last.take_callbacks())
         return result
+
+    def _try_without_flow(
+        self, function: Callable[[Transaction[V]], T], attempt: Attempt
+    ) -> Result[T] | runs.Unfinished:
+        """Make the first try of a run, as far as all goes well."""
+        settings = self._settings
+        if attempt.once is not None and (rest := self._begin_without_flow(attempt)) is not None:
+            return rest, None
+        began, until = settings.clock(), attempt.waits_until or 0.0
+        try:
+            value = self._call_in_block(function, attempt)
+            if (commit := attempt.plain_end(value)) is None:
+                return attempt.run(known(value), until), began
+            until = max(until, settings.clock() + settings.commit_deadline_s)
+            answer = self._answer(commit, outcome_wait_s(settings, until), token_or_reply)
+            if isinstance(answer, bytes):
+                attempt.note_token(answer, self._driver.transport.is_local)
+            elif isinstance(answer, BaseException) or not attempt.note_commit(answer):
+                return attempt.end_after(value, commit, answer, until), began
+            else:
+                attempt.check_is_stored(value, answer)
+            return runs.result_of(attempt, value, 1)
+        except BaseException as error:
+            return attempt.run(known(None, error), until), began
+
+    def _begin_without_flow(self, attempt: Attempt) -> Flow[Any] | None:
+        """Send the beginning. Gives the rest of it, unless it is a plain success."""
+        request, within_s = attempt.plain_beginning(DUPLICATE_WAIT_S), self._settings.deadline_s
+        try:
+            answer = self._answer(request, within_s + DUPLICATE_WAIT_S, names_or_reply)
+            return attempt.note_beginning(request, answer, DUPLICATE_WAIT_S)
+        except BaseException as error:
+            return known(None, error)
+
+    def _call_in_block(self, function: Callable[[Transaction[V]], T], attempt: Attempt) -> Any:
+        """Call the function so that the calls in it can join its attempt."""
+        driver = self._driver
+        txn = Transaction(driver, attempt, self._settings.codec)
+        block = Block(attempt, driver.transport.address)
+        try:
+            value = calls.call_function(partial(function, txn))
+        except BaseException:
+            block.close(has_failed=True)
+            raise
+        block.close(has_failed=False)
+        if driver.has_tasks:
+            driver.drive(attempt.let_tasks_begin())
+        return value
+
+    def _answer(self, request: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Answer:
+        try:
+            return self._driver.transport.exchange(request, within_s, decode)
+        except BaseException as error:
+            return error

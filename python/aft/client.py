@@ -49,11 +49,11 @@ from aft._protocol.encoding import (
     get_step,
     joined,
     put_step,
-    value_or_reply,
 )
 from aft._protocol.flow import NeedsId
 from aft._protocol.replies import error_of, value_in, values_of
 from aft._protocol.sidecar import CHECKED_BYTES_MIN, SidecarInfo, check_sizes
+from aft._protocol.usual_replies import value_or_reply
 from aft._runner import Runner
 from aft._transport.driver import Driver, Transport, turn
 from aft._transport.local import LocalTransport

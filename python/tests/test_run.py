@@ -591,3 +591,19 @@ def test_methods_have_types() -> None:
     with aft.use(fake.client(), fake.async_client()):
         names: list[str] = [Store().order("a"), Store.opened("b"), asyncio.run(Store().order_soon("c"))]
     assert sorted(fake.values) == names
+
+
+@pytest.mark.parametrize("options", [{}, {"id": "once"}, {"id": "once", "deadline": 5}])
+def test_the_error_of_a_function_keeps_its_context(options):
+    def fail(_txn):
+        try:
+            raise KeyError
+        except KeyError:
+            raise ValueError  # noqa: B904
+
+    try:
+        raise OSError
+    except OSError:
+        with pytest.raises(ValueError) as raised:  # noqa: PT011
+            FakeAft().client().run(fail, **options)
+    assert isinstance(raised.value.__context__, KeyError)

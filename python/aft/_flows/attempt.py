@@ -21,10 +21,12 @@ from aft._protocol.encoding import (
     HAND_ON,
     ONCE,
     WANTS_ID,
+    Encoded,
     Sendable,
     field,
     joined,
     parsed,
+    serialized,
 )
 from aft._protocol.flow import Answer, Flow, Reply, Request
 from aft._protocol.replies import error_of
@@ -263,8 +265,8 @@ class Attempt(Operations):
             return (yield from self._decide(request, error, until))
         return reply if self.note_commit(reply) else (yield from self._decide(request, reply, until))
 
-    def plain_commit(self) -> Sendable | None:
-        """Give the commit without a result, if it needs no flow. `note_commit` must get the answer."""
+    def plain_commit(self, result: v1.StoredResult | None = None) -> Encoded | None:
+        """Give the commit, if it needs no flow. `note_commit` must get the answer."""
         if (
             self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
@@ -274,7 +276,7 @@ class Attempt(Operations):
             or not self._sending.acquire(False)
         ):
             return None
-        return self._sealed((), None)
+        return serialized(self._sealed((), result))
 
     def _sealed(self, branches: tuple[Token, ...], result: v1.StoredResult | None) -> Sendable:
         """Take no more writes, and give the commit. The caller has acquired `_sending`."""
@@ -296,6 +298,10 @@ class Attempt(Operations):
         if not self.name:
             self._sidecar.keep_id(reply.next_id)
             self._note_reply(reply)
+        self.note_token(token, is_local)
+
+    def note_token(self, token: bytes, is_local: bool) -> None:
+        """Take the token of this attempt's commit."""
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
         if self._callbacks:
@@ -530,6 +536,20 @@ class Attempt(Operations):
             yield from self._store_late(value)
         return value
 
+    def plain_end(self, value: object) -> Encoded | None:
+        """Give the commit with a function's value, unless `run` has more to do than to send it."""
+        is_doubtful = self._doubtful_writes or self._doubtful_calls
+        if self.phase is not RUNNING or self.objection is not None or is_doubtful:
+            return None
+        return self.plain_commit(self._result_of(value, is_late=False))
+
+    def end_after(self, value: object, request: Encoded, answer: Answer, until: float) -> Flow[object]:
+        """Go on after an answer to `plain_end` that is no plain success."""
+        if isinstance(answer, BaseException) and not isinstance(answer, AftError):
+            raise answer
+        self.check_is_stored(value, (yield from self._decide(request, answer, until)))
+        return value
+
     def finish(self, value: object, until: float) -> Flow[Token]:
         """Commit the value of a DAG with the transaction, or abort the transaction."""
         try:
@@ -544,8 +564,12 @@ class Attempt(Operations):
     def _commit_with(self, value: object, until: float) -> Flow[None]:
         result = self._result_of(value, is_late=False)
         until = max(until, self.settings.clock() + self.settings.commit_deadline_s)
-        reply = yield from self.commit((), until, result)
-        if result is not None and reply.result.format == v1.RESULT_FORMAT_NOT_STORED:
+        self.check_is_stored(value, (yield from self.commit((), until, result)))
+
+    def check_is_stored(self, value: object, reply: Reply) -> None:
+        """Warn if the commit has left the function's value out."""
+        is_sent = value is not None and self.serializer is not None and self.stores_result
+        if is_sent and reply.result.format == v1.RESULT_FORMAT_NOT_STORED:
             _warn_once(value, "a limit of the sidecar refuses it")
 
     def _result_of(self, value: object, is_late: bool) -> v1.StoredResult | None:

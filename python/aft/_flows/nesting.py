@@ -29,6 +29,9 @@ from aft.errors import InvalidRequest
 
 _blocks: ContextVar[tuple[Block, ...]] = ContextVar("aft_blocks", default=())
 
+open_blocks = _blocks.get
+"""Gives the blocks of this context. Without any, no call can join a transaction."""
+
 
 class Block:
     """Code that runs in an attempt. The constructor opens the block."""

@@ -146,6 +146,19 @@ class Options:
         """Whether a block may run before the sidecar has heard of its transaction."""
         return self.id is None and self.scope is None and self.remember is None and not self.keys
 
+    @property
+    def is_usual(self) -> bool:
+        """Whether a run needs no request before its beginning, and has the default times."""
+        return (
+            self.deadline is RUN_DEADLINE_S
+            and self.wait is DUPLICATE_WAIT_S
+            and self.retries is self.fresh is self.remember is None
+            and self.after == self.keys == ()
+            and self.nested in (None, "separate")
+            and not self.fence
+            and (self.id is None or (type(self.id) is str and "." not in self.id))
+        )
+
     def session(self) -> tuple[Token, ...]:
         """Give the sessions that the transaction reads."""
         return () if self.after == () else as_tuple(self.after)

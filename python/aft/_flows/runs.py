@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeAlias
 
 from aft import _telemetry, results
-from aft._flows import nesting, outcomes, retries
+from aft._flows import dag_tries, nesting, outcomes, retries
 from aft._flows.attempt import Attempt
 from aft._flows.confirmation import is_decision, unshielded
 from aft._flows.nesting import Block
@@ -37,6 +37,7 @@ from aft.errors import (
     UsedAfterCommit,
 )
 from aft.policy import (
+    RUN_DEADLINE_S,
     Retry,
     checked_nested,
 )
@@ -45,6 +46,9 @@ from aft.tokens import Token, commits_of, session_of_commit
 
 TURN_TRIES_MAX = 10
 """Without the sidecar's advice, this number of conflicts gets no pause: the losers take turns."""
+
+Unfinished: TypeAlias = tuple[Flow[Any], float | None]
+"""The rest of a try, and when its function has begun. Without a time, the flow ends the beginning."""
 
 
 def run(
@@ -56,11 +60,38 @@ def run(
     is_separate = nested == "separate" or (nested == "join" and options.id is not None)
     outer = None if is_separate else nesting.enclosing(sidecar.address)
     if outer is None:
-        return _telemetry.traced("aft.run", _Run(settings, sidecar, call, options).flow())
+        return _telemetry.traced("aft.run", Run(settings, sidecar, call, options).flow())
     if nested == "refuse":
         why = "a transaction runs already, and this call has nested='refuse'"
         raise InvalidRequest(why, outer.tell_id())
     return _run_joined(settings, outer, call, options)
+
+
+def usual_attempt(settings: Settings, sidecar: Sidecar, options: Options) -> Attempt | None:
+    """Make the first attempt of a run, if its caller can make this try without a flow.
+
+    `Run.take_over` goes on if the try is no plain success.
+    """
+    if not options.is_usual or settings.fresh or dag_tries.of_dags or nesting.open_blocks():
+        return None
+    level, until = settings.level(options.isolation), settings.clock() + RUN_DEADLINE_S
+    attempt = _attempt_of(Attempt(settings, sidecar, level), options, options.once(), until)
+    can_begin = attempt.once is not None or attempt.can_begin_later()
+    return attempt if can_begin and not _telemetry.is_on() else None
+
+
+def _attempt_of(attempt: Attempt, options: Options, once: v1.Once | None, until: float) -> Attempt:
+    attempt.once, attempt.waits_until, attempt.stays, attempt.is_retried = once, until, True, True
+    if options.id is not None:
+        attempt.returns = options.returns
+        attempt.stores_result, attempt.serializer = True, options.serializer
+    return attempt
+
+
+def result_of(attempt: Attempt, value: Any, tries: int) -> Result[Any]:
+    """Make the result of a function that has run to its end."""
+    token = attempt.token if attempt.has_committed else None
+    return results.result_of_run(attempt.id or attempt.tell_id(), value, tries, token)
 
 
 def _run_joined(
@@ -84,7 +115,7 @@ def _run_joined(
     return Result(outer.tell_id(), value, False, 1, None, joined=True)
 
 
-class _Run:
+class Run:
     """Runs a function in a transaction, and retries until the transaction has committed.
 
     All attempts use the transaction id of the first. A new attempt fences the earlier one. If the
@@ -109,33 +140,38 @@ class _Run:
         self._is_patient = False
         #: The last attempt that has begun, and its error.
         self._last: tuple[Attempt, BaseException] | None = None
+        #: Whether the function of the present try has begun, and when it or else the try has.
+        self._has_run, self._began = False, 0.0
 
-    def flow(self) -> Flow[Result[Any]]:
-        settings, options = self._settings, self._options
+    def take_over(self, attempt: Attempt, unfinished: Unfinished) -> Flow[Result[Any]]:
+        """Go on with the try of `usual_attempt`."""
+        rest, began = unfinished
+        self._until = attempt.waits_until or self._until
+        if began is None:
+            self._began = self._until - RUN_DEADLINE_S
+            return self.flow((attempt, self._after_beginning(attempt, rest)))
+        self._has_run, self._began = True, began
+        return self.flow((attempt, rest))
+
+    def _after_beginning(self, attempt: Attempt, beginning: Flow[Any]) -> Flow[Any]:
+        yield from beginning
+        return (yield from self._run_function(attempt))
+
+    def flow(self, begun: tuple[Attempt, Flow[Any]] | None = None) -> Flow[Result[Any]]:
+        """Try until there is a result. ``begun`` has the first attempt, and the rest of its try."""
+        settings = self._settings
         while True:
-            attempt, has_run, began = self._new_attempt(), False, settings.clock()
+            attempt, rest = begun or self._new_try()
+            begun = None
             try:
-                if self._is_fresh or options.remember is not None or options.fence:
-                    yield from options.check_features(settings, self._sidecar)
-                if options.id is not None and "." in options.id:
-                    yield from retries.outlasting(
-                        settings, lambda: options.mend_id(settings, self._once), self._until
-                    )
-                needs_answer = self._once is not None or self._keys or options.fence
-                if needs_answer or not attempt.can_begin_later():
-                    wait_s = max(min(self._wait_s, (self._until - began) / 2), 0)
-                    yield from attempt.begin(self._keys, wait_s, options.fence)
-                has_run, began = True, settings.clock()
-                value = yield from attempt.run(self._in_block(attempt), self._until)
-                token = attempt.token if attempt.has_committed else None
-                return results.result_of_run(attempt.tell_id(), value, self._failures + 1, token)
+                return result_of(attempt, (yield from rest), self._failures + 1)
             except GeneratorExit:
                 raise
             except BaseException as error:
                 if not attempt.is_of_this_process:
                     raise
                 next_step = yield from self._after_failure(
-                    attempt, error, has_run, settings.clock() - began
+                    attempt, error, self._has_run, settings.clock() - self._began
                 )
             if isinstance(next_step, Result):
                 return next_step
@@ -147,20 +183,36 @@ class _Run:
                 yield from self._abort_last()
                 raise
 
-    def _new_attempt(self) -> Attempt:
+    def _new_try(self) -> tuple[Attempt, Flow[Any]]:
         attempt = Attempt(self._settings, self._sidecar, self._level, self._after)
-        attempt.once, attempt.waits_until, attempt.stays = self._once, self._until, True
-        attempt.traceparent = _telemetry.traceparent()
-        attempt.is_fresh, attempt.is_retried = self._is_fresh, True
+        _attempt_of(attempt, self._options, self._once, self._until)
+        attempt.traceparent, attempt.is_fresh = _telemetry.traceparent(), self._is_fresh
         if self._failures:
             attempt.note_tries(self._failures)
         if self._is_patient:
             attempt.patience_s = self._until - self._settings.clock()
         if self._options.id is not None:
-            attempt.returns = self._options.returns
-            attempt.stores_result, attempt.serializer = True, self._options.serializer
             attempt.after = (*(self._options.brought() or ()), *attempt.after)
-        return attempt
+        self._has_run, self._began = False, self._settings.clock()
+        return attempt, self._try(attempt)
+
+    def _try(self, attempt: Attempt) -> Flow[Any]:
+        settings, options = self._settings, self._options
+        if self._is_fresh or options.remember is not None or options.fence:
+            yield from options.check_features(settings, self._sidecar)
+        if options.id is not None and "." in options.id:
+            yield from retries.outlasting(
+                settings, lambda: options.mend_id(settings, self._once), self._until
+            )
+        needs_answer = self._once is not None or self._keys or options.fence
+        if needs_answer or not attempt.can_begin_later():
+            wait_s = max(min(self._wait_s, (self._until - self._began) / 2), 0)
+            yield from attempt.begin(self._keys, wait_s, options.fence)
+        return (yield from self._run_function(attempt))
+
+    def _run_function(self, attempt: Attempt) -> Flow[Any]:
+        self._has_run, self._began = True, self._settings.clock()
+        return attempt.run(self._in_block(attempt), self._until)
 
     def _in_block(self, attempt: Attempt) -> Flow[Any]:
         """Call the function so that the calls in it can join its attempt."""

@@ -42,6 +42,7 @@ from aft._protocol.encoding import (
 from aft._protocol.flow import Answer, Flow, Poll, Reply, Request
 from aft._protocol.replies import error_of, value_in, values_of
 from aft._protocol.sidecar import SILENCE_MAX_S, WRITE_BYTES, Bounds, Sidecar
+from aft._protocol.usual_replies import FirstValue, Names
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec
 from aft.errors import (
@@ -195,6 +196,20 @@ class Sender:
         if keys:
             self._read, self._has_missing = values_of(reply.results[-1]), True
 
+    def plain_beginning(self, wait_s: float) -> bytes:
+        """Give the beginning of an attempt that no other thread knows, for `note_beginning`."""
+        return self._beginning(wait_s)
+
+    def note_beginning(self, request: bytes, answer: Answer | Names, wait_s: float) -> Flow[Any] | None:
+        """Take the answer to `plain_beginning`. Gives a flow if it is no plain success."""
+        if isinstance(answer, tuple):
+            self._note_names(*answer)
+        elif isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
+            return self._await_reply(request, 0, wait_s, answer)
+        else:
+            self._note_reply(answer)
+        return None
+
     def _forget_missing(self) -> None:
         self._read = {key: value for key, value in self._read.copy().items() if value is not None}
         self._has_missing = False
@@ -244,8 +259,16 @@ class Sender:
             return None
         return self._beginning(0.0) + step
 
-    def note_values(self, request: bytes, answer: Answer) -> dict[str, bytes | None] | None:
+    def note_values(
+        self, keys: Sequence[str], request: bytes, answer: Answer | FirstValue
+    ) -> dict[str, bytes | None] | None:
         """Take the answer to `plain_request`. Gives ``None`` if `values_after` has to take it."""
+        if isinstance(answer, tuple):
+            if self.id or self.phase is not RUNNING:
+                return None
+            self._note_names(*answer[1])
+            self._sending.release()
+            return {keys[0]: self.note_read(keys[0], answer[0])}
         if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
             return None
         if request[0] == BEGIN[0]:
@@ -255,10 +278,11 @@ class Sender:
             self._sending.release()
         return self._values_in(answer)
 
-    def values_after(self, request: bytes, answer: Answer) -> Flow[dict[str, Any]]:
+    def values_after(self, request: bytes, answer: Answer | FirstValue) -> Flow[dict[str, Any]]:
         """Go on after an answer to `plain_request` that is no plain success."""
         try:
-            return self._values_in((yield from self._await_reply(request, 0, 0.0, answer)))
+            first = Reply.FromString(answer[2]) if isinstance(answer, tuple) else answer
+            return self._values_in((yield from self._await_reply(request, 0, 0.0, first)))
         finally:
             if request[0] == BEGIN[0]:
                 self._sending.release()
@@ -499,11 +523,16 @@ class Sender:
             del self._buffer[:sent_writes]
             self._buffered_bytes = 0
         if not self.name:
-            self.id, self.node = reply.id, reply.node
             # Without the name of its node, the attempt id is the same on all ways.
-            self._note_name(reply.attempt.partition("@")[0])
-        elif self._has_missing:
+            self._note_names(reply.attempt.partition("@")[0], reply.id, reply.node)
+            return
+        if self._has_missing:
             self._forget_missing()
+        self._note_request()
+
+    def _note_names(self, name: str, id: str, node: str) -> None:  # noqa: A002
+        self.id, self.node = id, node
+        self._note_name(name)
         self._note_request()
 
     def _note_request(self) -> None:

@@ -13,9 +13,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 from aft._protocol.encoding import AFTER, field
+from aft._protocol.usual_replies import Place, place_of
 from aft._wire import aft_pb2 as wire
 
 RECENT_MAX = 12
@@ -32,9 +33,6 @@ CUMULATIVE = 2
 
 _AS_CUMULATIVE = wire.CommitToken(timestamp=CUMULATIVE).SerializeToString()
 """Makes a token cumulative if it is appended: the last value of a field counts."""
-
-Place: TypeAlias = tuple[str, int]
-"""The incarnation of a commit, and its number there."""
 
 
 class Session:
@@ -68,13 +66,12 @@ class Session:
         """Note a commit. An empty token names none. ``is_local``: the client's own node has made it."""
         if not commit:
             return
-        now_s, token = time.monotonic(), wire.CommitToken.FromString(commit)
+        now_s, place = time.monotonic(), place_of(commit)
         self._recent.setdefault(commit, now_s)
-        is_foreign = not (is_local and token.node)
+        is_foreign = not (is_local and place)
         if is_foreign:
             self._foreign_at_s = now_s
-        if token.node:
-            place = token.incarnation, token.number
+        if place:
             self._all[place] = field(AFTER, commit + _AS_CUMULATIVE)
             last, self._last = self._last, place
             if last[0] == place[0] and last < place and len(self._all) <= 1 + INCARNATIONS_MAX:

@@ -1,4 +1,4 @@
-"""The frequent requests and the frequent reply, as protobuf bytes that are made and read by hand.
+"""The frequent requests, as protobuf bytes that are made by hand.
 
 The library takes as long for a get as the socket does, and copies a value three times. Protobuf messages
 may be concatenated, so a request is a list of fields, and the library makes the rare ones.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, TypeAlias
 
@@ -38,14 +37,6 @@ LARGE_BYTES = 64 << 10
 _SHORT_KEY_BYTES = 124
 _GET_HEADS = [b"\x1a%c\x0a%c\x0a%c" % (size + 4, size + 2, size) for size in range(_SHORT_KEY_BYTES)]
 """By the size of a short key: the bytes of a get that precede the key."""
-
-_BEFORE_KEY = re.compile(
-    rb"(?:\x10\x01)?\x1a[\x80-\xff]?[\0-\x7f]\x0a[\x80-\xff]?[\0-\x7f]\x0a(?=[\0-\x7f])"
-).match
-"""The start of a reply: the state RUNNING or none, a result, its entry, and the tag of a short key."""
-
-_AFTER_VALUE = re.compile(rb"(?:[\x18\x20][\x80-\xff]*[\0-\x7f])*(?:\x58[\0-\x7f])?").fullmatch
-"""The end of a reply: the entry's timestamp and expiry, and the isolation."""
 
 
 class Parts:
@@ -139,21 +130,3 @@ def generated_once(id: str) -> bytes:  # noqa: A002
     """Make the field that names work by an id which the caller has not chosen."""
     name = id.encode()
     return field(ONCE, b"\x0a%b%b\x28\x01" % (varint(len(name)), name))
-
-
-def value_or_reply(message: bytes) -> bytes | v1.TransactResponse:
-    """Decode the reply to a get of one key. Gives just the value if that is all that the reply says."""
-    start = _BEFORE_KEY(message)
-    if start is not None:
-        at = start.end()
-        at += message[at] + 4
-        try:
-            tag, low, high = message[at - 3 : at]
-        except ValueError:
-            tag = low = high = 0
-        if tag == 0x12 and low & high < 0x80:
-            # The size of the value has one byte or two.
-            at, end = (at - 1, at - 1 + low) if low < 0x80 else (at, at + (high << 7) + low - 0x80)
-            if end <= len(message) and _AFTER_VALUE(message, end):
-                return message[at:end]
-    return v1.TransactResponse.FromString(message)

@@ -62,6 +62,19 @@ def shielded(function: Callable[[], Any]) -> Any:
         raise ShieldedError(error) from None
 
 
+def known(value: T, error: BaseException | None = None) -> Flow[T]:
+    """Make a flow of what has happened without one."""
+    yield from ()
+    if error is None:
+        return value
+    context = error.__context__
+    try:
+        raise error
+    finally:
+        # If the caller handles another exception meanwhile, `raise` has put that one here.
+        error.__context__ = context
+
+
 class NeedsId(Exception):
     """A write without an id was not sent, because its way to the sidecar can lose it unnoticed.
 

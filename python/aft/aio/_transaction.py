@@ -22,9 +22,10 @@ from aft._flows.scans import Scanner
 from aft._flows.settings import Settings, checked_fresh
 from aft._functions import calls
 from aft._protocol.arguments import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
-from aft._protocol.encoding import Sendable, value_or_reply
-from aft._protocol.flow import Answer, Flow
+from aft._protocol.encoding import Encoded
+from aft._protocol.flow import Answer, Flow, Reply
 from aft._protocol.replies import decoded_values
+from aft._protocol.usual_replies import FirstValue, first_value_or_reply, token_or_reply, value_or_reply
 from aft.aio._transports import AsyncDriver
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
 from aft.errors import InvalidRequest, UnexpectedValue, WrongType, about_key, quoted
@@ -141,12 +142,13 @@ class AsyncTransaction(Generic[V]):
         request = attempt.plain_request(keys) if keys else None
         if request is None:
             return await self._driver.drive(attempt.get(keys, self._codec))
-        answer: Answer
+        answer: Answer | FirstValue
+        decode = first_value_or_reply if len(keys) == 1 and not attempt.name else Reply.FromString
         try:
-            answer = await self._driver.transact(request, attempt.settings.deadline_s)
+            answer = await self._driver.exchange(request, attempt.settings.deadline_s, decode)
         except BaseException as error:
             answer = error
-        found = attempt.note_values(request, answer)
+        found = attempt.note_values(keys, request, answer)
         if found is None:
             found = await self._driver.drive(attempt.values_after(request, answer))
         return found if self._codec is BYTES else decoded_values(found, self._codec)
@@ -547,15 +549,17 @@ class AsyncTransactionScope(Generic[V]):
         if block.attempt.has_callbacks_due:
             await self._driver.call_back(block.attempt.take_callbacks())
 
-    async def _commit(self, attempt: Attempt, request: Sendable) -> None:
+    async def _commit(self, attempt: Attempt, request: Encoded) -> None:
         settings = self._settings
         until = settings.clock() + settings.commit_deadline_s
-        answer: Answer
+        answer: Answer | bytes
         try:
-            answer = await self._driver.transact(request, settings.first_outcome_s)
+            answer = await self._driver.exchange(request, settings.first_outcome_s, token_or_reply)
         except BaseException as error:
             answer = error
-        if not attempt.note_commit(answer):
+        if isinstance(answer, bytes):
+            attempt.note_token(answer, self._driver.transport.is_local)
+        elif not attempt.note_commit(answer):
             await self._driver.drive(attempt.leave_after(request, answer, until))
 
     def __del__(self) -> None:
