@@ -2,6 +2,7 @@
 
 import subprocess
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import aft
 
@@ -32,6 +33,12 @@ def in_batches(txn):
     for written, *read in ("ecd", "fab"):
         txn.put(written, VALUE)
         txn.get_many(read)
+
+
+def sixteen_at_once(client, times):
+    """Run the paper's transaction in 16 threads. Each has a connection of its own meanwhile."""
+    with ThreadPoolExecutor(16) as threads:
+        list(threads.map(lambda _: client.run(one_by_one, deadline=120), range(times)))
 
 
 def transfer_under_an_id(client, keys=()):

@@ -18,11 +18,15 @@ from published import (
     one_by_one,
     options_for,
     options_for_two_nodes,
+    sixteen_at_once,
     transfer,
     transfer_under_an_id,
 )
 
 TURNS, IN_A_TURN = 4, 30
+CROWDED_TURNS, IN_A_CROWDED_TURN = 2, 320
+#: Valgrind would outlast the lifetime of 1 s that the benchmark has.
+SHORT_WINDOWS = ["--txn-timeout", "5s", "--txn-lifetime", "5s", "--clock-bound", "500ms"]
 #: For one transaction, with its upkeep: thousands of instructions of a debug build, and system calls.
 USUAL = {
     "paper": (800, 24),
@@ -31,6 +35,11 @@ USUAL = {
     "postgres": (820, 29),
     "embedded": (570, 16),
     "chain": (1030, 29),
+}
+#: The same for 16 clients at once, without and with the collection of their garbage.
+USUAL_IN_A_CROWD = {
+    "paper-16": (610, 13),
+    "paper-steady": (760, 15),
 }
 #: A busy machine adds upkeep to each turn, and another compiler makes other code.
 MARGIN = 1.5
@@ -106,4 +115,25 @@ def test_a_transaction_costs_no_more_than_usual(row, kind, launch, start, stores
                 work(client)
             counts.append(meter.since_last_call(daemon, client) / IN_A_TURN)
     usual = USUAL[row][kind is SystemCalls]
+    assert usual / 4 < min(counts) <= usual * MARGIN, counts
+
+
+def has_only_latest_versions(redis):
+    return len(redis.cli("KEYS", "aft:data/*").split()) == len(KEYS)
+
+
+@pytest.mark.parametrize("kind", [Instructions, SystemCalls])
+@pytest.mark.parametrize("row", USUAL_IN_A_CROWD)
+def test_a_transaction_in_a_crowd_costs_no_more_than_usual(row, kind, launch, stores, place):
+    meter, counts, collects = kind(place), [], row == "paper-steady"
+    options = options_for(stores, "redis") + SHORT_WINDOWS * collects
+    daemon = launch(*options, on=meter.command, program=str(meter.program)).wait_until_ready()
+    with aft.Client(daemon.ipc, deadline=120) as client:
+        client.put_many(KEYS)
+        meter.since_last_call(daemon, client)
+        for _ in range(CROWDED_TURNS):
+            sixteen_at_once(client, IN_A_CROWDED_TURN)
+            until(lambda: not collects or has_only_latest_versions(stores.redis), 120)
+            counts.append(meter.since_last_call(daemon, client) / IN_A_CROWDED_TURN)
+    usual = USUAL_IN_A_CROWD[row][kind is SystemCalls]
     assert usual / 4 < min(counts) <= usual * MARGIN, counts
