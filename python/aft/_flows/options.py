@@ -153,7 +153,8 @@ class Options:
             self.deadline is RUN_DEADLINE_S
             and self.wait is DUPLICATE_WAIT_S
             and self.retries is self.fresh is self.remember is None
-            and self.after == self.keys == ()
+            and self.after == ()
+            and self.keys == ()
             and self.nested in (None, "separate")
             and not self.fence
             and (self.id is None or (type(self.id) is str and "." not in self.id))
