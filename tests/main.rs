@@ -47,6 +47,8 @@ mod storage_redis_garbage;
 #[cfg(feature = "redis")]
 mod storage_redis_keys;
 #[cfg(feature = "redis")]
+mod storage_redis_log;
+#[cfg(feature = "redis")]
 mod storage_redis_model;
 #[cfg(feature = "redis")]
 mod storage_redis_rights;
