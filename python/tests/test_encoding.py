@@ -88,6 +88,8 @@ UNUSUAL = [
     {"error": v1.Failure(code="ABORTED")},
     {"next_id": "n" * 36},
     {"result": v1.StoredResult(format=v1.RESULT_FORMAT_NOT_STORED)},
+    # This value looks like the timestamp that ends a usual reply.
+    {"result": v1.StoredResult(value=b"@" + b"\x80" * 8 + b"\x01")},
     {"state": v1.STATE_UNKNOWN},
 ]
 

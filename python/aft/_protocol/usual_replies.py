@@ -1,7 +1,7 @@
 """The frequent replies, read by hand.
 
-The protobuf library is large, and the sidecar has pushed it out of the processor's caches before each
-reply. Each function here gives what the usual reply says, and leaves any other reply to the library.
+This saves processor time where many clients share a machine. Each function gives what the usual reply
+says, and leaves any other reply to the protobuf library.
 """
 
 from __future__ import annotations
