@@ -377,7 +377,9 @@ def test_what_is_overwritten_is_forgotten_on_anna(
     logged = 2 * len(KEYS) + 6 * 64
     assert usage["log_entries"] <= logged
     node = inspect(daemon)["node"]
-    assert node["garbage"]["deleted"] >= 800 * 4
+    # On a busy machine, a sweep finds many versions before the node's own collection does.
+    assert node["garbage"]["deleted"] > 0
+    assert node["garbage"]["deleted"] + node["garbage"]["swept"]["versions"] >= 800 * 4
     assert node["garbage"]["gone"] == 0
     daemon.kill()
     again = serve(*EAGER)
