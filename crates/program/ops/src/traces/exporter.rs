@@ -102,9 +102,10 @@ fn export(
                 Err(Loss::Rejected { spans, .. }) => count.min(*spans),
                 Err(_) => count,
             };
-            error_log.note(answer);
             failed.increment(lost);
             sent.increment(count - lost);
+            // Last, so that whoever reads of a loss in the log finds it in the metrics.
+            error_log.note(answer);
             if lost == count || count < BATCH_SPANS as u64 {
                 break;
             }
