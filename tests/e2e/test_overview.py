@@ -154,12 +154,14 @@ def test_metrics_say_where_reads_come_from_and_where_commits_wait(start: Callabl
 
 def test_gossip_is_measured_for_each_member(cluster: Cluster) -> None:
     watcher, live, dead = cluster
-    until(lambda: watcher.daemon.admin("/metrics").count("aft_gossip_lag_seconds{") == 2, 60)
-    dead.daemon.kill()
 
     def states() -> dict[str, str]:
         return {row["node"]: row["state"] for row in overview(watcher.daemon)["nodes"]}
 
+    # An overview is up to a second old, and a member is also silent before its first message.
+    until(lambda: states() == {live.name: "live", dead.name: "live"}, 60)
+    assert watcher.daemon.admin("/metrics").count("aft_gossip_lag_seconds{") == 2
+    dead.daemon.kill()
     until(lambda: states() == {live.name: "live", dead.name: "silent"}, 60)
     silence = rf'aft_gossip_silence_seconds\{{peer="{dead.name}"\}} (\S+)'
     assert float(re.findall(silence, watcher.daemon.admin("/metrics"))[0]) >= 4
