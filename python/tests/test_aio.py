@@ -208,7 +208,7 @@ def test_the_loop_is_free_while_an_answer_is_awaited(ipc_dir: Path, responder: R
 def test_a_late_answer_reaches_nobody(ipc_dir: Path, responder: Responder) -> None:
     async def work() -> None:
         responder.node.versions.commit({"a": b"right", "b": b"wrong"})
-        async with aft.aio.AsyncClient(ipc_dir, deadline=0.05) as client:
+        async with aft.aio.AsyncClient(ipc_dir, deadline=1) as client:
             responder.next(Kind.GET, responder.hold)
             with pytest.raises(aft.SidecarUnavailable, match="did not answer"):
                 await client.get("b")

@@ -20,7 +20,9 @@ pytestmark = pytest.mark.skipif(BINARY is None, reason="the daemon is not built"
 
 
 @pytest.fixture(params=["call", "grpc", "http"])
-def sidecar(request, ipc_dir):
+def sidecar(request, ipc_dir, monkeypatch):
+    # A client that a busy machine delays would otherwise make a request as a sign of life.
+    monkeypatch.setattr("aft._protocol.sidecar.SILENCE_MAX_S", 60)
     daemon = Sidecar.over(request.param, ipc_dir)
     yield daemon
     daemon.end()

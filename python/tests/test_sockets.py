@@ -21,7 +21,8 @@ from aft._transport.local import CHANNELS_MAX, IDLE_CHANNELS_MAX
 from aft._wire import anna_pb2 as anna
 from tests.responder import BATCHED, Responder, forked, until
 
-SOON = 0.4
+#: A deadline that is worth waiting for, and that a healthy call meets on a busy machine.
+SOON = 1.0
 
 
 def nothing(address: str, reply: bytes) -> list[tuple[str, bytes]]:
@@ -172,7 +173,7 @@ def test_frequent_signals_do_not_extend_a_deadline(ipc_dir: Path, responder: Res
             signal.pthread_kill(waiting, signal.SIGUSR1)
 
     earlier = signal.signal(signal.SIGUSR1, lambda *_: None)
-    with aft.Client(ipc_dir, deadline=SOON * 3) as client, ThreadPoolExecutor(1) as pool:
+    with aft.Client(ipc_dir, deadline=SOON) as client, ThreadPoolExecutor(1) as pool:
         client.get("a")
         responder.next(Kind.GET, nothing)
         pool.submit(disturb)

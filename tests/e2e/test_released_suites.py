@@ -57,6 +57,11 @@ def hide_private_names(path):
     path.write_text("\n".join(lines))
 
 
+def allow_for_a_busy_machine(path):
+    """Lengthen a deadline that was made for the mock: no test that runs here waits for its end."""
+    path.write_text(path.read_text().replace("deadline=0.2)", "deadline=10)"))
+
+
 @pytest.mark.parametrize("part", range(PARTS))
 @pytest.mark.parametrize("version", RELEASES)
 def test_the_tests_of_a_release_pass(version, part, place):
@@ -64,6 +69,7 @@ def test_the_tests_of_a_release_pass(version, part, place):
     tree = releases.extract(version, place, *files) / "python"
     for path in (tree / "tests").glob("*.py"):
         hide_private_names(path)
+    allow_for_a_busy_machine(tree / "tests/test_cloudburst.py")
     with (tree / "tests/responder.py").open("a") as responder:
         responder.write("\nfrom release_plugin import Responder\n")
     variables = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
