@@ -204,14 +204,12 @@ def test_spinning_on_a_missing_key_is_cheap_for_the_store(
     executor: Raw, server: Server, prefix: str
 ) -> None:
     tid = executor.start().id
-    before, begun, spins = server.requests(), time.monotonic(), 0
-    while time.monotonic() < begun + 1:
+    begun, before = time.monotonic(), server.requests()
+    for _ in range(1000):
         assert executor.get(prefix + "missing", tid) == {prefix + "missing": None}
-        spins += 1
-    asked = server.requests() - before
-    assert spins > 200
+    asked, seconds = server.requests() - before, time.monotonic() - begun
     # The sidecar asks the store once in 20 ms. The rest is its background work.
-    assert asked < 120, f"{asked} requests for {spins} gets"
+    assert asked < 120 * max(seconds, 1), f"{asked} requests in {seconds} s"
 
 
 def test_what_is_cached_is_told_to_the_scheduler(

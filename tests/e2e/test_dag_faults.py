@@ -41,9 +41,12 @@ def truth(tid: str, nodes: list[Node]) -> int:
     """The outcome that all nodes report in the end. No node may report another one before."""
     said: set[int] = set()
 
-    def all_know() -> bool:
+    def answer_of(node: Node) -> int:
         with within(OUTCOME_S):
-            answers = [node.raw.commit(tid).status for node in nodes]
+            return int(node.raw.commit(tid).status)
+
+    def all_know() -> bool:
+        answers = [answer_of(node) for node in nodes]
         said.update(answers)
         return RUNNING not in answers
 

@@ -204,7 +204,9 @@ def test_groups_stay_whole_while_they_are_forgotten_and_written(
         readers = [threads.submit(read, seed) for seed in range(3)]
         last = threads.submit(write).result()
         assert all(reader.result() > 0 for reader in readers)
-    assert Groups.read(client, *last) == last
+    # One transaction for all groups could outlast the short lifetime.
+    for group, value in last.items():
+        assert Groups.read(client, group) == {group: value}
     until(lambda: inspect(daemon)["usage"]["superseded"] == 0)
     assert daemon.status()["node"]["keys"] <= Groups.bound * 1.1
 
