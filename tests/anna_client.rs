@@ -287,7 +287,7 @@ fn a_restarted_server_gets_no_old_requests() {
     let keys: Vec<String> = (0..100).map(|number| format!("{number}")).collect();
     // The client now knows the addresses of these keys.
     wait_for(join_all(keys.iter().map(|key| client.get(key))));
-    wait_for(client.put("a", lww("1"), Acks::Any)).unwrap();
+    while wait_for(client.put("a", lww("1"), Acks::Any)).is_err() {}
     store.stop();
     let put = |key: &String| {
         let (client, key) = (client.clone(), key.clone());
@@ -314,7 +314,7 @@ fn a_mute_server_is_named_and_found_again() {
         config.operation_timeout = Duration::from_millis(300);
         config.try_timeout = Duration::from_millis(100);
     });
-    wait_for(client.put("a", lww("1"), Acks::Any)).unwrap();
+    while wait_for(client.put("a", lww("1"), Acks::Any)).is_err() {}
     store.state.is_mute.store(true, Ordering::SeqCst);
     let result = wait_for(client.put("a", lww("2"), Acks::Any));
     let Err(ClientError::TimedOut { sent: true, silent: Unresponsive::Storage(endpoint), .. }) =

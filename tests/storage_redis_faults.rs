@@ -395,11 +395,7 @@ async fn no_answer_of_a_cluster_is_taken_for_another() {
     let announced = ["--cluster-announce-ip", "127.0.0.1", "--cluster-announce-port", &port];
     let server = RedisServer::start_cluster(&announced);
     let proxy = FaultyRedis::start_on(listener, server.port);
-    let more = RedisOptions {
-        timeout: Duration::from_secs(1),
-        check_interval: Duration::from_secs(600),
-        ..options(&proxy.url())
-    };
+    let more = RedisOptions { check_interval: Duration::from_secs(600), ..options(&proxy.url()) };
     let (store, direct) = (open(more.clone()).await, open(more).await);
     let pair = Pair { store, direct, proxy, server };
     let ask = Fate::Instead(Box::leak(format!("-ASK 1 127.0.0.1:{port}\r\n").into_boxed_str()));
