@@ -104,7 +104,7 @@ fn export(
             };
             failed.increment(lost);
             sent.increment(count - lost);
-            // Last, so that whoever reads of a loss in the log finds it in the metrics.
+            // Last, so that the metrics have each loss that the log names.
             error_log.note(answer);
             if lost == count || count < BATCH_SPANS as u64 {
                 break;
