@@ -113,6 +113,8 @@ fn spawn(directory: &Path, port: u16, keeps_objects: bool) -> Child {
         .env("S3_PERSIST", if keeps_objects { "1" } else { "0" })
         .env("S3_DATA_DIR", directory.join("s3"))
         .env("LOG_LEVEL", "WARNING")
+        // A killed server leaves a pid file there, which keeps other users from its port.
+        .env("TMPDIR", directory)
         .stdin(Stdio::null())
         .stdout(log.try_clone().unwrap())
         .stderr(log)

@@ -81,6 +81,8 @@ class Ministack:
             "S3_PERSIST": "1",
             "S3_DATA_DIR": str(self.place / "s3"),
             "LOG_LEVEL": "WARNING",
+            # A killed server leaves a pid file there, which keeps other users from its port.
+            "TMPDIR": str(self.place),
         }
         for _ in range(3):
             if self._comes_up({**os.environ, **environment}):
