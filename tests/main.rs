@@ -45,6 +45,8 @@ mod storage_redis_faults;
 #[cfg(feature = "redis")]
 mod storage_redis_garbage;
 #[cfg(feature = "redis")]
+mod storage_redis_horizon;
+#[cfg(feature = "redis")]
 mod storage_redis_keys;
 #[cfg(feature = "redis")]
 mod storage_redis_log;

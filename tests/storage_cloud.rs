@@ -64,6 +64,7 @@ macro_rules! cloud_store_tests {
         $crate::storage_cloud::cloud_store_tests! {
             $store:
             conforms
+            the_horizon_conforms
             several_sidecars_conform
             lost_answers_change_nothing
             throttling_is_waited_out_and_reported
@@ -82,6 +83,11 @@ macro_rules! cloud_store_tests {
     };
 }
 pub(crate) use cloud_store_tests;
+
+pub(crate) async fn the_horizon_conforms<S: CloudStore>() {
+    let (_server, store) = S::serve();
+    conformance::run_horizon(store.open().await, random_seed().unwrap()).await;
+}
 
 /// The value of a metric that both stores have.
 fn count<S: CloudStore>(store: &Arc<dyn Storage>, name: &str) -> u64 {

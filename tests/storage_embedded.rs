@@ -118,6 +118,7 @@ async fn conforms_new_and_opened_again() {
 async fn the_collector_conforms() {
     let dir = directory();
     conformance::run_collector(Arc::new(open(dir.path())), 1).await;
+    conformance::run_horizon(Arc::new(open(dir.path())), 1).await;
 }
 
 /// A node refuses transaction ids from before this time, even if the machine's clock is set back later.

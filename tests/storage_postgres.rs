@@ -76,6 +76,13 @@ async fn conforms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_horizon_conforms() {
+    let ((url, _server), run) = (any_server(), random());
+    let options = ConnectOptions { schema: format!("horizon_{run}"), ..connect_options(&url) };
+    conformance::run_horizon(open_with(&options).await.expect("the store opens"), run).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_collector_conforms() {
     let ((url, _server), run) = (any_server(), random());
     let options = ConnectOptions { schema: format!("collects_{run}"), ..connect_options(&url) };

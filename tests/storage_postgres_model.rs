@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use crate::common::postgres::PostgresServer;
 use crate::storage_postgres::connect_options;
-use aft_core::{AttemptId, Key, KeyRange};
+use aft_core::{AttemptId, Key, KeyRange, Timestamp};
 use aft_storage::Usage;
+use aft_storage::horizon::Horizon;
 use aft_store_postgres::call::{
     Call, Decision, Failure, NewCommit, NewValue, Reply, Server, StoredGuards,
 };
@@ -209,6 +210,15 @@ impl Calls {
                 attempts: (0..20).map(|_| self.attempt().0).collect(),
                 ended_before: first + self.rng.i64(0..60),
             },
+            24 if self.rng.u8(..3) == 0 => Call::Horizon,
+            24 if self.rng.u8(..3) == 0 => {
+                // The marks stay below the timestamps of most commits.
+                let below =
+                    |mark: u64| Horizon { commits_before: Timestamp(mark), ..Horizon::default() };
+                let old =
+                    if self.rng.bool() { Bytes::new() } else { below(self.rng.u64(1..3)).encode() };
+                Call::ReplaceHorizon { old, new: Box::new(below(self.rng.u64(1..3))) }
+            }
             24 if self.rng.bool() => Call::CollectorState,
             24 => Call::ReplaceCollectorState {
                 old: vec![0; self.rng.usize(0..3)].into(),

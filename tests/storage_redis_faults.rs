@@ -136,20 +136,15 @@ async fn decided(store: &RedisStore, batch: &CommitBatch) -> Outcome {
 async fn no_answer_to_a_commit_is_taken_for_another() {
     let pair = Pair::start(|options| options).await;
     let mut batches = Vec::new();
-    for kind in ["MSET", "commit"] {
-        for fate in fates() {
-            // The fate applies to the first request, or to a repetition after a lost answer.
-            for before in [None, Some(Fate::CutBefore), Some(Fate::CutBehind)] {
-                let number = batches.len();
-                let batch = batch(&format!("b{number}"), 2, number as u64 + 1);
-                let rules: Vec<_> = before
-                    .map(|fate| rule("commit", fate))
-                    .into_iter()
-                    .chain([rule(kind, fate)])
-                    .collect();
-                pair.commits(&format!("{kind}: {fate:?} after {before:?}"), &batch, &rules).await;
-                batches.push(batch);
-            }
+    for fate in fates() {
+        // The fate applies to the first request, or to a repetition after a lost answer.
+        for before in [None, Some(Fate::CutBefore), Some(Fate::CutBehind)] {
+            let number = batches.len();
+            let batch = batch(&format!("b{number}"), 2, number as u64 + 1);
+            let fates = before.into_iter().chain([fate]);
+            let rules: Vec<_> = fates.map(|fate| rule("commit", fate)).collect();
+            pair.commits(&format!("{fate:?} after {before:?}"), &batch, &rules).await;
+            batches.push(batch);
         }
     }
     assert_committed(&pair.direct, &batches).await;
@@ -173,10 +168,10 @@ async fn a_failed_repetition_deletes_no_value_of_a_commit() {
         // The server refuses all writes, and the outcome cannot be looked up either.
         let fate = Fate::Instead(answer);
         let times = 1000;
-        pair.proxy.set(&["MSET", "commit", "HGET"].map(|kind| Rule { kind, fate, times }));
+        pair.proxy.set(&["commit", "HGET"].map(|kind| Rule { kind, fate, times }));
         let second = pair.store.commit(batch.clone()).await;
         assert!(second.is_err(), "{answer}: {second:?}");
-        pair.proxy.set(&["MSET", "commit"].map(|kind| Rule { kind, fate, times }));
+        pair.proxy.set(&[Rule { kind: "commit", fate, times }]);
         let third = pair.store.commit(batch.clone()).await;
         if let Ok(outcome) = third {
             assert_eq!(outcome, Outcome::Committed(batch.commit.clone()), "{answer}");

@@ -45,6 +45,7 @@ fn command(kind: u8, [a, b, c, d]: [u8; 4]) -> Option<Vec<String>> {
     let (k, l, f, g, v, w) = (key(a), key(b), field(b), field(c), value(c), value(d));
     let score = |number: u8| (f64::from(number) / 2.0).to_string();
     let words: &[&str] = match kind {
+        0 if d < 64 => &["SET", &k, &v, "XX"],
         0 => &["SET", &k, &v],
         1 => &["MSET", &k, &v, &l, &w],
         2 => &["MGET", &k, &l],
@@ -83,16 +84,17 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
     let exact = if b < 64 { "1" } else { "0" };
     let (version, since) = (key(b), if d < 128 { "" } else { "1000" });
     let (keys, args): (&[&str], &[&str]) = match script {
-        Script::Commit => {
-            (&[outcomes, log, sequence, late, "floors", &version], &[&f, &v, &time, "1000"])
-        }
+        Script::Commit => (
+            &[outcomes, log, sequence, late, "floors", &version],
+            &[&f, &v, &time, "1000", &w, "1"],
+        ),
         Script::Guarded => (
             &[outcomes, log, sequence, late, "floors", heads, "keys", "indexed", "key", &version]
                 [..9 + usize::from(c % 2)],
             if c < 128 {
-                &[&f, &v, &time, "1000", "2", "3", "", &w, "1", "0", exact, &f, &g, read]
+                &[&f, &v, &time, "1000", "2", "3", "", &w, "1", "0", exact, &f, &g, read, "0"]
             } else {
-                &[&f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "0", "-", "+", &g, ""]
+                &[&f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "0", "-", "+", &g, "", "0"]
             },
         ),
         Script::Claim => (
@@ -100,7 +102,13 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
             &[&f, if a % 2 == 0 { "" } else { &v }, if b % 3 == 0 { "" } else { &w }],
         ),
         Script::Settle if d < 128 => (&[outcomes], &[&f, &v]),
-        Script::Settle => (&[outcomes, late], &[&f, &v, &time]),
+        Script::Settle => {
+            (&[outcomes, late, "horizon"][..2 + usize::from(c % 2)], &[&f, &v, &time])
+        }
+        Script::Horizon => {
+            (&["horizon", late], &[&v, &time, &(a % 2).to_string(), &w][..3 + usize::from(c % 2)])
+        }
+        Script::WriteValue => (&[&version], &[&v, if c < 128 { "0" } else { "9" }]),
         Script::LatestVersions => {
             (&[heads, outcomes, "key"][..1 + usize::from(d % 3)], &[&f, &v, &f, &g, &w, &g])
         }

@@ -88,8 +88,6 @@ pub fn kind_of(words: &[Vec<u8>]) -> String {
     let keys: usize = text(2).parse().unwrap_or(0);
     let arguments = words.len().saturating_sub(3 + keys);
     let kind = match (keys, arguments) {
-        // The values of a repeated commit.
-        _ if text(1).contains("'MSET'") => "MSET",
         _ if text(5).ends_with(":sequence") => "commit",
         (2, 4) => "page",
         (6, 5) if text(13).ends_with("RANGEBYLEX") => "list",

@@ -26,6 +26,7 @@
 mod collector;
 mod garbage;
 mod guards;
+mod horizon;
 mod listing;
 mod reads;
 
@@ -96,6 +97,11 @@ pub async fn run_collector(store: Arc<dyn Storage>, run: u64) {
     collector::the_collector_deletes_what_is_replaced_or_has_ended(&on).await;
     collector::the_collector_finds_a_commit_that_arrives_late(&on).await;
     collector::a_repeated_commit_brings_no_collected_value_back(&on).await;
+}
+
+/// Runs the checks of the [horizon](crate::horizon), on a new store that no other program uses.
+pub async fn run_horizon(store: Arc<dyn Storage>, run: u64) {
+    horizon::run(&StoreUnderTest { store, run }).await;
 }
 
 /// Runs the checks for a store that several processes use at the same time. Each element of `stores` is the store as

@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{StorageError, Sweep};
-use aft_core::{Commit, Timestamp};
+use aft_core::{Commit, Timestamp, TransactionId};
 
 /// The time before which commits are too late, in nanoseconds since the Unix epoch. 0 means that no commit is too late.
 #[derive(Debug, Default)]
@@ -41,6 +41,11 @@ impl LateCommitFence {
     pub fn refuses(&self, timestamp: Timestamp) -> bool {
         timestamp.0 < self.0.load(Ordering::SeqCst)
     }
+}
+
+/// The error for an id that is too old to be settled.
+pub fn too_old(id: &TransactionId) -> StorageError {
+    StorageError::Forgotten(format!("{id} is so old that it may have had an outcome"))
 }
 
 /// The error for a commit that arrives too late.

@@ -38,6 +38,7 @@ pub mod format_watch;
 mod garbage;
 mod guard;
 pub mod histories;
+pub mod horizon;
 pub mod late;
 mod listing;
 pub mod log_failure;
@@ -414,6 +415,24 @@ pub trait Storage: Send + Sync + 'static {
     /// The first sweep of a node then comes one [interval](Profile::sweep_interval) after its start.
     async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
         Ok(None)
+    }
+
+    /// The stored record of the [`horizon`], which is empty until the first one is stored. `None` if this store keeps no such
+    /// record. Deleted keys then stay for ever, if the store is shared.
+    async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(None)
+    }
+
+    /// Stores the record of a horizon if the stored record is `old`. Returns whether it was.
+    ///
+    /// Before any process can read the new record, a shared store refuses commits and ids below its marks with
+    /// [`StorageError::Forgotten`].
+    async fn replace_horizon(
+        &self,
+        _old: &Bytes,
+        _new: &horizon::Horizon,
+    ) -> Result<bool, StorageError> {
+        Err(StorageError::Unsuitable("this store keeps no horizon".into()))
     }
 
     /// Counts the keys, versions, log entries and outcomes in the store.

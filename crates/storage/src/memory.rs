@@ -18,6 +18,7 @@ use super::{
     LogPosition, LogScope, OlderVersion, PlainValue, Profile, Storage, StorageError, Superseded,
     Sweep, Swept, Usage, codec, late, position, remains, sizes,
 };
+use crate::horizon::Horizon;
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use late::LateCommitFence;
 
@@ -31,6 +32,7 @@ pub struct Backup {
     log: BTreeMap<u64, Arc<Commit>>,
     entry_of: BTreeMap<Version, u64>,
     plain: BTreeMap<Key, PlainValue>,
+    horizon: Option<Horizon>,
 }
 
 /// A [`Storage`] in memory; dropping it deletes the data.
@@ -38,6 +40,7 @@ pub struct Backup {
 pub struct MemoryStore {
     state: Mutex<State>,
     has_plain_keys: bool,
+    is_shared: bool,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +54,7 @@ struct State {
     /// See [`OlderVersion::of`].
     collected_up_to: Timestamp,
     late: LateCommitFence,
+    horizon: Option<Horizon>,
     floors: Floors,
     plain: BTreeMap<Key, PlainValue>,
 }
@@ -66,6 +70,12 @@ impl MemoryStore {
         Self { has_plain_keys: true, ..Self::default() }
     }
 
+    /// Makes this a store that several nodes of one process share. For tests.
+    #[must_use]
+    pub fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
     /// [`Storage::commit`], synchronously.
     pub fn commit_now(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         codec::check(&batch)?;
@@ -75,9 +85,10 @@ impl MemoryStore {
         if !state.outcomes.contains_key(&id) {
             state.check_guards(&commit, guards.as_deref())?;
         }
+        let is_late = state.is_late(&commit);
         let vacant = match state.outcomes.entry(id) {
             Entry::Occupied(settled) => return Ok(settled.get().clone()),
-            Entry::Vacant(_) if state.late.is_late(&commit) => return Err(late::too_late(&commit)),
+            Entry::Vacant(_) if is_late => return Err(late::too_late(&commit)),
             Entry::Vacant(vacant) => vacant,
         };
         if let Some(guards) = &guards {
@@ -126,6 +137,7 @@ impl MemoryStore {
             log: state.log.clone(),
             entry_of: state.entry_of.clone(),
             plain: state.plain.clone(),
+            horizon: state.horizon,
         }
     }
 
@@ -135,10 +147,11 @@ impl MemoryStore {
     /// The store does not use the numbers of lost log entries again, because the writers of the log assign these
     /// numbers.
     pub fn restore(&self, backup: Backup) {
-        let Backup { versions, outcomes, log, entry_of, plain } = backup;
+        let Backup { versions, outcomes, log, entry_of, plain, horizon } = backup;
         let state = &mut *self.state.lock();
         (state.versions, state.outcomes, state.plain) = (versions, outcomes, plain);
         (state.log, state.entry_of) = (log, entry_of);
+        state.horizon = horizon;
     }
 
     /// Returns the part of `garbage` that a version in this store supersedes. For tests.
@@ -336,6 +349,15 @@ impl MemoryStore {
 }
 
 impl State {
+    fn is_late(&self, commit: &Commit) -> bool {
+        let commits_before = self.horizon.unwrap_or_default().commits_before;
+        self.late.is_late(commit) || commit.version.timestamp < commits_before
+    }
+
+    fn horizon_record(&self) -> Bytes {
+        self.horizon.map(|horizon| horizon.encode()).unwrap_or_default()
+    }
+
     fn head(&self, key: &Key) -> Option<Arc<Commit>> {
         let (newest, _) = self.versions.get(key)?.last_key_value()?;
         self.log.get(self.entry_of.get(newest)?).cloned()
@@ -428,6 +450,7 @@ impl Storage for MemoryStore {
     fn profile(&self) -> Profile {
         let has_plain_keys = self.has_plain_keys;
         Profile {
+            is_shared: self.is_shared,
             collects_garbage: true,
             has_plain_keys,
             lists_keys: true,
@@ -446,6 +469,10 @@ impl Storage for MemoryStore {
     }
 
     async fn settle_aborted(&self, id: &TransactionId) -> Result<Outcome, StorageError> {
+        let ids_before = self.state.lock().horizon.unwrap_or_default().ids_before;
+        if id.created_ns().is_some_and(|made| made < ids_before.0) {
+            return self.outcome_now(id).ok_or_else(|| late::too_old(id));
+        }
         Ok(self.settle_aborted_now(id))
     }
 
@@ -508,6 +535,19 @@ impl Storage for MemoryStore {
         Ok(self.sweep_now(sweep))
     }
 
+    async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(Some(self.state.lock().horizon_record()))
+    }
+
+    async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
+        let state = &mut *self.state.lock();
+        let is_unchanged = state.horizon_record() == *old;
+        if is_unchanged {
+            state.horizon = Some(*new);
+        }
+        Ok(is_unchanged)
+    }
+
     async fn usage(&self) -> Result<Usage, StorageError> {
         Ok(self.usage_now())
     }
@@ -536,6 +576,7 @@ mod tests {
     async fn conforms() {
         conformance::run(Arc::new(MemoryStore::new()), 1).await;
         conformance::run(Arc::new(MemoryStore::with_plain_keys()), 1).await;
+        conformance::run_horizon(Arc::new(MemoryStore::new()), 1).await;
     }
 
     #[test]

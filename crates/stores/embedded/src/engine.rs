@@ -9,6 +9,7 @@
 //! | `state`    | `forgotten`                                     | see [`Engine::forgotten_before`]; 8 bytes big endian |
 //! | `state`    | `newest`                                        | see [`Newest`]; twice 8 bytes big endian |
 //! | `state`    | `collector`                                     | a `CollectorState` |
+//! | `state`    | `horizon`                                       | the record of `aft_storage::horizon`, without marks |
 //! | `state`    | `guarded`                                       | see [`Engine::guarded_up_to`]; 8 bytes big endian |
 //!
 //! When a commit is collected, the store deletes its log entry and keeps its outcome unchanged. The last log
@@ -38,6 +39,8 @@ const GUARDED: &[u8] = b"guarded";
 const NEWEST: &[u8] = b"newest";
 /// Key in `state` of the state of the collector.
 const COLLECTOR: &[u8] = b"collector";
+/// Key in `state` of the record of the horizon.
+const HORIZON: &[u8] = b"horizon";
 /// Number of deletions at which a part is full. Commits in the same batch wait for the deletions.
 const DELETIONS_AT_ONCE: usize = 128;
 const PAGE_COMMITS_MAX: usize = 1024;
@@ -303,6 +306,11 @@ impl Engine {
         Ok(self.tables.get(Table::State, COLLECTOR)?.unwrap_or_default())
     }
 
+    /// The record of the horizon. Empty if there is none.
+    pub fn horizon_record(&self) -> Result<Bytes, StorageError> {
+        Ok(self.tables.get(Table::State, HORIZON)?.unwrap_or_default())
+    }
+
     /// Extends `newest` to the whole log.
     pub fn newest_from(&self, mut newest: Newest) -> Result<Newest, StorageError> {
         for entry in self.log_entries(newest.next_entry) {
@@ -445,6 +453,8 @@ pub(super) struct Deletions {
     pub newest: Option<Newest>,
     /// The new state of the collector.
     pub collector_state: Option<Bytes>,
+    /// The new record of the horizon.
+    pub horizon_record: Option<Bytes>,
 }
 
 impl Deletions {
@@ -543,6 +553,10 @@ impl Batch<'_> {
 
     pub fn collector_state(&mut self, state: &[u8]) {
         self.0.insert(Table::State, COLLECTOR, state);
+    }
+
+    pub fn horizon_record(&mut self, record: &[u8]) {
+        self.0.insert(Table::State, HORIZON, record);
     }
 
     /// Writes the batch. Returns when it is on the disk.

@@ -87,6 +87,7 @@ use self::threads::Threads;
 use self::writer::{Proposal, WriteReply, WriteRequest, WriterHandle};
 use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
+use aft_storage::horizon::Horizon;
 use aft_storage::late::{self, LateCommitFence};
 use aft_storage::runtime::{Runtime, TokioRuntime};
 use aft_storage::snapshot::Snapshot;
@@ -600,6 +601,19 @@ impl Storage for EmbeddedStore {
 
     async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
         self.collector.last_sweep(self).await.map(Some)
+    }
+
+    async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
+        self.read(Engine::horizon_record).await.map(Some)
+    }
+
+    /// Only this process writes to the store, and one of its tasks keeps the record.
+    async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
+        if self.read(Engine::horizon_record).await? != *old {
+            return Ok(false);
+        }
+        let record = Deletions { horizon_record: Some(new.encode()), ..Deletions::default() };
+        self.write(WriteRequest::Delete(record), 0).await.map(|_| true)
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

@@ -542,6 +542,7 @@ impl Writer {
             entries.for_each(|entry| batch.delete_entry(*entry));
             deletions.outcomes.iter().for_each(|id| batch.delete_outcome(id));
             deletions.collector_state.iter().for_each(|state| batch.collector_state(state));
+            deletions.horizon_record.iter().for_each(|record| batch.horizon_record(record));
             if deletions.forgotten_before.0 > 0 {
                 batch.forgets(deletions.forgotten_before);
             }

@@ -87,7 +87,7 @@ impl Engine {
         gone: BTreeSet<u32>,
     ) -> Result<Outcome, StorageError> {
         let decide = self.clone().commit(batch.clone(), gone);
-        if self.late.is_late(&batch.commit) {
+        if self.is_late(&batch.commit) {
             return decide.await;
         }
         codec::check(&batch)?;

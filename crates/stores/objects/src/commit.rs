@@ -25,7 +25,7 @@ impl Engine {
         gone: BTreeSet<u32>,
     ) -> Result<Outcome, StorageError> {
         codec::check(&batch)?;
-        if self.late.is_late(&batch.commit) {
+        if self.is_late(&batch.commit) {
             let found = self.outcome(&batch.commit.version.writer.transaction_id()).await?;
             return found.ok_or_else(|| late::too_late(&batch.commit));
         }
@@ -42,9 +42,9 @@ impl Engine {
         let place = self.log.entry_ref(number);
         let outcome = pack.encode_at(&place);
         match join(self.decide(&id, outcome), self.complete_log(number)).await {
-            (Ok(None), logged) => self.acknowledge(&commit, logged),
+            (Ok(None), logged) => self.acknowledge(&commit, logged).await,
             (Ok(Some((found, _))), logged) if found.is_that(&commit, &place) => {
-                self.acknowledge(&commit, logged)
+                self.acknowledge(&commit, logged).await
             }
             (Ok(Some((found, tag))), _) => {
                 self.log.lose(writer);
@@ -75,12 +75,13 @@ impl Engine {
     }
 
     /// Acknowledges a commit that has taken effect. The client gets its answer only when the commit is in the log, too.
-    fn acknowledge(
+    async fn acknowledge(
         &self,
         commit: &Arc<Commit>,
         logged: Result<(), StorageError>,
     ) -> Result<Outcome, StorageError> {
-        if let Err(error) = logged {
+        // Readers do not look at the outcome of an entry that this process has settled.
+        if let Err(error) = logged.and(self.drop_revived_values(commit).await) {
             self.log.mark_in_doubt(&commit.version.writer);
             return Err(StorageError::Unconfirmed(format!("the commit log: {error}")));
         }

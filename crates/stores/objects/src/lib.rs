@@ -74,6 +74,7 @@ mod commit;
 mod deletion_marks;
 mod forget;
 mod format;
+mod horizon;
 pub mod inspect;
 mod lanes;
 mod latest_versions;
@@ -116,6 +117,7 @@ use crate::service::ObjectService;
 use crate::sweep::SweepCursor;
 use aft_core::{Commit, Key, NewerFormat, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::claims::Claimant;
+use aft_storage::horizon::Horizon;
 use aft_storage::late::LateCommitFence;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::runtime::{Runtime, to_the_end, while_awaited, within};
@@ -202,6 +204,8 @@ struct Engine {
     compactions: Compactions,
     cursor: tokio::sync::Mutex<SweepCursor>,
     late: LateCommitFence,
+    /// The horizon as this process has last read or written it.
+    horizon: Mutex<Horizon>,
     claims: Claimant,
 }
 
@@ -228,6 +232,7 @@ impl ObjectStore {
             compactions: Compactions::default(),
             cursor: tokio::sync::Mutex::default(),
             late: LateCommitFence::default(),
+            horizon: Mutex::default(),
         };
         let log_read_failure = LogReadFailure::default();
         let guards = GuardSupport::Nothing("this store has no claims on keys");
@@ -349,7 +354,7 @@ impl Storage for ObjectStore {
 
     async fn settle_aborted(&self, id: &TransactionId) -> Result<Outcome, StorageError> {
         let id = id.clone();
-        let task = |engine: Arc<Engine>| async move { engine.settle_aborted(&id).await };
+        let task = |engine: Arc<Engine>| async move { engine.abort_unless_forgotten(&id).await };
         self.run(Lane::Commit, Some(COMMIT_TIME), task).await
     }
 
@@ -440,6 +445,17 @@ impl Storage for ObjectStore {
     async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
         let task = |engine: Arc<Engine>| async move { engine.last_sweep().await };
         self.run(Lane::Upkeep, Some(READ_TIME), task).await.map(Some)
+    }
+
+    async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
+        let task = |engine: Arc<Engine>| async move { engine.horizon_record().await };
+        self.run(Lane::Upkeep, Some(READ_TIME), task).await.map(Some)
+    }
+
+    async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
+        let (old, new) = (old.clone(), *new);
+        let task = |engine: Arc<Engine>| async move { engine.replace_horizon(&old, &new).await };
+        self.run(Lane::Upkeep, Some(READ_TIME), task).await
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

@@ -12,6 +12,7 @@
 //! | `c/<hash>` | the claims on the key with this SHA-256, only in stores with claims (`KeyClaims`) |
 //! | `d/<hash>` | the timestamp of the deletion after which the key with this SHA-256 has left the store, as text |
 //! | `swept` | how far sweeps have completed the commits of dead writers, as text |
+//! | `horizon` | the record of the horizon, as text |
 //! | `format` | the number of this format, as text |
 //! | `sweep` | the time and the position of the sweep, as JSON |
 //! | `probe/<incarnation>` | written at each start, to check that the service honours conditions |
@@ -27,6 +28,7 @@ use aft_core::{AttemptId, Key, Timestamp, TransactionId, Version};
 
 /// The object with the number of the store's format.
 pub(crate) const FORMAT: &str = "format";
+pub(crate) const HORIZON: &str = "horizon";
 pub(crate) const SWEEP: &str = "sweep";
 pub(crate) const OUTCOMES: &str = "o/";
 pub(crate) const OUT_OF_LINE: &str = "v/";

@@ -55,6 +55,7 @@ impl Engine {
         if place.log == self.log.name {
             self.complete_log(place.number).await?;
             if let Some(commit) = found.commit() {
+                self.drop_revived_values(commit).await?;
                 self.latest_versions.note_commit(commit);
                 self.log.settle(&commit.version.writer);
             }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
+use aft_storage::horizon::Horizon;
 
 use crate::log::{LogMark, LogRow};
 use crate::names::{StoredVersion, TextRange};
@@ -122,6 +123,16 @@ pub enum Call {
         old: Bytes,
         /// The new state.
         new: Bytes,
+    },
+    /// Reads the record of the horizon. The answer is [`Reply::Found`], with the record if there is one.
+    Horizon,
+    /// Stores a horizon, and refuses older commits from then on. The answer is [`Reply::Done`], or [`Reply::Busy`] if the stored
+    /// record is another one.
+    ReplaceHorizon {
+        /// The record that must be stored. Empty: none.
+        old: Bytes,
+        /// The new horizon.
+        new: Box<Horizon>,
     },
     /// Forgets outcomes. The answer is [`Reply::Forgotten`].
     Forget {

@@ -40,6 +40,7 @@ use aft_core::{
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::histories::Histories;
+use aft_storage::horizon::Horizon;
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogEnd, LogPage, LogPosition,
@@ -65,7 +66,7 @@ mod repeat;
 mod standbys;
 mod sweep;
 
-use call::{Call, Decision, NewCommit, NewValue, Reply, Server, Status, StoredGuards};
+use call::{Call, Decision, Failure, NewCommit, NewValue, Reply, Server, Status, StoredGuards};
 use gather::Gathering;
 use groups::{Decider, Lookups};
 use log::LogMark;
@@ -470,6 +471,20 @@ impl Storage for PostgresStore {
 
     async fn last_sweep(&self) -> Result<Option<Timestamp>, StorageError> {
         self.collector.last_sweep(self).await.map(Some)
+    }
+
+    async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(Some(self.find(Call::Horizon).await?.pop().flatten().unwrap_or_default()))
+    }
+
+    async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
+        let call = Call::ReplaceHorizon { old: old.clone(), new: Box::new(*new) };
+        // New commits stand in line behind this call while it waits for running ones. So it is not repeated at once.
+        match self.server.send(call, self.server.runtime.since_boot()).await? {
+            Ok(reply) => Ok(reply == Reply::Done),
+            Err(Failure::Unknown(why)) => Err(StorageError::Unconfirmed(why)),
+            Err(failure) => Err(StorageError::Refused(failure.text().to_owned())),
+        }
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

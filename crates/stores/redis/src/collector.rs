@@ -97,7 +97,7 @@ impl Collectable for RedisStore {
 }
 
 impl RedisStore {
-    fn first_partition(&self) -> &Partition {
+    pub(super) fn first_partition(&self) -> &Partition {
         &self.names.partitions()[0]
     }
 

@@ -32,20 +32,19 @@ pub struct Command {
     bytes: Vec<u8>,
     /// The end of each word in `bytes`.
     ends: Vec<usize>,
-    /// For a write of values: the hash of outcomes and the id whose outcome makes a repetition needless.
-    unless_decided: Option<Box<Command>>,
 }
 
 impl Command {
     /// A command without arguments.
     pub fn new(name: &str) -> Self {
-        Self::with_room(name, USUAL_BYTES)
+        let (bytes, ends) = (Vec::with_capacity(USUAL_BYTES), Vec::with_capacity(USUAL_WORDS));
+        Self { bytes, ends, ..Self::default() }.arg(name)
     }
 
-    /// The same, with room for arguments of this size in bytes.
-    pub(crate) fn with_room(name: &str, bytes: usize) -> Self {
-        let (bytes, ends) = (Vec::with_capacity(bytes), Vec::with_capacity(USUAL_WORDS));
-        Self { bytes, ends, ..Self::default() }.arg(name)
+    /// Makes room for further arguments of this size in bytes.
+    pub(crate) fn with_room(mut self, bytes: usize) -> Self {
+        self.bytes.reserve(bytes);
+        self
     }
 
     /// Adds the argument that `write` appends.
@@ -76,25 +75,6 @@ impl Command {
     /// Says which script the command calls.
     pub(crate) fn calling(self, script: Script) -> Self {
         Self { script: Some(script), ..self }
-    }
-
-    /// Says that this `SET` or `MSET` writes the values of a commit, whose outcome is the field `id` of the hash `outcomes`.
-    pub(crate) fn of_commit(self, outcomes: &str, id: &str) -> Self {
-        Self { unless_decided: Some(Box::new(Self::new(outcomes).arg(id))), ..self }
-    }
-
-    /// Whether a [repetition](Self::repetition) differs from the command.
-    pub(crate) fn changes_when_repeated(&self) -> bool {
-        self.unless_decided.is_some()
-    }
-
-    /// What to send if the command may have taken effect before.
-    pub(crate) fn repetition(&self) -> Self {
-        let Some(outcome) = &self.unless_decided else { return self.clone() };
-        let pairs = || outcome.words().chain(self.words().skip(1));
-        let eval = Self::new("EVAL").arg(include_str!("lua/repeat_values.lua"));
-        let eval = eval.number(pairs().count() as u64 / 2);
-        eval.args(pairs().step_by(2)).args(pairs().skip(1).step_by(2))
     }
 
     /// Sends the command to these servers.

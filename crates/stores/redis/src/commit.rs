@@ -1,35 +1,23 @@
-//! One commit: the versions, then the script that decides the outcome.
+//! One commit: a script writes the versions and decides the outcome.
 //!
-//! On one server the store sends both together, so a commit takes one round trip, unless a value is large. The two
-//! commands do not form a Redis transaction. `MULTI`, `EXEC` and their replies would cost server time, and the order of
-//! the commands gives the same guarantees:
+//! The script first looks for an outcome of the id. So no copy of the request brings a value back that was collected since,
+//! however late the copy comes. Large values, and all values in a cluster, are [written before](super::value_writes).
 //!
-//! - The server runs the commands of one connection in order, and each command atomically. So the versions are in the
-//!   server's memory, in its file and in its replicas before any record names them.
-//! - If the server rejects the versions because its memory is full, the script must not continue, even if the server
-//!   would accept the script's writes by then. So the script checks that the last version exists. `MSET` writes either
-//!   all versions or none.
-//! - If the server rejects only the script, no record names the versions. They stay until a sweep. The sweep first makes
-//!   ABORTED the outcome of the id, because an earlier request of this process for the same commit may have taken effect,
-//!   or may still do so.
-//! - A repetition writes the versions only if the id has no outcome. They may have been collected since the first copy.
-//!   In a cluster, where no script reaches both, the store looks the outcome up first.
+//! If a script fails halfway, no record names its versions. They stay until a sweep. The sweep first makes ABORTED the outcome
+//! of the id, because an earlier request of this process for the same commit may have taken effect, or may still do so.
 
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 
 use super::guarded::Checks;
 use super::{
     Command, Fault, FaultKind, RedisStore, Result, Script, Topology, latest_versions, names,
+    value_writes,
 };
 use aft_core::{Commit, Outcome, Timestamp, TransactionId};
 use aft_storage::{CommitBatch, Guards, StorageError, codec};
 
-/// Values of this size in bytes count as large. A server may be set to reject strings from 1 MiB on
-/// (`proto-max-bulk-len`), and each value is stored with some metadata.
-const LARGE_BYTES: usize = (1 << 20) - (1 << 17);
 /// Upper limit for the first number of a log, for the case that the clock is far ahead. Scores of a sorted set are exact
 /// up to twice this number.
 const FIRST_MAX: u64 = 1 << 52;
@@ -69,7 +57,7 @@ impl RedisStore {
         let found = match decided {
             Ok(Some(stored)) => self.replicated(&id, stored).await?,
             Ok(None) => Outcome::Committed(commit.clone()),
-            Err(fault) => return Err(self.not_made(commit, guards, fault).await),
+            Err(fault) => return Err(self.not_made(commit, values, guards, fault).await),
         };
         let is_this = |found: &Commit| found.version == commit.version && !found.keys.is_empty();
         if matches!(&found, Outcome::Committed(found) if is_this(found)) {
@@ -77,7 +65,7 @@ impl RedisStore {
             latest_versions::add(&mut self.pending.lock(), written);
             self.keep_up_with(commit.keys.len()).await;
         } else {
-            self.delete_versions_of(commit).await;
+            self.delete_versions_of(commit, values).await;
         }
         Ok(found)
     }
@@ -116,59 +104,34 @@ impl RedisStore {
         checks: Option<&Checks<'_>>,
     ) -> Result<Bytes> {
         let names = self.names.versions_of(commit);
-        let Some(last) = names.last() else {
-            return self.server.write(self.decision(id, commit, &[], checks)).await;
-        };
-        let mut encoder = codec::VersionEncoder::new(&commit.version);
-        let bytes = values.iter().map(Bytes::len).sum::<usize>();
-        let is_single = self.server.topology == Topology::One;
-        let has_large = values.iter().any(|value| value.len() >= LARGE_BYTES);
-        let versions = names.iter().zip(commit.keys.iter().zip(values));
+        if !self.writes_apart(values) {
+            let versions = || names.iter().zip(commit.keys.iter().zip(values));
+            let room = versions().map(|(name, (_, value))| value_writes::room(name, value)).sum();
+            let mut call = self.decision(id, commit, &names, checks).with_room(room);
+            let mut encoder = codec::VersionEncoder::new(&commit.version);
+            for (_, (written, value)) in versions() {
+                call = call.arg_from(|to| encoder.append(&written.key, value, to));
+            }
+            return self.server.write(call.number(values.len() as u64)).await;
+        }
+        let is_cluster = self.server.topology == Topology::Cluster;
         let timestamp = commit.version.timestamp.0;
         let may_be_repeated = self.newest_sent.fetch_max(timestamp, Ordering::Relaxed) >= timestamp;
-        if may_be_repeated
-            && !is_single
+        // The values may have been collected since the first copy, and no script in a cluster could tell.
+        if is_cluster
+            && may_be_repeated
             && let Some(stored) = self.stored_outcome(id).await?
         {
             return Ok(stored);
         }
-        let repeatable = |write: Command| match self.only_partition().filter(|_| is_single) {
-            Some(only) if may_be_repeated => {
-                write.of_commit(&only.outcomes, id.as_str()).repetition()
-            }
-            Some(only) => write.of_commit(&only.outcomes, id.as_str()),
-            None => write,
-        };
-        if is_single && !has_large {
-            // A value is stored with a little more than its name has.
-            let room = bytes + names.iter().map(|name| 2 * name.len() + 32).sum::<usize>();
-            let mut write = Command::with_room("MSET", room);
-            for (name, (written, value)) in versions {
-                write = write.arg(name).arg_from(|to| encoder.append(&written.key, value, to));
-            }
-            // `MSET` writes all versions or none, so the script only checks the last one.
-            let call = self.decision(id, commit, std::slice::from_ref(last), checks);
-            return self.server.write_all(vec![repeatable(write), call], 0).await;
-        }
-        // The versions of a commit lie in different slots of a cluster.
-        let writes = versions.map(|(name, (written, value))| {
-            let write = Command::with_room("SET", value.len() + 2 * name.len() + 32).arg(name);
-            let write = write.arg_from(|to| encoder.append(&written.key, value, to));
-            self.server.write_all::<()>(vec![repeatable(write)], bytes)
-        });
-        let written = try_join_all(writes.collect::<Vec<_>>()).await;
-        // A server that rejects a value closes the connection, and its error message is often lost. Without the values
-        // nothing is decided, so every failure counts as a refusal.
-        written.map_err(|fault| {
-            if has_large { Fault { kind: FaultKind::Refused, ..fault } } else { fault }
-        })?;
+        self.write_values(commit, &names, values).await?;
         // In a cluster, the script cannot check the versions: they are on other servers than the outcome.
-        let checked = if is_single { &names[..] } else { &[] };
-        self.server.write(self.decision(id, commit, checked, checks)).await
+        let checked = if is_cluster { &[] } else { &names[..] };
+        self.server.write(self.decision(id, commit, checked, checks).number(0)).await
     }
 
-    /// The call of the script that decides the outcome. The server may have restarted or failed over since `versions`
-    /// were written, so the script checks that they exist.
+    /// The call of the script that decides the outcome, without the values. The script checks that each of `versions` exists
+    /// which it does not write, because the server may have restarted or failed over since.
     fn decision(
         &self,
         id: &TransactionId,
@@ -195,12 +158,12 @@ impl RedisStore {
         }
     }
 
-    /// Deletes the versions of a commit that was refused, or whose id has another outcome. If that fails, a sweep deletes them.
+    /// Deletes the large values of a commit that was refused, or whose id has another outcome. If that fails, a sweep deletes them.
     ///
     /// A failover can take the refusal back, and a second copy of the request may then make the commit. So the deletion checks
     /// the outcome in the same step. No script can do that in a cluster, where the versions stay for the sweep.
-    pub(super) async fn delete_versions_of(&self, commit: &Commit) {
-        if commit.keys.is_empty() || self.server.topology != Topology::One {
+    pub(super) async fn delete_versions_of(&self, commit: &Commit, values: &[Bytes]) {
+        if !self.writes_apart(values) || self.server.topology != Topology::One {
             return;
         }
         let (id, versions) =
@@ -241,10 +204,10 @@ impl RedisStore {
         };
         let partition = self.names.partition_of_id(id);
         let call = |keys| self.server.call(Script::Settle, keys).arg(id.as_str()).arg(record);
-        let keys = [partition.outcomes.as_str(), &partition.late];
+        let keys = [partition.outcomes.as_str(), &partition.late, &partition.horizon];
         let call = match dated.map(names::time) {
-            Some(time) if outcome == Outcome::Aborted => call(&keys).arg(time).number(1),
-            Some(time) => call(&keys).arg(time),
+            Some(time) if outcome == Outcome::Aborted => call(&keys).arg(time),
+            Some(time) => call(&keys[..2]).arg(time),
             None => call(&keys[..1]),
         };
         match earlier(id, self.server.write(call).await?) {

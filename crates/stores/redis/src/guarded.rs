@@ -19,6 +19,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{Command, Fault, FaultKind, RedisStore, Result, listing, names, outcomes};
 use aft_core::{Commit, Key, KeyRange, Timestamp};
 use aft_storage::{GuardSupport, Guards, LogScope, StorageError, codec};
@@ -125,6 +127,7 @@ impl RedisStore {
     pub(super) async fn not_made(
         &self,
         commit: &Commit,
+        values: &[Bytes],
         guards: Option<&Guards>,
         fault: Fault,
     ) -> StorageError {
@@ -132,7 +135,7 @@ impl RedisStore {
             return fault.into();
         }
         // The node sends another commit, whose versions have other names.
-        self.delete_versions_of(commit).await;
+        self.delete_versions_of(commit, values).await;
         match guards.filter(|_| fault.kind == FaultKind::Conflict) {
             Some(guards) => self
                 .conflict(guards, commit.version.timestamp)

@@ -4,11 +4,9 @@
 //! other. The promises of [`Storage`] rest on that:
 //!
 //! - **One outcome.** A script creates the outcome with `HSETNX`, together with its log entry.
-//! - **On one server** a commit takes one round trip (see `commit`). The store sends the versions (`MSET`)
-//!   and, right behind them, the script that decides the outcome and writes the log entry. The values do not
-//!   pass through the script, because Lua would copy and hash each value. If the transaction id has another
-//!   outcome already, the commit has written versions that no record names. The store deletes these versions.
-//!   If the process dies before that, a sweep deletes them. They are never visible.
+//! - **On one server** a commit takes one round trip (see `commit`): one script writes the versions, decides the
+//!   outcome and writes the log entry. Only large values are written before. If the transaction id has another
+//!   outcome, no record names these values. The store deletes them, or else a sweep does. They are never visible.
 //! - **In a cluster** the versions lie in different slots and are written first. Then the script runs on the
 //!   server that holds the record. Then the store acknowledges the commit. If the process dies in between,
 //!   the outcome is undecided, and a repetition of the commit completes it.
@@ -42,6 +40,7 @@ use aft_storage::claims::Claimant;
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::histories::Histories;
+use aft_storage::horizon::Horizon;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::original::Newest;
 use aft_storage::runtime::{Runtime, within};
@@ -64,6 +63,7 @@ mod fault_log;
 mod garbage;
 mod guard;
 mod guarded;
+mod horizon;
 mod info;
 mod latest_versions;
 mod link;
@@ -83,6 +83,7 @@ mod servers;
 mod successors;
 mod sweep;
 mod usage;
+mod value_writes;
 mod values;
 mod version_set;
 
@@ -174,6 +175,8 @@ pub struct RedisStore {
     /// The greatest timestamp of a commit that this process has sent. A commit above it is no repetition.
     newest_sent: AtomicU64,
     collector: Collector,
+    /// The horizon as this process has last read or written it.
+    horizon: Mutex<Horizon>,
 }
 
 impl RedisStore {
@@ -227,6 +230,7 @@ impl RedisStore {
             answers_without_log: AtomicBool::new(false),
             newest_sent: AtomicU64::new(0),
             collector: Collector::default(),
+            horizon: Mutex::default(),
         }
     }
 
@@ -473,6 +477,14 @@ impl Storage for RedisStore {
             Some(_) => self.collector.last_sweep(self).await.map(Some),
             None => Ok(None),
         }
+    }
+
+    async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(Some(self.read_horizon().await?))
+    }
+
+    async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
+        Ok(self.write_horizon(old, new).await?)
     }
 
     async fn plain_values(&self, keys: &[Key]) -> Result<Vec<Option<PlainValue>>, StorageError> {

@@ -7,7 +7,6 @@
 //! A network may drop the connection of a frozen process without a sign. So the link of an ephemeral sidecar soon gives up a silent
 //! connection, and repeats the request on a new one. There, the request waits like any other.
 
-use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -127,16 +126,11 @@ impl Link {
         let time_left = || end.saturating_sub(runtime.since_boot());
         let silent = || Fault::new(FaultKind::NotSent, "the server is silent");
         let (mut pause, mut last) = (RESEND.0, None);
-        let mut commands = Cow::Borrowed(commands);
         while let Some(live) = within(runtime, time_left(), self.live()).await
             && !time_left().is_zero()
         {
             // The request may have taken effect until a reply says that it has not.
             let before = std::mem::replace(may_be_done, true);
-            if before && commands.iter().any(Command::changes_when_repeated) {
-                commands = commands.iter().map(Command::repetition).collect();
-            }
-            let commands = &*commands;
             let replies_before = live.replies.load(Relaxed);
             let sent = if self.is_ephemeral && last.is_none() {
                 let patience = self.patience(commands, bytes).min(time_left());

@@ -8,6 +8,7 @@
 //! | `<prefix>{<tag>}:log` | sorted set | the ids of uncollected commits; the score is the entry's number |
 //! | `<prefix>{<tag>}:sequence` | string | the last number of a log entry |
 //! | `<prefix>{<tag>}:late` | string | commits with an older timestamp (20 digits) are refused, see `storage::late` |
+//! | `<prefix>{<tag>}:horizon` | hash | the field `record` has the record of the horizon. That of the first partition counts |
 //! | `<prefix>{<tag>}:try-…` | | nothing: each start writes and deletes these keys to check the user's permissions |
 //! | `<prefix>{<tag>}:heads` | hash | for each user key, its latest version: timestamp (20 digits), `/`, attempt id |
 //! | `<prefix>{<tag>}:keys` | sorted set | all user keys, each with the score 0, see `listing`. In a cluster only with claims |
@@ -41,6 +42,7 @@ pub(super) struct Partition {
     pub sequence: String,
     pub latest_versions: String,
     pub late: String,
+    pub horizon: String,
     pub keys: String,
     pub indexed: String,
     pub version_set: String,
@@ -69,6 +71,7 @@ impl Names {
                 sequence: name("sequence"),
                 latest_versions: name("heads"),
                 late: name("late"),
+                horizon: name("horizon"),
                 keys: name("keys"),
                 indexed: name("indexed"),
                 version_set: name("versions"),

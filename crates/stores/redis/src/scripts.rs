@@ -40,11 +40,15 @@ pub enum Script {
     Latest,
     /// Deletes the versions of a commit that is not the outcome of its id.
     Discard,
+    /// Stores a record of the horizon.
+    Horizon,
+    /// Writes a value in a cluster.
+    WriteValue,
 }
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::Commit,
         Self::Guarded,
         Self::Claim,
@@ -62,6 +66,8 @@ impl Script {
         Self::RemoveVersions,
         Self::Latest,
         Self::Discard,
+        Self::Horizon,
+        Self::WriteValue,
     ];
 
     /// The script in Lua. Functions that several scripts use are in front of it.
@@ -69,20 +75,16 @@ impl Script {
         match self {
             Self::Commit => concat!(
                 include_str!("lua/decide.lua"),
-                include_str!("lua/usual_commit.lua"),
                 include_str!("lua/late.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/fields.lua"),
                 include_str!("lua/floors.lua"),
-                include_str!("lua/names.lua"),
-                include_str!("lua/rewritten.lua"),
                 include_str!("lua/commit.lua")
             ),
             Self::Guarded => concat!(
                 include_str!("lua/decide.lua"),
                 include_str!("lua/raise.lua"),
                 include_str!("lua/index_last.lua"),
-                include_str!("lua/usual_guarded.lua"),
                 include_str!("lua/late.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/fields.lua"),
@@ -90,7 +92,6 @@ impl Script {
                 include_str!("lua/names.lua"),
                 include_str!("lua/index.lua"),
                 include_str!("lua/range.lua"),
-                include_str!("lua/rewritten.lua"),
                 include_str!("lua/guarded.lua")
             ),
             Self::Claim => include_str!("lua/claim.lua"),
@@ -130,6 +131,8 @@ impl Script {
                 include_str!("lua/add_versions.lua")
             ),
             Self::RemoveVersions => include_str!("lua/remove_versions.lua"),
+            Self::Horizon => include_str!("lua/horizon.lua"),
+            Self::WriteValue => include_str!("lua/write_value.lua"),
             Self::Discard => include_str!("lua/discard.lua"),
             Self::Latest => concat!(
                 include_str!("lua/raise.lua"),

@@ -306,7 +306,13 @@ impl Engine {
                 _ => Fate::Void,
             })
         });
-        fates.collect()
+        let fates: Vec<_> = fates.collect::<Result<_, StorageError>>()?;
+        for fate in &fates {
+            if let Fate::Committed(commit) = fate {
+                self.drop_revived_values(commit).await?;
+            }
+        }
+        Ok(fates)
     }
 
     /// Whether the outcome of the commit names this log entry. Returns `None` if the id has no outcome yet, or the

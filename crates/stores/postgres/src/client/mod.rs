@@ -17,6 +17,7 @@ mod certificates;
 mod collector;
 mod decisions;
 mod fault;
+mod horizon;
 mod name_constraints;
 mod open;
 mod parameters;

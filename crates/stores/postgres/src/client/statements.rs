@@ -15,6 +15,7 @@ use aft_storage::Usage;
 use super::collector::CollectorStatements;
 use super::decisions::{decide, decide_group};
 use super::fault::{Fault, Remedy};
+use super::horizon::{HorizonStatements, id_is_above_horizon};
 use crate::call::{Call, Failure, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
@@ -107,7 +108,9 @@ const DECIDE_EXACT: &str = concat!(
 const DECIDE_ABORTED: &str = concat!(
     "SELECT CASE WHEN NOT EXISTS (SELECT FROM aft.outcomes WHERE id = $1) AND EXISTS (
         SELECT FROM aft.store WHERE $2 < late_before AND late_before <= extract(epoch FROM clock_timestamp()) * 1000000000
-    ) THEN '\\x04' ELSE aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) END WHERE ",
+            AND NOT ",
+    id_is_above_horizon!(),
+    ") THEN '\\x04' ELSE aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) END WHERE ",
     waits_for_standbys!()
 );
 const DECIDE_GROUP: &str = concat!(
@@ -338,6 +341,7 @@ pub(crate) struct Statements {
     forget: String,
     forget_floors: String,
     collector: CollectorStatements,
+    horizon: HorizonStatements,
     usage: String,
     status: String,
 }
@@ -371,6 +375,7 @@ impl Statements {
             forget: text(FORGET),
             forget_floors: text(FORGET_FLOORS),
             collector: CollectorStatements::new(schema),
+            horizon: HorizonStatements::new(schema),
             usage: text(USAGE),
             status: text(STATUS),
         }
@@ -477,6 +482,8 @@ impl Statements {
             Call::ReplaceCollectorState { old, new } => {
                 self.collector.replace_state(client, old, new).await
             }
+            Call::Horizon => self.horizon.read(client).await,
+            Call::ReplaceHorizon { old, new } => self.horizon.replace(client, old, new).await,
             Call::Usage => usage(&only(client.query_typed(&self.usage, &[]).await?)?),
             Call::Status => status(&only(client.query_typed(&self.status, &[]).await?)?),
         }

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use aft_core::{AttemptId, TransactionId};
+use aft_storage::horizon::Horizon;
 use aft_storage::{Usage, sizes};
 
 use crate::call::{Call, Decision, Failure, NewValue, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
+use crate::sweep::signed;
 use floors::Floors;
 
 mod floors;
@@ -37,6 +39,7 @@ pub struct Tables {
     late_before: i64,
     collected_up_to: i64,
     collector_state: Option<Bytes>,
+    horizon: Option<Horizon>,
     primary: Primary,
     has_standby: bool,
 }
@@ -89,6 +92,7 @@ impl Tables {
             late_before: 0,
             collected_up_to: 0,
             collector_state: None,
+            horizon: None,
             primary: Primary(1),
             has_standby: false,
         }
@@ -183,6 +187,10 @@ impl Tables {
                 self.collector_state = Some(new.clone());
                 Reply::Done
             }
+            Call::Horizon => {
+                Reply::Found(self.horizon.iter().map(|stored| Some(stored.encode())).collect())
+            }
+            Call::ReplaceHorizon { old, new } => self.replace_horizon(old, new),
             Call::Usage => Reply::Usage(self.usage()),
             Call::Status => {
                 let wall_ns = now_ns.cast_unsigned();
@@ -287,6 +295,7 @@ impl Tables {
         let commit = decision.commit.as_ref();
         let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
         let is_late = |at: i64| at < self.late_before && self.late_before <= now_ns;
+        let made = made.filter(|made| !self.id_is_above_horizon(*made));
         if commit.map(|commit| commit.timestamp).or(made).is_some_and(is_late) {
             return Err(Failure::Late);
         }
@@ -298,6 +307,22 @@ impl Tables {
         }
         self.insert(decision, now_ns, Some(choice));
         Ok(Reply::Outcome(None))
+    }
+
+    fn id_is_above_horizon(&self, made: i64) -> bool {
+        self.horizon.is_some_and(|horizon| {
+            signed(horizon.commits_before) >= self.late_before && signed(horizon.ids_before) <= made
+        })
+    }
+
+    fn replace_horizon(&mut self, old: &Bytes, new: &Horizon) -> Reply {
+        if self.horizon.map(|stored| stored.encode()).unwrap_or_default() != *old {
+            return Reply::Busy;
+        }
+        let mark = signed(new.commits_before);
+        self.late_before = if new.reopens(old) { mark } else { self.late_before.max(mark) };
+        self.horizon = Some(*new);
+        Reply::Done
     }
 
     /// Stores an outcome. Without a `choice`, a commit gets a number above all others.

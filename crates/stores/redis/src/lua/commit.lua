@@ -1,8 +1,8 @@
 -- Decides a commit. If its id has an outcome already, returns that outcome.
 --
--- KEYS: outcomes, log, sequence, late, floors; then the versions that must exist.
+-- KEYS: outcomes, log, sequence, late, floors; then the versions.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds.
-local found = find_outcome(KEYS[1], KEYS[2], ARGV[1], ARGV[2])
+local found = redis.call('HGET', KEYS[1], ARGV[1])
 if found then
     return found
 end

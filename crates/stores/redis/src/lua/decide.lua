@@ -1,5 +1,12 @@
+-- The values of the commit follow behind all other arguments, and then their number. Large values are not among them, because
+-- they were written before.
+local values = {}
+for place = tonumber(table.remove(ARGV)), 1, -1 do
+    values[place] = table.remove(ARGV)
+end
+
 -- Stores a commit as the outcome of its id, with a log entry, and returns the id and the entry's number as a text.
--- `versions` is the place in KEYS of the first version that must exist.
+-- `versions` is the place in KEYS of the first version.
 --
 -- The deciding write is the last one. If a script fails (a missing permission, a key of another type), Redis
 -- does not undo the writes that the script has made. So an error must mean that nothing was decided. If the
@@ -13,7 +20,10 @@
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds.
 local function decide(versions)
     for place = versions, #KEYS do
-        if redis.call('EXISTS', KEYS[place]) == 0 then
+        local value = values[place - versions + 1]
+        if value then
+            redis.call('MSET', KEYS[place], value)
+        elseif redis.call('STRLEN', KEYS[place]) == 0 then
             return redis.error_reply('UNWRITTEN the versions of the commit are not there')
         end
     end

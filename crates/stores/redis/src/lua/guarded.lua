@@ -4,18 +4,22 @@
 -- The latest versions must include all commits. So the script first reads the end of the log, as a listing does.
 --
 -- KEYS: outcomes, log, sequence, late, floors, latest versions, all keys, the number of the last indexed log entry, the
--- common beginning of the keys of all versions; then the versions that must exist.
+-- common beginning of the keys of all versions; then the versions.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most steps of indexing, most floors, the
 -- log entry up to which the caller has checked the ranges or an empty text, the version of the commit, the number of
 -- written keys that follow, the number of checked ranges, 1 if a read version may still arrive; then the written keys of a small commit; then the two bounds of
 -- each range in the form of `ZRANGEBYLEX`; then the checked keys, each followed by the version that was read. The version is
 -- empty if none was found.
-local found = find_outcome(KEYS[1], KEYS[2], ARGV[1], ARGV[2])
+local found = redis.call('HGET', KEYS[1], ARGV[1])
 if found then
     return found
 end
 if is_late(KEYS[4], ARGV[3]) then
     return redis.error_reply('TOOLATE the outcome of the id may be forgotten')
+end
+if values[1] then
+    -- Indexing lets a script go on although the memory is full. This write changes no value of a commit, and is refused then.
+    redis.call('SET', KEYS[10], values[1], 'XX')
 end
 if index_log(KEYS[1], KEYS[2], KEYS[6], KEYS[7], KEYS[8], KEYS[9], ARGV[5]) then
     return redis.error_reply('BEHIND the keys of many new commits are not indexed yet')

@@ -1,7 +1,6 @@
 -- Indexes the commit with the log entry `number`, right behind all others. So the next script need not read its outcome.
--- `known` begins with the latest versions of the `written` keys. They are read here if it is missing.
-local function index_last(heads, keys, indexed, number, head, written, known)
-    known = known or redis.call('HMGET', heads, unpack(written))
+local function index_last(heads, keys, indexed, number, head, written)
+    local known = redis.call('HMGET', heads, unpack(written))
     local newer, members = {}, {}
     for i, key in ipairs(written) do
         local old = known[i]

@@ -1,5 +1,5 @@
--- Whether a commit with this timestamp comes too late: its id may have had the outcome ABORTED, and the store
--- may have forgotten that. Both timestamps have 20 digits.
+-- Whether a commit with this timestamp comes too late: the store may have forgotten a newer deletion of its keys, or an
+-- outcome of its id. Both timestamps have 20 digits.
 local function is_late(name, timestamp)
     local before = redis.call('MGET', name)[1]
     if not before or timestamp >= before then

@@ -89,7 +89,7 @@ impl Service {
 impl Redis {
     pub(super) fn new(options: &Options, seed: u64) -> Self {
         let mut server = Server::default();
-        server.settings().finds_everything = options.flaw == Some(Flaw::Unwritten);
+        server.settings().hides_refusals = options.flaw == Some(Flaw::Unwritten);
         let is_cluster = options.store == StoreKind::RedisCluster;
         if is_cluster {
             cluster::found(&mut server, PREFIX);

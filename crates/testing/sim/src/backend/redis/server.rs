@@ -29,8 +29,8 @@ pub struct Settings {
     pub is_in_cluster: bool,
     /// The commands that the user may not run, in capital letters.
     pub denied: BTreeSet<String>,
-    /// `EXISTS` counts missing keys, too. No real server does this.
-    pub finds_everything: bool,
+    /// A script's `MSET` that the server refuses seems to succeed. No real server does this.
+    pub hides_refusals: bool,
     /// Number of the server's run. It changes with each restart and each failover.
     pub run: u64,
     /// The server's clock, in nanoseconds since the Unix epoch.
@@ -75,7 +75,7 @@ const COMMANDS: &[CommandKind] = &[
     command("MGET", Effect::Reads, Keyspace::mget),
     command("MSET", Effect::Grows, Keyspace::set_all),
     command("SCAN", Effect::Reads, Keyspace::scan),
-    command("SET", Effect::Grows, Keyspace::set_all),
+    command("SET", Effect::Grows, Keyspace::set_one),
     command("STRLEN", Effect::Reads, Keyspace::strlen),
     command("TYPE", Effect::Reads, Keyspace::type_of),
     command("UNLINK", Effect::Shrinks, Keyspace::unlink),
@@ -173,11 +173,12 @@ impl Data {
     pub fn call_from_script(&mut self, words: &[&[u8]]) -> Answer {
         let [name, args @ ..] = words else { return Err(wrong_arguments()) };
         let name = String::from_utf8_lossy(name).to_uppercase();
-        if self.settings.denied.contains(&name) {
-            let why = "ERR The user executing the script can't run this command or subcommand";
-            return Err(why.to_owned());
+        let why = "ERR The user executing the script can't run this command or subcommand";
+        let is_denied = self.settings.denied.contains(&name);
+        match if is_denied { Err(why.to_owned()) } else { self.call(&name, args) } {
+            Err(_) if name == "MSET" && self.settings.hides_refusals => Ok(Reply::Nil),
+            answer => answer,
         }
-        self.call(&name, args)
     }
 
     fn call(&mut self, name: &str, args: &[&[u8]]) -> Answer {
@@ -186,9 +187,6 @@ impl Data {
             let parts = [micros / 1_000_000, micros % 1_000_000];
             let parts = parts.map(|part| Reply::Bytes(Bytes::from(part.to_string())));
             return Ok(Reply::List(parts.into()));
-        }
-        if name == "EXISTS" && self.settings.finds_everything {
-            return Ok(Reply::Int(args.len() as i64));
         }
         let Some(command) = COMMANDS.iter().find(|command| command.name == name) else {
             return Err(format!("ERR unknown command '{name}'"));

@@ -14,7 +14,16 @@ impl Keyspace {
         }
     }
 
-    /// `SET` and `MSET`
+    /// `SET`, also with `XX`
+    pub fn set_one(&mut self, args: &[&[u8]]) -> Answer {
+        match args {
+            [key, _, b"XX"] if self.get(key).is_none() => Ok(Reply::Nil),
+            [pair @ .., b"XX"] if pair.len() == 2 => self.set_all(pair),
+            _ => self.set_all(args),
+        }
+    }
+
+    /// `MSET`
     pub fn set_all(&mut self, args: &[&[u8]]) -> Answer {
         let (pairs, []) = args.as_chunks::<2>() else { return Err(wrong_arguments()) };
         for [key, value] in pairs {
