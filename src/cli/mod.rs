@@ -26,6 +26,7 @@ mod manager;
 mod manual;
 mod output;
 mod queue;
+mod retention;
 mod sidecar;
 #[cfg(feature = "sim")]
 mod sim;
@@ -104,6 +105,7 @@ enum Command {
     Import(Box<transfer::ImportArgs>),
     Inspect(Box<inspect::InspectArgs>),
     Gc(Box<gc::GcArgs>),
+    Retention(Box<retention::RetentionArgs>),
     #[cfg(feature = "sim")]
     Sim(sim::SimArgs),
     #[cfg(feature = "bench")]
@@ -123,10 +125,12 @@ enum Command {
 impl Command {
     /// Whether the command works on a store by itself, and ends. The daemons write their warnings to their logs.
     fn opens_store(&self) -> bool {
-        use Command::{Backup, Check, Export, Gc, Import, Inspect};
+        use Command::{Backup, Check, Export, Gc, Import, Inspect, Retention};
         match self {
             Inspect(args) => args.node.is_none(),
-            _ => matches!(self, Backup(_) | Check(_) | Export(_) | Import(_) | Gc(_)),
+            _ => {
+                matches!(self, Backup(_) | Check(_) | Export(_) | Import(_) | Gc(_) | Retention(_))
+            }
         }
     }
 }
@@ -185,6 +189,7 @@ pub fn run() -> ExitCode {
         Command::Import(args) => transfer::import(*args),
         Command::Inspect(args) => inspect::run(*args),
         Command::Gc(args) => gc::run(*args),
+        Command::Retention(args) => retention::run(*args),
         #[cfg(feature = "sim")]
         Command::Sim(args) => sim::run(args),
         #[cfg(feature = "bench")]

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use aft_core::{AttemptId, Commit, Timestamp, Version, WrittenKey};
 use aft_node::{Event, GossipBatch, NewValue, NodeConfig, PeerMessage};
+use aft_storage::horizon::{self, Horizon};
+use futures_util::FutureExt;
 
 use super::harness::{Cluster, address, decided, key, some};
 
@@ -53,6 +55,9 @@ fn with_late_commit(index_keys_max: usize) -> (Cluster, impl FnOnce(&mut Cluster
     cluster.holds_store = false;
     cluster.pass_following(LONG);
     let land = move |cluster: &mut Cluster| {
+        // The horizon would refuse the commit. But an import removes the marks, and on S3 a request can pass them.
+        let reopened = horizon::change(&*cluster.store, Horizon::without_marks);
+        reopened.now_or_never().expect("memory is at once").expect("a record");
         cluster.put_back(late);
         cluster.release();
         let request = cluster.send_request(0, Cluster::commit_event(&txn, &[]));

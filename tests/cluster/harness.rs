@@ -10,8 +10,9 @@ use aft_node::{
     Address, Branch, ClientReply, Effect, Event, Isolation, NewValue, Node, NodeConfig, Now, OpId,
     Origin, PeerMessage, Refusal, RequestId, SessionToken, Status, StoreRequest,
 };
+use aft_storage::horizon::{Horizon, HorizonKeeper};
 use aft_storage::memory::MemoryStore;
-use aft_storage::{LogPosition, Storage, Usage};
+use aft_storage::{ClockReading, LogPosition, Storage, Usage};
 use bytes::Bytes;
 use futures_util::FutureExt;
 
@@ -42,6 +43,7 @@ pub struct Cluster {
     life_of: Vec<u64>,
     /// For each node, the position up to which it has followed the store's log.
     read_to: Vec<LogPosition>,
+    keepers: Vec<HorizonKeeper>,
     /// For each node, whether the store has failed over since the node has read the log.
     failed_over: Vec<bool>,
     /// The largest number of effects that one event caused.
@@ -85,7 +87,7 @@ impl Cluster {
     pub fn with_members(nodes: usize, config: NodeConfig, members: &[usize]) -> Self {
         let mut cluster = Self {
             nodes: (0..nodes).map(|_| None).collect(),
-            store: Arc::new(MemoryStore::new()),
+            store: Arc::new(MemoryStore::new().shared()),
             elapsed: Duration::ZERO,
             tickets: 0,
             lives: 0,
@@ -97,6 +99,7 @@ impl Cluster {
             held: Vec::new(),
             life_of: vec![0; nodes],
             read_to: vec![LogPosition::default(); nodes],
+            keepers: vec![HorizonKeeper::of_sidecar(config.retention()); nodes],
             failed_over: vec![false; nodes],
             most_effects: 0,
             config,
@@ -129,7 +132,9 @@ impl Cluster {
             shares_store: true,
             ..self.config.clone()
         };
+        self.keepers[number] = HorizonKeeper::of_sidecar(config.retention());
         let mut node = Node::new(config, Box::new(ReadAtomic), self.lives);
+        node.start_at_horizon(self.look_at_horizon(number).expect("the first look is due"));
         let page = self.store.commits_since_now(&LogPosition::default()).expect("a log");
         self.read_to[number] = page.next;
         for commit in &page.commits {
@@ -240,6 +245,11 @@ impl Cluster {
         self.elapsed = end;
     }
 
+    /// The nodes that start from now on have this configuration.
+    pub fn reconfigure(&mut self, config: NodeConfig) {
+        self.config = config;
+    }
+
     /// Lets time pass without any event, as if all machines slept.
     pub fn sleep(&mut self, time: Duration) {
         self.elapsed += time;
@@ -278,7 +288,16 @@ impl Cluster {
     /// The node has read the log to its end.
     pub fn end_reading(&mut self, number: usize, found: Vec<Arc<Commit>>) {
         self.handle(number, Event::CommitsInLog(found));
+        if let Some(horizon) = self.look_at_horizon(number) {
+            self.handle(number, Event::StoreHorizon(horizon));
+        }
         self.handle(number, Event::LogScanFinished);
+    }
+
+    fn look_at_horizon(&mut self, number: usize) -> Option<Horizon> {
+        let reading = ClockReading { wall_ns: self.wall_ns(), slack: Duration::ZERO };
+        let look = self.keepers[number].look(&*self.store, Some(reading), self.elapsed);
+        look.now_or_never().expect("memory is at once").expect("a record")
     }
 
     /// Sends a node the list of members.

@@ -50,6 +50,7 @@ mod forgotten_keys;
 mod garbage;
 mod guarded;
 mod hand_overs;
+mod horizon;
 mod ids;
 mod lifetimes;
 mod limits;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use super::horizon::HorizonLooks;
 use super::worker::{Command, Handle};
 use aft_ops::logging::LogOnChange;
 use aft_ops::store_health::MonitoredStore;
@@ -15,10 +16,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const PROBED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Checks in whenever the node asks. `is_probed` says whether the sidecar has an admin endpoint.
-pub(super) async fn run(store: MonitoredStore, worker: Handle, is_probed: bool) {
+pub(super) async fn run(
+    store: MonitoredStore,
+    worker: Handle,
+    mut horizon: HorizonLooks,
+    is_probed: bool,
+) {
     let MonitoredStore { storage, health } = store;
     let mut error_log = LogOnChange::new("cannot check in with the store");
     let mut failovers = storage.failovers();
+    let mut is_first = true;
     loop {
         if is_probed {
             let _ = timeout(PROBED_PAUSE, worker.log_scan_wanted()).await;
@@ -40,6 +47,13 @@ pub(super) async fn run(store: MonitoredStore, worker: Handle, is_probed: bool) 
             worker.send(Command::StoreFailedOver { skips_log: false });
         }
         worker.send(Command::StoreClock(reading));
-        worker.send(Command::LogScanFinished);
+        // The store must have this sidecar's times before its first commit. Later, no request waits for the horizon.
+        if std::mem::take(&mut is_first) {
+            horizon.after_scan(&*storage, Some(reading), &worker).await;
+            worker.send(Command::LogScanFinished);
+        } else {
+            worker.send(Command::LogScanFinished);
+            horizon.after_scan(&*storage, Some(reading), &worker).await;
+        }
     }
 }

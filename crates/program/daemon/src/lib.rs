@@ -14,6 +14,7 @@ mod group_counts;
 mod group_metrics;
 mod health;
 pub mod history;
+mod horizon;
 mod hot_keys;
 mod log_pace;
 mod observer;

@@ -33,7 +33,7 @@ pub(crate) struct LogPace {
 impl LogPace {
     pub(crate) fn new(config: &Config) -> Self {
         let is_charged = matches!(config.store.kind, StorageKind::DynamoDb | StorageKind::S3);
-        // After a pause of about this time, a node must assume that it has missed deletions.
+        // After a pause of about this time, the horizon may have passed the node.
         let pause_max = config.transactions.txn_lifetime + config.cluster.clock_bound;
         let may_rest = is_charged && pause_max >= 3 * REST_INTERVALS * INTERVAL;
         Self { may_rest, activity: (0, 0), quiet: 0 }

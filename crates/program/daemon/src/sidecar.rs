@@ -174,11 +174,13 @@ pub(super) fn serve(
     // A history needs all commits, and a node that collects nothing looks nothing up.
     let may_skip = config.garbage.collect_garbage && history.is_none();
     let follows_no_log = node.config().follows_no_log();
+    let mut horizon = crate::horizon::HorizonLooks::new(&node);
     let loading = signals.unless_terminated(async {
         if follows_no_log {
             let newest = NewestOwnCommit::new(None);
             return Ok(LoadedLog { commits: 0, position: LogPosition::default(), newest });
         }
+        horizon.at_start(&*store, &mut node).await;
         let whose = store.profile().is_shared.then(|| config.node_address().into());
         let (first, is_long) = first_pages(&*store, clock).await?;
         // After an error, the node reads the whole log, and reports what it finds.
@@ -287,11 +289,16 @@ pub(super) fn serve(
         runtime.spawn(child::end_when_unused(orphaned, handle.clone()));
     }
     if follows_no_log {
-        runtime.spawn(check_ins::run(monitored.clone(), handle.clone(), admin_address.is_some()));
+        runtime.spawn(check_ins::run(
+            monitored.clone(),
+            handle.clone(),
+            horizon,
+            admin_address.is_some(),
+        ));
     } else if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
         let pace = LogPace::new(config);
-        let following = store_tasks::Following { position: log.position, pace, may_skip };
+        let following = store_tasks::Following { position: log.position, pace, horizon, may_skip };
         store_tasks::start(&runtime, &monitored, &handle, following, each);
     }
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());

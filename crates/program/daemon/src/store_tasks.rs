@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use super::horizon::HorizonLooks;
 use super::log_pace::LogPace;
 use super::sidecar::LOADED_KEYS_MAX;
 use super::worker::{Command, Handle};
@@ -27,6 +28,7 @@ pub(super) struct Following {
     /// The position up to which the node has read the log.
     pub(super) position: LogPosition,
     pub(super) pace: LogPace,
+    pub(super) horizon: HorizonLooks,
     /// Whether the node may go on at the end of a long log after a failover.
     pub(super) may_skip: bool,
 }
@@ -49,7 +51,7 @@ pub(super) fn start(
 }
 
 async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
-    let Following { mut position, mut pace, may_skip } = following;
+    let Following { mut position, mut pace, mut horizon, may_skip } = following;
     let MonitoredStore { storage: store, health } = store;
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
@@ -58,10 +60,10 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
         if std::mem::take(&mut begins) {
             worker.begin_reading().await;
         }
-        if let Some(reading) = store.clock().await {
-            worker.send(Command::StoreClock(reading));
-        }
         let page = store.commits_since(&position, scope).await;
+        // The clock comes after the page, so it also shows a pause of this machine during the read.
+        let reading = store.clock().await;
+        reading.into_iter().for_each(|reading| worker.send(Command::StoreClock(reading)));
         health.note_log(&page);
         if store.failovers() != failovers {
             let end = if may_skip { end_of_long_log(&*store, LOADED_KEYS_MAX).await } else { None };
@@ -83,7 +85,8 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
             if page.damaged > 0 {
                 worker.send(Command::LogDamaged);
             }
-            if is_end {
+            // Without the horizon, the node cannot tell whether the scan lacks a deletion.
+            if is_end && horizon.after_scan(&*store, reading, &worker).await {
                 scope = LogScope::Others;
                 worker.send(Command::LogScanFinished);
             }

@@ -14,7 +14,8 @@ use aft_node::NodeConfig;
 use aft_ops::clock::Clock;
 use aft_ops::logging::LogOnChange;
 use aft_ops::signals::Signals;
-use aft_storage::{Share, Storage, StorageError, Sweep, Swept};
+use aft_storage::horizon::{Horizon, HorizonKeeper};
+use aft_storage::{ClockReading, Share, Storage, StorageError, Swept};
 
 /// Number of sweeps after which `--once` ends. The second sweep finds the records whose last versions the first one
 /// deleted.
@@ -85,7 +86,9 @@ pub fn run(
         let mut config = node_config(config, store, 0);
         let most = options.entries_per_s.map_or(usize::MAX, |most| most as usize);
         config.sweep_entries = config.sweep_entries.min(most);
-        let mut sweeper = Sweeper { store, options, config, done: GcSummary::default(), progress };
+        let keeper = HorizonKeeper::of_command(config.retention());
+        let (horizon, done) = Default::default();
+        let mut sweeper = Sweeper { store, options, config, keeper, horizon, done, progress };
         let mut signals = Signals::listen()?;
         tokio::select! {
             ended = sweeper.run() => ended?,
@@ -99,6 +102,8 @@ struct Sweeper<'a, P> {
     store: &'a dyn Storage,
     options: &'a GcOptions,
     config: NodeConfig,
+    keeper: HorizonKeeper,
+    horizon: Horizon,
     done: GcSummary,
     progress: P,
 }
@@ -116,9 +121,7 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
             if reading.is_some_and(|reading| reading.differs_by_more(now_ns, bound)) {
                 return Err(GcError::Clock(bound));
             }
-            let ended_before = self.config.superseded_before(now_ns);
-            let sweep = self.config.sweep(now_ns, Some(now_ns), ended_before, self.options.share);
-            let swept = match self.step(&sweep).await {
+            let swept = match self.step(reading, clock).await {
                 Err(error) if self.options.once && failures == TRIES => {
                     return Err(GcError::Store(error));
                 }
@@ -142,9 +145,32 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
     }
 
     /// One step of the sweep, unless a newer version of aft has changed the format.
-    async fn step(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
+    async fn step(
+        &mut self,
+        reading: Option<ClockReading>,
+        clock: Clock,
+    ) -> Result<Swept, StorageError> {
         self.store.watch_format().await?;
-        self.store.sweep(sweep).await
+        if let Some(horizon) = self.keeper.look(self.store, reading, clock.elapsed()).await? {
+            self.note_horizon(horizon);
+        }
+        let now_ns = clock.now().wall_ns;
+        let ended_before = self.config.superseded_before(now_ns);
+        let share = self.options.share;
+        let sweep = self.config.sweep(now_ns, Some(now_ns), ended_before, share, &self.horizon);
+        self.store.sweep(&sweep).await
+    }
+
+    fn note_horizon(&mut self, horizon: Horizon) {
+        let own = self.config.retention();
+        let kept = horizon.retention.longest(own);
+        if kept != self.horizon.retention.longest(own) && kept != own {
+            tracing::warn!(
+                event = "gc.kept_longer",
+                "garbage stays for longer than the options of this command say, because the store keeps {kept}; see aft retention"
+            );
+        }
+        self.horizon = horizon;
     }
 
     /// Logs a complete sweep. Returns whether it was the last one.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::event::Now;
 use super::peer::Origin;
 use aft_core::Timestamp;
+use aft_storage::horizon::{Horizon, Retention, before};
 use aft_storage::{GuardSupport, Share, Sweep};
 
 /// Names, limits and intervals of one node.
@@ -136,13 +137,20 @@ impl NodeConfig {
         (asked_at + self.request_timeout).saturating_sub(now.elapsed)
     }
 
-    /// No transaction needs a version that was superseded before this time, or that has had no value since before this
-    /// time.
-    ///
-    /// Every transaction that still runs began when its node knew the newer version. The clock bound is added once because
-    /// clocks may differ. It is added again for commits that the store confirms late, or that other nodes learn late.
+    /// The times that this node asks the store to keep.
+    pub fn retention(&self) -> Retention {
+        Retention {
+            txn_lifetime: self.lifetime_max,
+            clock_bound: self.clock_bound,
+            retry_window: self.retry_window,
+            orphans_after: self.orphans_after,
+        }
+    }
+
+    /// No transaction of this node needs a version that was superseded before this time, or that has had no value since before
+    /// this time. Every transaction that still runs began when the node knew the newer version.
     pub fn superseded_before(&self, wall_ns: u64) -> Timestamp {
-        before(wall_ns, self.lifetime_max + self.clock_bound * 2)
+        before(wall_ns, self.retention().versions_for())
     }
 
     /// What a sweep may delete now. Both times are in nanoseconds since the Unix epoch:
@@ -151,37 +159,35 @@ impl NodeConfig {
     ///   without a commit. To delete one of these too early breaks no promise.
     /// - `surely_ns` is certainly not ahead. It decides about outcomes. `None` means that no outcome may be deleted.
     ///
-    /// `ended_before` decides about deleted keys, see [`Sweep::ended_before`].
+    /// `ended_before` decides about deleted keys, see [`Sweep::ended_before`]. The sweep obeys the times and marks of the
+    /// store's `horizon`, too.
     pub fn sweep(
         &self,
         wall_ns: u64,
         surely_ns: Option<u64>,
         ended_before: Timestamp,
         share: Share,
+        horizon: &Horizon,
     ) -> Sweep {
+        let kept = self.retention().longest(horizon.retention);
         let surely_ns = surely_ns.unwrap_or_default().min(wall_ns);
-        let superseded_before = self.superseded_before(wall_ns);
-        Sweep {
+        let superseded_before = before(wall_ns, kept.versions_for());
+        let sweep = Sweep {
             superseded_before,
             // The clock may have been set back since keys were forgotten.
             ended_before: ended_before.min(superseded_before),
             // Twice the retry window, so that a clock error of less than the window does not reopen an id.
-            outcomes_before: before(surely_ns, self.retry_window * 2),
+            outcomes_before: before(surely_ns, kept.retry_window * 2),
             // Between the retry window and the limit for outcomes, because a commit may be half a window younger than
             // its id. So the store refuses no new commit, even if the commit was dated
             // by a clock that is half a window behind.
-            late_before: before(surely_ns, self.retry_window * 3 / 2),
-            orphans_before: before(wall_ns, self.orphans_after + self.clock_bound),
+            late_before: before(surely_ns, kept.retry_window * 3 / 2),
+            orphans_before: before(wall_ns, kept.orphans_after + kept.clock_bound),
             share,
             entries_max: self.sweep_entries,
-        }
+        };
+        horizon.restrict(sweep, self.shares_store)
     }
-}
-
-/// The time that was `age` before `now_ns`.
-fn before(now_ns: u64, age: Duration) -> Timestamp {
-    let age = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
-    Timestamp(now_ns.saturating_sub(age))
 }
 
 impl Default for NodeConfig {

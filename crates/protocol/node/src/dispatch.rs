@@ -104,6 +104,10 @@ impl Parts {
                 commits.iter().for_each(|commit| replication.learn_confirmed(turn, commit));
             }
             Event::StoreClock(reading) => replication.store_clock(turn.now, reading),
+            Event::StoreHorizon(horizon) => {
+                replication.horizon_found(horizon);
+                garbage.horizon_found(turn, replication);
+            }
             Event::LogDamaged => replication.distrust_log(),
             Event::StoreFailedOver => self.begin_history(turn),
             Event::LogSkipped => replication.skip_log(turn.now, None),

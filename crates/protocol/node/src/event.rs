@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::peer::{Address, PeerMessage, Precedence, SessionToken};
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, TransactionId, Write};
+use aft_storage::horizon::Horizon;
 use aft_storage::{
     ClockReading, KeyPage, LatticeType, OlderVersion, PlainValue, StorageError, Swept,
 };
@@ -205,6 +206,8 @@ pub enum Event {
     CommitsInLog(Vec<Arc<Commit>>),
     /// The present reading of the store's clock.
     StoreClock(ClockReading),
+    /// The store's horizon. The driver has read it after the last page of a log scan, or after a check-in.
+    StoreHorizon(Horizon),
     /// The driver could not read an entry of the store's log. The keys that the entry's commit wrote are not known.
     LogDamaged,
     /// The store's server was restarted or replaced, and may have lost commits. The node drops what it has cached, and aborts

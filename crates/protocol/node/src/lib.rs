@@ -54,6 +54,7 @@ use foldhash::fast::FixedState;
 
 use aft_core::timers::Timers;
 use aft_core::{Commit, Consistency, Key, Timestamp};
+use aft_storage::horizon::Horizon;
 use aft_storage::{ClockReading, LogEnd};
 
 use balancing::Balancing;
@@ -208,6 +209,11 @@ impl Node {
     /// for a node that collects garbage.
     pub fn skip_log(&mut self, now: Now, end: &LogEnd) {
         self.parts.transactions.replication.skip_log(now, end.newest);
+    }
+
+    /// Notes the horizon that the store had before the driver read the log. Only for use before the first event.
+    pub fn start_at_horizon(&mut self, horizon: Horizon) {
+        self.parts.transactions.replication.start_at_horizon(horizon);
     }
 
     /// Notes when the last sweep of the store has ended. Only for use before the first event.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use crate::{StoreRequest, StoreResult};
-use aft_storage::{Storage, StorageError};
+use aft_storage::{Storage, StorageError, horizon};
 
 /// Sends a request to the store and waits for the result.
 pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreResult {
@@ -13,7 +13,9 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         return failed(&request, &newer.into());
     }
     match request {
-        StoreRequest::Commit(batch) => StoreResult::Decided(store.commit(batch).await),
+        StoreRequest::Commit(batch) => {
+            StoreResult::Decided(horizon::commit_or_abort(&*store, batch).await)
+        }
         StoreRequest::SettleAborted(id) => StoreResult::Decided(store.settle_aborted(&id).await),
         StoreRequest::Outcome(id) => StoreResult::Outcome(store.outcome(&id).await),
         StoreRequest::Versions(wanted, bytes_max) => {

@@ -20,6 +20,7 @@ use aft_door::{Caller, Service};
 use aft_node::{Address, Node, Refusal, Status};
 use aft_ops::clock::Clock;
 use aft_storage::ClockReading;
+use aft_storage::horizon::Horizon;
 use aft_transport::Wake;
 
 /// A command of another thread to the worker.
@@ -32,6 +33,8 @@ pub(crate) enum Command {
     Ask(Box<dyn FnOnce(&Node) + Send>),
     /// A new reading of the store's clock.
     StoreClock(ClockReading),
+    /// The store's horizon.
+    StoreHorizon(Horizon),
     /// The store's log has an entry that cannot be read.
     LogDamaged,
     /// The store's server was restarted or replaced.

@@ -421,9 +421,10 @@ impl Worker {
                 Command::StoreClock(reading) => {
                     self.handle_event(self.clock.now(), Event::StoreClock(reading));
                 }
-                Command::LogDamaged => {
-                    self.handle_event(self.clock.now(), Event::LogDamaged);
+                Command::StoreHorizon(horizon) => {
+                    self.handle_event(self.clock.now(), Event::StoreHorizon(horizon));
                 }
+                Command::LogDamaged => self.handle_event(self.clock.now(), Event::LogDamaged),
                 Command::StoreFailedOver { skips_log } => {
                     self.handle_event(self.clock.now(), Event::StoreFailedOver);
                     if skips_log {

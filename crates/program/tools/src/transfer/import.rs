@@ -10,6 +10,7 @@ use super::{Item, Totals, TransferError, stream};
 use crate::offline::{OpenStore, patiently};
 use aft_config::Config;
 use aft_core::{Commit, Outcome};
+use aft_storage::horizon::{self, Horizon};
 use aft_storage::snapshot::SnapshotItem;
 use aft_storage::{CommitBatch, LogPosition, LogScope, Storage, StorageError};
 use aft_store_open::StorageKind;
@@ -123,7 +124,7 @@ async fn write(store: &dyn Storage, item: &SnapshotItem) -> Result<(), TransferE
     let failed = TransferError::Destination;
     match item {
         SnapshotItem::Commit(batch) => {
-            let outcome = patiently(|| store.commit(batch.clone())).await.map_err(failed)?;
+            let outcome = patiently(|| commit_old(store, batch)).await.map_err(failed)?;
             expect(&batch.commit, Some(outcome))?;
             publish(store, batch).await.map_err(failed)
         }
@@ -141,6 +142,18 @@ async fn write(store: &dyn Storage, item: &SnapshotItem) -> Result<(), TransferE
             patiently(|| store.note_forgotten(*time)).await.map_err(failed)
         }
         SnapshotItem::Checkpoint(_) => Ok(()),
+    }
+}
+
+/// Writes a commit with its old timestamp. A sidecar that has used the empty store has left marks, which would refuse it. Sidecars
+/// set them again, and then look up what they may have missed.
+async fn commit_old(store: &dyn Storage, batch: &CommitBatch) -> Result<Outcome, StorageError> {
+    match store.commit(batch.clone()).await {
+        Err(StorageError::Forgotten(_)) => {
+            horizon::change(store, Horizon::without_marks).await?;
+            store.commit(batch.clone()).await
+        }
+        answer => answer,
     }
 }
 

@@ -26,10 +26,10 @@ use crate::peer::Address;
 use crate::replication::Replication;
 use crate::store_ops::StoreOps;
 use crate::timers::Timer;
-use crate::{NodeConfig, StoreRequest, Turn};
+use crate::{NodeConfig, Now, StoreRequest, Turn};
 use aft_core::timers::TimerId;
 use aft_core::{Commit, Key, Timestamp, Version};
-use aft_storage::{Garbage, Share, StorageError, Superseded, Swept};
+use aft_storage::{Garbage, Share, StorageError, Superseded, Sweep, Swept};
 
 /// Most keys whose superseded versions are dropped in one step. The bound keeps requests from waiting for long.
 const KEYS_AT_ONCE: usize = 512;
@@ -368,8 +368,7 @@ impl GarbageCollector {
             return self.swept(turn, replication, Upkeep::Sweep, None);
         }
         let share = self.share(&replication.live(now.elapsed));
-        let ended_before = replication.keys_forgotten_before(now);
-        let sweep = self.config.sweep(now.wall_ns, replication.age_by(now), ended_before, share);
+        let sweep = limits(&self.config, now, replication, share);
         self.sweeps.step_started(now.elapsed, sweep.outcomes_before);
         self.store_ops.send(turn, StoreRequest::Sweep(sweep), Upkeep::Sweep, None);
     }
@@ -386,12 +385,18 @@ impl GarbageCollector {
         if replication.clock_off(now).is_some() {
             return self.swept(turn, replication, Upkeep::FollowLog, None);
         }
-        let ended_before = replication.keys_forgotten_before(now);
-        let sweep =
-            self.config.sweep(now.wall_ns, replication.age_by(now), ended_before, Share::ALL);
+        let sweep = limits(&self.config, now, replication, Share::ALL);
         steps.step_started(now.elapsed, sweep.outcomes_before);
         let request = StoreRequest::FollowLog(sweep, Timestamp(now.wall_ns));
         self.store_ops.send(turn, request, Upkeep::FollowLog, None);
+    }
+
+    /// Handles a new horizon. A node that follows no log may be frozen soon, so it collects what has become due at once.
+    pub(crate) fn horizon_found(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
+        if self.config.follows_no_log() {
+            self.collector.iter_mut().for_each(|steps| steps.hurry(turn.now.elapsed));
+            self.follow_log(turn, replication);
+        }
     }
 
     /// Handles the end of a step of the sweep or of the collector. `swept` is none if the step failed or could not start.
@@ -483,4 +488,10 @@ impl GarbageCollector {
             Upkeep::Collect | Upkeep::Evict => self.store_ops.failed(turn, id, Some(error)),
         }
     }
+}
+
+/// What a step of the sweep or of the collector may delete now.
+fn limits(config: &NodeConfig, now: Now, replication: &mut Replication, share: Share) -> Sweep {
+    let ended_before = replication.keys_forgotten_before(now);
+    config.sweep(now.wall_ns, replication.age_by(now), ended_before, share, replication.horizon())
 }

@@ -133,11 +133,14 @@ impl GracePeriods {
     ) {
         self.last += 1;
         let now = turn.now.elapsed;
-        let from =
-            if self.may_have_strangers(now, replication) { now + self.ages_out() } else { now };
+        let from = if self.may_have_strangers(now, replication) {
+            now + Self::ages_out(replication)
+        } else {
+            now
+        };
         // Longer than any transaction can still run that has begun by now, or that begins before all nodes know the
         // newer versions.
-        let longest = now + self.config.lifetime_max * 2 + SILENT_MAX;
+        let longest = now + replication.retention().txn_lifetime * 2 + SILENT_MAX;
         self.own = Some(GracePeriod {
             number: self.last,
             epoch: epochs.turn(),
@@ -191,14 +194,15 @@ impl GracePeriods {
     /// After this time, two kinds of transactions have ended, even if the clocks of their nodes are wrong:
     /// - transactions that had begun at the start of this time;
     /// - transactions that began before their node had read the newer versions in the log.
-    fn ages_out(&self) -> Duration {
-        self.config.lifetime_max + self.config.clock_bound
+    fn ages_out(replication: &Replication) -> Duration {
+        let longest = replication.retention();
+        longest.txn_lifetime + longest.clock_bound
     }
 
     /// Whether the store may be in use by nodes that this node does not know.
     fn may_have_strangers(&self, now: Duration, replication: &Replication) -> bool {
         let met = self.stranger_met;
-        let has_met = met.is_some_and(|met| now < met + self.ages_out() + SILENT_MAX);
+        let has_met = met.is_some_and(|met| now < met + Self::ages_out(replication) + SILENT_MAX);
         self.config.shares_store && (!replication.gossip.knows_members() || has_met)
     }
 

@@ -194,7 +194,7 @@ impl Replication {
         if self.config.follows_no_log() {
             return self.is_confirmed(now).then(|| self.corrected(now));
         }
-        let is_old = self.clocks.age(now) >= self.config.retry_window * 2;
+        let is_old = self.clocks.age(now) >= self.retention().retry_window * 2;
         is_old.then(|| self.clocks.not_after(now))
     }
 
@@ -214,7 +214,7 @@ impl Replication {
 
     /// Adds the time of an event to the history of this node's clock. Returns whether the wall clock was set back.
     pub(crate) fn pass_time(&mut self, now: Now) -> bool {
-        self.clocks.pass(now, self.config.retry_window * 2)
+        self.clocks.pass(now, self.retention().retry_window * 2)
     }
 
     /// The wall clock without recent jumps ahead. See [`Clocks::not_after`].

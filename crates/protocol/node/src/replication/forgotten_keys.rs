@@ -96,7 +96,7 @@ impl Replication {
     /// Whether the store may have forgotten a deletion after the commit. The proof by the store holds only for a commit that
     /// the store has confirmed: the store has no value of one that does not exist either.
     fn is_old(&self, now: Now, commit: &Commit) -> bool {
-        let old_before = self.config.superseded_before(now.wall_ns).max(self.forgotten_before);
+        let old_before = self.deletions_may_be_gone_before(now).max(self.forgotten_before);
         commit.version.timestamp < old_before
             && self.unconfirmed_commits.get(&commit.version).is_none()
     }

@@ -20,6 +20,7 @@ impl Replication {
         self.seen_commits = SeenCommits::new(self.config.gossip_recent_max, hasher);
         self.superseded = SeenCommits::new(self.config.gossip_recent_max, hasher);
         self.log_scans = LogScans::reloading(now);
+        self.horizon.forget_marks();
         self.news.note_gap();
         if self.config.follows_no_log() {
             self.forget_index(hasher);

@@ -165,7 +165,7 @@ impl Replication {
             // If the store has no newer version, the key itself was deleted since. The store may still name an older version,
             // which reached its log after the deletion had left it.
             let may_be_forgotten = self.config.forgets_keys()
-                && collected.timestamp < self.config.superseded_before(turn.now.wall_ns);
+                && collected.timestamp < self.deletions_may_be_gone_before(turn.now);
             head = head.filter(|head| !(may_be_forgotten && head.version < collected));
             head = head.filter(|head| !(is_forgotten && head.version == collected));
             self.index.forget_up_to(key, &collected);

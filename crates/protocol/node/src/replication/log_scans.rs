@@ -33,7 +33,7 @@ impl Replication {
     /// Handles the end of a log scan. The driver has handed in all commits that the scan found.
     pub(crate) fn log_scan_finished(&mut self, turn: &mut Turn<'_>) {
         if let Some(began) = self.log_scans.running.take() {
-            if self.may_have_missed_deletions(turn.now.elapsed) {
+            if self.horizon.take_has_passed() {
                 self.index.mark_known_incomplete();
                 self.news.note_gap();
             }
@@ -53,14 +53,6 @@ impl Replication {
     /// Whether the version index may lack any commit, because the node reads the log of a new history.
     pub(crate) fn is_reloading(&self) -> bool {
         self.log_scans.is_reloading
-    }
-
-    /// Whether a deletion may have entered the log and left it again since the last completed log scan. Of the two clock
-    /// bounds that a deletion stays, one covers the difference between the clocks of its writer and of the sweep.
-    fn may_have_missed_deletions(&self, now: Duration) -> bool {
-        self.config.forgets_keys()
-            && self.log_scans.completed.is_some()
-            && self.log_unread_for(now) >= self.config.lifetime_max + self.config.clock_bound
     }
 
     /// How long the store may have changed without this node's knowledge. Nothing else changes a store that is not shared.

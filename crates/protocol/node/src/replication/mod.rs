@@ -6,6 +6,7 @@ mod clocks;
 mod forgotten_keys;
 mod gossip;
 mod history;
+mod horizon;
 mod latest_versions;
 mod log_scans;
 mod members;
@@ -35,6 +36,7 @@ use forgotten_keys::ForgottenKeys;
 pub(crate) use forgotten_keys::{CommitStanding, Forgotten, Unproven};
 use gossip::Gossip;
 pub use gossip::{GossipCounts, OriginStatus};
+use horizon::KnownHorizon;
 use latest_versions::LatestVersions;
 use log_scans::LogScans;
 pub(crate) use members::SILENT_MAX;
@@ -53,10 +55,11 @@ pub(crate) struct Replication {
     expiry_time: Timestamp,
     /// See [`keys_forgotten_before`](Self::keys_forgotten_before).
     forgotten_before: Timestamp,
-    /// The newest version that has left the index together with its deleted key.
+    /// The newest version that has left the index together with its deleted key, or may have left the store unseen.
     newest_dropped: Timestamp,
     forgotten_keys: ForgottenKeys,
     clocks: Clocks,
+    horizon: KnownHorizon,
     /// All commits that this node knows: found in the store, or announced by other nodes. Reads see no other commits.
     index: VersionIndex,
     pub(crate) values: Values,
@@ -85,6 +88,7 @@ impl Replication {
             newest_dropped: Timestamp::default(),
             forgotten_keys: ForgottenKeys::new(hasher),
             clocks: Clocks::default(),
+            horizon: KnownHorizon::default(),
             index: empty_index(&config, hasher),
             values: Values::new(config.cache_bytes_max, hasher),
             latest_versions: LatestVersions::new(config.absent_ttl, hasher),

@@ -171,7 +171,10 @@ impl Transactions {
                 let kept = nanos(self.config.retry_window * 2)
                     .saturating_sub(self.replication.clock_bound_ns());
                 let made = txn.transaction_id().created_ns();
-                let is_kept = made.is_some_and(|made| turn.now.wall_ns < made.saturating_add(kept));
+                let is_kept = made.is_some_and(|made| {
+                    turn.now.wall_ns < made.saturating_add(kept)
+                        && made >= self.replication.horizon().outcomes_before.0
+                });
                 let why = match txn.is_lookup() && is_kept {
                     true => Refusal::NothingKnown,
                     false => Refusal::TooOld(self.config.retry_window),

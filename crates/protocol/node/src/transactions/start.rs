@@ -147,7 +147,10 @@ impl Transactions {
         let Some(created) = base.created_ns() else { return false };
         // The clock was set back after this id was made. This incarnation may have forgotten outcomes from before that.
         let is_ahead = created > turn.now.wall_ns.saturating_add(self.replication.clock_bound_ns());
-        if created < self.config.forgotten_before.0
+        // The store's mark holds whatever this node's clock shows, and whichever window the node has asked for since.
+        let forgotten_before =
+            self.config.forgotten_before.max(self.replication.horizon().ids_before);
+        if created < forgotten_before.0
             || is_ahead && created < self.replication.outcomes_deleted_before().0
         {
             return true;

@@ -1,0 +1,145 @@
+"""The store knows what it has forgotten, and keeps the longest times that any sidecar has asked for."""
+
+import contextlib
+import json
+import select
+import socket
+import threading
+import time
+
+import aft
+import pytest
+
+from children import SHARED, STORES, options_of
+from daemon import run, until
+from ports import free_offset
+from test_export import exported, imported
+
+BRIEF = ("--txn-lifetime", "0.5", "--clock-bound", "1", "--collect-each", "0.05")
+SCRIPT = (*BRIEF, "--retry-window", "5")
+
+
+def store_options(kind, stores):
+    url = stores.url(kind)
+    return ("--data-dir", url) if kind == "embedded" else options_of(url)
+
+
+def command(*arguments):
+    done = run(*arguments, "--json")
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def stored_keys(store):
+    return command("inspect", *store)["usage"]["keys"]
+
+
+def wait_until_gone(client, store, keys):
+    """An ephemeral sidecar collects only while it gets requests."""
+    until(lambda: client.get("idle") is None and stored_keys(store) == keys, 60)
+
+
+@pytest.mark.parametrize("kind", STORES)
+def test_the_longest_window_holds_until_an_operator_lowers_it(kind, stores, start):
+    store = store_options(kind, stores)
+    served = () if kind == "embedded" else (*store, "--port-offset", free_offset())
+    service = start(*served, *BRIEF, "--retry-window", "7d")
+    with aft.Client(service.ipc) as client:
+        for payment in ("first", "second"):
+            client.run(lambda txn: txn.increment("paid", 100) and None, id=payment)
+    assert service.terminate() == 0
+    script = start(*served, *SCRIPT)
+    script.wait_for_log("the store keeps")
+    assert script.terminate() == 0
+    assert command("retention", *store)["retry_window_s"] == 7 * 86_400
+
+    at_once = ("--txn-lifetime", "0.001", "--clock-bound", "1", "--retry-window", "4")
+
+    def sweep():
+        command("gc", "--once", *store, *at_once)
+        return command("inspect", *store)["usage"]
+
+    assert until(lambda: (usage := sweep())["superseded"] == 0 and usage, 60)["outcomes"] == 2
+    assert command("retention", "--set", *store, *at_once)["retry_window_s"] == 4
+    until(lambda: sweep()["outcomes"] == 1, 60)
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, stores, start):
+    """The pause is short by the sidecar's own clocks and options."""
+    store = store_options(kind, stores)
+    paused = start(*store, "--port-offset", free_offset(), name="paused")
+    with aft.Client(paused.ipc) as reader:
+        reader.put("session", b"admin")
+        states = reader.watch(["session"])
+        assert next(states) == {"session": b"admin"}
+        paused.pause()
+        command("retention", "--set", *store, *SCRIPT)
+        with aft.Client(start(*store, "--ephemeral", *SCRIPT).ipc) as other:
+            other.delete("session")
+            wait_until_gone(other, store, 0)
+        paused.resume()
+        assert reader.get("session", fresh=True) is None
+        assert next(states) == {"session": None}
+
+
+@contextlib.contextmanager
+def recording(port):
+    """A relay to a server. Yields its port, and what each connection has sent."""
+    sent = []
+
+    def carry(near, record):
+        with contextlib.suppress(OSError), near, socket.create_connection(("127.0.0.1", port)) as far:
+            while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 16):
+                record += data if source is near else b""
+                (far if source is near else near).sendall(data)
+
+    def accept(listener):
+        with contextlib.suppress(OSError):
+            while True:
+                near, _ = listener.accept()
+                sent.append(bytearray())
+                threading.Thread(target=carry, args=(near, sent[-1]), daemon=True).start()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=accept, args=(listener,), daemon=True).start()
+        yield listener.getsockname()[1], sent
+
+
+@pytest.mark.parametrize("size", [10, 1 << 20])
+def test_a_delayed_copy_of_a_commit_brings_no_key_back_on_redis(size, stores, start):
+    store = store_options("redis", stores)
+    with recording(stores.redis.port) as (port, sent):
+        writer = start(*options_of(f"redis://127.0.0.1:{port}"), "--ephemeral", *SCRIPT, name="writer")
+        with aft.Client(writer.ipc) as client:
+            client.get("idle")
+            before = len(sent[0])
+            client.put_many({"token": b"t" * size, "user": b"ada"})
+        writer.kill()
+    with aft.Client(start(*store, "--ephemeral", *SCRIPT, name="other").ipc) as other:
+        other.delete("token")
+        until(lambda: other.get("idle") is None and not stores.redis.cli("KEYS", "*data/token/*"), 60)
+
+    stores.redis.cli("SCRIPT", "FLUSH")
+    with socket.create_connection(("127.0.0.1", stores.redis.port)) as late:
+        late.sendall(sent[0][before:] + b"ECHO delivered\r\n")
+        assert any(b"delivered" in line for line in late.makefile("rb"))
+    with aft.Client(start(*store, "--port-offset", free_offset(), *SCRIPT).ipc) as client:
+        assert client.get_many(["token", "user"], fresh=True) == {"token": None, "user": b"ada"}
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_an_import_fills_a_store_that_a_sidecar_has_used(kind, stores, start):
+    source = start(name="source")
+    with aft.Client(source.ipc) as client:
+        client.put("k", b"old")
+    written_ns = time.time_ns()
+    assert source.terminate() == 0
+    export = exported("--data-dir", str(source.data))
+
+    store = store_options(kind, stores)
+    sidecar = start(*store, "--port-offset", free_offset(), *SCRIPT)
+    until(lambda: command("retention", *store)["commits_before_ns"] > written_ns)
+    imported(export, *store)
+    with aft.Client(sidecar.ipc) as client:
+        assert client.get("k", fresh=True) == b"old"
