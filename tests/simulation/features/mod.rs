@@ -1,5 +1,6 @@
 //! The runs of single features: all that they are to show happens, and their judges find faults.
 
+mod absences;
 mod locks;
 mod queue;
 mod ranges;

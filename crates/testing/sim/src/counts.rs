@@ -70,6 +70,7 @@ pub(super) fn of_event(event: &Event) -> &'static str {
         Event::Favour { .. } => "event: favour",
         Event::Merge { .. } => "event: merge",
         Event::CommitsInLog(_) => "event: learned",
+        Event::StoreHorizon(_) => "event: the store's horizon",
         Event::StoreClock { .. } => "event: the store's clock",
         Event::LogSkipped => "event: log is skipped",
         Event::StoreFailedOver => "event: store failed over",

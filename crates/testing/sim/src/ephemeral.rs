@@ -159,13 +159,11 @@ impl World<'_> {
         self.report.counts.note("ephemeral: is frozen");
         self.ephemerals.thawed_by = self.ephemerals.thawed_by.max(self.elapsed + time);
         self.freeze_for(number, time);
-        let site = &mut self.sites[number];
         if hides_elapsed {
-            site.hidden_time += time;
-            self.ephemerals.hides_time = true;
+            self.hide_time(number, time);
             self.report.counts.note("ephemeral: the elapsed time stands still");
         }
-        if hides_wall && site.clock.stand_still(time, self.elapsed) {
+        if hides_wall && self.sites[number].clock.stand_still(time, self.elapsed) {
             self.report.counts.note("ephemeral: the wall clock stands still");
         }
     }

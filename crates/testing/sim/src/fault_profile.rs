@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use super::{Flaw, Options, StoreKind};
+use super::{Feature, Flaw, Options, StoreKind};
 
 /// The probability of each fault on each occasion where the fault can happen.
 #[derive(Debug, Default)]
@@ -206,6 +206,10 @@ impl FaultProfile {
             matches!(options.flaw, Some(Flaw::InexactGuards | Flaw::KeepsHistory));
         if options.failovers || needs_failovers {
             (self.fail_over, self.is_shared) = (self.fail_over.max(0.5), true);
+        }
+        if options.feature == Some(Feature::Absences) {
+            // Only then does the store in memory forget keys.
+            (self.is_shared, self.store_tells_time, self.has_plain_keys) = (true, true, false);
         }
         self.has_manager &= options.store == StoreKind::Memory;
         let tells_time =

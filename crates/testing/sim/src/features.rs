@@ -20,6 +20,8 @@ pub enum Feature {
     Watch,
     /// Consumers of an ordered and a shared group handle messages with keys and delays.
     Queue,
+    /// Nodes and requests are away while the store forgets, and nodes have unequal options.
+    Absences,
 }
 
 impl Feature {
@@ -32,7 +34,7 @@ impl Feature {
     }
 
     pub(crate) fn has_doors(self) -> bool {
-        self != Self::Ranges
+        !matches!(self, Self::Ranges | Self::Absences)
     }
 
     /// The name, as `aft sim --feature` takes it.
@@ -46,6 +48,9 @@ impl Flaw {
     pub(crate) fn feature(self) -> Option<Feature> {
         match self {
             Self::SkipsGreatestKey => Some(Feature::Ranges),
+            Self::HidesHorizon | Self::TakesLateCommits | Self::KeepsNoTimes => {
+                Some(Feature::Absences)
+            }
             Self::WrapsTokens | Self::IgnoresFences | Self::UnguardedFences | Self::LongLeases => {
                 Some(Feature::Locks)
             }

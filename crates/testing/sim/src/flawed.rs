@@ -116,6 +116,7 @@ impl World<'_> {
         {
             return None;
         }
+        self.spoil_horizon(&mut event);
         if self.options.flaw == Some(Flaw::Deaf)
             && let Event::CommitsInLog(commits) = &mut event
         {

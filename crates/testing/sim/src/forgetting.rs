@@ -83,11 +83,11 @@ impl World<'_> {
             || self.history.lost.iter().any(|lost| lost.commit.may_end())
     }
 
-    /// Whether deleted keys stay for ever, because other programs use the store.
+    /// Whether deleted keys stay for ever, because other programs use the store, or because a shared one has no clock.
     pub(super) fn remembers_keys(&self) -> bool {
         match &self.service {
             Some(service) => service.has_plain_keys(),
-            None => self.faults.has_plain_keys,
+            None => self.faults.has_plain_keys || self.follows_log() && !self.has_marks(),
         }
     }
 

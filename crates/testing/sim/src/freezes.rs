@@ -25,6 +25,12 @@ impl World<'_> {
         self.schedule(time, SimEvent::Thaw { site: number, incarnation });
     }
 
+    /// Lets the elapsed time of a node miss a freeze.
+    pub(super) fn hide_time(&mut self, number: usize, time: Duration) {
+        self.sites[number].hidden_time += time;
+        self.ephemerals.hides_time = true;
+    }
+
     pub(super) fn thaw(&mut self, number: usize) {
         self.note(number, 0, &"thaw");
         let site = &mut self.sites[number];

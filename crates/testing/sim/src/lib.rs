@@ -19,6 +19,7 @@
 //! - A process crashes while it opens its store or reads the log.
 //! - A node freezes for longer than any timeout, and goes on without noticing.
 //! - Ephemeral nodes run beside resident ones: see `ephemeral.rs`.
+//! - Nodes and requests are away while the store forgets, and nodes have unequal options: see `absences.rs`.
 //! - A node is drained and ends.
 //! - Clocks drift, or are wrong by hours or years.
 //! - Messages between nodes are lost, late, overtaken or repeated. Nodes are cut off from each other.
@@ -32,6 +33,7 @@
 //! - All clients pause until deleted keys have left nodes and store.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod absences;
 mod backend;
 mod canary;
 mod clients;
@@ -48,6 +50,7 @@ mod flawed;
 mod forgetting;
 mod freezes;
 pub mod history;
+mod horizon;
 pub mod judge;
 mod manager;
 mod network;
@@ -226,7 +229,7 @@ pub enum Flaw {
     Unconditional,
     /// On S3 and DynamoDB, the first process belongs to a newer version of aft, whose store no other process can read.
     Outdated,
-    /// On Redis, the script of a commit does not notice that the versions of the commit are missing.
+    /// On Redis, the script of a commit does not notice that the server has refused its versions.
     Unwritten,
     /// The embedded store confirms a commit before the sync.
     Unsynced,
@@ -256,6 +259,12 @@ pub enum Flaw {
     Cursory,
     /// The store forgets deletions before it has deleted the older values.
     Nostalgic,
+    /// Nodes do not notice that the horizon has passed them.
+    HidesHorizon,
+    /// The store in memory takes commits from below its horizon.
+    TakesLateCommits,
+    /// The store does not keep the times of its sidecars, so each node deletes by its own options.
+    KeepsNoTimes,
     /// The store names an older commit as the latest version of a deleted key that has left the store.
     StaleLatestVersion,
     /// A transaction forgets that a key was missing when it reads the key again.

@@ -46,7 +46,7 @@ impl World<'_> {
         self.look_after_forgetting(at_rest);
         self.compare_with_new_node();
         self.look_after_restart();
-        if self.rng.u32(0..4) == 0 {
+        if self.rng.u32(0..4) == 0 || self.has_absences() {
             self.try_again();
         }
         self.collect();
@@ -67,6 +67,7 @@ impl World<'_> {
     /// Waits until running requests have ended, and abandoned transactions have expired.
     pub(super) fn come_to_rest(&mut self) {
         self.wait_for_thaws();
+        self.wait_for_return();
         let end = self.elapsed + QUIESCENCE;
         // A node cannot follow the log while it waits for an answer that never comes.
         if let Some(hung) = self.last_hung_call {

@@ -109,7 +109,7 @@ impl World<'_> {
 
     /// Whether a transaction id is older than the retry window, or may be.
     fn is_old(&self, id: &TransactionId) -> bool {
-        let window = self.retry_window().saturating_sub(RIGHT_TO);
+        let window = self.shortest_window().saturating_sub(RIGHT_TO);
         let window_ns = u64::try_from(window.as_nanos()).unwrap_or(u64::MAX);
         id.created_ns().map_or(self.faults.short_window, |made| {
             made.saturating_add(window_ns) < self.right_ns()

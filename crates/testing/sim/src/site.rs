@@ -19,6 +19,7 @@ use aft_node::{
     Address, AttemptEnd, Branch, ClientReply, Effect, Event, Node, NodeConfig, Now, PeerMessage,
     RequestId,
 };
+use aft_storage::horizon::HorizonKeeper;
 use aft_storage::{GuardSupport, LogEnd, LogPage, LogPosition, Storage};
 
 /// Largest number of nodes in a run.
@@ -34,14 +35,14 @@ pub(super) const OUTCOME_WITHIN: Duration = Duration::from_secs(10);
 pub(super) const REQUEST_WITHIN: Duration = Duration::from_secs(4);
 const ANSWERED: &str = "every request is answered in time";
 /// Longer than the delay of any retry, and than the error of a wrong clock.
-const RETRY_WINDOW: Duration = Duration::from_secs(7200);
+pub(super) const RETRY_WINDOW: Duration = Duration::from_secs(7200);
 /// Shorter than the sleep of some clients. Half of it is still more than the difference of two right clocks.
-const SHORT_RETRY_WINDOW: Duration = Duration::from_secs(50);
+pub(super) const SHORT_RETRY_WINDOW: Duration = Duration::from_secs(50);
 const SWEPT_EACH: Duration = Duration::from_secs(5);
 /// So much shorter that the collector finds most garbage before a sweep does.
 const COLLECTOR_EACH: Duration = Duration::from_millis(700);
 const NEVER: Duration = Duration::from_secs(1_000_000);
-const TRANSACTION_LIFE: Duration = Duration::from_secs(8);
+pub(super) const TRANSACTION_LIFE: Duration = Duration::from_secs(8);
 
 /// What happens on a site when its time has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +71,8 @@ pub(super) struct Site {
     pub(super) open: BTreeMap<RequestId, (Duration, Duration)>,
     /// Position up to which the node has followed the store's log.
     pub(super) position: LogPosition,
+    /// Keeps the horizon of the store in memory.
+    pub(super) keeper: Option<HorizonKeeper>,
     /// Time of the last failover of the store in memory that the node knows of.
     pub(super) failed_over: LogicalTime,
     /// The events that wait for a frozen node. `None` while the node runs.
@@ -97,6 +100,7 @@ impl Site {
             clock: WallClock::default(),
             open: BTreeMap::new(),
             position: LogPosition::default(),
+            keeper: None,
             failed_over: 0,
             frozen: None,
             hidden_time: Duration::ZERO,
@@ -234,7 +238,7 @@ impl World<'_> {
             has_peers: self.sites.len() > 1,
             shares_store: self.follows_log(),
             idle_max: Duration::from_secs(2),
-            lifetime_max: TRANSACTION_LIFE,
+            lifetime_max: self.retention(number).txn_lifetime,
             // So small that versions have to be fetched, and outcomes asked for.
             cache_bytes_max: if small { 500 } else { 1 << 20 },
             // So small that fetches take several requests and wait for each other, and that pages end early.
@@ -271,7 +275,7 @@ impl World<'_> {
             collector_each: (profile.index_is_cache && !hoards).then_some(COLLECTOR_EACH),
             collector_first: COLLECTOR_EACH,
             sweep_each: if hoards { NEVER } else { SWEPT_EACH },
-            retry_window: self.retry_window(),
+            retry_window: self.retention(number).retry_window,
             // So small that bursts exceed them.
             gossip_batch_max: if small { 4 } else { 512 },
             gossip_recent_max: if small { 16 } else { 100_000 },
@@ -280,6 +284,10 @@ impl World<'_> {
         let consistency = self.steps.counting((self.consistency)(), self.options.flaw);
         let (config, seed) = self.start_of(number, config);
         let mut node = Node::new(config, consistency, seed);
+        if store.is_none() {
+            self.sites[number].keeper = Some(self.new_keeper(number));
+            self.look_at_horizon(number).into_iter().for_each(|found| node.start_at_horizon(found));
+        }
         let now = self.now(number);
         for commit in commits {
             node.load(now, commit);
@@ -370,7 +378,10 @@ impl World<'_> {
         }
         let damaged = is_damaged.then_some(Event::LogDamaged);
         let ended = (self.options.flaw != Some(Flaw::Mute)).then_some(Event::LogScanFinished);
-        for event in [Some(Event::CommitsInLog(commits)), damaged, ended].into_iter().flatten() {
+        let horizon = self.look_at_horizon(number).map(Event::StoreHorizon);
+        for event in
+            [Some(Event::CommitsInLog(commits)), damaged, horizon, ended].into_iter().flatten()
+        {
             self.schedule(
                 delay,
                 SimEvent::Arrive { site: number, incarnation: Some(incarnation), event },
@@ -418,6 +429,7 @@ impl World<'_> {
                 )
                 | Event::CommitsInLog(_)
                 | Event::StoreClock { .. }
+                | Event::StoreHorizon(_)
                 | Event::LogDamaged
                 | Event::LogScanStarted
                 | Event::LogScanFinished
@@ -452,6 +464,9 @@ impl World<'_> {
             return self.crash(number);
         }
         self.check_in_if_wanted(number);
+        if self.leave_if_due(number) {
+            return;
+        }
         if self.rng.f64() < self.faults.freeze * weight {
             self.freeze(number);
         } else {
@@ -653,6 +668,7 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::Merge { request_id, .. } => Some(*request_id),
         Event::CommitsInLog(_)
         | Event::StoreClock { .. }
+        | Event::StoreHorizon(_)
         | Event::LogDamaged
         | Event::StoreFailedOver
         | Event::LogSkipped

@@ -81,6 +81,7 @@ impl World<'_> {
                 self.done(site, incarnation, op, failed(&request, false), soon);
                 let within_us = self.lands_within_us();
                 let late = soon + Duration::from_micros(self.rng.u64(0..within_us));
+                let late = self.delay_until_return().unwrap_or(late);
                 let report = ReportMode::Silence;
                 return self
                     .schedule(late, SimEvent::Do { site, incarnation, op, request, report });
@@ -136,14 +137,15 @@ impl World<'_> {
                 let outcome = if is_hollow {
                     Ok(Outcome::Committed(batch.commit.clone()))
                 } else {
-                    self.store.commit_now(batch.clone())
+                    self.commit_in_memory(batch.clone())
                 };
                 if matches!(outcome, Err(StorageError::Forgotten(_))) {
                     self.report.counts.note("store: a commit comes too late");
                 }
-                if is_news && outcome.is_ok() && batch.commit.keys.is_empty() && !is_hollow {
+                let is_made = is_news && matches!(outcome, Ok(Outcome::Committed(_)));
+                if is_made && batch.commit.keys.is_empty() && !is_hollow {
                     self.history.note_empty(&attempt, self.elapsed, true);
-                } else if is_news && outcome.is_ok() && !is_hollow {
+                } else if is_made && !is_hollow {
                     let values = batch.values.iter().map(|value| decode(value)).collect();
                     self.land(DurableCommit::with(self.elapsed, batch.commit, values));
                     if report == ReportMode::Truth {

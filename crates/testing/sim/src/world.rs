@@ -13,6 +13,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use foldhash::fast::{FixedState, FoldHasher};
 
+use super::absences::Absence;
 use super::backend::{self, SentCall, ServiceClock, SimulatedStore, WireFault};
 use super::clients::{self, Actor, Clients};
 use super::door::{DoorEvent, DoorRun};
@@ -119,6 +120,7 @@ pub(super) struct World<'a> {
     pub(super) workload: Workload,
     pub(super) doors: DoorRun,
     pub(super) lull: Lull,
+    pub(super) absence: Option<Absence>,
     pub(super) ephemerals: Ephemerals,
     pub(super) report: Report,
     pub(super) incarnations: u64,
@@ -188,6 +190,7 @@ impl<'a> World<'a> {
             true => MemoryStore::with_plain_keys(),
             false => MemoryStore::new(),
         };
+        let store = if options.nodes > 1 || faults.is_shared { store.shared() } else { store };
         let ephemerals = Ephemerals::draw(seed, &options);
         let mut world = Self {
             rng,
@@ -198,6 +201,7 @@ impl<'a> World<'a> {
             workload,
             doors: DoorRun::new(seed, options.nodes.clamp(1, SITES_MAX)),
             lull: Lull::draw(seed, &options),
+            absence: None,
             history: History::default(),
             faults,
             consistency,
@@ -257,7 +261,8 @@ impl<'a> World<'a> {
 
     pub(super) fn run(mut self) -> (History, Report) {
         // A resident node does not wait for the transactions of an ephemeral one.
-        self.history.is_fair = self.faults.is_fair() && !self.has_ephemerals();
+        self.history.is_fair =
+            self.faults.is_fair() && !self.has_ephemerals() && !self.has_absences();
         self.history.retry_window = self.retry_window();
         while self.requests < self.options.requests && self.run_next(Duration::MAX) {}
         self.quiesce();
@@ -306,6 +311,9 @@ impl<'a> World<'a> {
     }
 
     fn dispatch(&mut self, sim_event: SimEvent) {
+        if self.is_lost_by_absence(&sim_event) {
+            return;
+        }
         let Some(sim_event) = self.hold_if_frozen(sim_event) else { return };
         match sim_event {
             SimEvent::Arrive { site, incarnation, event } => {
@@ -366,9 +374,18 @@ impl<'a> World<'a> {
 
     /// Whether a commit is still on its way to the store. No client may wait for it any more.
     pub(super) fn is_commit_under_way(&self) -> bool {
-        let is_commit =
-            |what: &SimEvent| matches!(what, SimEvent::Do { request: StoreRequest::Commit(_), .. });
-        self.queue.values().any(|what| is_commit(what))
+        self.is_scheduled(|what| {
+            matches!(what, SimEvent::Do { request: StoreRequest::Commit(_), .. })
+        })
+    }
+
+    pub(super) fn is_scheduled(&self, which: impl Fn(&SimEvent) -> bool) -> bool {
+        self.queue.values().any(|what| which(what))
+    }
+
+    /// Number of requests that clients still make.
+    pub(super) fn requests_left(&self) -> usize {
+        self.options.requests.saturating_sub(self.requests)
     }
 
     /// Delays the queued events that fulfil a condition, each by its own time.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aft_core::{Commit, Timestamp};
 use aft_node::{Event, OpId, StoreRequest, store_requests};
+use aft_storage::horizon::{Horizon, HorizonKeeper};
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, LogEnd, LogPage, LogPosition, LogScope, Storage, StorageError, end_of_long_log,
@@ -51,6 +52,9 @@ pub(super) struct OpenStore {
     clock: Option<ClockReading>,
     /// When the last sweep has ended, if the store keeps this time.
     pub(super) last_sweep: Option<Timestamp>,
+    /// The horizon from before the log was read.
+    pub(super) horizon: Option<Horizon>,
+    pub(super) keeper: HorizonKeeper,
 }
 
 /// Runs a backend. Each task has a clone of its own.
@@ -93,8 +97,13 @@ impl Driver {
     }
 
     /// Opens the store and reads its log.
-    pub(super) async fn open(self, service: Arc<dyn SimulatedStore>, incarnation: Incarnation) {
-        let opened = self.try_to_open(&*service, incarnation).await;
+    pub(super) async fn open(
+        self,
+        service: Arc<dyn SimulatedStore>,
+        incarnation: Incarnation,
+        keeper: HorizonKeeper,
+    ) {
+        let opened = self.try_to_open(&*service, incarnation, keeper).await;
         self.send(opened.map_or_else(Message::Failed, Message::Opened));
     }
 
@@ -102,12 +111,13 @@ impl Driver {
         &self,
         service: &dyn SimulatedStore,
         incarnation: Incarnation,
+        mut keeper: HorizonKeeper,
     ) -> Result<OpenStore, StorageError> {
         let store = self.repeat(OPENING_PAUSE, || service.open(incarnation.clone())).await?;
         let (mut commits, mut is_damaged) = (Vec::new(), false);
         let mut position = LogPosition::default();
         if self.is_ephemeral {
-            let (skipped_to, clock, last_sweep) = Default::default();
+            let (skipped_to, clock, last_sweep, horizon) = Default::default();
             return Ok(OpenStore {
                 store,
                 commits,
@@ -116,8 +126,12 @@ impl Driver {
                 skipped_to,
                 clock,
                 last_sweep,
+                horizon,
+                keeper,
             });
         }
+        let reading = if store.profile().is_shared { store.clock().await } else { None };
+        let horizon = keeper.look(&*store, reading, self.runtime.since_boot()).await.ok().flatten();
         loop {
             let read = || store.commits_since(&position, LogScope::All);
             let LogPage { commits: found, next, end, damaged } =
@@ -138,7 +152,17 @@ impl Driver {
         let last_sweep = store.last_sweep().await.unwrap_or(Some(Timestamp(0)));
         // This comes last, because the node takes the reading for a new one.
         let clock = if store.profile().is_shared { store.clock().await } else { None };
-        Ok(OpenStore { store, commits, is_damaged, position, skipped_to, clock, last_sweep })
+        Ok(OpenStore {
+            store,
+            commits,
+            is_damaged,
+            position,
+            skipped_to,
+            clock,
+            last_sweep,
+            horizon,
+            keeper,
+        })
     }
 
     /// Takes a step of the start, and repeats it while it fails for a reason that may pass.
@@ -180,14 +204,19 @@ impl Driver {
         }
         let store = || opened.store.clone();
         [
-            Box::pin(self.clone().follow(store(), opened.position.clone())),
+            Box::pin(self.clone().follow(store(), opened.position.clone(), opened.keeper.clone())),
             Box::pin(self.clone().maintain(store())),
             Box::pin(self.clone().recover_dead_logs(store())),
         ]
     }
 
     /// Looks for commits of other processes in the log.
-    async fn follow(self, store: Arc<dyn Storage>, mut position: LogPosition) {
+    async fn follow(
+        self,
+        store: Arc<dyn Storage>,
+        mut position: LogPosition,
+        mut keeper: HorizonKeeper,
+    ) {
         let mut begins = true;
         let (mut scope, mut failovers) = (LogScope::Others, 0);
         loop {
@@ -196,10 +225,9 @@ impl Driver {
                 // The node must know of the scan before the log is read. So this task waits until the event has arrived.
                 self.runtime.sleep(Duration::from_nanos(1)).await;
             }
-            if let Some(reading) = store.clock().await {
-                self.tell(Event::StoreClock(reading));
-            }
             let page = store.commits_since(&position, scope).await;
+            let reading = store.clock().await;
+            reading.into_iter().for_each(|reading| self.tell(Event::StoreClock(reading)));
             if store.failovers() != failovers {
                 let end = if self.skips_log { end_of_long_log(&*store, 0).await } else { None };
                 self.tell(Event::StoreFailedOver);
@@ -223,7 +251,7 @@ impl Driver {
                 if page.damaged > 0 && !self.hides_damage {
                     self.tell(Event::LogDamaged);
                 }
-                if is_end {
+                if is_end && self.look_at_horizon(&mut keeper, &*store, reading).await {
                     scope = LogScope::Others;
                     self.tell(Event::LogScanFinished);
                 }
@@ -235,9 +263,26 @@ impl Driver {
         }
     }
 
+    /// Returns `false` if a look was due and has failed.
+    async fn look_at_horizon(
+        &self,
+        keeper: &mut HorizonKeeper,
+        store: &dyn Storage,
+        reading: Option<ClockReading>,
+    ) -> bool {
+        let found = keeper.look(store, reading, self.runtime.since_boot()).await;
+        found.iter().flatten().for_each(|horizon| self.tell(Event::StoreHorizon(*horizon)));
+        found.is_ok()
+    }
+
     /// The only task beside an ephemeral node.
-    pub(super) async fn check_in_when_wanted(self, store: Arc<dyn Storage>) {
+    pub(super) async fn check_in_when_wanted(
+        self,
+        store: Arc<dyn Storage>,
+        mut keeper: HorizonKeeper,
+    ) {
         let mut failovers = store.failovers();
+        let mut is_first = true;
         loop {
             self.check_in_wish.notified().await;
             let reading = loop {
@@ -253,7 +298,13 @@ impl Driver {
                 self.tell(Event::StoreFailedOver);
             }
             self.tell(Event::StoreClock(reading));
-            self.tell(Event::LogScanFinished);
+            if std::mem::take(&mut is_first) {
+                self.look_at_horizon(&mut keeper, &*store, Some(reading)).await;
+                self.tell(Event::LogScanFinished);
+            } else {
+                self.tell(Event::LogScanFinished);
+                self.look_at_horizon(&mut keeper, &*store, Some(reading)).await;
+            }
         }
     }
 

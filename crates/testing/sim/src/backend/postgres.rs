@@ -137,6 +137,8 @@ fn described(call: &Call) -> Request {
         Call::CollectorState => read("collector"),
         Call::ReplaceCollectorState { .. } => write("collector"),
         Call::Superseded { .. } | Call::SupersededOf { .. } => read("superseded"),
+        Call::Horizon => read("horizon"),
+        Call::ReplaceHorizon { .. } => write("horizon"),
         Call::Usage => read("usage"),
         Call::Status => read("status"),
         Call::Confirm => write("confirm"),

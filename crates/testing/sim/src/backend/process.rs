@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aft_core::{Commit, Outcome, TransactionId};
 use aft_node::{Event, OpId, StoreRequest, StoreResult};
+use aft_storage::horizon::HorizonKeeper;
 use aft_storage::{Storage, StorageError};
 use parking_lot::Mutex;
 
@@ -44,18 +45,26 @@ impl Process {
         Self { store: None, log_at_start: None, met_fault: false, wire, tasks, driver }
     }
 
-    fn open(&mut self, service: Arc<dyn SimulatedStore>, node: String, name: String) {
+    fn open(
+        &mut self,
+        service: Arc<dyn SimulatedStore>,
+        node: String,
+        name: String,
+        keeper: HorizonKeeper,
+    ) {
         let (wire, runtime) = (self.wire.clone(), self.tasks.runtime());
         let is_ephemeral = self.driver.is_ephemeral;
         let name = if is_ephemeral { SNAPSHOT_NAME.to_owned() } else { name };
         let incarnation = Incarnation { node, name, is_ephemeral, wire, runtime };
-        self.tasks.spawn(self.driver.clone().open(service, incarnation));
+        self.tasks.spawn(self.driver.clone().open(service, incarnation, keeper));
     }
 
     /// Starts the tasks beside the node.
     fn serve(&mut self, opened: OpenStore) {
         if self.driver.is_ephemeral {
-            self.tasks.spawn(self.driver.clone().check_in_when_wanted(opened.store.clone()));
+            self.tasks.spawn(
+                self.driver.clone().check_in_when_wanted(opened.store.clone(), opened.keeper),
+            );
             self.store = Some(opened.store);
             return;
         }
@@ -111,7 +120,12 @@ impl World<'_> {
         let mut process = Process::new(wire, Tasks::new(now), self.options.flaw);
         process.driver.skips_log = self.skips_log(site);
         process.driver.is_ephemeral = self.is_ephemeral(site);
-        process.open(service, self.address(site).to_string(), incarnation.to_string());
+        process.open(
+            service,
+            self.address(site).to_string(),
+            incarnation.to_string(),
+            self.new_keeper(site),
+        );
         self.sites[site].process = Some(process);
         if self.rng.f64() < self.faults.crash * START_WEIGHT {
             let delay = Duration::from_millis(self.rng.u64(0..STARTS_MS));
@@ -162,6 +176,9 @@ impl World<'_> {
                 match &opened.skipped_to {
                     Some(end) => self.start_node_at(site, end, store),
                     None => self.start_node(site, &opened.commits, opened.is_damaged, store),
+                }
+                if let (Some(node), Some(horizon)) = (&mut self.sites[site].node, opened.horizon) {
+                    node.start_at_horizon(horizon);
                 }
                 let now = self.now(site);
                 let hoards = self.options.flaw == Some(Flaw::Hoarding);

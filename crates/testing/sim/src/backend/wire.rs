@@ -242,7 +242,8 @@ impl World<'_> {
     }
 
     fn lateness(&mut self) -> Duration {
-        Duration::from_micros(self.rng.u64(0..3_000_000))
+        let usual = Duration::from_micros(self.rng.u64(0..3_000_000));
+        self.delay_until_return().unwrap_or(usual)
     }
 
     /// A call reaches the service.
