@@ -190,6 +190,32 @@ async fn what_only_the_primary_has_is_reported_when_the_standby_is_back() {
     assert_eq!(follow(&reader, &mut position).await, [new.commit]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn processes_without_a_log_read_while_the_standby_is_away() {
+    let mut pair = Pair::start().await;
+    let url = pair.primary.url();
+    let (first, second) = (small("first", 1), small("second", 2));
+    let (writer, early) = (open_at(&url).await, open_at(&url).await);
+    commit_at_last(&writer, &first).await;
+    commit_at_last(&writer, &second).await;
+    early.check_in().await.unwrap();
+    assert_eq!(latest(&early, &first).await, Ok(Some(first.commit.clone())));
+    pair.stop_standby().await;
+
+    // One confirmation has covered all commits.
+    assert_eq!(latest(&early, &second).await, Ok(Some(second.commit.clone())));
+    for instance in 1..=6 {
+        let late = impatient_store(&url, instance).await;
+        answered(async || late.check_in().await).await;
+        assert_eq!(
+            answered(async || latest(&late, &first).await).await,
+            Some(first.commit.clone())
+        );
+    }
+    let waiting: u32 = pair.primary.sql(&format!("SELECT count(*) {WAITING}")).parse().unwrap();
+    assert!(waiting <= 3, "{waiting} sessions wait for the standby");
+}
+
 /// Recovery makes a commit visible whose wait for the standby has never ended.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recovered_commit_waits_for_the_standby() {

@@ -7,6 +7,7 @@ use crate::{FORMAT, PostgresStore};
 
 impl PostgresStore {
     pub(crate) async fn read_status(&self) -> Result<ClockReading, StorageError> {
+        self.standbys.expect_no_log();
         let asked = self.server.runtime.since_boot();
         let status = self.ask_status().await?;
         let slack = self.server.runtime.since_boot().saturating_sub(asked);

@@ -76,7 +76,7 @@ impl PostgresStore {
         if let Some(primary) = primary {
             let entries: Vec<_> =
                 records.iter().flatten().filter_map(|found| found.entry).collect();
-            self.standbys.confirm_commits(primary, entries.into_iter()).await?;
+            self.standbys.confirm_commits(primary, &entries).await?;
         }
         Ok(records)
     }

@@ -10,13 +10,14 @@
 //! - A server without synchronous standbys says so in each answer, and gets no such call.
 //! - Reads that wait at the same time share one call.
 //! - The store remembers the last confirmed snapshot of the log. Commits in this snapshot need no call, so they stay
-//!   readable while the standbys are away.
+//!   readable while the standbys are away. A process that follows no log takes such a snapshot before each call.
 //!
 //! A process that starts while the standbys are away can prove nothing about any commit. It takes the commits that are
 //! stored at that time as readable, so that reads and backups are possible. Their outcomes still wait.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -27,6 +28,9 @@ use crate::call::{Call, Primary, Reply};
 use crate::log::{LogMark, LogRow};
 use crate::repeat::{RepeatingServer, mismatch};
 
+/// How long a process that follows no log waits for its first confirmation. A request waits meanwhile.
+const FIRST_PATIENCE: Duration = Duration::from_secs(2);
+
 /// What this process knows about the synchronous standbys; see the [module documentation](self).
 #[derive(Debug)]
 pub(crate) struct Standbys {
@@ -34,7 +38,8 @@ pub(crate) struct Standbys {
     /// Held while a [`Call::Confirm`] is under way.
     turn: tokio::sync::Mutex<()>,
     known: Mutex<Known>,
-    has_read_log: AtomicBool,
+    has_started: AtomicBool,
+    follows_no_log: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -75,8 +80,13 @@ impl Known {
 
 impl Standbys {
     pub fn new(server: RepeatingServer) -> Self {
-        let (turn, known, has_read_log) = Default::default();
-        Self { server, turn, known, has_read_log }
+        let (turn, known, has_started, follows_no_log) = Default::default();
+        Self { server, turn, known, has_started, follows_no_log }
+    }
+
+    /// No read of the log will keep the confirmed snapshot up to date.
+    pub fn expect_no_log(&self) {
+        self.follows_no_log.store(true, Ordering::Relaxed);
     }
 
     /// Waits until the standbys have an outcome that was read from `primary`. `entry` is its place in the log, if any.
@@ -95,9 +105,49 @@ impl Standbys {
     pub async fn confirm_commits(
         &self,
         primary: Primary,
-        entries: impl Iterator<Item = i64>,
+        entries: &[i64],
     ) -> Result<(), StorageError> {
-        if self.are_readable(primary, entries) { Ok(()) } else { self.confirm(primary).await }
+        let are_readable = || self.are_readable(primary, entries.iter().copied());
+        if !are_readable() && self.follows_no_log.load(Ordering::Relaxed) {
+            self.confirm_all_commits().await?;
+        }
+        if are_readable() { Ok(()) } else { self.confirm(primary).await }
+    }
+
+    /// Confirms all commits that the server shows now. Later reads of them then need no standby, and write nothing.
+    async fn confirm_all_commits(&self) -> Result<(), StorageError> {
+        let last = {
+            let known = self.known.lock();
+            known.replicated.as_ref().or(known.at_start.as_ref()).map(|last| last.mark.clone())
+        };
+        let is_first = last.is_none() && !self.has_started.load(Ordering::Relaxed);
+        let call = Call::Log { after: last.unwrap_or_default(), except: None, commits_max: 0 };
+        let Reply::Log { now, last_entry, primary, .. } = self.server.ask(call).await? else {
+            return Err(mismatch());
+        };
+        let Some(primary) = primary else { return Ok(()) };
+        let snapshot = Snapshot { primary, mark: now.up_to(last_entry.unwrap_or(-1)) };
+        let patience = if is_first { FIRST_PATIENCE } else { self.server.timeout };
+        let confirmed = self.confirm_snapshot(&snapshot, patience).await;
+        confirmed.or_else(|error| self.start_without_standbys(snapshot, error, is_first))
+    }
+
+    /// Takes the commits of the first snapshot as readable although the standbys are away. Any later snapshot fails with `error`.
+    fn start_without_standbys(
+        &self,
+        snapshot: Snapshot,
+        error: StorageError,
+        is_first: bool,
+    ) -> Result<(), StorageError> {
+        if !is_first {
+            return Err(error);
+        }
+        tracing::warn!(
+            event = "store.standby_away",
+            "starting with commits that a failover of PostgreSQL may lose: {error}"
+        );
+        self.known.lock().at_start = Some(snapshot);
+        Ok(())
     }
 
     /// Waits until the commits on a page of the log may be shown to transactions. `mark` is what the page's statement saw.
@@ -107,24 +157,15 @@ impl Standbys {
         mark: &LogMark,
         rows: &[LogRow],
     ) -> Result<(), StorageError> {
-        let is_first = !self.has_read_log.swap(true, Ordering::Relaxed);
+        let is_first = !self.has_started.swap(true, Ordering::Relaxed);
         let Some(primary) = primary else { return Ok(()) };
         let snapshot = Snapshot { primary, mark: mark.clone() };
         if self.are_readable(primary, rows.iter().map(|row| row.entry)) {
             self.confirm_in_background(snapshot);
             return Ok(());
         }
-        match self.confirm_snapshot(&snapshot).await {
-            Err(error) if is_first => {
-                tracing::warn!(
-                    event = "store.standby_away",
-                    "starting with commits that a failover of PostgreSQL may lose: {error}"
-                );
-                self.known.lock().at_start = Some(snapshot);
-                Ok(())
-            }
-            confirmed => confirmed,
-        }
+        let confirmed = self.confirm_snapshot(&snapshot, self.server.timeout).await;
+        confirmed.or_else(|error| self.start_without_standbys(snapshot, error, is_first))
     }
 
     fn are_readable(&self, primary: Primary, mut entries: impl Iterator<Item = i64>) -> bool {
@@ -140,22 +181,34 @@ impl Standbys {
         }
         let standbys = self.clone();
         self.server.runtime.spawn(Box::pin(async move {
-            if let Err(error) = standbys.confirm_snapshot(&snapshot).await {
+            if let Err(error) = standbys.confirm_snapshot(&snapshot, standbys.server.timeout).await
+            {
                 tracing::debug!("the next read of the commit log asks the standbys again: {error}");
             }
         }));
     }
 
-    async fn confirm_snapshot(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
-        self.confirm(snapshot.primary).await?;
+    async fn confirm_snapshot(
+        &self,
+        snapshot: &Snapshot,
+        patience: Duration,
+    ) -> Result<(), StorageError> {
+        self.confirm_within(snapshot.primary, patience).await?;
         self.known.lock().replicated = Some(snapshot.clone());
         Ok(())
     }
 
     /// Waits until the standbys have everything that `primary` has shown so far.
     async fn confirm(&self, primary: Primary) -> Result<(), StorageError> {
-        let RepeatingServer { runtime, timeout, .. } = &self.server;
-        let why = match within(&**runtime, *timeout, self.next_confirmation()).await {
+        self.confirm_within(primary, self.server.timeout).await
+    }
+
+    async fn confirm_within(
+        &self,
+        primary: Primary,
+        timeout: Duration,
+    ) -> Result<(), StorageError> {
+        let why = match within(&*self.server.runtime, timeout, self.next_confirmation()).await {
             Some(Ok(confirmer)) if confirmer == primary => return Ok(()),
             Some(Ok(_)) => "the server was restarted or replaced".to_owned(),
             Some(Err(error)) => error.to_string(),

@@ -119,8 +119,10 @@ const DECIDE_GROUP: &str = concat!(
 );
 /// The server waits for its standbys only if a transaction has written to the write-ahead log. The lock does that, and
 /// blocks no update of the row. It changes no data, so it is also taken on a server that is set to take no writes.
+/// A backend waits for absent standbys even after its client has ended. The advisory locks let at most three of them do so.
 const CONFIRM: &str = concat!(
-    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SELECT ",
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL lock_timeout = '500ms';
+    SELECT FROM pg_advisory_xact_lock('aft.store'::regclass::oid::integer, pg_backend_pid() % 3); SELECT ",
     primary!(),
     " FROM aft.store WHERE ",
     waits_for_standbys!(),
