@@ -129,7 +129,7 @@ struct MisbehaviourArgs {
     /// Drop all requests
     #[arg(long)]
     silent: bool,
-    /// Let routing never answer for this fraction of new keys, as in Anna while a storage node is dead
+    /// Let look-ups wait for this fraction of new keys, as in Anna while a storage node is dead. 1,000 of them block routing
     #[arg(long, value_name = "FRACTION", default_value_t)]
     lost_factors: f64,
     /// Seed of the random numbers. With the same seed, the same requests in the same order meet the same faults
@@ -149,6 +149,8 @@ const CONTROL: &str = r#"Control over HTTP (--admin):
                    (this does not change the other members of a cluster)
   POST /depart     note that another member is gone for good: until it starts again, routing does
                    not name it and other members keep its keys: {"member": "127.0.0.1+100"}
+  POST /leave      leave the cluster in order, and send all values to the other members; post
+                   /depart to them first
 Each POST answers with the status after the change, or with 400 and {"error": "..."}.
 
 Examples:

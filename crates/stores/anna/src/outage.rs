@@ -3,13 +3,13 @@
 //! Anna asks one storage node for the replication factor of a name before it serves that name for the first time. No other node has
 //! this factor. New keys, futures and the ids of callers need new names. So commits can fail while all known names, and with them the logs, can still be read.
 
-use futures_util::future::join_all;
-
 use super::kv::KeyValue;
 use super::{AnnaStore, names};
 
 /// Number of new names in a probe. One of ten nodes is met with a probability of 97 %.
 const NAMES: usize = 32;
+const CAUSE: &str = "a storage node of Anna is silent, and Anna does not answer for some new names; new keys and ids of callers \
+                     need new names, so start that node, or remove it from Anna's cluster";
 
 /// The result of the last probe.
 #[derive(Default)]
@@ -18,6 +18,8 @@ pub(super) struct Outage {
     silent: u64,
     /// Makes the names new. Anna remembers each name that it has served, so they change only with `silent`.
     round: u64,
+    /// Number of the first name of this round that Anna has not answered.
+    next: usize,
     /// Why commits fail. `None` if Anna serves new names.
     pub(super) cause: Option<String>,
 }
@@ -35,15 +37,18 @@ impl<K: KeyValue> AnnaStore<K> {
     /// Reads new names after a storage thread has fallen silent, until Anna answers for all of them.
     pub(super) async fn probe_new_names(&self) {
         let Some(round) = self.outage.lock().next_round(self.kv.silent_threads()) else { return };
-        let names: Vec<_> =
-            (0..NAMES).map(|number| names::probe(&self.log.name, round, number)).collect();
-        let answers = join_all(names.iter().map(|name| self.kv.get(name))).await;
-        let unanswered = answers.iter().filter(|answer| answer.is_err()).count();
-        self.outage.lock().cause = (unanswered > 0).then(|| {
-            format!(
-                "a storage node of Anna is silent, and Anna does not answer for {unanswered} of {NAMES} new names; new keys and \
-                 ids of callers need new names, so start that node, or remove it from Anna's cluster"
-            )
-        });
+        let first = self.outage.lock().next;
+        // Each unanswered name leaves questions in Anna that wait for the dead node, so the first one ends the probe.
+        for number in first..NAMES {
+            if self.kv.get(&names::probe(&self.log.name, round, number)).await.is_err() {
+                let outage = &mut *self.outage.lock();
+                outage.next = number;
+                outage.cause = Some(CAUSE.to_owned());
+                return;
+            }
+        }
+        let outage = &mut *self.outage.lock();
+        outage.next = 0;
+        outage.cause = None;
     }
 }

@@ -81,6 +81,8 @@ pub struct NoServers {
 pub enum Unresponsive {
     /// The routing tier: no configured endpoint answered.
     Routing,
+    /// The storage thread that keeps the key's replication factor.
+    Factor,
     /// The storage thread at this endpoint.
     Storage(String),
 }
@@ -89,6 +91,7 @@ impl std::fmt::Display for Unresponsive {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Routing => write!(f, "the store's routing tier"),
+            Self::Factor => write!(f, "the storage server with the key's replication factor"),
             Self::Storage(endpoint) => write!(f, "the storage server at {endpoint}"),
         }
     }

@@ -28,6 +28,7 @@
 //! - If a storage thread answers that it does not keep the key, the client looks the addresses up again at once.
 //! - Requests to one storage thread that are ready at the same time share one message.
 //! - The client bounds the open answers of each thread, so that its death blocks no thread. Further requests wait.
+//! - The client bounds the unanswered look-ups, so that a dead storage node blocks no routing thread.
 //!
 //! The logic is a state machine without I/O ([`core`]). A [`Driver`] runs the state machine: [`Client::open`] uses a thread
 //! with ZeroMQ sockets, and the simulator uses a simulated network ([`Client::with_driver`]).
@@ -163,6 +164,15 @@ impl Client {
     pub fn warm_up(&self, key: &str) {
         if check(key).is_ok() {
             self.0.run_detached(key, Operation::Get { policy: ReadPolicy::All });
+        }
+    }
+
+    /// Writes a value to one replica in the background. The write may be lost, and nothing reports that.
+    pub fn put_detached(&self, key: &str, value: &Lattice) {
+        if check(key).is_ok() {
+            let write =
+                Operation::Put { kind: value.kind(), payload: value.to_payload(), acks: Acks::Any };
+            self.0.run_detached(key, write);
         }
     }
 

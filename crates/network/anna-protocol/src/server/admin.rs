@@ -33,6 +33,7 @@ pub async fn serve(listener: TcpListener, control: Control) {
         .route("/forget", post(forget))
         .route("/move", post(move_keys))
         .route("/depart", post(depart))
+        .route("/leave", post(leave))
         .with_state(control);
     http::serve(listener, router).await;
 }
@@ -76,6 +77,11 @@ async fn depart(State(control): State<Control>, body: Bytes) -> Response {
         control.depart(member).map_err(|error| error.to_string())
     });
     answer(departed, &control)
+}
+
+async fn leave(State(control): State<Control>) -> Response {
+    control.leave();
+    answer(Ok(()), &control)
 }
 
 /// Parses a body as JSON and ignores its content type, so that `curl --data` is enough.

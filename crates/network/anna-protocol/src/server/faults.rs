@@ -27,8 +27,8 @@ pub struct Misbehaviour {
     pub no_servers: bool,
     /// Whether all requests are lost.
     pub silent: bool,
-    /// Fraction of the new keys for which routing never answers. Anna's routing does so while the one storage node is dead that
-    /// has the replication factors of these keys.
+    /// Fraction of the keys whose replication factors are on a dead storage node. As in Anna, a look-up of such a new key waits
+    /// until this fault ends, and a routing thread with more than 1,000 waiting look-ups answers nothing.
     pub lost_factors: f64,
     /// Seed of the random numbers. With the same seed, requests in the same order meet the same faults. If a change of
     /// misbehaviour names no seed, the server continues with its present random numbers.

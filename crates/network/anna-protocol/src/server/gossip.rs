@@ -53,6 +53,11 @@ impl Gossip {
         for key in keys.filter(|key| placement.replicas(key).contains(&member)) {
             self.tell(member, key);
         }
+        self.hurry();
+    }
+
+    /// Sends the waiting keys without the usual pause.
+    pub fn hurry(&mut self) {
         self.is_urgent = !self.changes.is_empty();
     }
 

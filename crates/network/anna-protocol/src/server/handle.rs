@@ -29,6 +29,7 @@ impl Control {
     pub fn misbehave(&self, misbehaviour: Misbehaviour) -> Result<(), MisbehaviourError> {
         misbehaviour.check()?;
         self.server.lock().misbehave(misbehaviour);
+        self.wake.wake();
         Ok(())
     }
 
@@ -56,6 +57,12 @@ impl Control {
         self.server.lock().depart(member)?;
         self.wake.wake();
         Ok(())
+    }
+
+    /// Lets this server leave its cluster in order. Call [`depart`](Self::depart) on the other members first.
+    pub fn leave(&self) {
+        self.server.lock().leave();
+        self.wake.wake();
     }
 
     /// The server's present state and its counters.

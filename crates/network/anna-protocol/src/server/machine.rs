@@ -155,6 +155,11 @@ impl Server {
     /// Replaces the server's misbehaviour.
     pub fn misbehave(&mut self, misbehaviour: Misbehaviour) {
         self.faults.change(misbehaviour);
+        // A node that is back answers the queued questions.
+        for number in 0..self.routers.len() {
+            let waiting = self.routers.get_mut(number).map(Router::take_waiting);
+            waiting.into_iter().flatten().for_each(|request| self.answer_route(number, request));
+        }
     }
 
     /// Returns to the state of a new server without data. The placement of keys does not change.
@@ -186,6 +191,19 @@ impl Server {
         Ok(())
     }
 
+    /// Leaves the cluster in order: this server keeps no keys any more, and sends its values to the servers that take them
+    /// over. Those servers must have been told of the departure. As in Anna, empty values are not sent.
+    pub fn leave(&mut self) {
+        self.placement.leave();
+        self.store.keys().for_each(|key| self.gossip.changed(key, &self.placement));
+        self.gossip.hurry();
+    }
+
+    /// Loses the values of some keys, and tells no other server.
+    pub fn lose(&mut self, is_lost: impl Fn(&str) -> bool) {
+        self.store.lose(is_lost);
+    }
+
     /// The present state and the counters.
     pub fn status(&self) -> Status {
         Status {
@@ -193,6 +211,7 @@ impl Server {
             keys_deleted: self.store.deleted_count(),
             bytes: self.store.bytes(),
             gossip_waiting: self.gossip.waiting(),
+            questions_waiting: self.routers.iter().map(Router::waiting).max().unwrap_or(0),
             counters: self.counters.clone(),
             misbehaviour: self.faults.settings().clone(),
             routing: self.routing.clone(),
@@ -225,6 +244,11 @@ impl Server {
     fn route(&mut self, number: usize, message: Bytes) -> Result<(), prost::DecodeError> {
         let request = KeyAddressRequest::decode(message)?;
         self.counters.address_requests += 1;
+        self.answer_route(number, request);
+        Ok(())
+    }
+
+    fn answer_route(&mut self, number: usize, request: KeyAddressRequest) {
         let to = request.response_address.clone();
         let answer = if self.faults.settings().no_servers {
             Some(no_servers(request))
@@ -236,7 +260,6 @@ impl Server {
         if let Some(answer) = answer.filter(|_| !to.is_empty()) {
             self.unsettled.push(Reply { to, message: answer.encode_to_vec() });
         }
-        Ok(())
     }
 
     fn serve(&mut self, number: usize, message: Bytes) -> Result<(), prost::DecodeError> {

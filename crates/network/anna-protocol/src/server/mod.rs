@@ -43,7 +43,8 @@
 //!   have no effect.
 //! - The options name the members of a cluster. Routing and storage are one process and die together.
 //! - Routing keeps naming a dead server until [`Control::depart`] is called for that server.
-//! - Routing knows a new key at once. Anna's routing first asks a storage thread.
+//! - Routing knows a new key at once. Anna's routing first asks a storage thread: [`Misbehaviour::lost_factors`] imitates
+//!   the death of that thread.
 
 #[cfg(feature = "server")]
 pub mod admin;

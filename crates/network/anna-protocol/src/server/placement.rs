@@ -93,6 +93,11 @@ impl Placement {
         Ok(())
     }
 
+    /// Notes that this server keeps no keys any more.
+    pub(super) fn leave(&mut self) {
+        self.departed.insert(self.own);
+    }
+
     /// Moves keys to one thread. They stay there until they are moved again.
     pub(super) fn move_keys(&mut self, keys: &[String], to: usize) -> Result<(), NoSuchThread> {
         if to >= self.threads {

@@ -1,4 +1,4 @@
-//! Facts about Anna's protocol that both tiers use: port numbers and the names of metadata.
+//! Facts about Anna's protocol that both tiers use: port numbers and limits.
 
 /// Port of the first routing thread, for `KeyAddressRequest`s. Further threads use the next ports.
 pub const ROUTING_PORT: u16 = 6450;
@@ -14,22 +14,3 @@ pub const ROUTING_THREADS_MAX: usize = 10;
 pub const STORAGE_THREADS_MAX: usize = 50;
 /// Longest key that a server stores, in bytes.
 pub(super) const KEY_BYTES_MAX: usize = 65_535;
-
-/// Whether a key holds metadata of Anna itself. Anna serves such a key without looking up its replication factor first.
-pub(super) fn is_metadata(key: &str) -> bool {
-    key.split('|').next() == Some("ANNA_METADATA")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metadata_is_told_by_its_first_part() {
-        assert!(is_metadata("ANNA_METADATA|stats|127.0.0.1"));
-        assert!(is_metadata("ANNA_METADATA"));
-        assert!(!is_metadata("ANNA_METADATA_|x"));
-        assert!(!is_metadata("x|ANNA_METADATA"));
-        assert!(!is_metadata(""));
-    }
-}

@@ -4,9 +4,12 @@ use std::collections::HashSet;
 
 use super::faults::Misbehaviour;
 use super::placement::{Placement, Replicas};
-use super::protocol::is_metadata;
+use crate::metadata::is_metadata;
 use aft_wire::anna::key_address_response::KeyAddress;
 use aft_wire::anna::{AnnaError, KeyAddressRequest, KeyAddressResponse};
+
+/// Number of messages that a thread of Anna keeps for one receiver. With one more, the thread stands still.
+const QUEUED_MAX: usize = 1_000;
 
 /// State of one routing thread.
 #[derive(Default)]
@@ -14,6 +17,8 @@ pub(super) struct Router {
     /// Keys whose replication factor the thread has looked up. All keys have the same factor here, but Anna's routing
     /// thread answers differently before it knows a key's factor.
     seen: HashSet<String>,
+    /// The requests that wait for a lost replication factor. Anna has queued a question to the dead node for each of them.
+    waiting: Vec<KeyAddressRequest>,
 }
 
 impl Router {
@@ -27,11 +32,17 @@ impl Router {
         placement: &Placement,
         misbehaviour: &Misbehaviour,
     ) -> Option<KeyAddressResponse> {
+        if self.waiting.len() > QUEUED_MAX {
+            return None;
+        }
         let is_unseen =
             |key: &&String| !key.is_empty() && !is_metadata(key) && !self.seen.contains(*key);
         let first_unseen = request.keys.iter().find(is_unseen).cloned();
         let keys = match first_unseen {
-            Some(key) if misbehaviour.has_lost_factor(&key) => return None,
+            Some(key) if misbehaviour.has_lost_factor(&key) => {
+                self.waiting.push(request);
+                return None;
+            }
             Some(key) => {
                 self.seen.insert(key.clone());
                 vec![key]
@@ -54,9 +65,20 @@ impl Router {
         })
     }
 
-    /// Forgets all seen keys, as a restart does.
+    /// Number of requests that wait for a lost replication factor.
+    pub fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Takes the waiting requests, so that they can be handled again.
+    pub fn take_waiting(&mut self) -> Vec<KeyAddressRequest> {
+        std::mem::take(&mut self.waiting)
+    }
+
+    /// Forgets all seen keys and all waiting requests, as a restart does.
     pub fn forget(&mut self) {
         self.seen.clear();
+        self.waiting.clear();
     }
 }
 

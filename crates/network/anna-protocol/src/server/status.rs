@@ -59,6 +59,9 @@ pub struct Status {
     pub bytes: usize,
     /// Number of written keys that still have to be sent to other servers. A key counts once for each of these servers.
     pub gossip_waiting: usize,
+    /// Largest number of requests that wait for a lost replication factor at one routing thread. Above 1,000, that thread
+    /// answers nothing.
+    pub questions_waiting: usize,
     /// Event counts since the server started.
     pub counters: Counters,
     /// The server's present misbehaviour.

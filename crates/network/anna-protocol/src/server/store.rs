@@ -69,6 +69,14 @@ impl Store {
         }
     }
 
+    /// Removes the values of some keys.
+    pub(super) fn lose(&mut self, is_lost: impl Fn(&str) -> bool) {
+        if let Some(unsaved) = &mut self.unsaved {
+            unsaved.extend(self.values.keys().filter(|key| is_lost(key)).cloned());
+        }
+        self.values.retain(|key, _| !is_lost(key));
+    }
+
     /// All keys that have a value, including an empty value.
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
         self.values.keys().map(String::as_str)

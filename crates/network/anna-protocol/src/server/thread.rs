@@ -5,9 +5,10 @@ use std::collections::HashSet;
 use super::faults::Faults;
 use super::gossip::Gossip;
 use super::placement::Placement;
-use super::protocol::{KEY_BYTES_MAX, is_metadata};
+use super::protocol::KEY_BYTES_MAX;
 use super::status::Counters;
 use super::store::Store;
+use crate::metadata::{is_metadata, key_of_factor};
 use aft_wire::anna::{AnnaError, KeyRequest, KeyResponse, KeyTuple, LatticeType, RequestType};
 
 /// State that all storage threads of a server share.
@@ -46,6 +47,10 @@ impl StorageThread {
                     bytes = key.len(),
                     "ignored a key that is empty or too long"
                 );
+                continue;
+            }
+            // The dead node would have to answer.
+            if key_of_factor(key).is_some_and(|of| shared.faults.settings().has_lost_factor(of)) {
                 continue;
             }
             let is_metadata = is_metadata(key);

@@ -17,10 +17,14 @@ use smallvec::SmallVec;
 
 use super::OpId;
 use super::addresses::Addr;
+use super::questions::Standing;
 use aft_core::timers::TimerId;
 
 /// Interval at which a look-up asks all endpoints, to find out which of them answer.
 const PROBE: Duration = Duration::from_secs(10);
+
+/// Numbers of routing endpoints, each with the share in which a look-up counts there.
+pub(super) type Targets = SmallVec<[(usize, Standing); 4]>;
 
 /// An endpoint of the routing tier.
 struct Endpoint {
@@ -40,23 +44,35 @@ impl Routing {
         Self { endpoints: endpoints.map(endpoint).collect(), probe_at: Duration::ZERO }
     }
 
-    /// Chooses the endpoints to ask. Returns their numbers and addresses.
+    /// Number of endpoints.
+    pub(super) fn len(&self) -> usize {
+        self.endpoints.len()
+    }
+
+    pub(super) fn is_alive(&self, number: usize) -> bool {
+        self.endpoints.get(number).is_some_and(|endpoint| endpoint.is_alive)
+    }
+
+    /// Chooses the endpoints to ask among the `admitted` ones.
     pub(super) fn choose(
         &mut self,
         now: Duration,
+        admitted: Targets,
         is_retry: bool,
         rng: &mut fastrand::Rng,
-    ) -> SmallVec<[(usize, Addr); 4]> {
-        let all = self.endpoints.iter().enumerate();
-        let all: SmallVec<[_; 4]> = all.map(|(number, e)| (number, e.addr.clone())).collect();
-        let mut alive = all.clone();
-        alive.retain(|(number, _)| self.endpoints.get(*number).is_some_and(|e| e.is_alive));
+    ) -> Targets {
+        let mut alive = admitted.clone();
+        alive.retain(|(number, _)| self.is_alive(*number));
         if alive.is_empty() || is_retry {
-            return all;
+            return admitted;
         }
         if now >= self.probe_at {
             self.probe_at = now + PROBE;
-            return all;
+            return admitted;
+        }
+        // A thread that has served the key answers even while the key's factor is on a dead node.
+        if alive.iter().any(|(_, standing)| *standing == Standing::Served) {
+            alive.retain(|(_, standing)| *standing == Standing::Served);
         }
         let one = rng.usize(..alive.len());
         alive.drain(..).skip(one).take(1).collect()
@@ -88,6 +104,10 @@ pub(super) struct Lookup {
     pub(super) is_pausing: bool,
     /// Whether the routing tier answered the latest try that it knows no storage servers.
     pub(super) no_servers: bool,
+    /// Whether the look-up is in the queue of those that wait for room among the open questions.
+    pub(super) is_parked: bool,
+    /// Whether the key has passed its vetting since the last try.
+    pub(super) is_vetted: bool,
     /// Operations that wait for the addresses.
     pub(super) waiters: SmallVec<[OpId; 1]>,
     pub(super) timer: TimerId,

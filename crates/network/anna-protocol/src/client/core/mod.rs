@@ -18,14 +18,16 @@ mod op;
 mod operations;
 mod peers;
 mod probes;
+mod questions;
 mod routing;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod vetting;
 mod windows;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,7 +42,9 @@ use self::lookups::{Lookups, Routing};
 use self::op::PendingOperation;
 pub use self::op::{Operation, ReadPolicy};
 use self::peers::Peers;
+use self::questions::Questions;
 use self::timers::Timer;
+use self::vetting::Vetting;
 use self::windows::Windows;
 use super::{ClientConfig, OperationResult};
 use aft_core::timers::Timers;
@@ -178,6 +182,12 @@ pub struct Core {
     lookups: Lookups,
     /// Keys of the open look-ups, by the request numbers of their tries.
     lookup_numbers: HashMap<u64, Arc<str>, FixedState>,
+    /// Keys of the look-ups that wait for room among the open questions, oldest first.
+    parked: VecDeque<Arc<str>>,
+    questions: Questions,
+    vetting: Vetting,
+    /// Keys that have passed their vetting since the last [`flush`](Self::flush).
+    vetted: Vec<Arc<str>>,
     routing: Routing,
     cache: AddressCache,
     peers: Peers,
@@ -205,6 +215,10 @@ impl Core {
             ready: BTreeMap::new(),
             lookups: Lookups::default(),
             lookup_numbers: HashMap::default(),
+            parked: VecDeque::new(),
+            questions: Questions::new(config.routing.len()),
+            vetting: Vetting::new(config.routing.len()),
+            vetted: Vec::new(),
             routing,
             cache: AddressCache::new(config.addresses_max),
             peers,
@@ -240,6 +254,8 @@ impl Core {
     /// Sends the collected requests to storage threads. Call this after all events that arrived together, so that their
     /// requests share messages.
     pub fn flush(&mut self, now: Duration, effects: &mut Vec<Effect>) {
+        self.ask_for_vetted(now, effects);
+        self.unpark(now, effects);
         for ((to, kind), ready) in std::mem::take(&mut self.ready) {
             // A served key must not share the wait of a new one.
             let is_crowded = self.windows.is_crowded(&to, ready.len());

@@ -169,8 +169,13 @@ impl PendingOperation {
     }
 
     /// The error of an operation whose deadline has passed. `no_servers` is whether the routing tier last answered that
-    /// it knows no storage servers.
-    pub(super) fn time_out(&self, now: Duration, no_servers: bool) -> ClientError {
+    /// it knows no storage servers. `lacks_factor` is whether the client waits for the key's replication factor.
+    pub(super) fn time_out(
+        &self,
+        now: Duration,
+        no_servers: bool,
+        lacks_factor: bool,
+    ) -> ClientError {
         let waited = now.saturating_sub(self.began);
         if no_servers && !self.sent {
             return ClientError::NoServers(NoServers { waited });
@@ -179,6 +184,7 @@ impl PendingOperation {
             (Stage::AwaitingReplies | Stage::BackingOff, Some(addr)) => {
                 Unresponsive::Storage(addr.to_string())
             }
+            _ if lacks_factor => Unresponsive::Factor,
             _ => Unresponsive::Routing,
         };
         ClientError::TimedOut { key: self.key.to_string(), waited, sent: self.sent, silent }

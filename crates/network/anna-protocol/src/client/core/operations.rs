@@ -9,8 +9,10 @@ use super::addresses::{Addr, Addrs};
 use super::op::{Operation, PendingOperation, Stage};
 use super::peers::Unanswered;
 use super::timers::Timer;
+use super::vetting::is_vetting;
 use super::{Core, Effect, OpId, PAUSE_MAX, Request, Tuple};
 use crate::client::ClientError;
+use crate::metadata::factor_name;
 use aft_wire::lattice::Lattice;
 
 /// Number of redirects that an operation follows at once. It pauses before each further one.
@@ -196,12 +198,22 @@ impl Core {
             op.silent.retain(|addr| addr != to);
             op.silent.push(to.clone());
         }
-        let deadline = op.deadline;
+        // The thread of a factor may keep no key of this client. Then nothing would ever probe that thread again.
+        if is_vetting(id) {
+            return;
+        }
+        let (key, deadline) = (op.key.clone(), op.deadline);
+        let is_only_replica = op.replicas.len() == 1;
         let time_to_answer = self.try_timeout.min(self.operation_timeout / 2);
         for (to, since, departed) in silent {
             // A request that left just before the operation's deadline says nothing about the thread.
             if since + time_to_answer <= deadline {
                 self.left_unanswered(now, &to, Unanswered { since, departed }, effects);
+            }
+            // A silent replica is given up soon. Any other thread gets the key again and again.
+            let is_asked_again = is_only_replica || !self.peers.is_silent(&to);
+            if departed && is_asked_again && self.windows.is_new(&to, &key) {
+                self.questions.left_deferred(&to, &key);
             }
         }
     }
@@ -252,7 +264,10 @@ impl Core {
             return;
         };
         let no_servers = self.lookups.get(&op.key).is_some_and(|lookup| lookup.no_servers);
-        let error = op.time_out(now, no_servers);
+        // If routing has not even named the factor's thread, routing is what is silent.
+        let lacks_factor =
+            self.vetting.has(&op.key) && !self.lookups.contains_key(factor_name(&op.key).as_str());
+        let error = op.time_out(now, no_servers, lacks_factor);
         self.cache.remove_if(&op.key, &op.replicas);
         self.done(id, Err(error), effects);
     }
@@ -278,8 +293,10 @@ impl Core {
         result: Result<Option<Lattice>, ClientError>,
         effects: &mut Vec<Effect>,
     ) {
-        if self.forget(id).is_some() {
-            effects.push(Effect::Done { op: id, result });
+        let Some(op) = self.forget(id) else { return };
+        match is_vetting(id) {
+            true => self.vetting_ended(&op.key, result.is_ok()),
+            false => effects.push(Effect::Done { op: id, result }),
         }
     }
 

@@ -8,10 +8,11 @@ use super::batch::{self, Item, Kind};
 use super::peers::{Silence, Unanswered};
 use super::windows::Outgoing;
 use super::{Core, Counters, Effect};
+use crate::metadata::factor_name;
 
 impl Core {
     /// Sends a probe to a silent storage thread, unless the last probe is too recent. The probe reads a key that the
-    /// thread keeps. Other threads need no probes, because operations ask them.
+    /// thread has served, or metadata. Other threads need no probes, because operations ask them.
     pub(super) fn probe(
         &mut self,
         now: Duration,
@@ -28,14 +29,14 @@ impl Core {
         }
         let number = self.next_number();
         self.peers.probes(now, to, number);
-        let item =
-            Item { op: 0, round: 0, key: key.clone(), addresses: 0, value: None, alone: true };
+        // For a new key, the thread would ask another one, which may be dead. It answers for metadata at once.
+        let key = if self.windows.is_new(to, key) { factor_name(key).into() } else { key.clone() };
+        let item = Item { op: 0, round: 0, key, addresses: 0, value: None, alone: true };
         let id = format!("{}:{number}", self.prefix);
         let message = batch::encode(Kind::Get, &[item], &self.reply_to.keys, id);
         self.counters.probes += 1;
         let until = now + self.try_timeout;
-        let is_new = self.windows.is_new(to, key);
-        let outgoing = Outgoing { to: to.clone(), message, number, until, keys: 1, is_new };
+        let outgoing = Outgoing { to: to.clone(), message, number, until, keys: 1, is_new: false };
         self.windows.send(now, outgoing, effects);
     }
 

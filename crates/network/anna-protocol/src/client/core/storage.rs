@@ -58,6 +58,7 @@ impl Core {
 
     pub(super) fn departed(&mut self, number: u64) {
         self.windows.departed(number);
+        self.questions.departed(number);
         let Some(request) = self.requests.get_mut(&number) else {
             return;
         };
@@ -88,6 +89,7 @@ impl Core {
             return self.refused(now, number, answer.error, effects);
         }
         for tuple in answer.tuples {
+            self.questions.served(&from, &tuple.key);
             self.tuple_answer(now, number, &from, tuple, message_bytes, effects);
         }
     }

@@ -18,6 +18,7 @@ use foldhash::fast::FixedState;
 
 use super::Effect;
 use super::addresses::Addr;
+use crate::metadata::is_metadata;
 
 /// Size of a window. The rest of Anna's 1,000 messages is for the single requests, and lasts for hours.
 pub(super) const OWED_MAX: usize = 576;
@@ -91,10 +92,10 @@ impl Windows {
         }
     }
 
-    /// Whether the thread may not have served the key yet.
+    /// Whether the thread may have to ask for the key's replication factor first.
     pub(super) fn is_new(&self, to: &str, key: &str) -> bool {
         let hash = hash(to, key);
-        !self.served.iter().any(|served| served.contains(&hash))
+        !is_metadata(key) && !self.served.iter().any(|served| served.contains(&hash))
     }
 
     /// Whether this many keys might have to wait.

@@ -2,6 +2,7 @@
 
 mod bench;
 mod chaos;
+mod questions;
 mod replicas;
 mod routing;
 mod storage;

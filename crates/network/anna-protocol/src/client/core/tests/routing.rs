@@ -158,7 +158,7 @@ fn only_tcp_endpoints_are_believed() {
 fn prefetches_are_bounded_and_given_up() {
     let mut bench = Bench::new();
     bench.events((0..500).map(|number| Event::Prefetch(format!("{number}").into())));
-    assert_eq!(bench.lookups.len(), 100);
+    assert_eq!(bench.core.lookups.len(), 100);
     bench.pass(Duration::from_secs(60));
     assert!(bench.core.lookups.is_empty() && bench.core.next_deadline().is_none());
 }

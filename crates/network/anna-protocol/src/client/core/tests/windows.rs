@@ -1,5 +1,6 @@
 //! Tests of the bound on the answers that one thread of the store owes.
 
+use super::super::questions::Standing;
 use super::super::windows::{NEW_KEY_WITHIN, OWED_MAX, OWED_NEW_MAX};
 use super::super::*;
 use super::bench::*;
@@ -35,7 +36,7 @@ fn owed(bench: &Bench) -> usize {
 fn all_keys_of_a_burst_are_read_one_window_after_the_other() {
     let mut bench = Bench::new();
     read(&mut bench, "k", 3_000);
-    assert_eq!(bench.lookups.len(), OWED_NEW_MAX);
+    assert_eq!(bench.lookups.len(), Standing::New.share());
     route_all(&mut bench);
     assert_eq!(owed(&bench), OWED_NEW_MAX);
     answer_all(&mut bench);
@@ -58,7 +59,7 @@ fn a_thread_that_stalls_for_an_hour_owes_less_than_anna_keeps_and_is_used_again(
             }
         }
         let open = if is_routing { bench.lookups.len() } else { owed(&bench) };
-        assert!((OWED_MAX..KEPT_BY_ANNA).contains(&open), "{open}");
+        assert!(open < KEPT_BY_ANNA && (is_routing || open >= OWED_MAX), "{open}");
         // The thread has restarted, and answers only what it gets from now on.
         bench.lookups.clear();
         bench.key_requests.clear();
