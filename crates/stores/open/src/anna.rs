@@ -155,6 +155,10 @@ mod with_client {
             ..defaults
         };
         let client = Client::open_as(settings, &config.node).map_err(not_opened)?;
+        // Updates for a crashed predecessor may have blocked Anna. It then answers only after something has taken them.
+        if !anna.cache_report.is_zero() {
+            client.take_updates();
+        }
         let acks = match anna.durability {
             AnnaDurability::Any => Acks::Any,
             AnnaDurability::Living => Acks::Living,
