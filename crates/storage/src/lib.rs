@@ -176,6 +176,15 @@ pub struct LogPage {
     pub damaged: u64,
 }
 
+/// What a store knows about its log without a scan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LogSignal {
+    /// As a rule, this number changes within seconds of each commit of any process.
+    pub changes: u64,
+    /// Number of reads that a scan costs if it finds nothing.
+    pub scan_reads: u64,
+}
+
 /// Selects which commits a reader of the commit log receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogScope {
@@ -499,6 +508,12 @@ pub trait Storage: Send + Sync + 'static {
     /// Why this store has not been able to read the commits of other nodes for some time, or `None` if it can read
     /// them.
     fn log_read_failure(&self) -> Option<String> {
+        None
+    }
+
+    /// Tells an idle node when a log scan is worth its cost. [`maintain`](Self::maintain) keeps the signal up to date. `None` if
+    /// the store has no such signal, or cannot read it at present.
+    fn log_signal(&self) -> Option<LogSignal> {
         None
     }
 
