@@ -26,7 +26,7 @@ use aft_core::Commit;
 use aft_storage::{StorageError, Sweep};
 use aft_wire::{LogBucket, LogState};
 
-/// The lease counters of the other nodes at the end of the previous sweep, by node name.
+/// The first sighting of the present lease counter of each other node, by node name.
 pub(super) type Sightings = HashMap<String, Sighting>;
 
 /// The lease counter of one node at the end of a sweep.
@@ -46,14 +46,7 @@ impl<K: KeyValue> AnnaStore<K> {
         for node in nodes.iter().filter(|node| **node != self.log.name.node) {
             let claim = read_max(&*self.kv, &names::lease(node)).await?;
             let followed = self.followed.load(Ordering::Relaxed);
-            let seen = Sighting { claim, followed };
-            let before = self.sightings.lock().insert(node.clone(), seen);
-            let stood_still = before.is_some_and(|before| {
-                // Two more log scans have ended since then, so one complete scan of all logs began after the last
-                // sighting. This node therefore knows every commit in the logs of the dead node.
-                claim > 0 && before.claim == claim && followed > before.followed + 1
-            });
-            if stood_still && sweep.share.has(node) {
+            if self.has_stood_still(node, Sighting { claim, followed }) && sweep.share.has(node) {
                 let (logs, about) = read::logs_of(&*self.kv, node).await?;
                 for log in logs {
                     self.adopt_log(&log, sweep).await?;
@@ -65,6 +58,23 @@ impl<K: KeyValue> AnnaStore<K> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the lease of a node is unchanged, and this node has read that node's logs since it first saw this lease.
+    fn has_stood_still(&self, node: &str, seen: Sighting) -> bool {
+        let sightings = &mut *self.sightings.lock();
+        let first = sightings.get(node).filter(|first| seen.claim > 0 && first.claim == seen.claim);
+        let Some(first) = first else {
+            sightings.insert(node.to_owned(), seen);
+            return false;
+        };
+        // Two more log scans have ended since then, so one complete scan of all logs began after the first
+        // sighting. This node therefore knows every commit in the logs of the dead node.
+        let has_read_logs = seen.followed > first.followed + 1;
+        if !has_read_logs {
+            self.signal.want_scans();
+        }
+        has_read_logs
     }
 
     async fn adopt_log(&self, log: &LogName, sweep: &Sweep) -> Result<(), StorageError> {

@@ -1,4 +1,4 @@
-//! Finds the commits that are held in logs, by their transaction ids.
+//! Finds the commits that are held in logs, by their transaction ids. Also finds log entries by their timestamps.
 //!
 //! The catalog remembers in which buckets this process has seen each id. That is enough to find a commit. To know that
 //! no log holds an id, a search reads what is new in all logs, and then the tombstones. Entries move from bucket to
@@ -17,19 +17,27 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::chain::Chain;
 use super::held::Source;
 use super::kv::KeyValue;
-use super::log::READ_AHEAD;
+use super::log::{self, READ_AHEAD};
 use super::names::LogName;
 use super::objects::read_max;
 use super::read::{self, Extent, ReadBucket};
 use super::{together, tombstones};
-use aft_core::TransactionId;
+use aft_core::{Timestamp, TransactionId};
 use aft_storage::StorageError;
-use aft_wire::{Grave, GraveBucket, LogBucket, LogState};
+use aft_wire::{Grave, GraveBucket, LogBucket, LogEntry, LogState};
 
 /// Most passes of one search. If entries move during each of them, the caller tries again later.
 const PASSES: usize = 5;
 /// Most buckets of a log that a look at its end reads, one after the other.
 const ROUNDS_AT_ENDS: usize = 3;
+/// Most buckets in the middle of a log that a search by timestamp reads because they were missing so far.
+const UNSEEN_BUCKETS_MAX: usize = 4096;
+
+/// A log entry, and the bucket in which it was read.
+pub(super) struct FoundEntry {
+    pub(super) entry: LogEntry,
+    pub(super) source: Arc<Source>,
+}
 
 /// An outcome that a log or a tombstone holds.
 #[derive(Clone)]
@@ -62,6 +70,8 @@ struct Known {
     chain: Chain,
     /// The hash of an id, the number of a bucket with an entry of this id, and whether the entry holds the outcome.
     entries: BTreeSet<(u64, u64, bool)>,
+    /// The timestamp of an entry, and the number of its bucket.
+    timestamps: BTreeSet<(Timestamp, u64)>,
     /// Number of entries after the last removal of those of deleted buckets.
     entries_pruned: usize,
     first: u64,
@@ -133,6 +143,9 @@ impl Catalog {
         }
         let entries = bucket.entries.iter();
         known.entries.extend(entries.map(|one| (hash(&one.id), number, !one.outcome.is_empty())));
+        known
+            .timestamps
+            .extend(bucket.entries.iter().filter_map(log::timestamp).map(|at| (at, number)));
         if bucket.closed {
             known.closed.insert(number);
             known.advance();
@@ -215,6 +228,83 @@ impl Catalog {
         }
         let why = "the commit logs have moved during each search for a transaction id";
         Err(StorageError::Unconfirmed(why.into()))
+    }
+
+    /// The entries with a timestamp, in the buckets where they were seen. If none was seen, in the newest bucket of each log.
+    pub(super) async fn entries_nearby(
+        &self,
+        kv: &impl KeyValue,
+        at: Timestamp,
+    ) -> Result<Vec<FoundEntry>, StorageError> {
+        let mut places = self.places(|known| known.buckets_with(at));
+        if places.is_empty() {
+            places = self.places(|known| BTreeSet::from([known.end()]));
+        }
+        self.entries_in(kv, &places, at).await
+    }
+
+    /// The entries with a timestamp, in all logs. They include each live entry that was confirmed when this call began.
+    pub(super) async fn entries_anywhere(
+        &self,
+        kv: &impl KeyValue,
+        at: Timestamp,
+    ) -> Result<Vec<FoundEntry>, StorageError> {
+        let mut before = read::logs(kv).await?;
+        for _ in 0..PASSES {
+            self.follow(before.iter());
+            let found =
+                try_join_all(before.iter().map(|log| self.entries_of_log(kv, log, at))).await?;
+            let after = read::logs(kv).await?;
+            if std::mem::replace(&mut before, after) == before {
+                return Ok(found.into_iter().flatten().collect());
+            }
+        }
+        let why = "the commit logs have moved during each search for a published commit";
+        Err(StorageError::Unconfirmed(why.into()))
+    }
+
+    async fn entries_of_log(
+        &self,
+        kv: &impl KeyValue,
+        extent: &Extent,
+        at: Timestamp,
+    ) -> Result<Vec<FoundEntry>, StorageError> {
+        // Both come from one moment, so no bucket lies between them.
+        let (numbers, mut next) = {
+            let logs = &mut *self.logs.lock();
+            let known = Known::of(logs, &extent.chain);
+            known.begin_at(extent.first);
+            let unseen = (known.next..known.end()).rev().filter(|one| !known.closed.contains(one));
+            let mut numbers = known.buckets_with(at);
+            numbers.extend(unseen.take(UNSEEN_BUCKETS_MAX));
+            (numbers, known.end())
+        };
+        let places: Vec<_> = numbers.into_iter().map(|one| (extent.chain.clone(), one)).collect();
+        let mut found = self.entries_in(kv, &places, at).await?;
+        while let Some(buckets) = read::next_buckets(kv, extent, &mut next).await? {
+            for (number, read) in buckets {
+                self.observe(&extent.chain, number, &read.bucket);
+                found.extend(entries_with(read, at));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn entries_in(
+        &self,
+        kv: &impl KeyValue,
+        places: &[(Chain, u64)],
+        at: Timestamp,
+    ) -> Result<Vec<FoundEntry>, StorageError> {
+        let reads = places.iter().map(|(chain, number)| read::bucket(kv, chain, *number));
+        let mut found = Vec::new();
+        for ((chain, number), read) in places.iter().zip(together(reads).await?) {
+            if let Some(read) = read {
+                self.observe(chain, *number, &read.bucket);
+                found.extend(entries_with(read, at));
+            }
+        }
+        Ok(found)
     }
 
     fn places(&self, numbers: impl Fn(&Known) -> BTreeSet<u64>) -> Vec<(Chain, u64)> {
@@ -319,6 +409,7 @@ impl Known {
         let known = logs.entry(chain.name.log.clone()).or_insert_with(|| Self {
             chain: chain.clone(),
             entries: BTreeSet::new(),
+            timestamps: BTreeSet::new(),
             entries_pruned: 0,
             first: 0,
             next: 0,
@@ -338,6 +429,7 @@ impl Known {
         // A pass over all entries is paid for by the entries that were added since the last one.
         if self.entries.len() > 2 * self.entries_pruned {
             self.entries.retain(|(_, number, _)| *number >= first);
+            self.timestamps.retain(|(_, number)| *number >= first);
             self.entries_pruned = self.entries.len();
         }
     }
@@ -360,10 +452,30 @@ impl Known {
         entries.map(|(_, number, holds)| (*number, *holds))
     }
 
+    fn buckets_with(&self, at: Timestamp) -> BTreeSet<u64> {
+        self.timestamps
+            .range((at, self.first)..=(at, u64::MAX))
+            .map(|(_, number)| *number)
+            .collect()
+    }
+
     fn holders(&self, search: &Search) -> BTreeSet<u64> {
         let places = search.missing.iter().flat_map(|id| self.places(id));
         places.filter_map(|(number, holds)| holds.then_some(number)).collect()
     }
+}
+
+/// The entries of a bucket that have a timestamp, and may have taken effect.
+fn entries_with(read: ReadBucket, at: Timestamp) -> impl Iterator<Item = FoundEntry> {
+    let ReadBucket { bucket, source, .. } = read;
+    let is_wanted = move |entry: &LogEntry| {
+        log::timestamp(entry) == Some(at) && entry.state() != LogState::Void
+    };
+    bucket
+        .entries
+        .into_iter()
+        .filter(is_wanted)
+        .map(move |entry| FoundEntry { entry, source: source.clone() })
 }
 
 async fn survey(kv: &impl KeyValue) -> Result<Survey, StorageError> {

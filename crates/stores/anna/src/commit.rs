@@ -90,9 +90,13 @@ impl<K: KeyValue> AnnaStore<K> {
     ) -> Result<Outcome, StorageError> {
         let found = DecodedOutcome::decode(id, stored)?;
         if let Some(commit) = found.commit().filter(|commit| !commit.keys.is_empty()) {
-            self.publish_stored(commit, |_| true).await?;
-            let flush_point = self.log.append(commit, LogState::Published);
+            // The entry comes first, because a published value without an entry counts as a loss.
+            let flush_point = self.log.append(commit, LogState::Committed);
             self.flush_log(flush_point).await?;
+            self.publish_stored(commit, |_| true).await?;
+            if let Some(flush_point) = self.log.published(&commit.version.writer, usize::MAX) {
+                self.log.flush(&*self.kv, flush_point).await?;
+            }
         }
         self.ids.note(id, KnownOutcome::Decided(found.outcome.clone()));
         Ok(found.outcome)

@@ -55,6 +55,10 @@ impl KeyValue for Connection {
         self.client.put(key, value, acks).await.map_err(write_failed)
     }
 
+    fn put_detached(&self, key: &str, value: Lattice) {
+        self.client.put_detached(key, &value);
+    }
+
     fn is_read_only(&self) -> bool {
         self.acks == Acks::All && self.silent_threads() > 0
     }

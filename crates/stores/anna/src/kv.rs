@@ -42,6 +42,9 @@ pub trait KeyValue: Send + Sync + 'static {
         self.put(key, value).await
     }
 
+    /// Starts a write whose loss does no harm, and does not wait for it. The default loses each such write.
+    fn put_detached(&self, _key: &str, _value: Lattice) {}
+
     /// Whether the store cannot confirm writes because a replica is dead. Reads still work without this replica.
     fn is_read_only(&self) -> bool {
         false

@@ -19,7 +19,7 @@ use prost::Message;
 
 use super::kv::KeyValue;
 use super::objects::read_message;
-use super::{AnnaStore, names, together};
+use super::{AnnaStore, futures, names, together};
 use aft_core::{AttemptId, Commit, Key, Timestamp, Version};
 use aft_storage::{StorageError, codec};
 use aft_wire::StoredHead;
@@ -78,6 +78,14 @@ pub(super) async fn get(kv: &impl KeyValue, key: &Key) -> Result<Option<Head>, S
 }
 
 impl<K: KeyValue> AnnaStore<K> {
+    /// Returns the commit that wrote the latest version of a key, also after a loss of data.
+    pub(super) async fn latest_version(
+        &self,
+        key: &Key,
+    ) -> Result<Option<Arc<Commit>>, StorageError> {
+        self.latest_beyond(key, self.head(key).await?).await
+    }
+
     /// Returns the commit that wrote the latest version of a key, according to the latest-version object.
     pub(super) async fn head(&self, key: &Key) -> Result<Option<Arc<Commit>>, StorageError> {
         for _ in 0..TRIES {
@@ -91,6 +99,10 @@ impl<K: KeyValue> AnnaStore<K> {
                 return Ok(Some(commit));
             }
             // The commit was superseded and collected after the object was read, so there is a newer object.
+        }
+        // An expired future leaves the log without a successor.
+        if futures::is_future(key) {
+            return Ok(None);
         }
         Err(StorageError::Damaged(format!(
             "the stored latest version of key {key} names a commit that does not exist"

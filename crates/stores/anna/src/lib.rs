@@ -22,6 +22,7 @@
 //!
 //! A later incarnation takes over the logs of the earlier ones (`recover.rs`), and looks after their tombstones
 //! (`inherited.rs`). Other nodes take over the logs of nodes that do not come back (`adopt.rs`).
+//! If Anna loses a part of the logs, the published values take the place of the lost commits (`salvage.rs`).
 //! The backend reads the data of the original AFT where it is (`original.rs`).
 //!
 //! | name | object |
@@ -42,6 +43,7 @@
 //! | `aft~nodes` | the nodes (a set) |
 //! | `aft~a~<node>` | the lease: which incarnation of a node is alive |
 //! | `aft~format` | the number of this format (the object's timestamp) |
+//! | `aft~changes` | a counter that each writer raises, for idle sidecars (`signal.rs`) |
 //! | `aft~foreign` | exists if a sidecar has met a value of another program |
 //! | a user key | the newest committed value of the key ([`PublishedForm`]), or a value of another program |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -54,6 +56,7 @@ mod compact;
 mod connection;
 mod foreign;
 mod format;
+mod futures;
 mod held;
 mod ids;
 mod inherited;
@@ -73,6 +76,8 @@ mod publish;
 mod read;
 mod recover;
 mod registration;
+mod salvage;
+mod signal;
 mod sweep;
 mod tombstones;
 mod upgrade;
@@ -85,7 +90,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::{join, join4};
+use futures_util::future::{join3, join4};
 use parking_lot::Mutex;
 
 pub use connection::Connection;
@@ -98,8 +103,8 @@ pub use plain::{Publication, PublishedForm};
 use adopt::Sightings;
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use aft_storage::{
-    CommitBatch, Garbage, LatticeType, LogPage, LogPosition, LogScope, PlainValue, Profile,
-    Storage, StorageError, StoreMetric, Sweep, Swept, Together, Usage,
+    CommitBatch, Garbage, LatticeType, LogPage, LogPosition, LogScope, LogSignal, PlainValue,
+    Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Together, Usage,
 };
 use aft_wire::lattice::Lattice;
 use foreign::Foreign;
@@ -112,6 +117,8 @@ use outage::Outage;
 use paxos::Proposer;
 use publish::Duties;
 use registration::Registration;
+use salvage::Losses;
+use signal::Signal;
 use sweep::SweepCursor;
 use tombstones::TombstoneList;
 use upgrade::Upgrade;
@@ -176,6 +183,8 @@ pub struct AnnaStore<K> {
     /// `None` if the store is only read.
     duties: Option<Mutex<Duties>>,
     outage: Mutex<Outage>,
+    losses: Losses,
+    signal: Signal,
     upgrade: Mutex<Upgrade>,
     tombstones: TombstoneList,
     inherited: Mutex<Inherited>,
@@ -229,6 +238,8 @@ impl<K: KeyValue> AnnaStore<K> {
             }
             registered => registered?,
         }
+        // After an error, the maintenance runs read the signal.
+        let _ = store.signal.refresh(&*store.kv).await;
         store.begin_upgrade().await;
         Ok(store)
     }
@@ -249,6 +260,8 @@ impl<K: KeyValue> AnnaStore<K> {
             foreign: Mutex::default(),
             duties: None,
             outage: Mutex::default(),
+            losses: Losses::default(),
+            signal: Signal::default(),
             upgrade: Mutex::default(),
             compacting: tokio::sync::Mutex::default(),
             sweep_cursor: Mutex::default(),
@@ -283,6 +296,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
+        self.signal.announce(&*self.kv);
         self.commit_batch(batch).await
     }
 
@@ -313,12 +327,22 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     ) -> Result<LogPage, StorageError> {
         self.ensure_readable().await?;
         let skip = (scope == LogScope::Others).then_some(&self.log.name);
-        let read::Found { page, is_whole, unpublished } =
+        let read::Found { mut page, is_whole, unpublished, lost_buckets, idle_reads } =
             read::commits_since(&self.proposer, &self.last_scan, position, skip).await?;
         self.watch(&page.commits, unpublished);
         self.lacks_commits.store(!is_whole, Ordering::Relaxed);
         self.followed.fetch_add(u64::from(page.end), Ordering::Relaxed);
+        self.signal.note_scan(idle_reads);
+        if lost_buckets > 0 {
+            self.losses
+                .note_lost_commits(&format!("{lost_buckets} parts of the commit logs are gone"));
+        }
+        self.salvage_in_scan(&mut page, scope).await;
         Ok(page)
+    }
+
+    fn log_signal(&self) -> Option<LogSignal> {
+        self.signal.current()
     }
 
     async fn latest_versions(
@@ -330,7 +354,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
             let why = "a part of the commit log cannot be read, so the latest version is unknown";
             return Err(StorageError::Unconfirmed(why.into()));
         }
-        together(keys.iter().map(|key| self.head(key))).await
+        together(keys.iter().map(|key| self.latest_version(key))).await
     }
 
     async fn set_latest_versions(&self, newest: &[(Key, Arc<Commit>)]) -> Result<(), StorageError> {
@@ -338,6 +362,8 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {
+        // The next grace period of this node needs a log scan of each other one.
+        self.signal.announce(&*self.kv);
         self.delete(garbage).await?;
         match self.compact().await {
             // The garbage is deleted nevertheless. The log keeps its length until the next start.
@@ -413,6 +439,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
             "Number of commit logs of dead processes that this process still has to take over",
             self.dead.lock().len() as u64,
         ));
+        metrics.extend(self.losses.metrics());
         metrics
     }
 
@@ -426,9 +453,12 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {
-        join(self.keep_registered(), self.probe_new_names()).await.0?;
+        let signal = self.signal.refresh(&*self.kv);
+        let (registered, signalled, ()) =
+            join3(self.keep_registered(), signal, self.probe_new_names()).await;
+        registered?;
         self.follow_upgrade().await?;
-        self.tombstones.flush(&*self.kv).await
+        self.tombstones.flush(&*self.kv).await.and(signalled)
     }
 
     async fn recover_dead_logs(&self, wall_ns: u64) -> Result<Vec<Arc<Commit>>, StorageError> {
@@ -460,6 +490,8 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
             // If this write fails, the next incarnation only waits longer before it takes over the log.
             let _ = self.update_node_logs(|logs| logs.ended.push(own)).await;
         }
+        // If this write fails, idle sidecars find the last commits with their next scan.
+        let _ = self.signal.raise(&*self.kv).await;
         let reported_ns = self.reported_ns.load(Ordering::Relaxed);
         if reported_ns > 0 {
             // If this write fails, Anna keeps the updates for the next incarnation.

@@ -44,7 +44,7 @@ const RECORD_BYTES_MAX: usize = 4 * 1024;
 const WRITERS: usize = 2;
 /// A bucket is written only after the bucket this many positions before it is stored as closed. Readers look further
 /// ahead than this ([`READ_AHEAD`]) before they take a missing bucket for the end of the log.
-const BUCKETS_OPEN_MAX: u64 = 4;
+pub(super) const BUCKETS_OPEN_MAX: u64 = 4;
 /// Number of consecutive missing buckets that mark the end of a log.
 pub(super) const READ_AHEAD: u64 = 2 * BUCKETS_OPEN_MAX;
 /// Maximum number of buckets in memory. When there are more, the oldest buckets keep the states that their entries have

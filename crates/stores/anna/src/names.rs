@@ -29,6 +29,9 @@ pub(super) const FORMAT: &str = "aft~format";
 /// Exists if a sidecar has met a value of another program.
 pub(super) const FOREIGN: &str = "aft~foreign";
 
+/// A counter (the object's timestamp) that each writer raises.
+pub(super) const CHANGES: &str = "aft~changes";
+
 const OUTCOME: &str = "aft~o~";
 const PROMISE: &str = "aft~b~";
 const HEAD: &str = "aft~h~";

@@ -10,7 +10,7 @@
 //! nothing. Otherwise it reads again. Starts only advance, and a log is gone only when a later one of its node exists. So
 //! the starts after one scan also serve as those before the next one. That matters, because Anna keeps the time of each read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use super::catalog::Held;
 use super::chain::Chain;
 use super::held::Source;
 use super::kv::KeyValue;
-use super::log::READ_AHEAD;
+use super::log::{BUCKETS_OPEN_MAX, READ_AHEAD};
 use super::names::{self, LogName};
 use super::objects::{read_max, read_message, string_set};
 use super::pack::DecodedOutcome;
@@ -35,11 +35,32 @@ use aft_wire::{LogBucket, LogEntry, LogState, NodeLogs};
 
 /// Approximate number of buckets that are read for one page, over all logs.
 const PAGE_BUCKETS: usize = 32;
+/// Number of objects that tell where the buckets of one log are.
+const OBJECTS_OF_A_LOG: u64 = 4;
 
 /// How far a reader has read each log, by the log's name.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Position {
     logs: BTreeMap<String, Cursor>,
+}
+
+impl Position {
+    /// The buckets that were missing although their successors show that they were written.
+    fn gaps(&self) -> BTreeSet<(String, u64)> {
+        let mut gaps = BTreeSet::new();
+        for (log, cursor) in &self.logs {
+            let written = cursor.unfinished.range(..cursor.next.saturating_sub(BUCKETS_OPEN_MAX));
+            let missing = written.filter(|(_, seen)| **seen == Seen::default());
+            gaps.extend(missing.map(|(number, _)| (log.clone(), *number)));
+        }
+        gaps
+    }
+
+    /// Number of reads of a scan of this many logs that finds nothing.
+    fn idle_reads(&self, logs: usize) -> u64 {
+        let unfinished: usize = self.logs.values().map(|cursor| cursor.unfinished.len()).sum();
+        1 + logs as u64 * (OBJECTS_OF_A_LOG + READ_AHEAD) + unfinished as u64
+    }
 }
 
 /// How far a reader has read one log.
@@ -122,6 +143,10 @@ pub(super) struct Found {
     pub(super) is_whole: bool,
     /// The commits of the page whose entries are not marked as published.
     pub(super) unpublished: Vec<(Place, Arc<Commit>)>,
+    /// Number of buckets that the store has lost, as far as the page shows that.
+    pub(super) lost_buckets: usize,
+    /// Number of reads of the next scan, if that scan finds nothing.
+    pub(super) idle_reads: u64,
 }
 
 /// The position at the end of the last scan, and the logs as they were then.
@@ -159,6 +184,7 @@ async fn read_page(
     skip: Option<&LogName>,
 ) -> Result<Found, StorageError> {
     let mut position: Position = position::decode_json(position)?;
+    let gaps_before = position.gaps();
     proposer.catalog.follow(logs.iter());
     let names: Vec<_> = logs.iter().map(|extent| extent.chain.name.log.to_string()).collect();
     // The live entries of removed logs are in other logs now.
@@ -186,13 +212,22 @@ async fn read_page(
     }
     end = end && self::logs(&*proposer.kv).await? == logs;
     let next = position::encode_json(&position)?;
+    // One pass proves nothing: a bucket may be written between its read and that of its successor, or may be compacted.
+    let lost_buckets = if end { position.gaps().intersection(&gaps_before).count() } else { 0 };
+    let idle_reads = position.idle_reads(logs.len());
     if end {
         *last_scan.0.lock() = Some((next.clone(), logs));
     }
     let mut seen = position.logs.values().flat_map(|cursor| cursor.unfinished.values());
     let is_whole = seen.all(|seen| seen.damaged == 0);
     let News { commits, unpublished, damaged, .. } = news;
-    Ok(Found { page: LogPage { commits, next, end, damaged }, is_whole, unpublished })
+    Ok(Found {
+        page: LogPage { commits, next, end, damaged },
+        is_whole,
+        unpublished,
+        lost_buckets,
+        idle_reads,
+    })
 }
 
 /// Returns all logs with the ranges of their buckets.

@@ -99,6 +99,7 @@ impl<K: KeyValue> AnnaStore<K> {
             registration.is_taken_over.fetch_or(is_gone, Ordering::Relaxed);
         }
         if !renewed? {
+            self.losses.note_loss("the lease of this sidecar is gone");
             registration.is_lost.store(true, Ordering::Relaxed);
         }
         if registration.is_lost.load(Ordering::Relaxed) {

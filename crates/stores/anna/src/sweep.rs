@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::kv::KeyValue;
 use super::pack::DecodedOutcome;
 use super::read::{self, Resolved};
-use super::{AnnaStore, latest_versions, together, tombstones};
+use super::{AnnaStore, futures, latest_versions, together, tombstones};
 use aft_core::{Commit, Key, Timestamp, TransactionId, Version};
 use aft_storage::{Garbage, StorageError, Superseded, Sweep, Swept, remains};
 use aft_wire::{Grave, LogEntry, LogState};
@@ -164,10 +164,13 @@ impl<K: KeyValue> AnnaStore<K> {
         commit: &Commit,
         before: Timestamp,
     ) -> Result<(Vec<Key>, Vec<Key>), StorageError> {
-        let found = commit.keys.iter().map(|written| latest_versions::get(&*self.kv, &written.key));
+        let mut superseded = self.retire_futures(commit, before).await?;
+        // Only one call writes a future, so its key needs no latest version.
+        let others: Vec<_> = commit.keys.iter().filter(|written| !futures::ends(written)).collect();
+        let found = others.iter().map(|written| latest_versions::get(&*self.kv, &written.key));
         let found = together(found).await?;
-        let (mut superseded, mut newest) = (Vec::new(), Vec::new());
-        for (written, head) in commit.keys.iter().zip(found) {
+        let mut newest = Vec::new();
+        for (written, head) in others.into_iter().zip(found) {
             let key = &written.key;
             match head.map(|head| head.version) {
                 Some(head) if head > commit.version => {

@@ -7,8 +7,10 @@ mod accesses;
 mod adoption;
 mod contest;
 mod damage;
+mod futures;
 mod garbage;
 mod held;
+mod losses;
 mod newer_format;
 mod published;
 mod registration;
@@ -50,6 +52,10 @@ impl KeyValue for Objects {
             true => Err(StorageError::Unconfirmed("told to".into())),
             false => Ok(()),
         }
+    }
+
+    fn put_detached(&self, key: &str, value: Lattice) {
+        merge(&mut self.map.lock(), key, value).unwrap();
     }
 
     fn is_read_only(&self) -> bool {

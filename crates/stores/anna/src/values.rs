@@ -6,12 +6,13 @@ use aft_core::{Key, TransactionId, Version};
 use aft_storage::outcome_object::ValueLocation;
 use aft_storage::{PlainValue, StorageError, codec};
 use bytes::Bytes;
+use futures_util::future::try_join;
 
 use super::catalog::Search;
 use super::kv::KeyValue;
 use super::objects::lww;
 use super::pack::DecodedOutcome;
-use super::{AnnaStore, held, names, original, plain, together};
+use super::{AnnaStore, held, names, original, plain, salvage, together};
 
 impl<K: KeyValue> AnnaStore<K> {
     /// Reads the outcome object of an id from one replica.
@@ -105,10 +106,35 @@ impl<K: KeyValue> AnnaStore<K> {
         wanted: &[(Key, Version)],
     ) -> Result<Vec<Option<Bytes>>, StorageError> {
         let versions: BTreeSet<_> = wanted.iter().map(|(_, version)| version).collect();
-        let found = self.read_packs(versions).await?;
-        let values =
-            wanted.iter().map(|(key, version)| self.read_value(key, version, found.get(version)));
+        let stored =
+            versions.into_iter().filter(|version| !salvage::is_stand_in(version)).collect();
+        let checks = wanted.iter().map(|(key, version)| self.is_superseded_by_lost(key, version));
+        let (found, withheld) = try_join(self.read_packs(stored), together(checks)).await?;
+        let values = wanted.iter().zip(withheld).map(|((key, version), is_withheld)| {
+            self.read_or_salvage(key, version, found.get(version), is_withheld)
+        });
         together(values).await
+    }
+
+    async fn read_or_salvage(
+        &self,
+        key: &Key,
+        version: &Version,
+        found: Option<&DecodedOutcome>,
+        is_withheld: bool,
+    ) -> Result<Option<Bytes>, StorageError> {
+        if is_withheld {
+            return Ok(None);
+        }
+        let value = self.read_value(key, version, found).await?;
+        // A collection leaves an outcome that no longer names the value.
+        let is_named =
+            |found: &DecodedOutcome| matches!(found.location(key), ValueLocation::OutOfLine(_));
+        if value.is_some() || !found.is_none_or(is_named) {
+            return Ok(value);
+        }
+        self.losses.suspect();
+        self.salvage_version(key, version).await
     }
 
     async fn read_value(
@@ -148,11 +174,10 @@ impl<K: KeyValue> AnnaStore<K> {
         if let Some(kept) = self.foreign.lock().kept(key) {
             return Ok(Some(kept));
         }
-        let found = self.fetch_plain(key).await?;
-        if let Some(plain) = &found {
-            self.foreign.lock().found(key, plain, self.options.foreign_bytes_max);
-        }
-        Ok(found)
+        let Some(found) = self.fetch_plain(key).await? else { return Ok(None) };
+        let plain = self.salvage_plain(key, found).await?;
+        self.foreign.lock().found(key, &plain, self.options.foreign_bytes_max);
+        Ok(Some(plain))
     }
 
     async fn fetch_plain(&self, key: &Key) -> Result<Option<PlainValue>, StorageError> {

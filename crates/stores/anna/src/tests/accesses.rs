@@ -70,3 +70,34 @@ async fn a_scan_finds_the_log_of_a_node_that_has_come_since_the_last_scan() {
     node(&kv, "a").await.commit(generated(0)).await.unwrap();
     assert_eq!(scan(&reader, &mut position).await, 1);
 }
+
+#[tokio::test]
+async fn the_signal_changes_with_a_commit_of_another_node_even_if_that_node_dies_at_once() {
+    let kv = Arc::new(Objects::default());
+    let (writer, reader) = (node(&kv, "a").await, node(&kv, "b").await);
+    let changes = async || {
+        reader.maintain().await.unwrap();
+        reader.log_signal().unwrap().changes
+    };
+    let idle = changes().await;
+    writer.maintain().await.unwrap();
+    assert_eq!(changes().await, idle);
+    writer.commit(generated(0)).await.unwrap();
+    assert_ne!(changes().await, idle);
+}
+
+#[tokio::test]
+async fn the_maintenance_of_an_idle_node_takes_less_than_four_accesses_however_many_nodes_there_are()
+ {
+    let kv = Arc::new(Objects::default());
+    let store = node(&kv, "a").await;
+    for number in 0..20 {
+        open_as(&kv, &format!("n{number}"), "1").await;
+    }
+    accesses(&kv);
+    for _ in 0..100 {
+        store.maintain().await.unwrap();
+    }
+    let (reads, writes) = accesses(&kv);
+    assert!(reads + writes < 400, "{reads} reads and {writes} writes");
+}

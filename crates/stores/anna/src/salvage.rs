@@ -1,0 +1,364 @@
+//! Serves the published values whose commits Anna has lost.
+//!
+//! A storage node that restarts without a second replica loses a part of each log. The plain values of these commits lie on other
+//! nodes, and mostly survive. A commit enters a log before it is published. So a published value proves a loss if no log has its
+//! commit, and nothing has superseded it. The node meets such a value on one of three ways:
+//!
+//! - It knows no version of the key, and reads the plain value. It gets the value as a foreign one.
+//! - It knows only an older version. The store withholds that version, so the node asks for the latest one. It gets a *stand-in*:
+//!   a commit of this one key, which is in no log, and whose value is the plain value.
+//! - It knows the lost commit. It gets the plain value as the value of that commit.
+//!
+//! ALGORITHM.md has the argument in "When Anna loses data".
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::catalog::FoundEntry;
+use super::kv::KeyValue;
+use super::objects::lww;
+use super::pack::DecodedOutcome;
+use super::plain::{self, PlainObject};
+use super::read::{self, Resolved};
+use super::{AnnaStore, futures, latest_versions, names, together};
+use aft_core::{AttemptId, Commit, Key, Timestamp, TransactionId, Version, WrittenKey};
+use aft_storage::{LogPage, LogScope, PlainValue, StorageError, StoreMetric};
+
+/// The beginning of the id of a stand-in.
+const STAND_IN: &str = "aft-salvaged-";
+/// Most lost commits that are remembered. For each further one, a read searches the logs again.
+const LOST_COMMITS_MAX: usize = 65_536;
+/// Most ended versions that one log scan compares with their plain values.
+const ENDED_CHECKED_AT_ONCE: usize = 1_024;
+/// Most salvaged keys that the log names.
+const KEYS_LOGGED_MAX: u64 = 1_000;
+
+/// What this incarnation knows about lost data.
+#[derive(Default)]
+pub(super) struct Losses {
+    /// The greatest timestamp that the first log scan has found. Commits that followed these may have been lost unseen.
+    newest_at_start: AtomicU64,
+    has_scanned: AtomicBool,
+    /// The deletions and the values with a lifetime that the first log scan has found, until they are checked.
+    ended: Mutex<BTreeMap<Key, Version>>,
+    /// Whether some object was missing, so that each read compares its version with the plain value.
+    is_suspected: AtomicBool,
+    /// Whether the logs certainly lack commits.
+    lacks_commits: AtomicBool,
+    /// Whether the node was told not to rely on its version index.
+    is_node_told: AtomicBool,
+    is_operator_told: AtomicBool,
+    /// The timestamps of commits that a search of all logs has not found.
+    lost_commits: Mutex<BTreeSet<u64>>,
+    salvaged: AtomicU64,
+}
+
+/// What has become of the commit of a published value.
+enum Fate {
+    /// A log has the commit.
+    Logged(FoundEntry),
+    /// A newer commit has written the key.
+    Superseded,
+    Lost,
+}
+
+impl Losses {
+    /// Notes that the logs lack commits. `evidence` says what is missing.
+    pub(super) fn note_lost_commits(&self, evidence: &str) {
+        self.lacks_commits.store(true, Ordering::Relaxed);
+        self.note_loss(evidence);
+    }
+
+    /// Notes that Anna has lost some object. `evidence` says which one.
+    pub(super) fn note_loss(&self, evidence: &str) {
+        self.suspect();
+        if !self.is_operator_told.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                event = "anna.data_lost",
+                "Anna has lost data: {evidence}. The sidecar goes on with the values that have survived. Keys without such a \
+                 value are missing or older, and ids may take effect again. Write these keys again, and give Anna a second replica"
+            );
+        }
+    }
+
+    pub(super) fn suspect(&self) {
+        self.is_suspected.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn metrics(&self) -> [StoreMetric; 2] {
+        [
+            StoreMetric::gauge(
+                "data_lost",
+                "1 if this process has found that Anna has lost data, and otherwise 0",
+                self.is_operator_told.load(Ordering::Relaxed).into(),
+            ),
+            StoreMetric::counter(
+                "values_salvaged",
+                "Number of reads that took a published value because Anna has lost its commit",
+                self.salvaged.load(Ordering::Relaxed),
+            ),
+        ]
+    }
+
+    fn note_salvaged(&self, key: &Key) {
+        if self.salvaged.fetch_add(1, Ordering::Relaxed) < KEYS_LOGGED_MAX {
+            tracing::warn!(
+                event = "anna.value_salvaged",
+                "Anna has lost the commit of the key {:?}, so the sidecar serves its published value",
+                key.as_str()
+            );
+        }
+    }
+
+    fn remember_lost(&self, timestamp: u64) {
+        let lost_commits = &mut *self.lost_commits.lock();
+        if lost_commits.len() >= LOST_COMMITS_MAX {
+            lost_commits.pop_first();
+        }
+        lost_commits.insert(timestamp);
+    }
+
+    fn is_suspected(&self) -> bool {
+        self.is_suspected.load(Ordering::Relaxed)
+    }
+}
+
+impl<K: KeyValue> AnnaStore<K> {
+    /// Takes note of a page of a log scan, and adds what the node must learn about losses.
+    pub(super) async fn salvage_in_scan(&self, page: &mut LogPage, scope: LogScope) {
+        if self.duties.is_none() {
+            return;
+        }
+        let losses = &self.losses;
+        if !losses.has_scanned.fetch_or(page.end, Ordering::Relaxed) {
+            page.commits.iter().for_each(|commit| self.note_from_before_start(commit));
+        }
+        if page.end {
+            page.commits.extend(self.stand_ins_for_ended().await);
+        }
+        // The node then asks for the latest version of each key, and so finds the commits that lie behind a gap.
+        if scope == LogScope::Others && losses.lacks_commits.load(Ordering::Relaxed) {
+            page.damaged += u64::from(!losses.is_node_told.swap(true, Ordering::Relaxed));
+        }
+    }
+
+    fn note_from_before_start(&self, commit: &Commit) {
+        self.losses.newest_at_start.fetch_max(commit.version.timestamp.0, Ordering::Relaxed);
+        let ending = commit.keys.iter().filter(|written| written.expires != Timestamp::NEVER);
+        for WrittenKey { key, .. } in ending {
+            if self.options.publication.covers(key) && !futures::is_future(key) {
+                let ended = &mut *self.losses.ended.lock();
+                let newest = ended.entry(key.clone()).or_insert_with(|| commit.version.clone());
+                *newest = commit.version.clone().max(newest.clone());
+            }
+        }
+    }
+
+    /// Checks some of the versions that end. The node reads these as missing without a fetch, so nothing else compares them.
+    async fn stand_ins_for_ended(&self) -> Vec<Arc<Commit>> {
+        let some: Vec<_> = {
+            let ended = &mut *self.losses.ended.lock();
+            std::iter::from_fn(|| ended.pop_first()).take(ENDED_CHECKED_AT_ONCE).collect()
+        };
+        let mut checks = Vec::new();
+        for (key, version) in &some {
+            checks.push(self.stand_in_after(key, version));
+        }
+        let checked = together(checks).await;
+        let ended = &mut *self.losses.ended.lock();
+        // The scan itself has succeeded. The next one repeats the checks, unless Anna's data cannot be decoded.
+        if checked.as_ref().is_err_and(|error| !matches!(error, StorageError::Damaged(_))) {
+            ended.extend(some);
+        }
+        if !ended.is_empty() {
+            self.signal.want_scans();
+        }
+        checked.unwrap_or_default().into_iter().flatten().collect()
+    }
+
+    /// A stand-in, if a lost commit has superseded this version.
+    async fn stand_in_after(
+        &self,
+        key: &Key,
+        version: &Version,
+    ) -> Result<Option<Arc<Commit>>, StorageError> {
+        let Some(newer) = self.published_after(key, Some(version)).await? else { return Ok(None) };
+        match self.fate(key, newer).await? {
+            Fate::Lost => self.stand_in(key, newer).map(Some),
+            Fate::Logged(_) | Fate::Superseded => Ok(None),
+        }
+    }
+
+    /// Makes a published value a foreign one if its commit is lost. The node would otherwise read the key as missing.
+    pub(super) async fn salvage_plain(
+        &self,
+        key: &Key,
+        mut plain: PlainValue,
+    ) -> Result<PlainValue, StorageError> {
+        if plain.published && matches!(self.fate(key, plain.timestamp).await?, Fate::Lost) {
+            self.losses.note_salvaged(key);
+            plain.published = false;
+        }
+        Ok(plain)
+    }
+
+    /// Whether a lost commit has superseded a version. The node would otherwise take that version for the latest one.
+    ///
+    /// # Errors
+    /// [`StorageError::Damaged`] in place of `true`, if the node looks up no latest versions.
+    pub(super) async fn is_superseded_by_lost(
+        &self,
+        key: &Key,
+        version: &Version,
+    ) -> Result<bool, StorageError> {
+        // The node has seen the commits since its start. A process that only reads must get what the logs have.
+        let is_from_before =
+            version.timestamp.0 <= self.losses.newest_at_start.load(Ordering::Relaxed);
+        if self.duties.is_none() || !(is_from_before || self.losses.is_suspected()) {
+            return Ok(false);
+        }
+        let is_lost = self.stand_in_after(key, version).await?.is_some();
+        if is_lost && !self.options.collects {
+            return Err(StorageError::Damaged(format!(
+                "Anna has lost the latest commit of the key {:?}; its value is still under the plain key, so write it again",
+                key.as_str()
+            )));
+        }
+        Ok(is_lost)
+    }
+
+    /// The latest version of a key: `head`, or the commit of a newer published value, or a stand-in for that commit.
+    pub(super) async fn latest_beyond(
+        &self,
+        key: &Key,
+        head: Option<Arc<Commit>>,
+    ) -> Result<Option<Arc<Commit>>, StorageError> {
+        // Without a head, the key may have had one that is lost.
+        if self.duties.is_none() || head.is_some() && !self.losses.is_suspected() {
+            return Ok(head);
+        }
+        let version = head.as_ref().map(|commit| &commit.version);
+        let Some(newer) = self.published_after(key, version).await? else { return Ok(head) };
+        match self.fate(key, newer).await? {
+            Fate::Superseded => self.head(key).await,
+            Fate::Lost => self.stand_in(key, newer).map(Some),
+            Fate::Logged(FoundEntry { entry, source }) => {
+                match read::resolve(&self.proposer, &entry, Some(&source)).await? {
+                    Resolved::Committed(commit, _) if commit.written(key).is_some() => {
+                        Ok(Some(commit))
+                    }
+                    _ => self.head(key).await,
+                }
+            }
+        }
+    }
+
+    /// The value of a version that the store lacks, if the plain key still has this very version.
+    pub(super) async fn salvage_version(
+        &self,
+        key: &Key,
+        version: &Version,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let published_at = version.timestamp.0 + u64::from(is_stand_in(version));
+        let found = self.published(key).await?.filter(|plain| plain.timestamp == published_at);
+        if found.is_some() {
+            self.losses.note_loss(&format!("the commit of the key {:?} is gone", key.as_str()));
+            self.losses.note_salvaged(key);
+        }
+        Ok(found.map(|plain| plain.value))
+    }
+
+    /// The timestamp of a key's published value, if that is newer than `version`, and than the commit that `version` stands for.
+    async fn published_after(
+        &self,
+        key: &Key,
+        version: Option<&Version>,
+    ) -> Result<Option<u64>, StorageError> {
+        let known = version.map_or(0, |version| version.timestamp.0.saturating_add(1));
+        Ok(self.published(key).await?.map(|plain| plain.timestamp).filter(|at| *at > known))
+    }
+
+    async fn published(&self, key: &Key) -> Result<Option<PlainValue>, StorageError> {
+        if !self.options.publication.covers(key) {
+            return Ok(None);
+        }
+        Ok(match self.kv.get_newest(key.as_str()).await?.map(|found| plain::found(key, found)) {
+            Some(PlainObject::Value(plain)) if plain.published => Some(plain),
+            _ => None,
+        })
+    }
+
+    /// Looks for the commit whose value of `key` was published with a timestamp.
+    async fn fate(&self, key: &Key, timestamp: u64) -> Result<Fate, StorageError> {
+        if self.losses.lost_commits.lock().contains(&timestamp) {
+            return Ok(Fate::Lost);
+        }
+        let (catalog, kv, at) = (&self.proposer.catalog, &*self.kv, Timestamp(timestamp));
+        // As a rule, the node only lags behind the commit.
+        if let Some(found) =
+            self.with_outcome(key, at, catalog.entries_nearby(kv, at).await?).await?
+        {
+            return Ok(Fate::Logged(found));
+        }
+        if let Some(found) =
+            self.with_outcome(key, at, catalog.entries_anywhere(kv, at).await?).await?
+        {
+            return Ok(Fate::Logged(found));
+        }
+        // A commit leaves the logs only after a newer version has been written down as the latest one, or has been published.
+        let head = latest_versions::get(kv, key).await?;
+        let has_newer_head = head.is_some_and(|head| head.version.timestamp > at);
+        let is_replaced =
+            |now: Option<PlainValue>| now.is_none_or(|now| now.timestamp != timestamp);
+        if has_newer_head
+            || self.options.publication.covers(key) && is_replaced(self.published(key).await?)
+        {
+            return Ok(Fate::Superseded);
+        }
+        self.losses.remember_lost(timestamp);
+        self.losses
+            .note_lost_commits(&format!("no log has the commit of the key {:?}", key.as_str()));
+        Ok(Fate::Lost)
+    }
+
+    /// The first entry whose outcome is still there, and has written `key` at this time.
+    async fn with_outcome(
+        &self,
+        key: &Key,
+        at: Timestamp,
+        entries: Vec<FoundEntry>,
+    ) -> Result<Option<FoundEntry>, StorageError> {
+        for found in entries {
+            let Ok(id) = TransactionId::parse(&found.entry.id) else { continue };
+            let stored = match found.entry.outcome.is_empty() {
+                true => lww(self.kv.get_newest(&names::outcome(&id)).await?)?.map(|(_, own)| own),
+                false => Some(found.entry.outcome.clone()),
+            };
+            let outcome = stored.map(|stored| DecodedOutcome::decode(&id, stored)).transpose()?;
+            let commit = outcome.as_ref().and_then(DecodedOutcome::commit);
+            if commit.is_some_and(|one| one.version.timestamp == at && one.written(key).is_some()) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A stand-in is just older than its lost commit. So that commit wins if a storage node brings it back.
+    fn stand_in(&self, key: &Key, published_at: u64) -> Result<Arc<Commit>, StorageError> {
+        let hash = xxhash_rust::xxh3::xxh3_128_with_seed(key.as_str().as_bytes(), published_at);
+        let writer = AttemptId::parse(&format!("{STAND_IN}{hash:032x}.1"))
+            .map_err(|error| StorageError::Damaged(error.to_string()))?;
+        let version = Version { timestamp: Timestamp(published_at - 1), writer };
+        let keys = vec![WrittenKey::new(key.clone(), false)];
+        Ok(Arc::new(Commit::new(version, keys, self.options.node.as_str().into())))
+    }
+}
+
+/// Whether a version is that of a stand-in, which has no outcome in the store.
+pub(super) fn is_stand_in(version: &Version) -> bool {
+    version.writer.as_str().starts_with(STAND_IN)
+}

@@ -1,0 +1,158 @@
+//! Anna loses a part of its objects, and the published values survive.
+
+use super::held::generated;
+use super::*;
+use crate::log::BUCKETS_OPEN_MAX;
+
+type Store = Arc<AnnaStore<Objects>>;
+
+fn key() -> Key {
+    Key::parse("k").unwrap()
+}
+
+/// Commits and publishes the values `1` to `last` of one key. Each commit has a bucket of its own.
+async fn count_to(kv: &Arc<Objects>, last: u64) -> Vec<CommitBatch> {
+    let store = open_with(kv, AnnaOptions { bucket_entries: 1, ..options("a", "1") }).await;
+    let mut batches = Vec::new();
+    for number in 1..=last {
+        let one = batch(&format!("c{number}"), number * 100, &[("k", number.to_string().into())]);
+        store.commit(one.clone()).await.unwrap();
+        store.publish_commit(&one).await.unwrap();
+        batches.push(one);
+    }
+    batches
+}
+
+fn lose(kv: &Objects, prefix: &str) {
+    kv.map.lock().retain(|name, _| !name.starts_with(prefix));
+}
+
+async fn started(kv: &Arc<Objects>) -> Store {
+    let store = open_as(kv, "b", "1").await;
+    log(&store).await;
+    store
+}
+
+async fn value(store: &Store, commit: &Commit) -> Option<Bytes> {
+    store.versions(&[(key(), commit.version.clone())]).await.unwrap().remove(0)
+}
+
+async fn is_foreign(store: &Store, key: Key) -> bool {
+    !store.plain_values(&[key]).await.unwrap().remove(0).unwrap().published
+}
+
+fn has_found_loss(store: &Store) -> bool {
+    store.metrics().iter().any(|metric| metric.name == "data_lost" && metric.value == 1)
+}
+
+#[tokio::test]
+async fn a_value_is_foreign_if_any_object_on_the_way_to_its_commit_is_lost() {
+    for lost in ["aft~l~a", "aft~o~c1", "aft~n~a", "aft~nodes"] {
+        let kv = Arc::new(Objects::default());
+        count_to(&kv, 1).await;
+        lose(&kv, lost);
+        let store = started(&kv).await;
+        assert!(is_foreign(&store, key()).await && has_found_loss(&store), "{lost}");
+    }
+}
+
+#[tokio::test]
+async fn a_commit_that_the_node_has_not_learned_yet_is_no_loss() {
+    let kv = Arc::new(Objects::default());
+    let reader = started(&kv).await;
+    count_to(&kv, 20).await;
+    let (writer, held) = (open_as(&kv, "c", "1").await, generated(0));
+    writer.commit(held.clone()).await.unwrap();
+    writer.publish_commit(&held).await.unwrap();
+    assert!(!is_foreign(&reader, key()).await);
+    assert!(!is_foreign(&reader, held.commit.keys[0].key.clone()).await);
+    assert!(!has_found_loss(&reader));
+}
+
+#[tokio::test]
+async fn a_published_value_that_a_newer_version_has_superseded_is_no_loss() {
+    let kv = Arc::new(Objects::default());
+    count_to(&kv, 1).await;
+    let (store, newer) = (started(&kv).await, batch("newer", 500, &[("k", "2".into())]));
+    store.set_latest_versions(&[(key(), newer.commit)]).await.unwrap();
+    lose(&kv, "aft~l~a");
+    assert!(!is_foreign(&store, key()).await && !has_found_loss(&store));
+}
+
+#[tokio::test]
+async fn an_older_version_does_not_take_the_place_of_a_lost_one() {
+    let kv = Arc::new(Objects::default());
+    let older = count_to(&kv, 2).await.remove(0).commit;
+    assert_eq!(value(&started(&kv).await, &older).await, Some("1".into()));
+
+    lose(&kv, "aft~l~a~1~1");
+    let store = started(&kv).await;
+    assert_eq!(value(&store, &older).await, None);
+    let latest = store.latest_versions(&[key()]).await.unwrap().remove(0).unwrap();
+    assert!(latest.version > older.version);
+    assert_eq!(value(&store, &latest).await, Some("2".into()));
+}
+
+#[tokio::test]
+async fn without_garbage_collection_the_read_of_an_older_version_names_the_loss() {
+    let kv = Arc::new(Objects::default());
+    let older = count_to(&kv, 2).await.remove(0).commit;
+    lose(&kv, "aft~l~a~1~1");
+    let store = open_with(&kv, AnnaOptions { collects: false, ..options("b", "1") }).await;
+    log(&store).await;
+    let refused = store.versions(&[(key(), older.version.clone())]).await.unwrap_err();
+    assert!(refused.to_string().contains("has lost the latest commit"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_known_commit_gets_its_own_published_value_and_no_other() {
+    let kv = Arc::new(Objects::default());
+    let batches = count_to(&kv, 2).await;
+    let store = started(&kv).await;
+    lose(&kv, "aft~o~");
+    assert_eq!(value(&store, &batches[1].commit).await, Some("2".into()));
+    assert_eq!(value(&store, &batches[0].commit).await, None);
+}
+
+#[tokio::test]
+async fn a_key_whose_latest_version_object_is_lost_keeps_its_commit() {
+    let kv = Arc::new(Objects::default());
+    let commit = count_to(&kv, 1).await.remove(0).commit;
+    let store = started(&kv).await;
+    store.set_latest_versions(&[(key(), commit.clone())]).await.unwrap();
+    lose(&kv, "aft~h~");
+    assert_eq!(store.latest_versions(&[key()]).await.unwrap(), [Some(commit)]);
+}
+
+#[tokio::test]
+async fn a_gap_in_a_log_makes_the_node_distrust_its_index_once() {
+    let kv = Arc::new(Objects::default());
+    count_to(&kv, BUCKETS_OPEN_MAX + 2).await;
+    lose(&kv, "aft~l~a~1~0");
+    let store = open_as(&kv, "b", "1").await;
+    let (mut position, mut damaged) = (LogPosition::default(), Vec::new());
+    for _ in 0..3 {
+        let page = store.commits_since(&position, LogScope::Others).await.unwrap();
+        damaged.push(page.damaged);
+        position = page.next;
+    }
+    assert_eq!(damaged, [0, 1, 0]);
+    assert!(has_found_loss(&store));
+}
+
+#[tokio::test]
+async fn a_deletion_does_not_take_the_place_of_a_lost_commit() {
+    let kv = Arc::new(Objects::default());
+    let writer = open_with(&kv, AnnaOptions { bucket_entries: 1, ..options("a", "1") }).await;
+    let mut deletion = batch("deletion", 100, &[("k", Bytes::new())]);
+    let deleted = vec![WrittenKey { expires: Timestamp(0), ..deletion.commit.keys[0].clone() }];
+    deletion.commit = Arc::new(Commit::new(deletion.commit.version.clone(), deleted, "a".into()));
+    for one in [deletion, batch("again", 200, &[("k", "again".into())])] {
+        writer.commit(one.clone()).await.unwrap();
+        writer.publish_commit(&one).await.unwrap();
+    }
+    lose(&kv, "aft~l~a~1~1");
+    let store = open_as(&kv, "b", "1").await;
+    let latest = log(&store).await.into_iter().max_by_key(|one| one.version.clone()).unwrap();
+    assert_eq!(value(&store, &latest).await, Some("again".into()));
+}
