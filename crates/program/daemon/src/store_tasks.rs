@@ -90,7 +90,7 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
         }
         if is_end {
             begins = true;
-            pace.pause(&worker, &health).await;
+            pace.pause(&worker, &*store, &health).await;
         }
     }
 }
