@@ -37,6 +37,7 @@ mod canary;
 mod clients;
 mod clock;
 mod counts;
+mod data_loss;
 pub mod disk;
 mod disturb;
 mod door;

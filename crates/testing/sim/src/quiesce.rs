@@ -52,6 +52,7 @@ impl World<'_> {
         self.collect();
         self.sets_are_whole();
         self.logged();
+        self.look_after_data_loss();
     }
 
     pub(super) fn end_faults(&mut self) {

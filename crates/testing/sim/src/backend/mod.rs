@@ -167,6 +167,16 @@ pub(crate) trait SimulatedStore: Send + Sync + 'static {
     /// Another program writes a value under a user's key, past the sidecar. Does nothing if the store has no plain keys.
     fn write_plain(&self, _key: &Key, _timestamp: u64, _value: Bytes) {}
 
+    /// The value that a sidecar has published under a user's key, if the service still has that value.
+    fn published(&self, _key: &Key) -> Option<Bytes> {
+        None
+    }
+
+    /// In some runs, loses all that one storage node keeps, on all replicas. Returns whether it did.
+    fn lose_data(&self) -> bool {
+        false
+    }
+
     /// Damages some of the data that the backend must not rely on. Nodes must never take an older value for the newest one,
     /// and never report a commit as aborted that was acknowledged. `None`: nothing was damaged.
     fn damage(&self, _rng: &mut Rng) -> Option<Damage> {

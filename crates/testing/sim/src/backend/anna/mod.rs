@@ -113,6 +113,16 @@ impl SimulatedStore for Anna {
         self.cluster.lock().write_everywhere(key.as_str(), &value);
     }
 
+    fn published(&self, key: &Key) -> Option<Bytes> {
+        let cluster = self.cluster.lock();
+        let replicas = cluster.servers.iter().filter_map(|one| one.machine.stored(key.as_str()));
+        published_value(key.as_str(), &replicas.reduce(Lattice::merge)?)
+    }
+
+    fn lose_data(&self) -> bool {
+        self.cluster.lock().lose_data()
+    }
+
     fn take_news(&self) -> News {
         std::mem::take(&mut self.cluster.lock().news)
     }

@@ -1,13 +1,16 @@
 //! Faults of the servers: they hang, die and restart with or without their values, and misplace keys.
 //!
 //! At most one server is out at a time. The next one follows only when every replica has all durable values again, and all
-//! clients use all replicas. More than that is not promised (ALGORITHM.md, "What a dead replica can lose").
+//! clients use all replicas. More than that is not promised (ALGORITHM.md, "What a dead replica can lose"). Only at the end of
+//! a run is data lost for good.
 
 use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 use std::time::Duration;
 
 use aft_anna::client::Acks;
 use aft_anna::server::{Misbehaviour, Store};
+use foldhash::fast::FixedState;
 
 use super::cluster::{Cluster, Happening, LATENCY_MS_MAX, ServerState, Waiting};
 
@@ -17,6 +20,8 @@ const OUT_MS_MAX: u64 = 12_000;
 const PAUSE_MS_MAX: u64 = 5_000;
 /// Longest time without a known storage server, in milliseconds. Operations take at most 3 s.
 const HIDDEN_MS_MAX: u64 = 5_000;
+/// Fraction of the names whose replication factors a dead server has.
+const LOST_FACTORS: f64 = 0.3;
 
 #[derive(Default)]
 pub(super) struct Outages {
@@ -96,12 +101,38 @@ impl Cluster {
         } else {
             self.news.events.push("anna: a server dies");
             self.servers[server].state = ServerState::IsDown(Vec::new());
-            if self.rng.bool() {
-                self.others_take_over(server, out);
+            match self.rng.u8(0..4) {
+                0 | 1 => self.others_take_over(server, out),
+                2 => self.lose_factors(LOST_FACTORS),
+                _ => {}
             }
         }
         // A write that only this server lacked is durable now.
         self.note_all();
+    }
+
+    /// Routing leaves look-ups of this fraction of the new names waiting for the dead server.
+    fn lose_factors(&mut self, lost_factors: f64) {
+        if lost_factors > 0.0 {
+            self.news.events.push("anna: look-ups wait for a dead server");
+        }
+        self.misbehaviour.lost_factors = lost_factors;
+        let misbehaviour = Misbehaviour { seed: None, ..self.misbehaviour.clone() };
+        self.servers.iter_mut().for_each(|s| s.machine.misbehave(misbehaviour.clone()));
+    }
+
+    /// In one of three runs, loses what one of two to five storage nodes would keep if each name had one replica.
+    pub(super) fn lose_data(&mut self) -> bool {
+        if self.rng.u8(0..3) > 0 {
+            return false;
+        }
+        self.news.events.push("anna: a storage node loses data");
+        let hasher = FixedState::with_seed(self.rng.u64(..));
+        let nodes = self.rng.u64(2..=5);
+        let is_lost = |name: &str| hasher.hash_one(name).is_multiple_of(nodes);
+        self.hurry();
+        self.servers.iter_mut().for_each(|server| server.machine.lose(is_lost));
+        true
     }
 
     /// An operator tells the other servers that this one is gone for good.
@@ -128,6 +159,9 @@ impl Cluster {
             ServerState::Runs => return,
             ServerState::Hangs(waiting) => waiting,
             ServerState::IsDown(waiting) => {
+                if self.misbehaviour.lost_factors > 0.0 {
+                    self.lose_factors(0.0);
+                }
                 self.restart(number);
                 waiting
             }
