@@ -6,7 +6,7 @@ import runpy
 import sys
 from importlib import import_module
 
-from . import _executor, _scheduler
+from . import _executor, _responses, _scheduler
 from ._errors import UnknownCloudburst
 from ._sidecar import Sidecar
 from ._store import Outside, Store, replace_ipc_client
@@ -14,6 +14,7 @@ from ._variants import load
 
 _ROLES = {"executor": _executor.serve, "scheduler": _scheduler.serve}
 _DEADLINE_MAX_S = 3600
+_LIFETIME_MAX_S = 366 * 24 * 3600
 
 
 def main(program: str = "python -m aft_cloudburst") -> None:
@@ -43,9 +44,24 @@ def main(program: str = "python -m aft_cloudburst") -> None:
 
 def _run_client(program: str) -> None:
     """Run a program as Python does. The import of this package has changed Cloudburst's client."""
-    del sys.argv[:2]
+    parser = argparse.ArgumentParser(
+        prog=f"{program} client",
+        usage="%(prog)s [--response-timeout SECONDS] PROGRAM.py [ARGUMENT...]",
+        description="Run a client program whose put_object commits.",
+    )
+    parser.add_argument(
+        "--response-timeout",
+        metavar="SECONDS",
+        type=_seconds,
+        help="how long call_dag waits for a direct response (default: 1, as in Cloudburst)",
+    )
+    parser.add_argument("command", nargs=argparse.REMAINDER, help=argparse.SUPPRESS)
+    options = parser.parse_args(sys.argv[2:])
+    sys.argv[:] = options.command
     if not sys.argv or not os.path.isfile(sys.argv[0]):
-        sys.exit(f"usage: {program} client PROGRAM.py [ARGUMENT...]")
+        sys.exit(parser.format_usage().strip())
+    if options.response_timeout:
+        _responses.set_default_timeout(options.response_timeout)
     sys.path.insert(0, os.path.dirname(os.path.abspath(sys.argv[0])))
     runpy.run_path(sys.argv[0], run_name="__main__")
 
@@ -55,6 +71,8 @@ def _options(program: str) -> argparse.Namespace:
     options = parser.parse_args()
     if options.role == "executor" and options.client_id is not None:
         parser.error("--client-id is an option of the scheduler")
+    if options.role == "executor" and options.future_lifetime is not None:
+        parser.error("--future-lifetime is an option of the scheduler")
     if options.role == "scheduler" and (options.outside_function or options.outside_prefix):
         parser.error("--outside-function and --outside-prefix are options of the executor")
     return options
@@ -106,16 +124,23 @@ def _parser(program: str) -> argparse.ArgumentParser:
         choices=["call", "client"],
         help="scheduler: what client_id names. A call takes effect once for each id (default: call)",
     )
+    parser.add_argument(
+        "--future-lifetime",
+        metavar="SECONDS",
+        type=lambda text: _seconds(text, _LIFETIME_MAX_S),
+        help="scheduler: how long the value of a future stays, unless the call names an output key "
+        "(default: for ever)",
+    )
     return parser
 
 
-def _seconds(text: str) -> float:
+def _seconds(text: str, most: int = _DEADLINE_MAX_S) -> float:
     try:
-        if 0 < float(text) <= _DEADLINE_MAX_S:
+        if 0 < float(text) <= most:
             return float(text)
     except ValueError:
         pass
-    raise argparse.ArgumentTypeError(f"expected a number of seconds above 0, up to {_DEADLINE_MAX_S}")
+    raise argparse.ArgumentTypeError(f"expected a number of seconds above 0, up to {most}")
 
 
 if __name__ == "__main__":

@@ -68,6 +68,11 @@ class Answers:
             self._cloudburst.messages.GenericResponse.FromString(response).success
         )
 
+    def tell_end(self, plan: Plan, call_id: str) -> None:
+        """Let the next duplicate of a call start."""
+        if plan.fingerprint:
+            self._link.tell_end(plan.transaction_id, call_id)
+
     def tell_replay(self, token: bytes) -> None:
         """Let later calls read the commit of an earlier try."""
         self._link.tell_commit(token)

@@ -7,11 +7,12 @@ import os
 import threading
 import time
 from collections import OrderedDict, deque
-from typing import Any, Callable, Deque, Dict, List, NamedTuple, Tuple
+from typing import Any, Callable, Deque, Dict, List, NamedTuple, Sequence, Tuple
 
 import zmq
 
 from . import _link as link
+from ._duplicates import Duplicates
 from ._presence import Presence
 from ._relay import Relay
 from ._session import UNTOLD, Session
@@ -36,7 +37,7 @@ class Start(NamedTuple):
 class Dispatcher:
     """Cloudburst's main loop calls the public methods."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, deadline_s: float) -> None:
         self._context: Any = zmq.Context.instance()
         self._socket = self._context.socket(zmq.ROUTER)
         # A message to an executor that has ended must fail.
@@ -50,6 +51,7 @@ class Dispatcher:
         self._session = Session()
         self.presence = Presence()
         self._relay = Relay(self._socket, self.presence)
+        self._duplicates = Duplicates(self.presence, deadline_s)
         #: Orders commits and calls.
         self._numbers = itertools.count()
         #: The number and the end of the wait for each commit that is under way, oldest first.
@@ -68,13 +70,31 @@ class Dispatcher:
         Calls start in their order, through one socket. So a call seldom has to wait for a future.
         """
         with self._lock:
-            if pause_s > 0:
-                heapq.heappush(self._paused, (time.monotonic() + pause_s, next(self._numbers), start))
-                self._wake_up()
-            elif self._committing or self._held:
-                self._held.append((next(self._numbers), start))
+            self._start(start, pause_s)
+
+    def start_in_turn(
+        self, start: Start, pause_s: float, ids: Tuple[str, str], locations: Sequence[str]
+    ) -> None:
+        """Like `start`, but after the running call with the same id. ``ids``: transaction and call."""
+        with self._lock:
+            if self._duplicates.admit(self._duplicates.copy(*ids, locations, start)):
+                self._start(start, pause_s)
             else:
-                self._push(start)
+                self._wake_up()
+
+    def has_room_for(self, transaction_id: str) -> bool:
+        """Whether one more call with an id can wait."""
+        with self._lock:
+            return not self._duplicates.is_full(transaction_id)
+
+    def _start(self, start: Start, pause_s: float) -> None:
+        if pause_s > 0:
+            heapq.heappush(self._paused, (time.monotonic() + pause_s, next(self._numbers), start))
+            self._wake_up()
+        elif self._committing or self._held:
+            self._held.append((next(self._numbers), start))
+        else:
+            self._push(start)
 
     def put(self, key: str, value: bytes) -> int:
         """Commit a value through the sidecar of any executor, and return the timestamp."""
@@ -96,7 +116,7 @@ class Dispatcher:
         poller.register(self._wakes, zmq.POLLIN)
         while True:
             is_waiting = self._committing or self._paused or self._relay.has_jobs()
-            ready = dict(poller.poll(_TICK_MS if is_waiting else None))
+            ready = dict(poller.poll(_TICK_MS if is_waiting or self._duplicates.has_waiting() else None))
             try:
                 if self._wakes in ready:
                     os.read(self._wakes, 4096)
@@ -106,6 +126,8 @@ class Dispatcher:
                 _log.exception("cannot handle a message on the port %d", link.PORT)
             with self._lock:
                 self._relay.send_due()
+                for start in self._duplicates.due():
+                    self._start(start, 0.0)
                 for start in self._due():
                     self._push(start)
 
@@ -120,6 +142,8 @@ class Dispatcher:
                 self._session.add(*more)
             elif kind in (link.PRESENT, link.AWAY):
                 self.presence.note(name.decode(), sender if kind == link.PRESENT else None)
+            elif kind == link.ENDED:
+                self._duplicates.ended(name.decode(), more[0].decode())
             elif kind == link.TAKEN:
                 self._relay.taken(name, sender)
             elif kind == link.PUT:

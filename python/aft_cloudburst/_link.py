@@ -21,6 +21,8 @@ COMMITTING = b"committing"
 COMMITTED = b"committed"
 #: To an executor, with the name of one of the two messages above.
 NOTED = b"noted"
+#: To a scheduler, with a transaction id and a call's id: the call is over, so a duplicate may start.
+ENDED = b"ended"
 #: To a scheduler, with ``ip:thread``: the executor has a sidecar, or has none.
 PRESENT, AWAY = b"present", b"away"
 #: To an executor, with the name of a put, and its answer: it lives, and can take the put.
@@ -101,6 +103,10 @@ class Link:
             yield tokens
         finally:
             self._tell(COMMITTED, name, b"".join(tokens))
+
+    def tell_end(self, transaction_id: str, call_id: str) -> None:
+        """Tell the schedulers that a call with a caller's id is over."""
+        self._tell(ENDED, transaction_id.encode(), call_id.encode())
 
     def tell_away(self) -> None:
         """Tell the schedulers that this executor has no sidecar."""

@@ -23,8 +23,7 @@ class Presence:
 
     def note(self, location: str, sender: Optional[bytes]) -> None:
         """Take note of a report. ``sender`` is ``None`` if the executor has no sidecar."""
-        ip, _, thread = location.rpartition(":")
-        executor, now = (ip, int(thread)), time.monotonic()
+        executor, now = _executor_at(location), time.monotonic()
         with self._lock:
             if sender is None:
                 self._present.pop(executor, None)
@@ -43,9 +42,20 @@ class Presence:
         with self._lock:
             return {executor: time.monotonic() - since for executor, since in self._away.items()}
 
+    def socket_of(self, location: str) -> Optional[bytes]:
+        """Give the socket of an executor that has just reported a sidecar."""
+        with self._lock:
+            at, sender = self._present.get(_executor_at(location), (0.0, None))
+        return sender if at >= time.monotonic() - _SILENT_S else None
+
     def present(self) -> List[Tuple[Executor, bytes]]:
         """List the executors that have just reported a sidecar, with their sockets, latest first."""
         since = time.monotonic() - _SILENT_S
         with self._lock:
             reports = sorted(self._present.items(), key=lambda report: report[1], reverse=True)
         return [(executor, sender) for executor, (at, sender) in reports if at >= since]
+
+
+def _executor_at(location: str) -> Executor:
+    ip, _, thread = location.rpartition(":")
+    return ip, int(thread)

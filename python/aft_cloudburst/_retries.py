@@ -20,8 +20,9 @@ _random = random.SystemRandom()
 def pause_s(failures: int, last_try_s: float = 0.0) -> float:
     """Give a random pause whose ceiling doubles with each failure.
 
-    Two calls with one id fence each other's attempts. One call succeeds only if the other call waits for
-    as long as a try takes. So from the second failure on, a pause can be twice as long as the last try.
+    Two calls with one id from two schedulers fence each other's attempts. One call succeeds only if the
+    other call waits for as long as a try takes. So from the second failure on, a pause can be twice as
+    long as the last try.
     """
     ceiling_s = min(_FIRST_PAUSE_S * (1 << min(failures, _DOUBLINGS_MAX)), _PAUSE_MAX_S)
     yielding_s = _random.uniform(0, 2 * last_try_s) if failures > 1 else 0.0

@@ -6,6 +6,7 @@ import uuid
 from argparse import Namespace
 from typing import Any, Dict, List, NamedTuple, Optional, Tuple
 
+from . import _futures
 from ._client import PUT_OBJECT, STORED_AT
 from ._dispatcher import Dispatcher, Start
 from ._errors import Refused
@@ -22,8 +23,8 @@ def serve(cloudburst: Cloudburst, _store: Store, conf: Any, options: Namespace) 
     """Run Cloudburst's scheduler."""
     repair_policy()
     server, own = cloudburst.server, conf["scheduler"]
-    dispatcher = Dispatcher(cloudburst.utils.BIND_ADDR_TEMPLATE % PORT)
-    calls = _Calls(cloudburst, dispatcher, conf["ip"], ids_name_calls=options.client_id != "client")
+    dispatcher = Dispatcher(cloudburst.utils.BIND_ADDR_TEMPLATE % PORT, options.deadline)
+    calls = _Calls(cloudburst, dispatcher, conf["ip"], options)
     server.call_dag, server.call_function = calls.call_dag, calls.call_function
     policy = server.DefaultCloudburstSchedulerPolicy
     server.DefaultCloudburstSchedulerPolicy = lambda *given, **named: avoiding(
@@ -48,6 +49,7 @@ class _Outbox:
     def __init__(self, pushers: Any) -> None:
         self._pushers = pushers
         self._endpoint = ""
+        self.first = b""
         self.last: Optional[Tuple[str, bytes]] = None
 
     def get(self, endpoint: str) -> "_Outbox":
@@ -57,6 +59,7 @@ class _Outbox:
     def send(self, message: bytes) -> None:
         if self.last is not None:
             self._pushers.get(self.last[0]).send(self.last[1])
+        self.first = self.first or message
         self.last = self._endpoint, message
 
 
@@ -64,13 +67,14 @@ class _Calls:
     """Wraps Cloudburst's two functions that place calls."""
 
     def __init__(
-        self, cloudburst: Cloudburst, dispatcher: Dispatcher, ip: str, ids_name_calls: bool
+        self, cloudburst: Cloudburst, dispatcher: Dispatcher, ip: str, options: Namespace
     ) -> None:
         self._messages = cloudburst.messages
         self._call_dag, self._call_function = cloudburst.server.call_dag, cloudburst.server.call_function
         self._dispatcher = dispatcher
         self._ip = ip
-        self._ids_name_calls = ids_name_calls
+        self._ids_name_calls = options.client_id != "client"
+        self._future_lifetime_s: Optional[float] = options.future_lifetime
         self._shapes: Dict[str, _Shape] = {}
 
     def call_function(self, socket: Any, pushers: Any, policy: Any) -> None:
@@ -79,6 +83,9 @@ class _Calls:
         if call.name == PUT_OBJECT:
             socket.send(self._put_object(call).SerializeToString())
             return
+        if self._future_lifetime_s and not call.response_key:
+            named = self._messages.FunctionCall(response_key=_futures.new_key(self._future_lifetime_s))
+            request += named.SerializeToString()
         plan, outbox = Note.of(request).plan._replace(scheduler=self._ip), _Outbox(pushers)
         responses: List[bytes] = []
         self._call_function(
@@ -102,7 +109,9 @@ class _Calls:
         plan = Plan.decode(call.client_id)
         if plan is None:
             plan = self._first_plan(call, shape.plan)
-            request_id = request_id or str(uuid.uuid4())
+            request_id = request_id or self._new_call_id(call)
+            if plan.fingerprint and not self._dispatcher.has_room_for(plan.transaction_id):
+                return self._messages.GenericResponse(error=self._messages.EXECUTION_ERROR)
         else:
             # Executors match triggers by the schedule id, so each try needs its own.
             request_id = f"{plan.call_id}#{plan.failures}"
@@ -117,11 +126,26 @@ class _Calls:
         if outbox.last is not None:
             endpoint, trigger = outbox.last
             start = Start(endpoint, lambda after: trigger + self._first_handover(after))
-            self._dispatcher.start(start, plan.pause_s)
+            self._start(start, plan, plan.call_id or request_id, outbox.first)
         if call.response_address:
             # A direct response names its call by this id. An output key may serve many calls.
             response.response_id = request_id
         return response
+
+    def _new_call_id(self, call: Any) -> str:
+        """Without an output key, the id of a call is the key of its future."""
+        if self._future_lifetime_s and not call.response_address:
+            return _futures.new_key(self._future_lifetime_s)
+        return str(uuid.uuid4())
+
+    def _start(self, start: Start, plan: Plan, call_id: str, schedule: bytes) -> None:
+        if plan.fingerprint:
+            locations = list(self._messages.DagSchedule.FromString(schedule).locations.values())
+            self._dispatcher.start_in_turn(
+                start, plan.pause_s, (plan.transaction_id, call_id), locations
+            )
+        else:
+            self._dispatcher.start(start, plan.pause_s)
 
     def _first_handover(self, after: List[str]) -> bytes:
         trigger = self._messages.DagTrigger()

@@ -6,6 +6,7 @@ from typing import Any, Callable, List, Sequence
 from . import _messages as wire
 from ._connection import Connection
 from ._errors import OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
+from ._futures import add_change
 from ._session import UNTOLD, decode
 
 _PUT, _TRANSACT = 3, 8
@@ -63,7 +64,7 @@ class Sidecar:
     def put(self, key: str, value: bytes) -> Any:
         """Write a key in a transaction of its own. Returns the response."""
         request = wire.TransactRequest()
-        request.steps.add().put.changes.add(key=key, value=value)
+        add_change(request.steps.add().put.changes, key, value)
         return self.ask(request, OUTCOME_S)
 
     def merge(self, key: str, lattice_type: int, payload: bytes) -> None:

@@ -66,12 +66,14 @@ class Sink:
             # The reads were atomic when they were made, so the caller need not wait.
             self._send(step, result)
             transaction.end("commit")
+        self._answers.tell_end(step.plan, step.call_id)
 
     def conclude(self, step: Step, handover: Handover) -> None:
         """End a try that has not committed."""
         try:
             if handover.state == COMMITTED:
                 self._replay(step, handover)
+                self._answers.tell_end(step.plan, step.call_id)
             elif handover.state == RETRY:
                 self._retry(step, str(handover.text))
             else:
@@ -148,6 +150,7 @@ class Sink:
 
     def _fail(self, step: Step, why: str) -> None:
         _log.error("the DAG %s has failed: %s", step.schedule.dag.name, why)
+        self._answers.tell_end(step.plan, step.call_id)
         result = self._answers.error(step.plan, why)
         if step.schedule.response_address:
             step.respond(result)

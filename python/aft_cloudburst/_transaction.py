@@ -10,6 +10,7 @@ from typing import Any, Dict, List, Optional, Sequence
 
 from . import _messages as wire
 from ._errors import AlreadyCommitted, OtherLattice, OutcomeUnknown, Refused, SidecarAway, TemporaryError
+from ._futures import add_change
 from ._plan import RUNNING, Handover, Plan
 from ._session import UNTOLD, Session, decode
 from ._sidecar import OUTCOME_S, Sidecar, add_get, request_after
@@ -198,7 +199,7 @@ class Transaction:
         if self._waiting:
             changes = request.steps.add().put.changes
             for key, value in self._waiting.items():
-                changes.add(key=key, value=value)
+                add_change(changes, key, value)
 
     def _request(self) -> Any:
         if self.is_here:

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import aft
 import pytest
 import zmq
 
@@ -13,6 +14,7 @@ from cloudburst_cluster import (
     FILES,
     OLD_PYTHON,
     PATIENCE_S,
+    ROOT,
     Installation,
     Reference,
     checkout,
@@ -68,6 +70,25 @@ def test_a_missing_cloudburst_is_named(place: Path) -> None:
 @pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
 def test_the_command_gets_to_the_configuration_under_the_old_python(place: Path) -> None:
     assert "cloudburst-config.yml" in refusal(Installation(python=OLD_PYTHON or ""), place)
+
+
+@pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
+def test_pip_installs_the_adapter_into_the_old_python(place: Path) -> None:
+    source, target = shutil.copytree(ROOT / "python/aft_cloudburst", place / "source"), place / "target"
+    python = OLD_PYTHON or ""
+    install = [
+        "install",
+        "--no-index",
+        "--no-deps",
+        "--no-cache-dir",
+        "--target",
+        str(target),
+        str(source),
+    ]
+    subprocess.run([python, "-m", "pip", *install], check=True, timeout=PATIENCE_S)
+    command = [python, "-m", "aft_cloudburst", "--help"]
+    assert "--future-lifetime" in subprocess.check_output(command, cwd=target, env={}, text=True)
+    assert list(target.glob(f"aft_cloudburst-{aft.__version__}*"))
 
 
 def test_the_caller_learns_what_was_not_there_in_time(prefix: str) -> None:

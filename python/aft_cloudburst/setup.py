@@ -1,0 +1,16 @@
+"""Installs this folder alone, for the Python 3.6 of Cloudburst's images. `aft-sidecar` includes it."""
+
+if __name__ == "__main__":
+    from importlib import import_module
+
+    import_module("setuptools").setup(
+        name="aft-cloudburst",
+        version="0.5.0",
+        description="Runs Cloudburst's executors and schedulers on the aft sidecar",
+        license="Apache-2.0",
+        python_requires=">=3.6",
+        packages=["aft_cloudburst"],
+        package_dir={"aft_cloudburst": "."},
+        package_data={"aft_cloudburst": ["py.typed"]},
+        install_requires=["protobuf>=3.6.1", "pyzmq>=17.1.2"],
+    )
