@@ -116,8 +116,6 @@ class Transaction(Generic[V]):
             return (self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
         request = attempt.plain_read(checked_key(key))
-        if attempt.turns is not None:
-            attempt.turns.note_reads((key,))
         if request is None:
             value: V | None = (self._read((key,)))[key]
         else:
@@ -131,8 +129,6 @@ class Transaction(Generic[V]):
     def get_many(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, V | None]:
         """Read several keys in one round trip. ``fresh`` is that of `get`."""
         attempt, distinct = self._attempt, distinct_keys(keys)
-        if attempt.turns is not None:
-            attempt.turns.note_reads(distinct)
         if fresh and checked_fresh(fresh):
             self._driver.drive(attempt.require("fresh"))
             return self._driver.drive(attempt.get(distinct, self._codec, fresh))

@@ -158,3 +158,117 @@ def test_nested_runs_that_overlap_commit_no_lost_update(world, patience):
         return await client.run(both)
 
     assert (world.awaited(use).attempts, world.client.get("n")) == (2, b"2")
+
+
+def interleave(world, steps, isolation="serializable"):
+    """Take steps in this order, each in the nested call of its name. Gives whether they committed."""
+
+    async def use(client):
+        taken = 0
+
+        async def call(name):
+            async def work(txn):
+                nonlocal taken
+                for number, (owner, step) in enumerate(steps):
+                    while owner == name and taken < number:  # noqa: ASYNC110
+                        await asyncio.sleep(0)
+                    if owner == name:
+                        await step(txn)
+                        taken += 1
+
+            await client.run(work)
+
+        try:
+            async with client.transaction(isolation=isolation):
+                await asyncio.gather(*map(call, dict(steps)))
+        except aft.TransactionAborted as error:
+            return "two nested calls" not in str(error)
+        return True
+
+    return world.awaited(use)
+
+
+def get(key):
+    return lambda txn: txn.get(key)
+
+
+def put(key):
+    return lambda txn: txn.put(key, b"1")
+
+
+def add(key):
+    return lambda txn: txn.increment(key)
+
+
+def scan(prefix):
+    async def step(txn):
+        return [key async for key in txn.scan(prefix)]
+
+    return step
+
+
+NOT_SERIALIZABLE = {
+    "write skew": [("a", get("y")), ("b", get("x")), ("a", put("x")), ("b", put("y"))],
+    "skew after an end": [("a", get("y")), ("b", get("x")), ("b", put("y")), ("a", put("x"))],
+    "phantoms": [("a", scan("k/")), ("b", scan("k/")), ("a", put("k/a")), ("b", put("k/b"))],
+    "half a call is read": [("a", put("x")), ("b", get("x")), ("b", get("y")), ("a", put("y"))],
+    "half a call is listed": [("a", put("k/1")), ("b", scan("k/")), ("a", put("k/2"))],
+    "mixed writes": [("a", put("x")), ("b", put("x")), ("b", put("y")), ("a", put("y"))],
+    "lifetimes": [("a", lambda txn: txn.ttl("y")), ("b", put("y")), ("b", get("x")), ("a", add("x"))],
+    "three calls": [
+        *[("a", get("x")), ("b", get("y")), ("c", get("z"))],
+        *[("a", put("y")), ("b", put("z")), ("c", put("x"))],
+    ],
+}
+
+
+@pytest.mark.parametrize("isolation", ["read-atomic", "serializable"])
+@pytest.mark.parametrize("name", NOT_SERIALIZABLE)
+def test_nested_runs_that_no_order_explains_commit_nothing(world, patience, name, isolation):
+    patience(0.0)
+    assert not interleave(world, NOT_SERIALIZABLE[name], isolation)
+    assert list(world.client.scan()) == []
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [("a", get("x")), ("b", put("x")), ("a", put("y"))],
+        [("a", get("x")), ("b", get("x")), ("a", put("y")), ("b", put("z"))],
+        [("a", put("x")), ("b", get("x")), ("a", put("y")), ("b", get("y"))],
+        [("a", scan("a/")), ("b", scan("b/")), ("a", put("a/1")), ("b", put("b/1"))],
+    ],
+)
+def test_nested_runs_that_overlap_commit_if_an_order_explains_them(world, patience, steps):
+    patience(0.0)
+    assert interleave(world, steps)
+
+
+def test_only_serializable_nested_runs_keep_their_increments_in_one_order(world, patience):
+    patience(0.0)
+    steps = [("a", add("x")), ("b", add("x")), ("b", add("y")), ("a", add("y"))]
+    assert not interleave(world, steps)
+    assert interleave(world, steps, "update-atomic")
+    assert world.client.get_many(["x", "y"]) == {"x": b"2", "y": b"2"}
+
+
+def test_a_run_whose_nested_runs_have_a_write_skew_runs_them_in_turn(world, patience):
+    patience(0.0)
+
+    async def use(client):
+        async def leave(doctor):
+            async def work(txn):
+                both = await txn.get_many(["alice", "bob"])
+                await asyncio.sleep(0.05)
+                if b"off" not in both.values():
+                    await txn.put(doctor, b"off")
+
+            await client.run(work)
+
+        async def both_leave(_):
+            await asyncio.gather(leave("alice"), leave("bob"))
+
+        await client.run(both_leave, isolation="serializable")
+
+    world.awaited(use)
+    assert world.client.get_many(["alice", "bob"]) == {"alice": b"off", "bob": None}

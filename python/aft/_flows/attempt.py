@@ -208,7 +208,7 @@ class Attempt(Operations):
         self._doubtful_calls[this] = None
         nested_calls.set((*outer_calls, this))
         try:
-            yield from this.wait(self.patience_s)
+            yield from turns.wait(this, self.patience_s)
             writes_before = self._writes
             if commits := commits_of(after):
                 yield from self._send([Request(after=commits).SerializeToString()])
@@ -607,8 +607,8 @@ class Attempt(Operations):
         for error in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
             if isinstance(error, AlreadyCommitted) and error.id == self.id:
                 raise error
-        if self.lost_update is not None:
-            raise self.lost_update
+        if self.interleaving is not None:
+            raise self.interleaving
         for error in self._doubtful_writes.values():
             why = error.message if isinstance(error, AftError) else error and quoted(error)
             why = why or "the write has not ended"

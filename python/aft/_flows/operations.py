@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from aft._flows.precedence import Use
 from aft._flows.retries import ask, require
 from aft._flows.sender import Sender
 from aft._protocol.arguments import (
@@ -55,6 +56,7 @@ class Operations(Sender):
         self._check_running()
         if fresh and self._has_missing:
             self._forget_missing()
+        self.note_nested(keys, Use.READ)
         is_written = not self.written.keys().isdisjoint(keys)
         found = self._known(keys) if self._read else {}
         if len(found) < len(keys):
@@ -63,6 +65,8 @@ class Operations(Sender):
             found |= self._values_in(
                 (yield from self._send([step], is_written, FRESH if fresh else b""))
             )
+            # The reply may show what another call has written meanwhile.
+            self.note_nested(keys, Use.READ)
         return decoded_values({key: found[key] for key in keys}, codec)
 
     def require(self, feature: str) -> Flow[None]:
@@ -71,7 +75,9 @@ class Operations(Sender):
 
     def ttl(self, key: str) -> Flow[float | None]:
         """Read the rest of a key's lifetime."""
-        result = yield from self.step(v1.Step(get=v1.Get(keys=[checked_key(key)])))
+        self.note_nested((checked_key(key),), Use.READ)
+        result = yield from self.step(v1.Step(get=v1.Get(keys=[key])))
+        self.note_nested((key,), Use.READ)
         return ttl_of(result.entries[0], self.settings.wall_clock())
 
     def step(self, step: v1.Step, fresh: bool = False) -> Flow[v1.StepResult]:
@@ -87,7 +93,7 @@ class Operations(Sender):
             if size >= CHECKED_BYTES_MIN:
                 yield from check_sizes(self._sidecar, given, size, self.settings.deadline_s)
             self._note_overlap(given)
-            self._note_nested_writes(given)
+            self.note_nested(given, Use.WRITE)
             # The caller may change its own buffers afterwards.
             values = {key: bytes(value) for key, value in given.items()}
             waiting = list(values.items())
@@ -156,9 +162,6 @@ class Operations(Sender):
     def undisturbed(self, key: str, is_prefix: bool = False) -> Iterator[None]:
         """Let no write of another thread come between a read and a write. The caller has the turn."""
         self._note_overlap((key,))
-        if self.turns is not None and not is_prefix:
-            # The write rests on the read that follows, and not on an earlier one.
-            self.turns.note_reads((key,))
         outer, self._changing = self._changing, (key, threading.get_ident(), is_prefix)
         try:
             yield
@@ -187,7 +190,8 @@ class Operations(Sender):
             if self._buffer and key in self.written:
                 # In one request with the write, a value that is no number would end the attempt.
                 yield from self._send([], with_buffer=True)
-            self._note_nested_writes((key,))
+            # Additions give the same value in any order. Only a serializable call may rely on its sum.
+            self.note_nested((key,), Use.WRITE if self._isolation is Level.SERIALIZABLE else Use.ADD)
             result = yield from self._write([step], 1, len(key) * 4 + WRITE_BYTES)
             self.written[key] = False
         return int(result.total)

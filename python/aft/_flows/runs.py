@@ -136,7 +136,7 @@ class Run:
         self._is_fresh = settings.is_fresh(options.fresh)
         #: The error of the function's last run, if the sidecar has not confirmed it.
         self._unconfirmed: BaseException | None = None
-        #: Whether nested calls have overlapped and lost an update. They then wait for their turns.
+        #: Whether nested calls have overlapped, and no order fitted. They then wait for their turns.
         self._is_patient = False
         #: The last attempt that has begun, and its error.
         self._last: tuple[Attempt, BaseException] | None = None
@@ -248,7 +248,7 @@ class Run:
             ):
                 return (yield from self._replay(one, attempt.replay, self._failures + has_run))
         self._failures += 1
-        self._is_patient = self._is_patient or attempt.lost_update is not None
+        self._is_patient = self._is_patient or attempt.interleaving is not None
         attempt.give_up()
         if attempt.name:
             self._last = None if is_aborted else (attempt, error)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from aft._flows import autocommit, retries
 from aft._flows.attempt import Attempt
+from aft._flows.precedence import Use
 from aft._flows.settings import Settings, checked_fresh
 from aft._protocol.arguments import checked_key, checked_prefix
 from aft._protocol.flow import Flow, Request
@@ -66,9 +67,10 @@ class Scanner:
                 yield from source.require("ranges")
             if self._fresh:
                 yield from source.require("fresh")
+            self._note_listing(source)
             page = yield from source.step(step, bool(self._fresh))
-            if source.turns is not None and self._scan.values:
-                source.turns.note_reads(entry.key for entry in page.entries)
+            # The page may show what another call has written meanwhile.
+            self._note_listing(source)
         if self._scan.reverse:
             self._scan.end_before = page.next
         else:
@@ -79,6 +81,17 @@ class Scanner:
         if not self._scan.values:
             return [entry.key for entry in page.entries]
         return [(entry.key, decoded(self._codec, entry.key, entry.value)) for entry in page.entries]
+
+    def _note_listing(self, attempt: Attempt) -> None:
+        """Note that a nested call reads the rest of the range."""
+        if attempt.turns is None:
+            return
+        prefix, after, before = self._scan.prefix, self._scan.start_after, self._scan.end_before
+
+        def has_key(key: str) -> bool:
+            return key.startswith(prefix) and key > after and (not before or key < before)
+
+        attempt.note_nested(attempt.turns.note_listing(has_key), Use.READ)
 
 
 def _checked_bound(bound: str | None, name: str, prefix: str) -> str:

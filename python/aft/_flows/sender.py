@@ -17,6 +17,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from aft._flows import outcomes, retries
+from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
 from aft._flows.turns import Turns
 from aft._process import NOTED_PID, pid
@@ -132,7 +133,7 @@ class Sender:
     """The key of the read-modify-write in progress, its thread, and whether the key is a prefix."""
     turns: Turns | None = None
     """The nested calls. Most attempts have none."""
-    lost_update: TransactionAborted | None = None
+    interleaving: TransactionAborted | None = None
     """Why the attempt cannot commit, if nested calls have overlapped."""
 
     def __init__(self, settings: Settings, sidecar: Sidecar, isolation: Level) -> None:
@@ -220,6 +221,7 @@ class Sender:
             not self.name
             or key in self.written
             or key in self._read
+            or self.turns is not None
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
         ):
@@ -243,6 +245,7 @@ class Sender:
         """
         if (
             self._read
+            or self.turns is not None
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
@@ -336,7 +339,7 @@ class Sender:
         if self.phase is not RUNNING or self._pid != NOTED_PID[0]:
             self._check_running()
         if self.turns is not None:
-            self._note_nested_writes((key,))
+            self.note_nested((key,), Use.WRITE)
         self._writes += 1
         self._written_bytes += size
         self._buffered_bytes += size
@@ -361,15 +364,18 @@ class Sender:
                 self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
                 return
 
-    def _note_nested_writes(self, keys: Collection[str]) -> None:
-        """Keep the attempt from committing if a nested call overwrites what it has not seen."""
-        if self.turns is None:
+    def note_nested(self, keys: Collection[str], kind: Use) -> None:
+        """Keep the attempt from committing if no order of its nested calls explains this use of keys."""
+        if self.turns is None or self.interleaving is not None:
             return
-        for key in filter(self.turns.note_write, keys):
-            why = f"two nested calls have changed the key {quoted(key)} of one transaction at once"
+        if (key := self.turns.note_uses(keys, kind)) is not None:
+            why = (
+                "two nested calls of one transaction have overlapped, and each depends on the other "
+                f"(at the key {quoted(key)})"
+            )
             # With the id, the error would say that the sidecar has ended the attempt.
-            self.lost_update = TransactionAborted(why)
-            self._doubtful_writes[self.turns] = self.lost_update
+            self.interleaving = TransactionAborted(why)
+            self._doubtful_writes[self.turns] = self.interleaving
 
     def buffers_all(self, writes: Mapping[str, Any], codec: Codec[Any]) -> bool:
         """Do what `buffers` does with a few writes. Otherwise the caller gives all of them to `put`."""

@@ -117,8 +117,6 @@ class AsyncTransaction(Generic[V]):
             return (await self.get_many([key], fresh=fresh))[key]
         attempt = self._attempt
         request = attempt.plain_read(checked_key(key))
-        if attempt.turns is not None:
-            attempt.turns.note_reads((key,))
         if request is None:
             value: V | None = (await self._read((key,)))[key]
         else:
@@ -130,8 +128,6 @@ class AsyncTransaction(Generic[V]):
     async def get_many(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, V | None]:
         """Read several keys in one round trip. ``fresh`` is that of `get`."""
         attempt, distinct = self._attempt, distinct_keys(keys)
-        if attempt.turns is not None:
-            attempt.turns.note_reads(distinct)
         if fresh and checked_fresh(fresh):
             await self._driver.drive(attempt.require("fresh"))
             return await self._driver.drive(attempt.get(distinct, self._codec, fresh))
