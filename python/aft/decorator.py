@@ -119,7 +119,9 @@ class Transactional(Decorated, Generic[P, T]):
         if id is not None:
             setattr(call, calls.RETURNS, functools.partial(typed.annotation_of, self._function))
         return self._chosen_client().run(
-            renewing(call, args, kwargs), id=id, **options.of_run(id is not None, args, kwargs)
+            renewing(call, args, kwargs, self._function),
+            id=id,
+            **options.of_run(id is not None, args, kwargs),
         )
 
     def _call(self, txn: Transaction[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:

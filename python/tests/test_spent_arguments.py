@@ -11,6 +11,7 @@ import functools
 import io
 import itertools
 import os
+import sqlite3
 import tempfile
 import types
 from unittest import mock
@@ -200,3 +201,93 @@ def test_what_a_run_has_not_used_up_is_no_obstacle():
         fake.fail_next("get", Fault.ABORT)
         with open(os.devnull, "w") as log:
             assert work(rows, itertools.count(), log, mock.MagicMock()) == ["1", "2"]
+
+
+class Importer:
+    def __init__(self, file):
+        self.file = file
+
+    def __call__(self, txn):
+        txn.put("body", self.file.read())
+
+    store = __call__
+
+
+def through_helper(file):
+    def body():
+        return file.read()
+
+    return lambda txn: txn.put("body", body())
+
+
+def in_holder(file):
+    event = {"files": [types.SimpleNamespace(stream=file) for _ in range(20)]}
+    return lambda txn: txn.put("body", event["files"][-1].stream.read())
+
+
+def by_method(file):
+    read = file.read
+    return lambda txn: txn.put("body", read())
+
+
+@pytest.mark.parametrize(
+    "function_with",
+    [
+        lambda file: lambda txn: txn.put("body", file.read()),
+        lambda file: lambda txn, body=file: txn.put("body", body.read()),
+        lambda file: eval("lambda txn: txn.put('body', file.read())", {"file": file}),
+        lambda file: Importer(file).store,
+        Importer,
+        through_helper,
+        in_holder,
+        by_method,
+    ],
+)
+def test_a_stream_in_a_variable_is_rewound(fake, function_with):
+    assert fake.client().run(function_with(io.BytesIO(b"lamp"))).attempts == 2
+    assert fake.values == {"body": b"lamp"}
+
+
+def test_a_stream_in_the_closure_of_a_decorated_coroutine_function_is_rewound(fake):
+    upload = Upload(io.BytesIO(b"lamp"))
+
+    @aft.transactional
+    async def store(txn):
+        await txn.put("body", await upload.read())
+
+    asyncio.run(store())
+    assert fake.values == {"body": b"lamp"}
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: csv.DictReader(["row", "1", "2"]),
+        lambda: (row for row in "12"),
+        lambda: iter("12"),
+        lambda: sqlite3.connect(":memory:").execute("VALUES (1), (2)"),
+    ],
+)
+def test_a_spent_iterator_in_a_closure_raises_and_commits_nothing(fake, make):
+    rows = make()
+    with pytest.raises(aft.InvalidRequest, match="has used up a variable"):
+        fake.client().run(lambda txn: txn.put("rows", b"%d" % len(list(rows))), id="file")
+    assert fake.values == {}
+
+
+def test_a_counter_and_a_list_of_actions_go_on_in_the_next_run(fake):
+    calls = []
+    numbers, actions = iter(range(9)), iter([calls.append, calls.append])
+    fake.client().run(lambda txn: (next(actions)(next(numbers)), txn.put("key", b"")))
+    assert calls == [0, 1]
+
+
+def test_logs_counters_and_reused_cursors_in_a_closure_are_left_alone(fake):
+    log, numbers, cursor = io.StringIO(), itertools.count(), sqlite3.connect(":memory:").cursor()
+
+    def work(txn):
+        log.write(f"{next(numbers)}")
+        txn.put("rows", b"%d" % len(list(cursor.execute("VALUES (1), (2)"))))
+
+    fake.client().run(work)
+    assert (log.getvalue(), fake.values) == ("01", {"rows": b"2"})

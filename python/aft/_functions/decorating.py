@@ -141,9 +141,9 @@ def transactional(
     ``once`` raises ``IdReused`` if its id has taken effect with another ``name``. The default is the
     module and the qualified name of the function, so give the earlier name after a rename.
 
-    The return annotation takes the place of ``returns``. Before a retry, a stream among the arguments is
-    rewound. If the first run has used an iterator, or a stream that cannot seek, the call raises
-    ``InvalidRequest``, and its id stays open.
+    The return annotation takes the place of ``returns``. Before a retry, a stream among the arguments or
+    variables is rewound. If the first run has used an iterator, or a stream that cannot seek, the call
+    raises ``InvalidRequest``, and its id stays open.
 
     ``fingerprint`` and ``keys`` are functions of the arguments that callers pass. Their values and the
     other options are those of `Client.run`.

@@ -1,4 +1,4 @@
-"""The arguments that one run of a function uses up: iterators and streams.
+"""What one run of a function uses up: the iterators and streams in its arguments and variables.
 
 A second run would find them empty, and commit that under the id of the whole work.
 """
@@ -17,6 +17,7 @@ import types
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
+from aft._functions.variables import variables_of
 from aft.errors import InvalidRequest
 
 T = TypeVar("T")
@@ -27,22 +28,34 @@ DEPTH_MAX = 8
 _VIEWS: tuple[type, ...] = (type({}.values()), type({}.items()))
 _COLLECTIONS = (list, tuple, set, frozenset, collections.deque, *_VIEWS)
 _PLAIN = frozenset((type(None), bool, int, float, str, bytes))
+_SEQUENCE_ITERATORS: tuple[type, ...] = (type(iter([])), type(iter(())))
+_RANGE_ITERATOR = type(iter(range(0)))
 _ENDLESS = (itertools.count, itertools.cycle, itertools.repeat)
 
 
 def renewing(
-    call: Callable[[Any], T], args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    call: Callable[[Any], T], args: tuple[Any, ...], kwargs: Mapping[str, Any], function: object = None
 ) -> Callable[[Any], T]:
-    """Wrap a function of the transaction, so that each run finds the arguments as the first one did."""
-    sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, {}))
+    """Wrap a function of the transaction, so that each run finds its input as the first one did.
+
+    The input is in the arguments, and in the variables that the user's ``function`` names.
+    """
+    seen: dict[int, Any] = {}
+    sources = list(_sources_in((*args, *kwargs.values()), DEPTH_MAX, seen)) if args or kwargs else []
+    arguments = len(sources)
+    for value in variables_of(function):
+        source = _source_of(value)
+        if source is None or id(value) in seen or _is_appended_to(source) or _is_script(source):
+            continue
+        sources.append(source)
     if not sources:
         return call
     marks: list[_Mark] = []
 
     @functools.wraps(call)
     def renewed(txn: Any) -> T:
-        for mark in marks:
-            mark.restore()
+        for number, mark in enumerate(marks):
+            mark.restore("an argument" if number < arguments else "a variable")
         marks[:] = marks or map(_Mark, sources)
         return call(txn)
 
@@ -50,10 +63,10 @@ def renewing(
 
 
 def renewing_partial(call: Callable[[Any], T], function: object) -> Callable[[Any], T]:
-    """Do what `renewing` does for the arguments of ``function``, if that is a partial."""
+    """Do what `renewing` does for a function that gets no arguments, but may be a partial."""
     if isinstance(function, functools.partial):
-        return renewing(call, function.args, function.keywords)
-    return call
+        return renewing(call, function.args, function.keywords, function.func)
+    return renewing(call, (), {}, function)
 
 
 def _sources_in(values: Collection[Any], depth: int, seen: dict[int, Any]) -> Iterator[Any]:
@@ -119,6 +132,28 @@ def _is_output(stream: object) -> bool:
     return isinstance(stream, io.IOBase) and (stream.closed or not stream.readable())
 
 
+def _is_appended_to(source: Any) -> bool:
+    """Whether a writable stream stands at its end, as a log does. A run can read nothing there."""
+    with contextlib.suppress(AttributeError, OSError, ValueError):
+        if isinstance(source, io.IOBase) and source.writable():
+            position = source.tell()
+            is_at_end = source.seek(0, io.SEEK_END) == position
+            if not is_at_end:
+                source.seek(position)
+            return is_at_end
+    return False
+
+
+def _is_script(source: Any) -> bool:
+    """Whether an iterator gives new numbers, functions or errors, and no input. The next run goes on."""
+    if type(source) is _RANGE_ITERATOR:
+        return True
+    if type(source) not in _SEQUENCE_ITERATORS:
+        return False
+    items = source.__reduce__()[1][0]
+    return all(callable(item) or isinstance(item, BaseException) for item in items)
+
+
 class _Mark:
     """Where a stream or an iterator stood before the first run."""
 
@@ -126,8 +161,8 @@ class _Mark:
         self._source = source
         self._position = _position_of(source)
 
-    def restore(self) -> None:
-        """Rewind the source, or raise unless it is untouched."""
+    def restore(self, role: str) -> None:
+        """Rewind the source, or raise unless it is untouched. ``role`` is for the error."""
         source, position = self._source, self._position
         if position is not None:
             with contextlib.suppress(AttributeError, OSError, ValueError):
@@ -135,7 +170,7 @@ class _Mark:
             if _position_of(source) == position:
                 return
         raise InvalidRequest(
-            f"the function has to run again, and its first run has used up an argument of the type "
+            f"the function has to run again, and its first run has used up {role} of the type "
             f"{type(source).__name__!r}. Give a list, bytes, or a file that can seek"
         )
 

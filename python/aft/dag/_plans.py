@@ -358,7 +358,7 @@ def run(
     chosen = client or default_client()
     platform, session = _platform_of(on, chosen), as_tuple(after)
     run_plan: Callable[[Schedule], Uncommitted[Any]] = renewing(
-        lambda schedule: schedule.run(lambda: plan(*args)), args, {}
+        lambda schedule: schedule.run(lambda: plan(*args)), args, {}, plan
     )
     first_step = calls.given(fresh=fresh, remember=remember)
 
