@@ -23,7 +23,6 @@ from aft._protocol.arguments import (
 )
 from aft._protocol.encoding import Encoded
 from aft._protocol.flow import Answer, Flow, known
-from aft._protocol.usual_replies import names_or_reply, token_or_reply
 from aft._transport.driver import Driver
 from aft.codecs import V
 from aft.errors import LockLost, OutcomeUnknown, WrongType, quoted
@@ -354,13 +353,10 @@ class Runner(Generic[V]):
             if (commit := attempt.plain_end(value)) is None:
                 return attempt.run(known(value), until), began
             until = max(until, settings.clock() + settings.commit_deadline_s)
-            answer = self._answer(commit, outcome_wait_s(settings, until), token_or_reply)
-            if isinstance(answer, bytes):
-                attempt.note_token(answer, self._driver.transport.is_local)
-            elif isinstance(answer, BaseException) or not attempt.note_commit(answer):
+            answer = self._answer(commit, outcome_wait_s(settings, until))
+            if isinstance(answer, BaseException) or not attempt.note_commit(answer):
                 return attempt.end_after(value, commit, answer, until), began
-            else:
-                attempt.check_is_stored(value, answer)
+            attempt.check_is_stored(value, answer)
             return runs.result_of(attempt, value, 1)
         except BaseException as error:
             return attempt.run(known(None, error), until), began
@@ -369,7 +365,7 @@ class Runner(Generic[V]):
         """Send the beginning. Gives the rest of it, unless it is a plain success."""
         request, within_s = attempt.plain_beginning(DUPLICATE_WAIT_S), self._settings.deadline_s
         try:
-            answer = self._answer(request, within_s + DUPLICATE_WAIT_S, names_or_reply)
+            answer = self._answer(request, within_s + DUPLICATE_WAIT_S)
             return attempt.note_beginning(request, answer, DUPLICATE_WAIT_S)
         except BaseException as error:
             return known(None, error)
@@ -389,8 +385,8 @@ class Runner(Generic[V]):
             driver.drive(attempt.let_tasks_begin())
         return value
 
-    def _answer(self, request: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Answer:
+    def _answer(self, request: Encoded, within_s: float) -> Answer:
         try:
-            return self._driver.transport.exchange(request, within_s, decode)
+            return self._driver.transport.transact(request, within_s)
         except BaseException as error:
             return error

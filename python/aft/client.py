@@ -53,7 +53,6 @@ from aft._protocol.encoding import (
 from aft._protocol.flow import NeedsId
 from aft._protocol.replies import error_of, value_in, values_of
 from aft._protocol.sidecar import CHECKED_BYTES_MIN, SidecarInfo, check_sizes
-from aft._protocol.usual_replies import value_or_reply
 from aft._runner import Runner
 from aft._transport.driver import Driver, Transport, turn
 from aft._transport.local import LocalTransport
@@ -174,8 +173,7 @@ class Client(Runner[V]):
         if _telemetry.is_on():
             request += _trace_field()
         try:
-            answer = self._driver.transport.exchange(request, settings.deadline_s, value_or_reply)
-            data: Any = answer if isinstance(answer, bytes) else value_in(answer)
+            data: Any = value_in(self._driver.transport.transact(request, settings.deadline_s))
         except RetryableError as error:
             data = value_in(self._driver.drive(autocommit.read_again(settings, request, error)))
         value: V | None = (

@@ -22,9 +22,8 @@ from aft._flows.settings import Settings, checked_fresh
 from aft._functions import calls
 from aft._protocol.arguments import UNLIMITED, Lifetime, checked_key, distinct_keys, lifetime_of
 from aft._protocol.encoding import Encoded
-from aft._protocol.flow import Answer, Flow, Reply
-from aft._protocol.replies import decoded_values
-from aft._protocol.usual_replies import FirstValue, first_value_or_reply, token_or_reply, value_or_reply
+from aft._protocol.flow import Answer, Flow
+from aft._protocol.replies import decoded_values, value_in
 from aft._transport.driver import Driver
 from aft.codecs import BYTES, Codec, V, Value, checked_codec, decoded
 from aft.errors import InvalidRequest, UnexpectedValue, about_key, quoted
@@ -119,10 +118,9 @@ class Transaction(Generic[V]):
         if request is None:
             value: V | None = (self._read((key,)))[key]
         else:
-            answer = self._driver.transport.exchange(
-                request, attempt.settings.deadline_s, value_or_reply
-            )
-            data: Any = attempt.note_read(key, answer)
+            answer = self._driver.transport.transact(request, attempt.settings.deadline_s)
+            data: Any = value_in(answer, attempt.id, attempt.name)
+            attempt.note_read(key, data)
             value = data if self._codec is BYTES or data is None else decoded(self._codec, key, data)
         return value
 
@@ -139,13 +137,12 @@ class Transaction(Generic[V]):
         request = attempt.plain_request(keys) if keys else None
         if request is None:
             return self._driver.drive(attempt.get(keys, self._codec))
-        answer: Answer | FirstValue
-        decode = first_value_or_reply if len(keys) == 1 and not attempt.name else Reply.FromString
+        answer: Answer
         try:
-            answer = self._driver.transport.exchange(request, attempt.settings.deadline_s, decode)
+            answer = self._driver.transport.transact(request, attempt.settings.deadline_s)
         except BaseException as error:
             answer = error
-        found = attempt.note_values(keys, request, answer)
+        found = attempt.note_values(request, answer)
         if found is None:
             found = self._driver.drive(attempt.values_after(request, answer))
         return found if self._codec is BYTES else decoded_values(found, self._codec)
@@ -535,14 +532,12 @@ class TransactionScope(Generic[V]):
     def _commit(self, attempt: Attempt, request: Encoded) -> None:
         settings = self._settings
         until = settings.clock() + settings.commit_deadline_s
-        answer: Answer | bytes
+        answer: Answer
         try:
-            answer = self._driver.transport.exchange(request, settings.first_outcome_s, token_or_reply)
+            answer = self._driver.transport.transact(request, settings.first_outcome_s)
         except BaseException as error:
             answer = error
-        if isinstance(answer, bytes):
-            attempt.note_token(answer, self._driver.transport.is_local)
-        elif not attempt.note_commit(answer):
+        if not attempt.note_commit(answer):
             self._driver.drive(attempt.leave_after(request, answer, until))
 
     def __del__(self) -> None:

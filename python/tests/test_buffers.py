@@ -258,7 +258,7 @@ def test_a_wrong_clock_does_not_keep_a_client_from_writing(start, monkeypatch):
 def test_a_commit_whose_reply_is_lost_takes_effect_once(start, monkeypatch, is_served):
     client = start()
     transport = client._driver.transport
-    exchange, lost = transport.exchange, []
+    exchange, lost = transport.transact, []
 
     def lose_first_commit(message, *more):
         request = parsed(message)
@@ -269,7 +269,7 @@ def test_a_commit_whose_reply_is_lost_takes_effect_once(start, monkeypatch, is_s
             exchange(message, *more)
         raise aft.SidecarUnavailable("no reply", sent=True)
 
-    monkeypatch.setattr(transport, "exchange", lose_first_commit)
+    monkeypatch.setattr(transport, "transact", lose_first_commit)
     assert client.increment("n") == 1
     assert client.put_if_absent("a", b"1")
     for done in (

@@ -40,7 +40,7 @@ REPLACEMENTS = (
     # Names and types.
     (r"\bAsyncGenerator\[(.*), None\]", r"Generator[\1, None, None]"),
     (r"\bAsync(?=[A-Z])", ""),
-    (r"\b_driver\.(transact|exchange)\b", r"_driver.transport.\1"),
+    (r"\b_driver\.transact\b", "_driver.transport.transact"),
     (r"\baclose\b", "close"),
     (r"_coroutine_function\b", "_function"),
     (r"\bAwaitable, ", ""),

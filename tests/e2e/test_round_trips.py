@@ -7,7 +7,6 @@ import re
 
 import aft
 import pytest
-from aft._protocol import usual_replies
 
 from daemon import until
 from published import (
@@ -96,13 +95,11 @@ def test_the_second_node_of_a_chain_sends_three_messages_to_the_first(traced, st
     assert 4 < messages <= 3 + 3 + 1 + BACKGROUND
 
 
-def test_the_usual_requests_of_a_run_need_no_flow_and_no_parser(start, monkeypatch):
+def test_the_usual_requests_of_a_run_need_no_flow(start, monkeypatch):
     with aft.Client(start().ipc) as client:
         client.put_many(KEYS)
         with monkeypatch.context() as patched:
             patched.setattr(client._driver, "drive", None)
-            patched.setattr(usual_replies, "Reply", None)
-            patched.setattr(usual_replies, "wire", None)
             client.run(lambda txn: txn.put("a", txn.get("b")[:1]))
             client.run(lambda txn: txn.put("b", txn.get("a") * 2), id="double")
         assert client.get_many(["a", "b"]) == {"a": b"v", "b": b"vv"}

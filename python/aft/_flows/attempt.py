@@ -298,10 +298,6 @@ class Attempt(Operations):
         if not self.name:
             self._sidecar.keep_id(reply.next_id)
             self._note_reply(reply)
-        self.note_token(token, is_local)
-
-    def note_token(self, token: bytes, is_local: bool) -> None:
-        """Take the token of this attempt's commit."""
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
         if self._callbacks:

@@ -41,9 +41,8 @@ from aft._protocol.encoding import (
     varint,
 )
 from aft._protocol.flow import Answer, Flow, Poll, Reply, Request
-from aft._protocol.replies import error_of, value_in, values_of
+from aft._protocol.replies import error_of, values_of
 from aft._protocol.sidecar import SILENCE_MAX_S, WRITE_BYTES, Bounds, Sidecar
-from aft._protocol.usual_replies import FirstValue, Names
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec
 from aft.errors import (
@@ -201,14 +200,11 @@ class Sender:
         """Give the beginning of an attempt that no other thread knows, for `note_beginning`."""
         return self._beginning(wait_s)
 
-    def note_beginning(self, request: bytes, answer: Answer | Names, wait_s: float) -> Flow[Any] | None:
+    def note_beginning(self, request: bytes, answer: Answer, wait_s: float) -> Flow[Any] | None:
         """Take the answer to `plain_beginning`. Gives a flow if it is no plain success."""
-        if isinstance(answer, tuple):
-            self._note_names(*answer)
-        elif isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
+        if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
             return self._await_reply(request, 0, wait_s, answer)
-        else:
-            self._note_reply(answer)
+        self._note_reply(answer)
         return None
 
     def _forget_missing(self) -> None:
@@ -229,14 +225,12 @@ class Sender:
         is_bare = not (self.branch or self.traceparent)
         return (self._name_field if is_bare else self._address()) + get_step(key)
 
-    def note_read(self, key: str, answer: bytes | Reply) -> bytes | None:
-        """Give the value of a key, and keep it for repeated reads."""
-        value = answer if isinstance(answer, bytes) else value_in(answer, self.id, self.name)
+    def note_read(self, key: str, value: bytes | None) -> None:
+        """Keep the value of a key for repeated reads."""
         if self._has_missing:
             self._forget_missing()
         if value is not None and len(value) <= KEPT_VALUE_BYTES_MAX and len(self._read) < KEPT_KEYS_MAX:
             self._read[key] = value
-        return value
 
     def plain_request(self, keys: Sequence[str]) -> bytes | None:
         """Give the request that reads keys, if it needs no flow. It begins the attempt if necessary.
@@ -262,16 +256,8 @@ class Sender:
             return None
         return self._beginning(0.0) + step
 
-    def note_values(
-        self, keys: Sequence[str], request: bytes, answer: Answer | FirstValue
-    ) -> dict[str, bytes | None] | None:
+    def note_values(self, request: bytes, answer: Answer) -> dict[str, bytes | None] | None:
         """Take the answer to `plain_request`. Gives ``None`` if `values_after` has to take it."""
-        if isinstance(answer, tuple):
-            if self.id or self.phase is not RUNNING:
-                return None
-            self._note_names(*answer[1])
-            self._sending.release()
-            return {keys[0]: self.note_read(keys[0], answer[0])}
         if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
             return None
         if request[0] == BEGIN[0]:
@@ -281,11 +267,10 @@ class Sender:
             self._sending.release()
         return self._values_in(answer)
 
-    def values_after(self, request: bytes, answer: Answer | FirstValue) -> Flow[dict[str, Any]]:
+    def values_after(self, request: bytes, answer: Answer) -> Flow[dict[str, Any]]:
         """Go on after an answer to `plain_request` that is no plain success."""
         try:
-            first = Reply.FromString(answer[2]) if isinstance(answer, tuple) else answer
-            return self._values_in((yield from self._await_reply(request, 0, 0.0, first)))
+            return self._values_in((yield from self._await_reply(request, 0, 0.0, answer)))
         finally:
             if request[0] == BEGIN[0]:
                 self._sending.release()
@@ -296,8 +281,7 @@ class Sender:
             self._forget_missing()
         if len(found) == 1:
             for key, value in found.items():
-                if value is not None:
-                    self.note_read(key, value)
+                self.note_read(key, value)
         return found
 
     def _known(self, keys: Sequence[str]) -> dict[str, bytes | None]:
@@ -529,16 +513,11 @@ class Sender:
             del self._buffer[:sent_writes]
             self._buffered_bytes = 0
         if not self.name:
+            self.id, self.node = reply.id, reply.node
             # Without the name of its node, the attempt id is the same on all ways.
-            self._note_names(reply.attempt.partition("@")[0], reply.id, reply.node)
-            return
-        if self._has_missing:
+            self._note_name(reply.attempt.partition("@")[0])
+        elif self._has_missing:
             self._forget_missing()
-        self._note_request()
-
-    def _note_names(self, name: str, id: str, node: str) -> None:  # noqa: A002
-        self.id, self.node = id, node
-        self._note_name(name)
         self._note_request()
 
     def _note_request(self) -> None:

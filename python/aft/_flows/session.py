@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, TypeAlias
 
 from aft._protocol.encoding import AFTER, field
-from aft._protocol.usual_replies import Place, place_of
 from aft._wire import aft_pb2 as wire
+
+Place: TypeAlias = tuple[str, int]
+"""The incarnation of a commit, and its number there."""
 
 RECENT_MAX = 12
 """The most commits that the session names one by one."""
@@ -115,6 +117,12 @@ class Session:
             token.timestamp = CUMULATIVE
             self._earlier[token.incarnation, token.number] = token.SerializeToString()
         _keep_greatest(self._earlier)
+
+
+def place_of(token: bytes) -> Place | None:
+    """Give the place of a commit; ``None`` if its token does not tell where it was made."""
+    parsed = wire.CommitToken.FromString(token)
+    return (parsed.incarnation, parsed.number) if parsed.node else None
 
 
 def _keep_greatest(tokens: dict[Place, bytes]) -> None:

@@ -133,13 +133,17 @@ def values_of(result: HasEntries, codec: Codec[Any] = BYTES) -> dict[str, Any]:
     for entry in result.entries:
         key, value = entry.key, entry.value
         if entry.lattice:
-            why = f"the key {quoted(key)} holds a lattice value other than last-writer-wins"
-            raise about_key(InvalidRequest(why), key)
+            raise _other_lattice(key)
         if value or entry.HasField("value"):
             found[key] = value if codec is BYTES else decoded(codec, key, value)
         else:
             found[key] = None
     return found
+
+
+def _other_lattice(key: str) -> InvalidRequest:
+    why = f"the key {quoted(key)} holds a lattice value other than last-writer-wins"
+    return about_key(InvalidRequest(why), key)
 
 
 def decoded_values(found: dict[str, bytes | None], codec: Codec[Any]) -> dict[str, Any]:
@@ -153,8 +157,10 @@ def value_in(reply: Reply, id: str | None = None, attempt: str | None = None) ->
     """Give the value in the reply to a get of one key, or raise the failure of the reply."""
     if reply.HasField("error"):
         raise error_of(reply, id, attempt)
-    value: bytes | None = values_of(reply.results[0]).popitem()[1]
-    return value
+    entry = reply.results[0].entries[0]
+    if entry.lattice:
+        raise _other_lattice(entry.key)
+    return entry.value if entry.HasField("value") else None
 
 
 def ttl_of(entry: v1.Entry, now_s: float) -> float | None:

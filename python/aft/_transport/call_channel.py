@@ -6,8 +6,7 @@ import select
 import socket
 import sys
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from aft._protocol.encoding import Encoded, Parts
 from aft._protocol.flow import Reply
@@ -18,8 +17,6 @@ from aft._transport.frames import BUFFER_BYTES, REPLY_HEAD, REQUEST_HEAD, TRANSA
 
 if TYPE_CHECKING:
     from aft._older.steps import SingleStep
-
-T = TypeVar("T")
 
 CONNECT_RETRY_S = 0.002
 """Pause before the next try to connect while the sidecar's queue of connections is full, in seconds."""
@@ -72,14 +69,14 @@ class CallChannel:
         self.directory.note_connection()
         return True
 
-    def call(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+    def call(self, message: Encoded, within_s: float) -> Reply:
         """Send a batched request and wait for the reply. Small ones take a send, a poll and a receive.
 
         A blocking receive would save the poll, but is slower: Linux also wakes it when the sidecar
         reads the request. Its time-out would also start anew at each signal.
         """
         if len(message) >= self._untimed_bytes:
-            return self._call_timed(message, within_s, decode)
+            return self._call_timed(message, within_s)
         frames = self.frames
         number = frames.number = (frames.number + 1) & 0xFFFFFFFF
         try:
@@ -96,19 +93,17 @@ class CallChannel:
         except ConnectionError as error:
             raise self.ended(error) from None
         if _unpack(frames.room) == (received - 4, number):
-            return decode(frames.room[8:received].tobytes())
-        return self._finish(frames.take(received), until, within_s, decode)
+            return Reply.FromString(frames.room[8:received].tobytes())
+        return self._finish(frames.take(received), until, within_s)
 
-    def _call_timed(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
+    def _call_timed(self, message: Encoded, within_s: float) -> Reply:
         if self.limits is not None and len(message) > self.limits.message_bytes_max:
             return too_large(len(message), self.limits)
         until = time.monotonic() + within_s
         self.send(TRANSACT, message, until)
-        return self._finish(None, until, within_s, decode)
+        return self._finish(None, until, within_s)
 
-    def _finish(
-        self, answer: bytes | None, until: float, within_s: float, decode: Callable[[bytes], T]
-    ) -> T | Reply:
+    def _finish(self, answer: bytes | None, until: float, within_s: float) -> Reply:
         """Wait for the rest of a reply. Then prepare the socket for a small request."""
         self.wait_until(until)
         if answer is None and (answer := self.receive(until)) is None:
@@ -116,7 +111,7 @@ class CallChannel:
         if self._room_bytes and self.limits is not None and not self.frames.filled:
             self.connection.setblocking(False)
             self._untimed_bytes = min(self._room_bytes, self.limits.message_bytes_max)
-        return decode(answer) if self.frames.value is None else self.frames.reply_in(answer)
+        return Reply.FromString(answer) if self.frames.value is None else self.frames.reply_in(answer)
 
     def send(self, kind: int, message: Encoded, until: float) -> None:
         """Send a request. ``SidecarUnavailable`` means that the sidecar has not received the request."""

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from aft import _telemetry
 from aft._functions.calls import call_function
 from aft._older.kinds import Stepwise
-from aft._protocol.encoding import Encoded, Sendable, parsed
+from aft._protocol.encoding import Sendable, parsed
 from aft._protocol.flow import Flow, Reply, Request, ShieldedError
 from aft._transport.background import Step, Stop, Waits, repeat_in_thread
 from aft.errors import WrongType
@@ -46,10 +46,6 @@ class Transport(Stepwise):
         from aft._older.adapter import spell_out
 
         return spell_out(self, parsed(request), within_s)
-
-    def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
-        """Do what `transact` does. A transport that has the bytes of the reply may use ``decode``."""
-        return self.transact(message, within_s)
 
     def another(self) -> Transport:
         """Make a transport to the same sidecar, with connections of its own."""

@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 
 from aft._older.kinds import Kind
 from aft._process import NOTED_PID, PerProcess
-from aft._protocol.encoding import Encoded, Parts, Sendable, parsed
+from aft._protocol.encoding import Parts, Sendable, parsed
 from aft._protocol.flow import Reply, Request
 from aft._protocol.replies import unanswered, undo
 from aft._protocol.sidecar import Bounds
@@ -60,7 +60,6 @@ UNSHARED_WAITS_MAX = 8
 POLL_PAUSES_S = (0.0005, 0.02)
 """Pause between two looks for a free channel, in seconds: the first and the longest."""
 
-_decode_reply = Reply.FromString
 _open_transports: weakref.WeakSet[LocalTransport] = weakref.WeakSet()
 
 
@@ -194,9 +193,6 @@ class LocalTransport(Transport):
 
     def transact(self, request: Sendable, within_s: float) -> Reply:
         message = request if isinstance(request, (bytes, Parts)) else request.SerializeToString()
-        return self.exchange(message, within_s, _decode_reply)
-
-    def exchange(self, message: Encoded, within_s: float, decode: Callable[[bytes], T]) -> T | Reply:
         channels = self._channels.by_pid.get(NOTED_PID[0]) or self._channels.get()
         try:
             channel, is_new = channels.batching.pop(), False
@@ -209,7 +205,7 @@ class LocalTransport(Transport):
             channel.limits = self.limits
             within_s = max(until - time.monotonic(), SOCKET_WAIT_MIN_S)
         try:
-            reply = channel.call(message, within_s, decode)
+            reply = channel.call(message, within_s)
         except BaseException as error:
             if not isinstance(error, AftError):
                 _undo(channel, parsed(message))
@@ -219,7 +215,7 @@ class LocalTransport(Transport):
             if is_new or not is_stale(explained):
                 raise explained from explained.__cause__
             # The sidecar has ended since the last request on this connection. Another one may be there.
-            return self.exchange(message, within_s, decode)
+            return self.transact(message, within_s)
         if self.is_closed or len(channels.batching) >= IDLE_CHANNELS_MAX:
             self._release(channels, None, channel)
         else:

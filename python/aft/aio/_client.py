@@ -51,7 +51,6 @@ from aft._protocol.encoding import (
 from aft._protocol.flow import NeedsId
 from aft._protocol.replies import error_of, value_in, values_of
 from aft._protocol.sidecar import CHECKED_BYTES_MIN, SidecarInfo, check_sizes
-from aft._protocol.usual_replies import value_or_reply
 from aft._transport.driver import Transport
 from aft._transport.local import LocalTransport
 from aft._transport.targets import Credentials, Remote, target_of
@@ -179,8 +178,7 @@ class AsyncClient(AsyncRunner[V]):
         if _telemetry.is_on():
             request += _trace_field()
         try:
-            answer = await self._driver.exchange(request, settings.deadline_s, value_or_reply)
-            data: Any = answer if isinstance(answer, bytes) else value_in(answer)
+            data: Any = value_in(await self._driver.transact(request, settings.deadline_s))
         except RetryableError as error:
             data = value_in(await self._driver.drive(autocommit.read_again(settings, request, error)))
         value: V | None = (

@@ -21,7 +21,6 @@ from aft._protocol.arguments import (
 )
 from aft._protocol.encoding import Encoded
 from aft._protocol.flow import Answer, Flow, known
-from aft._protocol.usual_replies import names_or_reply, token_or_reply
 from aft.aio._lock import AsyncLock
 from aft.aio._transaction import AsyncTransaction, AsyncTransactionScope
 from aft.aio._transports import AsyncDriver
@@ -357,13 +356,10 @@ class AsyncRunner(Generic[V]):
             if (commit := attempt.plain_end(value)) is None:
                 return attempt.run(known(value), until), began
             until = max(until, settings.clock() + settings.commit_deadline_s)
-            answer = await self._answer(commit, outcome_wait_s(settings, until), token_or_reply)
-            if isinstance(answer, bytes):
-                attempt.note_token(answer, self._driver.transport.is_local)
-            elif isinstance(answer, BaseException) or not attempt.note_commit(answer):
+            answer = await self._answer(commit, outcome_wait_s(settings, until))
+            if isinstance(answer, BaseException) or not attempt.note_commit(answer):
                 return attempt.end_after(value, commit, answer, until), began
-            else:
-                attempt.check_is_stored(value, answer)
+            attempt.check_is_stored(value, answer)
             return runs.result_of(attempt, value, 1)
         except BaseException as error:
             return attempt.run(known(None, error), until), began
@@ -372,7 +368,7 @@ class AsyncRunner(Generic[V]):
         """Send the beginning. Gives the rest of it, unless it is a plain success."""
         request, within_s = attempt.plain_beginning(DUPLICATE_WAIT_S), self._settings.deadline_s
         try:
-            answer = await self._answer(request, within_s + DUPLICATE_WAIT_S, names_or_reply)
+            answer = await self._answer(request, within_s + DUPLICATE_WAIT_S)
             return attempt.note_beginning(request, answer, DUPLICATE_WAIT_S)
         except BaseException as error:
             return known(None, error)
@@ -394,10 +390,8 @@ class AsyncRunner(Generic[V]):
             await driver.drive(attempt.let_tasks_begin())
         return value
 
-    async def _answer(
-        self, request: Encoded, within_s: float, decode: Callable[[bytes], T]
-    ) -> T | Answer:
+    async def _answer(self, request: Encoded, within_s: float) -> Answer:
         try:
-            return await self._driver.exchange(request, within_s, decode)
+            return await self._driver.transact(request, within_s)
         except BaseException as error:
             return error

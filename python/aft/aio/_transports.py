@@ -136,12 +136,6 @@ class AsyncDriver:
         finally:
             channels.turns.release()
 
-    def exchange(
-        self, message: Encoded, within_s: float, decode: Callable[[bytes], T]
-    ) -> Awaitable[T | Reply]:
-        """Do what `transact` does. Beside the work of the event loop, ``decode`` would save little."""
-        return self.transact(message, within_s)
-
     def _channels_of_loop(self) -> _Channels:
         """Another event loop gets channels of its own."""
         own = self._channels.get()
