@@ -65,3 +65,16 @@ fn a_missed_expiry_is_caught() {
 fn a_deletion_that_is_missed_between_two_listings_is_caught() {
     assert_flaw_is_caught(Flaw::KeepsUnlistedKeys, "a watch arrives at the last state");
 }
+
+#[test]
+fn watchers_of_ephemeral_nodes_hold_whole_commits() {
+    for store in [StoreKind::Postgres, StoreKind::Redis] {
+        let options = Options { ephemeral: true, ..on(store, Feature::Watch) };
+        let kinds = [
+            "watch: watcher: has a new state of a prefix",
+            "watch: watcher: has a new state of keys",
+            "watch: ephemeral: is frozen",
+        ];
+        assert_happens(&options, &kinds);
+    }
+}

@@ -80,10 +80,11 @@ impl Backlog {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        self.listing != Listing::Done
-            || self.is_partial
-            || !self.changed.is_empty()
-            || !self.shared.is_empty()
+        self.listing != Listing::Done || self.is_partial || self.has_changes()
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changed.is_empty() || !self.shared.is_empty()
     }
 
     pub(super) fn changed(&self) -> usize {

@@ -6,13 +6,14 @@
 //! - `request` checks the step, and `cursor` is what the client carries.
 //! - `registry` has all watches, `subjects` finds those that a commit concerns, and `waves` wakes them.
 //! - `backlog` is what one watch has not reported.
-//! - `reads` makes the results.
+//! - `reads` makes the results, and `snapshot` reads for a node that follows no log.
 
 mod backlog;
 mod cursor;
 mod reads;
 mod registry;
 mod request;
+mod snapshot;
 mod subjects;
 mod waves;
 

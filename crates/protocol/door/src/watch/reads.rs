@@ -23,7 +23,7 @@ use aft_node::{Isolation, ReadValue, ValueSource};
 /// The pause between two looks at the node's commits in flight.
 const LOOK_EACH: Duration = Duration::from_millis(1);
 
-type Values = Vec<(Key, ReadValue)>;
+pub(super) type Values = Vec<(Key, ReadValue)>;
 
 /// The next read of a watch.
 enum Read {
@@ -105,13 +105,16 @@ impl Watcher<'_> {
     async fn fetch(&self, read: &Read, keys_max: usize) -> Result<(Values, Option<Key>), Failure> {
         let prefix = match &*self.wait.subject {
             Subject::Prefix(prefix) => prefix,
+            Subject::Keys(_) if self.task.shared.node.follows_no_log() => {
+                return Ok((self.snapshot().await?, None));
+            }
             Subject::Keys(keys) => {
                 let keys = keys.iter().map(|(_, key)| key.clone()).collect();
                 return Ok((self.get(None, keys).await?, None));
             }
         };
         let values = match read {
-            Read::Page(after) => return self.page(None, prefix, after.clone(), keys_max).await,
+            Read::Page(after) => return self.page(prefix, after.clone(), keys_max).await,
             Read::Changes { keys, .. } if keys.is_empty() => Vec::new(),
             Read::Changes { keys, is_last: false } => {
                 self.get(None, keys.keys().cloned().collect()).await?
@@ -122,17 +125,12 @@ impl Watcher<'_> {
                 self.end_attempt(&attempt).await;
                 values?
             }
-            Read::Whole => {
-                let attempt = self.begin_attempt().await?;
-                let values = self.all_pages(&attempt.stored, prefix).await;
-                self.end_attempt(&attempt).await;
-                values?
-            }
+            Read::Whole => self.snapshot().await?,
         };
         Ok((values, None))
     }
 
-    async fn begin_attempt(&self) -> Result<Attempt, Failure> {
+    pub(super) async fn begin_attempt(&self) -> Result<Attempt, Failure> {
         match self.task.begin_new(&[]).await? {
             (_, Found::Running(attempt)) => Ok(attempt),
             _ => Err(mismatch()),
@@ -140,53 +138,44 @@ impl Watcher<'_> {
     }
 
     /// A commit without writes needs no store, and does not count as an abort. The reads stand also if it fails.
-    async fn end_attempt(&self, attempt: &Attempt) {
+    pub(super) async fn end_attempt(&self, attempt: &Attempt) {
         let txn = attempt.stored.clone();
         if self.task.consult(move |_, node| node.runs(&txn)).await {
             drop(self.task.commit(attempt, &Commit::default(), Isolation::ReadAtomic).await);
         }
     }
 
-    async fn get(&self, txn: Option<&AttemptId>, keys: Vec<Key>) -> Result<Values, Failure> {
+    pub(super) async fn get(
+        &self,
+        txn: Option<&AttemptId>,
+        keys: Vec<Key>,
+    ) -> Result<Values, Failure> {
         let values = self.task.get(txn, keys.clone()).await?;
         Ok(keys.into_iter().zip(values).collect())
     }
 
     async fn page(
         &self,
-        txn: Option<&AttemptId>,
         prefix: &Prefix,
         after: Option<Key>,
         keys_max: usize,
     ) -> Result<(Values, Option<Key>), Failure> {
         let range = KeyRange { after, ..prefix.range() };
-        let (mut values, next) = self.task.scan(txn, range, keys_max.min(PAGE_KEYS), true).await?;
-        values.retain(|(key, _)| prefix.shows(key));
-        // The rest of a hidden prefix is of no interest.
-        let hidden = next.as_ref().and_then(|next| prefix.hidden_by(next));
-        let end = hidden.and_then(|hidden| Key::parse(&format!("{hidden}{}", char::MAX)).ok());
-        Ok((values, next.max(end)))
+        let (values, next) = self.task.scan(None, range, keys_max.min(PAGE_KEYS), true).await?;
+        Ok(prefix.shown_of_page(values, next))
     }
 
-    /// A node without a log cannot tell what has changed between two results, so a state must fit into one.
-    async fn all_pages(&self, txn: &AttemptId, prefix: &Prefix) -> Result<Values, Failure> {
-        let (mut values, mut after, mut bytes) = (Vec::new(), None, 0);
-        loop {
-            let (page, next) = self.page(Some(txn), prefix, after, PAGE_KEYS).await?;
-            bytes += page.iter().map(|one| entry_bytes(&entry_of(one))).sum::<usize>();
-            if bytes > self.wait.bytes_max {
-                let max = self.wait.bytes_max;
-                let why = format!(
-                    "an ephemeral sidecar watches a prefix of at most {max} bytes; watch a narrower one, or use a resident sidecar"
-                );
-                return Err(Failure::new(ErrorCode::Unsupported, "watch", why));
-            }
-            values.extend(page);
-            after = next;
-            if after.is_none() {
-                return Ok(values);
-            }
+    /// Whether the client has this whole state already.
+    pub(super) fn is_known(&self, state: &Values) -> bool {
+        self.with_watch(|watch| watch.cursor.digest) == Some(digest(&self.entries_of(state)))
+    }
+
+    fn entries_of(&self, values: &Values) -> Vec<Entry> {
+        let mut entries: Vec<_> = values.iter().map(entry_of).collect();
+        if let Subject::Keys(keys) = &*self.wait.subject {
+            entries.iter_mut().zip(keys).for_each(|(entry, (name, _))| entry.key.clone_from(name));
         }
+        entries
     }
 
     /// Reads keys, and all others of the prefix without which the client would hold a part of a commit.
@@ -232,10 +221,7 @@ impl Watcher<'_> {
         values: Values,
         next: Option<Key>,
     ) -> Result<Option<StepResult>, Failure> {
-        let mut entries: Vec<_> = values.iter().map(entry_of).collect();
-        if let Subject::Keys(keys) = &*self.wait.subject {
-            entries.iter_mut().zip(keys).for_each(|(entry, (name, _))| entry.key.clone_from(name));
-        }
+        let mut entries = self.entries_of(&values);
         let is_whole = matches!(read, Read::Whole);
         let count = fitting(&entries, if is_whole { REPLY_BYTES_MAX } else { self.wait.bytes_max });
         if is_whole && count < entries.len() {
@@ -312,7 +298,8 @@ fn advance(
         Read::Page(after) => {
             let cut = sent.last().filter(|_| !rest.is_empty()).map(|(key, _)| key.clone());
             backlog.listing = cut.or(next).map_or(Listing::Done, Listing::After);
-            after.is_none() && backlog.listing == Listing::Done
+            // A commit that arrived during the read may have added a key that the page lacks, and be hidden by a later one.
+            after.is_none() && !backlog.has_changes() && backlog.listing == Listing::Done
         }
         Read::Changes { is_last, .. } => {
             rest.iter().for_each(|(key, read)| backlog.note_change(key, timestamp_of(read)));
@@ -350,7 +337,7 @@ fn without_expired(mut values: Values, time: Timestamp) -> Values {
     values
 }
 
-fn entry_of((key, read): &(Key, ReadValue)) -> Entry {
+pub(super) fn entry_of((key, read): &(Key, ReadValue)) -> Entry {
     entry(key.to_string(), read.clone(), 0)
 }
 

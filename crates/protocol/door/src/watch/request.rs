@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Cursor;
+use super::reads::Values;
 use crate::Caller;
 use crate::config::PAGE_BYTES;
 use crate::failure::invalid;
@@ -59,6 +60,19 @@ impl Prefix {
 
     pub(super) fn shows(&self, key: &Key) -> bool {
         key.as_str().starts_with(&self.text) && self.hidden_by(key).is_none()
+    }
+
+    /// The entries of a page that the caller may see, and the key after which the listing goes on.
+    pub(super) fn shown_of_page(
+        &self,
+        mut page: Values,
+        next: Option<Key>,
+    ) -> (Values, Option<Key>) {
+        page.retain(|(key, _)| self.shows(key));
+        // The rest of a hidden prefix is of no interest.
+        let hidden = next.as_ref().and_then(|next| self.hidden_by(next));
+        let end = hidden.and_then(|hidden| Key::parse(&format!("{hidden}{}", char::MAX)).ok());
+        (page, next.max(end))
     }
 }
 

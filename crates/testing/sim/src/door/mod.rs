@@ -77,6 +77,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
         feature: options.feature,
         has_exact_clocks: world.faults.has_exact_clocks,
         hides_time: world.ephemerals.hides_time,
+        first_ephemeral: world.ephemerals.first,
         retry_window: world.retry_window(),
         failed_over: world.doors.failovers.last().copied(),
         failovers: world.doors.failovers.clone(),

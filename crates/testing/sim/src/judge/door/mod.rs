@@ -29,6 +29,8 @@ pub(crate) struct Circumstances {
     pub(crate) has_exact_clocks: bool,
     /// Whether the elapsed time of a node has stood still while the node was frozen.
     pub(crate) hides_time: bool,
+    /// The sites from this number on have ephemeral nodes.
+    pub(crate) first_ephemeral: usize,
     pub(crate) retry_window: Duration,
     /// When the store lost confirmed commits for the last time.
     pub(crate) failed_over: Option<Duration>,

@@ -17,6 +17,7 @@ use crate::door::watch::{Held, LAST_KEY, Shown, View, Write};
 
 const WRITTEN: &str = "a watcher sees only commits";
 const ATOMIC: &str = "each state is read-atomic";
+const WHOLE: &str = "an ephemeral watcher holds no half of an overwritten commit";
 const FORWARD: &str = "a watch never goes back";
 const LAST: &str = "a watch arrives at the last state";
 const WAKES: &str = "a commit wakes its watchers";
@@ -122,6 +123,9 @@ impl<'a> Judge<'a> {
                 *bound = known.timestamp.unwrap_or(0).max(*bound);
             }
         }
+        if shown.site >= self.circumstances.first_ephemeral {
+            self.earlier_writes(writes, view, shown)?;
+        }
         for key in &view.keys {
             let floor = floors.entry(key).or_default();
             *floor = match shown.held.get(key) {
@@ -134,6 +138,37 @@ impl<'a> Judge<'a> {
                     self.absence(writes, key, shown, (*floor, bound))?
                 }
             };
+        }
+        Ok(())
+    }
+
+    /// An ephemeral node shows one moment of the store. So a state has each write that was acknowledged before one of its
+    /// values was sent, also if no value names that write any more.
+    fn earlier_writes(
+        &self,
+        writes: &[Known<'_>],
+        view: &View,
+        shown: &Shown,
+    ) -> Result<(), (&'static str, String)> {
+        let sent = shown.held.values().map(|(number, _)| writes[*number].write.sent);
+        let last_sent = sent.max().unwrap_or_default();
+        for (number, known) in writes.iter().enumerate() {
+            let told = known.write.exchange.as_ref().and_then(acknowledged);
+            let is_earlier = told.is_some_and(|(at, _)| at < last_sent);
+            let Some(timestamp) = known.timestamp.filter(|_| is_earlier) else { continue };
+            let has_ended = |key: &str| {
+                let mut later =
+                    writes.iter().filter(|one| one.timestamp.is_none_or(|at| at >= timestamp));
+                later.any(|one| self.may_have_ended(one, key, shown.at))
+            };
+            let is_lacking = |key: &&String| match shown.held.get(*key) {
+                Some((_, held)) => *held < timestamp,
+                None => view.keys.contains(key) && !has_ended(key),
+            };
+            if let Some(key) = known.write.changes.iter().map(|change| &change.key).find(is_lacking)
+            {
+                return Err((WHOLE, format!("{key} lacks write {number}")));
+            }
         }
         Ok(())
     }
