@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
 use super::OpenError;
+use super::ack_watermark::ACKNOWLEDGED;
 use super::owner::{Owner, OwnerKeeper};
 use aft_core::refuse_newer;
 
@@ -47,6 +48,10 @@ pub(super) struct Directory {
     /// The identity that the directory had when the store was opened.
     identity: Identity,
     id: Uuid,
+    /// The engine's directory. `None` while the store is being created, or if the directory is missing.
+    db: Option<File>,
+    /// The file of the ack watermark, if the store had one when it was opened.
+    watermark: Option<File>,
     lock: Lock,
 }
 
@@ -141,7 +146,19 @@ impl Directory {
         }
         let identity = lock.identity().map_err(at(root))?;
         created(root)?;
-        Ok(Self { root: root.to_owned(), identity, id, lock })
+        Self { root: root.to_owned(), identity, id, db: None, watermark: None, lock }.hold_files()
+    }
+
+    /// Opens the files by which a replaced store is recognized. The handles keep their inodes from being reused.
+    fn hold_files(self) -> Result<Self, OpenError> {
+        let open = |path: PathBuf| match File::open(&path) {
+            // The checks of the store's files say what a missing one means.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            opened => opened.map(Some).map_err(at(&path)),
+        };
+        let db = open(self.db())?;
+        let watermark = open(self.root.join(ACKNOWLEDGED))?;
+        Ok(Self { db, watermark, ..self })
     }
 
     /// The path of this directory.
@@ -154,23 +171,35 @@ impl Directory {
         self.root.join("db")
     }
 
-    /// The engine's directory, under the path of [`held_root`](Self::held_root).
+    /// A path to the engine's directory that stays valid while the store is open. A backup may be restored in its place,
+    /// and must not get the files of this engine.
     pub fn held_db(&self) -> PathBuf {
-        self.held_root().join("db")
+        self.db.as_ref().and_then(held).unwrap_or_else(|| self.held_root().join("db"))
     }
 
     /// A path to this directory that stays valid while the store is open, even if the directory is renamed.
     /// Another store may then use the old path, and must not get the files of this one.
     pub fn held_root(&self) -> PathBuf {
-        let held = PathBuf::from(format!("/proc/self/fd/{}", self.lock.root.as_raw_fd()));
-        // Without /proc there is only the original path.
-        if held.exists() { held } else { self.root.clone() }
+        held(&self.lock.root).unwrap_or_else(|| self.root.clone())
     }
 
     /// Whether the store is still at the path where it was opened.
     pub fn is_in_place(&self) -> bool {
         let is_same = |found: Metadata| identity(&found) == self.identity;
-        fs::metadata(&self.root).is_ok_and(is_same) && self.db().exists()
+        fs::metadata(&self.root).is_ok_and(is_same) && self.db().exists() && !self.is_replaced()
+    }
+
+    /// Whether another store has been copied into the directory, as by a restore.
+    fn is_replaced(&self) -> bool {
+        let is_other = |own: &Option<File>, path: PathBuf| {
+            let own = own.as_ref().and_then(|file| file.metadata().ok());
+            own.zip(fs::metadata(path).ok())
+                .is_some_and(|(own, found)| identity(&own) != identity(&found))
+        };
+        // `cp` over the old files keeps their inodes, and `rsync` keeps those of the directories.
+        is_other(&self.db, self.db())
+            || is_other(&self.watermark, self.root.join(ACKNOWLEDGED))
+            || matches!(read_format(&self.root), Ok(Some((_, id))) if id != self.id)
     }
 
     /// The random id of this store. It marks the batches of this store in the journal.
@@ -276,7 +305,8 @@ fn create(
     sync(root)?;
     let id = random_id().map_err(at(root))?;
     let identity = lock.identity().map_err(at(root))?;
-    let directory = Directory { root: root.to_owned(), identity, id, lock };
+    let directory =
+        Directory { root: root.to_owned(), identity, id, db: None, watermark: None, lock };
     let db = directory.db();
     match fs::remove_dir_all(&db) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(&db)(error)),
@@ -284,7 +314,20 @@ fn create(
     }
     write_format(root, id)?;
     created(root)?;
-    Ok(directory)
+    directory.hold_files()
+}
+
+/// A path to an open file or directory. `None` without /proc.
+fn held(file: &File) -> Option<PathBuf> {
+    Some(PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))).filter(|path| path.exists())
+}
+
+/// Tells the store in a directory from one that takes its place there, such as a restored backup. `None` if there is no
+/// store. The text is only valid while a process has the store open, because the system reuses inodes.
+pub fn fingerprint(root: &Path) -> Option<String> {
+    let identity_of = |name| fs::metadata(root.join(name)).ok().map(|found| identity(&found));
+    let (_, id) = read_format(root).ok()??;
+    Some(format!("{id} {:?} {:?}", identity_of("db")?, identity_of(ACKNOWLEDGED)))
 }
 
 /// Writes the file `format` in one step.

@@ -330,6 +330,9 @@ pub(super) fn is_environment(io: &std::io::Error) -> bool {
         ErrorKind::ReadOnlyFilesystem,
         ErrorKind::OutOfMemory,
         ErrorKind::FileTooLarge,
+        ErrorKind::Interrupted,
+        ErrorKind::ResourceBusy,
+        ErrorKind::Unsupported,
         // A file system on the network has these errors while its server is away.
         ErrorKind::StaleNetworkFileHandle,
         ErrorKind::NotConnected,
@@ -383,6 +386,7 @@ fn files_max() -> usize {
 /// Runs a call of fjall that reads files which may be damaged. Errors and panics become errors that name the
 /// directory.
 fn guarded<T>(path: PathBuf, open: impl FnOnce() -> fjall::Result<T>) -> Result<T, OpenError> {
+    leave_deleted_directory().map_err(|source| OpenError::Io { path: path.clone(), source })?;
     let open = std::panic::AssertUnwindSafe(open);
     match catch_unwind(open) {
         Ok(Ok(opened)) => Ok(opened),
@@ -393,8 +397,31 @@ fn guarded<T>(path: PathBuf, open: impl FnOnce() -> fjall::Result<T>) -> Result<
             Err(OpenError::Io { path, source })
         }
         Ok(Err(error)) => Err(OpenError::Damaged { path, what: error.to_string() }),
-        Err(panic) => Err(OpenError::Damaged { path, what: panic_text(&*panic) }),
+        Err(panic) => {
+            let what = panic_text(&*panic);
+            // A panic can also be an error of the machine that fjall does not expect.
+            match system_error_in(&what).filter(is_environment).or(std::env::current_dir().err()) {
+                Some(source) => Err(OpenError::Io { path, source }),
+                None => Err(OpenError::Damaged { path, what }),
+            }
+        }
     }
+}
+
+/// fjall panics without a working directory, although it uses only absolute paths.
+fn leave_deleted_directory() -> std::io::Result<()> {
+    // As in a deleted directory, no relative path can create a file in /proc.
+    let leave = |why| {
+        let failed = |_| std::io::Error::other(format!("the working directory is gone: {why}"));
+        std::env::set_current_dir("/proc").map_err(failed)
+    };
+    std::env::current_dir().map(drop).or_else(leave)
+}
+
+/// The error of the operating system that the text of a panic quotes.
+fn system_error_in(panic: &str) -> Option<std::io::Error> {
+    let (_, rest) = panic.split_once("Os { code: ")?;
+    Some(std::io::Error::from_raw_os_error(rest.split(',').next()?.parse().ok()?))
 }
 
 /// Describes a panic in an error message.

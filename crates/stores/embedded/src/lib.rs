@@ -132,7 +132,7 @@ mod threads;
 mod usage;
 mod writer;
 
-pub use directory::{UNFINISHED, check};
+pub use directory::{UNFINISHED, check, fingerprint};
 pub use owner::Owner;
 pub use writer::Writer;
 

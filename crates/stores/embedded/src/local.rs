@@ -45,6 +45,10 @@ impl Machine for LocalMachine {
         self.directory.held_root()
     }
 
+    fn held_db(&self) -> PathBuf {
+        self.directory.held_db()
+    }
+
     fn has_store(&self) -> bool {
         self.directory.is_in_place()
     }

@@ -30,6 +30,11 @@ pub trait Machine: Debug + Send + Sync + 'static {
         self.root().to_owned()
     }
 
+    /// Another path to the folder `db`, which never leads to a folder that has replaced it.
+    fn held_db(&self) -> PathBuf {
+        self.held_root().join("db")
+    }
+
     /// Whether the store is still at the path where it was opened. If not, the next start finds another store there, or
     /// none.
     fn has_store(&self) -> bool {

@@ -345,8 +345,7 @@ impl Writer {
         self.ack_watermark.sync();
         if is_flushed
             && is_closed
-            && let Err(error) =
-                journal::clear(self.machine.files(), &self.machine.held_root().join("db"))
+            && let Err(error) = journal::clear(self.machine.files(), &self.machine.held_db())
         {
             tracing::warn!(event = "embedded.journal_not_emptied", %error, "cannot empty the journal, so the next start reads it again");
         }
@@ -354,7 +353,8 @@ impl Writer {
 
     /// Writes the memtables to data files. Returns whether that is done within `limit`.
     fn flush(&self, limit: Duration) -> bool {
-        let Some(engine) = self.engine.get() else {
+        // A restore may have filled the engine's folders with the files of another store.
+        let Some(engine) = self.engine.get().filter(|_| self.machine.has_store()) else {
             return false;
         };
         match engine.flush_within(limit) {
