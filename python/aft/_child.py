@@ -12,12 +12,17 @@ import re
 import select
 import subprocess
 import sys
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import Any, TypeAlias
 
 from aft.errors import AftError, InvalidRequest, SidecarUnavailable, StoreUnavailable, WrongType
 
+Address: TypeAlias = str | os.PathLike[str]
+
 PROGRAM_VARIABLE = "AFT_BIN"
+
+TEST_VARIABLE = "AFT_TEST_SIDECAR"
+"""The fixture of pytest names its sidecar here, so that a test and its processes start none."""
 
 _LAYER_DIR = "/opt/bin"
 """Where a layer of AWS Lambda has its programs."""
@@ -29,6 +34,7 @@ _EXIT_S = 5.0
 """Longest wait for the end of the child, in seconds."""
 
 _READY = re.compile("ready ipc=(.*?) storage=")
+_EMBEDDED = ' storage="embedded '
 _INSTALL = (
     "install the program with `pip install .` at the root of the repository (docs/install.md), "
     f"or name it in {PROGRAM_VARIABLE}"
@@ -56,27 +62,45 @@ class _Process(subprocess.Popen[bytes]):
 class Child:
     """Starts the sidecar of one store, any number of times."""
 
+    _ask: Callable[[], Address] | None = None
+    """The user's function that gives the address. Pickles of earlier releases lack this attribute."""
+
     def __init__(
         self,
-        url: str | os.PathLike[str],
+        url: Address | Callable[[], Address],
         program: str | os.PathLike[str] | None,
         flags: Iterable[str],
     ) -> None:
-        self._url = _store_of(url)
+        self._ask = url if callable(url) else None
+        self._url = "" if callable(url) else _store_of(url)
         self._flags = _checked_flags(flags)
-        self._program = _find_program(program)
+        is_in_test = os.environ.get(TEST_VARIABLE)
+        # A test with the fake needs no program.
+        self._program = os.fsdecode(program or "") if is_in_test else _find_program(program)
         self._process: _Process | None = None
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_process": None}
 
+    @property
+    def store(self) -> object:
+        """Equal for two children of one store."""
+        return self._ask or self._url
+
     def launch(self, directory: str | None = None, *, is_first: bool = True) -> None:
         """Start the program. `wait_until_ready` must follow. Only a first start creates a store."""
         if self._process is not None:
             self._process.let_go()
+            self._process = None
+        if os.environ.get(TEST_VARIABLE):
+            return
+        if not os.path.isabs(self._program):
+            self._program = _find_program(self._program)
+        url = self._url if self._ask is None else _address_from(self._ask, is_first)
         is_named = any(flag.startswith("--ipc-dir") for flag in self._flags)
         place = [] if directory is None or is_named else ["--ipc-dir", directory]
         flags = [flag for flag in self._flags if is_first or not flag.startswith("--create")]
+        flags += [] if self._ask is None else ["--renews-address"]
         command = [self._program, "child", *place, *flags, *([] if is_first else ["--create=false"])]
         try:
             self._process = _Process(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -85,12 +109,13 @@ class Child:
         assert self._process.stdin is not None
         # No process list shows the input. A child that has ended already tells the cause in its output.
         with contextlib.suppress(BrokenPipeError):
-            self._process.stdin.write(os.fsencode(self._url) + b"\n")
+            self._process.stdin.write(os.fsencode(url) + b"\n")
 
     def wait_until_ready(self) -> str:
         """Give the directory in which a sidecar serves now, or raise with the cause."""
         process = self._process
-        assert process is not None
+        if process is None:
+            return os.environ[TEST_VARIABLE]
         assert process.stdout is not None
         try:
             line = os.fsdecode(process.stdout.readline())
@@ -101,6 +126,8 @@ class Child:
         except BaseException:
             process.let_go()
             raise
+        if _EMBEDDED in line and self._ask is None and "://" not in self._url:
+            self._url = _absolute(self._url)
         return ready[1]
 
     def _failure(self, output: str, status: int) -> AftError:
@@ -131,7 +158,17 @@ class Child:
         process.let_go()
 
 
-def _store_of(url: str | os.PathLike[str]) -> str:
+def _address_from(function: Callable[[], Address], is_first: bool) -> str:
+    try:
+        return _store_of(function())
+    except Exception as error:
+        if is_first:
+            raise
+        # A request waits for this start, and may repeat a commit. Its caller must learn of that.
+        raise StoreUnavailable(f"the function for the address has raised {error!r}") from error
+
+
+def _store_of(url: Address) -> str:
     """No error repeats the URL, which may hold a password."""
     if not isinstance(url, (str, os.PathLike)):
         raise WrongType(f"start takes the URL of a store or a directory, not {type(url).__name__}")
@@ -145,8 +182,17 @@ def _store_of(url: str | os.PathLike[str]) -> str:
     # A `pathlib.Path` has dropped one of the two slashes.
     if re.match("(postgres|postgresql|rediss?):", text):
         raise InvalidRequest("the URL of the store must be a str with :// after its scheme")
-    # The working directory may change before a restart.
-    return os.path.abspath(os.path.expanduser(text))
+    # The program knows which texts are addresses.
+    is_doubtful = isinstance(url, str) and re.match(r"(?![~.])[^/]*[=:.]|(.*@)?localhost\b", text)
+    return text if is_doubtful and ".." not in text.split("/") else _absolute(text)
+
+
+def _absolute(directory: str) -> str:
+    """Give an absolute path, because the working directory may change before a restart."""
+    try:
+        return os.path.abspath(os.path.expanduser(directory))
+    except FileNotFoundError:
+        raise InvalidRequest("the working directory was deleted: give an absolute path") from None
 
 
 def _checked_flags(flags: Iterable[str]) -> tuple[str, ...]:
@@ -164,9 +210,9 @@ def _find_program(given: str | os.PathLike[str] | None) -> str:
     own = [os.path.dirname(sys.executable or ""), os.path.join(packages, "bin")]
     directories = ["."] if os.sep in name else [*own, *os.get_exec_path(), _LAYER_DIR]
     for directory in filter(None, directories):
-        path = os.path.abspath(os.path.join(directory, name))
+        path = os.path.join(directory, name)
         if os.path.isfile(path) and os.access(path, os.X_OK):
-            return path
+            return _absolute(path)
     raise _without_program(f"the program {name} was not found")
 
 

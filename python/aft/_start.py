@@ -6,8 +6,9 @@ import os
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from aft import _started
 from aft._child import Child
-from aft._flows.settings import settings_for
+from aft._flows.settings import Settings, settings_for
 from aft.codecs import Codec, V
 from aft.policy import DEADLINE_S, RESTART_DEADLINE_S, Isolation, Nested, Retry
 
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def start(
-    url: str | os.PathLike[str],
+    url: str | os.PathLike[str] | Callable[[], str],
     *,
     program: str | os.PathLike[str] | None = None,
     flags: Iterable[str] = (),
@@ -36,6 +37,11 @@ def start(
     creates its tables if it may. It ends with this process or with the client, and is started again if
     it dies. All processes that name one embedded store share its sidecar.
 
+    For a password that changes, ``url`` is a plain function that gives the address. It is called for
+    each start of the sidecar, and the sidecar starts again when the store refuses its login.
+
+    Decorated functions use this store, unless they have a client or the machine has a default sidecar.
+
     ``program`` is the program ``aft``. The default is the environment variable ``AFT_BIN``, or else the
     installed program. ``flags`` are further flags of ``aft sidecar``; a process list shows them. The
     other options are those of `Client`. A pickle of the client holds the URL with its password.
@@ -53,12 +59,15 @@ def start(
     from aft._transport.driver import Driver
     from aft.client import Client
 
-    return Client._with_driver(Driver(transport_to(child)), settings)
+    return Client._with_driver(Driver(transport_to(child, settings)), settings)
 
 
-def transport_to(child: Child) -> ChildTransport:
+def transport_to(child: Child, settings: Settings) -> ChildTransport:
     """Wait for a child that was launched."""
     from aft._transport.child import ChildTransport
     from aft._transport.directory import IpcDir
 
-    return ChildTransport(IpcDir(child.wait_until_ready()), child)
+    transport = ChildTransport(IpcDir(child.wait_until_ready()), child)
+    settings.renews_address = callable(child.store)
+    _started.note_start(transport, settings)
+    return transport

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_config::Parsed;
+use aft_daemon::child::control::Control;
 use aft_options::units::seconds;
 use clap::{Arg, Args};
 use serde::de::DeserializeOwned;
@@ -14,6 +15,7 @@ use ureq::http::Response;
 use ureq::typestate::WithoutBody;
 use ureq::{Agent, Body, RequestBuilder};
 
+use super::started::Started;
 use super::store::StoreArgs;
 use super::text::escaped;
 use super::{finding, output};
@@ -48,14 +50,28 @@ pub(super) fn adapt_arg(arg: Arg) -> Arg {
             .long_help(None::<&str>)
             .value_name("ADDRESS")
             .hide_default_value(true),
+        (Some("store"), _) => arg
+            .help("Without a daemon: the store, as for aft get")
+            .long_help(None::<&str>),
         (_, None | Some("Configuration")) => arg,
         _ => arg.hide(true),
     }
 }
 
 impl AdminArgs {
-    /// The endpoint that --admin or --ipc-dir names.
+    /// The endpoint that --admin, --ipc-dir or --store names.
     pub(super) fn endpoint(&self, parsed: &Parsed) -> Result<Endpoint, String> {
+        if let Some(store) = &self.daemon.config.store.address
+            && finding::means_store(parsed)?
+        {
+            let started = Started::with_options(&store.0, parsed).map_err(|why| why.to_string())?;
+            if started.is_daemon() {
+                return Ok(self.endpoint_at(finding::of_directory(started.directory())?));
+            }
+            let mut control = Control::open(started.directory())?;
+            let address = control.open_admin(&finding::ANY_LOCAL_PORT)?;
+            return Ok(Endpoint { _lent: Some((control, started)), ..self.endpoint_at(address) });
+        }
         let serving = &self.daemon.config.serving;
         let status = |address| self.endpoint_at(address).get("/status", &[]).ok();
         let address = finding::choose(parsed, serving.admin, &serving.ipc_dir, status)?;
@@ -75,7 +91,7 @@ impl AdminArgs {
             .http_status_as_error(false)
             .max_redirects(0)
             .proxy(None);
-        Endpoint { address, token: self.token.clone(), agent: config.build().into() }
+        Endpoint { address, token: self.token.clone(), agent: config.build().into(), _lent: None }
     }
 }
 
@@ -84,6 +100,8 @@ pub(super) struct Endpoint {
     pub(super) address: SocketAddr,
     token: Option<String>,
     agent: Agent,
+    /// Keeps the endpoint of a child open.
+    _lent: Option<(Control, Started)>,
 }
 
 impl Endpoint {

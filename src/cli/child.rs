@@ -2,7 +2,6 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead, Read};
-use std::path::Path;
 use std::process::ExitCode;
 
 use aft_config::{CommandLine, ParseError};
@@ -10,7 +9,8 @@ use aft_daemon::child;
 use aft_daemon::reload::Loaded;
 use aft_daemon::sidecar::SidecarError;
 use aft_ops::logging;
-use clap::{Args, FromArgMatches};
+use aft_store_open::StoreAddress;
+use clap::{Arg, ArgAction, Args, FromArgMatches};
 
 use super::sidecar::{self, SidecarArgs};
 use super::{EXIT_USAGE, output};
@@ -18,7 +18,12 @@ use super::{EXIT_USAGE, output};
 /// Longest URL, in bytes.
 const URL_BYTES_MAX: u64 = 64 << 10;
 /// Variables that name another sidecar for clients and for commands such as `aft health`. A child ignores them.
-const OF_OTHER_SIDECARS: [&str; 2] = ["AFT_IPC_DIR", "AFT_ADMIN"];
+const OF_OTHER_SIDECARS: [&str; 4] = ["AFT_IPC_DIR", "AFT_ADMIN", "AFT_HTTP", "AFT_STORE"];
+/// The fixture of pytest names its sidecar in this variable, so that the processes of a test reach no real store.
+const OF_TEST: &str = "AFT_TEST_SIDECAR";
+/// Flags that only a child has. See [`child::Options`].
+pub(super) const FOR_COMMAND: &str = "for-command";
+const RENEWS_ADDRESS: &str = "renews-address";
 
 /// Why the child does not serve, and its exit status.
 struct Failure(String, u8);
@@ -48,10 +53,18 @@ pub fn run(options: Vec<OsString>) -> ExitCode {
 }
 
 fn serve(options: Vec<OsString>) -> Result<(), Failure> {
+    if let Some(directory) = std::env::var(OF_TEST).ok().filter(|text| !text.is_empty()) {
+        output::print_line(format_args!("ready ipc={directory} storage=\"memory\" joined"));
+        return Ok(());
+    }
     let own = ["aft", "child", "--ephemeral"].map(str::to_owned);
     let own = own.into_iter().chain(store_options(&read_url()?)?).map(OsString::from);
     let child = SidecarArgs::augment_args(clap::Command::new("child"))
-        .mut_arg("create", |create| create.default_value("true"));
+        .mut_arg("create", |create| create.default_value("true"))
+        .args(
+            [FOR_COMMAND, RENEWS_ADDRESS]
+                .map(|name| Arg::new(name).long(name).action(ArgAction::SetTrue)),
+        );
     let line = CommandLine::new(clap::Command::new("aft").subcommand(child), own.chain(options));
     let parsed =
         line.without_variables(&OF_OTHER_SIDECARS).parse().map_err(|error| match error {
@@ -66,9 +79,12 @@ fn serve(options: Vec<OsString>) -> Result<(), Failure> {
     let config = sidecar::checked(args.config).map_err(usage)?;
     let _log = logging::init(&config.logs.filter, config.logs.format).map_err(usage)?;
     parsed.doubts.log();
-    let has_directory = parsed.is_given("ipc-dir");
-    child::run(Loaded { config, values: parsed.values }, has_directory).map_err(|error| match error
-    {
+    let options = child::Options {
+        has_directory: parsed.is_given("ipc-dir"),
+        is_for_command: given.get_flag(FOR_COMMAND),
+        renews_address: given.get_flag(RENEWS_ADDRESS),
+    };
+    child::run(Loaded { config, values: parsed.values }, options).map_err(|error| match error {
         SidecarError::Descriptors(_) | SidecarError::Directory(_) => usage(error),
         _ => Failure(error.to_string(), 1),
     })
@@ -86,44 +102,8 @@ fn read_url() -> Result<String, Failure> {
     }
 }
 
-/// Whether a path ends like `HOST:PORT`, and does not exist.
-fn is_host_and_port(path: &Path) -> bool {
-    let parts = path.file_name().and_then(|name| name.to_str()?.rsplit_once(':'));
-    parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok()) && !path.exists()
-}
-
-/// The options that a URL stands for. No error repeats the URL, which may hold a password.
+/// The options that an address stands for.
 fn store_options(url: &str) -> Result<[String; 2], Failure> {
-    let options =
-        |kind, name, value| Ok([format!("--storage={kind}"), format!("--{name}={value}")]);
-    let Some((scheme, rest)) = url.split_once("://") else {
-        // The clients make a path absolute. A mistyped URL must not become a directory with a password in its name.
-        let has_password =
-            |part: &str| part.contains(':') && part.contains('@') || part.contains("password=");
-        if url.split('/').any(has_password) || Path::new(url).ancestors().any(is_host_and_port) {
-            return Err(usage(
-                "this looks like the address of a server, but has no scheme such as postgres://",
-            ));
-        }
-        return options("embedded", "data-dir", url);
-    };
-    match scheme.to_ascii_lowercase().as_str() {
-        "postgres" | "postgresql" => options("postgres", "postgres-url", url),
-        "redis" | "rediss" | "valkey" | "valkeys" | "unix" | "redis+unix" => {
-            options("redis", "redis-url", url)
-        }
-        "file" if rest.starts_with('/') => options("embedded", "data-dir", rest),
-        "http" | "https" | "grpc" | "grpcs" => Err(usage(
-            "this URL names a sidecar and no store; give it to the constructor of a client",
-        )),
-        // Such as the URLs of SQLAlchemy and JDBC, or one in quotes. The text before :// may hold a password.
-        other if other.contains("postgres") => Err(usage(
-            "the URL must begin with postgres:// or postgresql://, without quotes, jdbc: or the name of a driver such as +psycopg2",
-        )),
-        other if other.starts_with(['"', '\'']) => Err(usage("the URL must not be in quotes")),
-        _ => Err(usage(
-            "a store is postgres://…, redis://…, or a directory. DynamoDB, S3, Anna and a Redis cluster need a permanent \
-             aft sidecar with --grpc or --http; give its URL to the constructor of a client",
-        )),
-    }
+    let StoreAddress { kind, option, value } = StoreAddress::parse(url).map_err(usage)?;
+    Ok([format!("--storage={}", kind.name()), format!("--{option}={}", value.0)])
 }

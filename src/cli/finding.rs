@@ -1,14 +1,22 @@
 //! Finds the admin endpoint that a command of an operator means: that of the sidecar which `aft get` would use.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use aft_client::Address;
-use aft_config::{DEFAULT_ADMIN, Parsed, socket_address};
+use aft_config::{AdminOptions, DEFAULT_ADMIN, Parsed, socket_address};
 use aft_daemon::admin_note::{self, AdminNote};
 use serde_json::Value;
 
+use super::connect::LOCK_FILE;
 use super::output;
+
+/// The endpoint that a child opens for one command.
+pub(super) const ANY_LOCAL_PORT: AdminOptions = AdminOptions {
+    address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+    tokens: None,
+    insecure_listen: false,
+};
 
 /// Parses the address of an admin endpoint: a port, or the socket directory of a sidecar.
 pub(super) fn admin_address(text: &str) -> Result<SocketAddr, String> {
@@ -16,8 +24,28 @@ pub(super) fn admin_address(text: &str) -> Result<SocketAddr, String> {
         Ok(Address::Directory(path)) if path.is_dir() || text.contains('/') => path,
         _ => return socket_address(text),
     };
+    of_directory(&directory)
+}
+
+/// The admin endpoint of the sidecar that serves a socket directory.
+pub(super) fn of_directory(directory: &Path) -> Result<SocketAddr, String> {
     let unknown = || format!("no sidecar in {} names its admin endpoint", directory.display());
-    noted(&directory)?.ok_or_else(unknown)
+    noted(directory)?.ok_or_else(unknown)
+}
+
+/// Whether a command with an address in `--store` asks a sidecar of its own, and no daemon.
+pub(super) fn means_store(parsed: &Parsed) -> Result<bool, String> {
+    let of_daemon = ["admin", "ipc-dir"];
+    if parsed.is_flag("store") {
+        return match of_daemon.iter().find(|name| parsed.is_flag(name)) {
+            Some(name) => Err(format!("give --store or --{name}, and not both")),
+            None => Ok(true),
+        };
+    }
+    // A daemon's variables and file name its store, too. Its health check must not succeed while the daemon is dead.
+    let has_run =
+        matches!(Address::of_this_machine(), Address::Directory(it) if it.join(LOCK_FILE).exists());
+    Ok(!has_run && !of_daemon.iter().any(|name| parsed.is_given(name)))
 }
 
 /// Chooses between `--admin`, which is `admin`, and `--ipc-dir`. A flag wins over a variable and a file; then `--admin` wins.

@@ -3,8 +3,11 @@
 use std::process::ExitCode;
 use std::str::FromStr;
 
-use aft_storage::Share;
-use aft_tools::gc::{self, GcOptions, GcSummary};
+use aft_config::Config;
+use aft_daemon::child::control::Control;
+use aft_storage::{Share, Sweep};
+use aft_tools::gc::{self, GcError, GcOptions, GcSummary};
+use aft_tools::offline::OfflineError;
 use clap::Args;
 
 use super::output;
@@ -29,7 +32,8 @@ use super::store::{self, StoreArgs};
 /// --once, the command ends after two complete sweeps, because the second one finds records whose versions the first
 /// one deleted. The exit status is 0 in all these cases. Complete sweeps are logged at level info (--log info).
 ///
-/// Only one process at a time can use an embedded store, so end its sidecar first. The age of the outcomes in an
+/// If aft.start has an embedded store open, its sidecar sweeps for this command, and keeps outcomes and deleted keys until
+/// it collects them itself. A daemon must end first. The age of the outcomes in an
 /// embedded store is known only from this machine's clock. If the clock was far behind when the store was last used,
 /// wait for twice the --retry-window before you run this command. Otherwise an outcome may be forgotten too early, and
 /// its transaction id can take effect a second time.
@@ -88,7 +92,7 @@ pub fn run(args: GcArgs) -> ExitCode {
     let GcArgs { share, once, entries_per_second, json, .. } = args;
     let options = GcOptions { share, once, entries_per_s: entries_per_second };
     let line = output::progress_line();
-    let done = gc::run(&config, &options, |done| {
+    let done = sweep(&config, &options, |done| {
         line.inc(1);
         line.set_message(summary(done));
     });
@@ -99,6 +103,26 @@ pub fn run(args: GcArgs) -> ExitCode {
         Err(error) => return super::fail(&error, 1),
     }
     ExitCode::SUCCESS
+}
+
+/// Opens the store, or lets the child sweep that has it open.
+fn sweep(
+    config: &Config,
+    options: &GcOptions,
+    mut progress: impl FnMut(&GcSummary),
+) -> Result<GcSummary, GcError> {
+    let done = gc::run(config, options, &mut progress);
+    let is_in_use = matches!(done, Err(GcError::Offline(OfflineError::InUse(_))));
+    if !is_in_use || Control::of_store(&config.store).is_none() {
+        return done;
+    }
+    // A connection for each step outlasts a restart of the child.
+    let mut step = |sweep: &Sweep| {
+        Control::of_store(&config.store)
+            .ok_or("the sidecar of the application has ended")?
+            .sweep(sweep)
+    };
+    gc::run_remotely(config, options, &mut step, progress)
 }
 
 fn summary(done: &GcSummary) -> String {

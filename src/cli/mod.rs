@@ -25,10 +25,12 @@ mod log_level;
 mod manager;
 mod manual;
 mod output;
+mod page;
 mod queue;
 mod sidecar;
 #[cfg(feature = "sim")]
 mod sim;
+mod started;
 mod store;
 mod text;
 mod token;
@@ -83,6 +85,7 @@ enum Command {
     /// This is aft sidecar --ephemeral --create, with a socket directory of its own. The first line of standard input names
     /// the store: postgres://…, redis://…, or a directory. The command prints the line "ready", or the reason why it cannot
     /// serve. After more input, or the end of the input, it ends as soon as no client is connected. It takes the options of aft sidecar.
+    /// With --renews-address, it also ends when the store refuses its login, so that the next start can bring a new password.
     Child,
     Get(keys::GetArgs),
     Put(keys::PutArgs),
@@ -95,6 +98,7 @@ enum Command {
     Health(Box<health::HealthArgs>),
     #[cfg(feature = "top")]
     Top(Box<top::TopArgs>),
+    Page(Box<page::PageArgs>),
     Txns(Box<txns::TxnsArgs>),
     Explain(Box<explain::ExplainArgs>),
     LogLevel(Box<log_level::LogLevelArgs>),
@@ -133,7 +137,13 @@ impl Command {
 
 /// All subcommands with their options. Some subcommands are `aft sidecar` with other defaults.
 fn command() -> clap::Command {
+    // A command that only reads would hide a mistyped --store if it created one.
+    let creating =
+        |command: clap::Command| command.mut_arg("create", |create| create.default_value("true"));
     help::with_groups(Cli::command())
+        .mut_subcommand("put", creating)
+        .mut_subcommand("load", creating)
+        .mut_subcommand("lock", creating)
         .mut_subcommand("grpc", |grpc| grpc.mut_arg("grpc", |port| port.default_value(GRPC)))
         .mut_subcommand("dev", dev::with_defaults)
 }
@@ -144,7 +154,11 @@ pub fn run() -> ExitCode {
     if let Some(options) = child::given_options() {
         return child::run(options);
     }
-    let line = CommandLine::new(command(), std::env::args_os());
+    let mut line = CommandLine::new(command(), std::env::args_os());
+    if std::env::args_os().nth(1).is_some_and(|name| name == "dev") {
+        // A trial must not reach the application's store.
+        line = line.without_variables(&["AFT_STORE"]);
+    }
     let parsed = match line.parse() {
         Ok(parsed) => parsed,
         Err(ParseError::Usage(error)) => return output::print_usage(&error),
@@ -176,6 +190,7 @@ pub fn run() -> ExitCode {
         Command::Health(args) => health::run(&args, &parsed),
         #[cfg(feature = "top")]
         Command::Top(args) => top::run(&args, &parsed),
+        Command::Page(args) => page::run(&args, &parsed),
         Command::Txns(args) => txns::run(&args, &parsed),
         Command::Explain(args) => explain::run(&args, &parsed),
         Command::LogLevel(args) => log_level::run(&args, &parsed),

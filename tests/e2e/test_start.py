@@ -15,9 +15,10 @@ import aft
 import aft.aio
 import pytest
 
-from children import STORES, Stores, is_alive, line_of, python, server_of
-from daemon import BINARY, until
+from children import SHARED, STORES, Stores, is_alive, line_of, python, server_of
+from daemon import BINARY, run, until
 from ports import free_port
+from postgres_server import Postgres
 from redis_server import Redis
 
 SERVING = """
@@ -178,7 +179,8 @@ def test_no_password_shows(stores: Stores, capfd: pytest.CaptureFixture[str]) ->
         (f"postgres://u:wrong-secret@127.0.0.1:{free_port()}/db", aft.StoreUnavailable, "refused"),
         ("redis://:wrong-secret#@127.0.0.1", aft.InvalidRequest, "not valid"),
         ("mysql://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "a store is postgres://"),
-        ("postgresql+psycopg2://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "name of a driver"),
+        ("jdbc:postgresql://u:wrong-secret@127.0.0.1", aft.InvalidRequest, "without jdbc:"),
+        ("Host=127.0.0.1;Password=wrong-secret", aft.InvalidRequest, "another driver"),
         ('"redis://:wrong-secret@127.0.0.1"', aft.InvalidRequest, "in quotes"),
         ("u:wrong-secret@127.0.0.1/db", aft.InvalidRequest, "no scheme"),
     ]:
@@ -188,7 +190,9 @@ def test_no_password_shows(stores: Stores, capfd: pytest.CaptureFixture[str]) ->
     assert "-secret" not in "".join([*shown, *capfd.readouterr()])
 
 
-@pytest.mark.parametrize("address", ["127.0.0.1:6379", "localhost:5432/shop"])
+@pytest.mark.parametrize(
+    "address", ["127.0.0.1:6379", "localhost:5432/shop", "localhost", "sqlite:shop"]
+)
 def test_an_address_without_a_scheme_becomes_no_directory(
     address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +200,83 @@ def test_an_address_without_a_scheme_becomes_no_directory(
     with pytest.raises(aft.InvalidRequest, match="no scheme"):
         aft.start(address)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_addresses_of_psql_and_sqlalchemy_name_postgresql(
+    stores: Stores, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    url = stores.url("postgres")
+    pairs = f"host=127.0.0.1 port={stores.postgres.port} user=postgres dbname=postgres"
+    for count, address in enumerate([url, pairs, url.replace("postgres:", "postgresql+psycopg:")]):
+        with aft.start(address) as client:
+            kill_child(client)
+            assert client.increment("count") == count + 1
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("name", ["shop.db", "year=2026/shop", "host=db"])
+def test_a_directory_with_an_odd_name_stays_one(
+    name: str, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(place)
+    aft.start(f"./{name}").close()
+    with aft.start(name) as client:
+        client.put("key", b"value")
+        monkeypatch.chdir("/")
+        kill_child(client)
+        assert client.get("key") == b"value"
+
+
+def test_a_store_opens_without_a_working_directory(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (place / "release").mkdir()
+    monkeypatch.chdir(place / "release")
+    monkeypatch.setenv("PATH", ".:" + os.environ["PATH"])
+    (place / "release").rmdir()
+    for count in (1, 2):
+        with aft.start(place / "data") as client:
+            assert client.increment("count") == count
+    assert "no damage" in run("check", "--data-dir", str(place / "data")).stdout
+    with pytest.raises(aft.InvalidRequest, match="working directory was deleted"):
+        aft.start("data")
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_function_gives_the_address_again_when_the_password_has_changed(
+    kind: str, place: Path, stores: Stores
+) -> None:
+    passwords, asked = [], []
+    if kind == "redis":
+        url = stores.url(kind).replace("//", "//shop:{}@")
+    else:
+        postgres = Postgres()
+        stores.stack.callback(postgres.close)
+        rules = postgres.place / "data/pg_hba.conf"
+        rules.write_text("host all shop 127.0.0.1/32 scram-sha-256\n" + rules.read_text())
+        postgres.start().sql("CREATE ROLE shop LOGIN SUPERUSER")
+        url = postgres.url_of("shop:{}")
+
+    def rotate(password: str) -> None:
+        passwords.append(password)
+        if stores.redis:
+            stores.redis.cli("ACL", "SETUSER", "shop", "on", "resetpass", f">{password}", "~*", "+@all")
+            stores.redis.cli("CLIENT", "KILL", "USER", "shop")
+        else:
+            postgres.sql(f"ALTER ROLE shop PASSWORD '{password}'")
+            postgres.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'shop'")
+
+    def address() -> str:
+        asked.append(passwords[-1])
+        return url.format(passwords[-1])
+
+    rotate("first")
+    with aft.start(address) as client:
+        assert client.run(lambda txn: txn.increment("count")).value == 1
+        rotate("second")
+        assert client.run(lambda txn: txn.increment("count"), id="after").value == 2
+        rotate("third")
+        assert client.get("count") == b"2"
+    assert asked == passwords
 
 
 def test_errors_say_what_to_do(stores: Stores) -> None:

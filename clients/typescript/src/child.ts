@@ -3,7 +3,7 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { accessSync, constants, statSync } from "node:fs";
 import type { Socket } from "node:net";
-import { delimiter, resolve } from "node:path";
+import { delimiter, join, resolve } from "node:path";
 import { clearTimeout, setTimeout } from "node:timers";
 import { AftError, UnavailableError, invalid, lost } from "./errors.js";
 import type { Reply, Request } from "./messages.js";
@@ -12,7 +12,7 @@ import type { Transport } from "./transport.js";
 
 /** Where a layer of AWS Lambda has its programs. */
 const LAYER_DIRECTORY = "/opt/bin";
-const READY = /^ready ipc=(.*?) storage=.*\n/m;
+const READY = /^ready ipc=(.*?) storage=(.*)\n/m;
 /** The exit status after a wrong URL or option. */
 const USAGE_STATUS = 64;
 /** How long `close` waits for the end of the child, in milliseconds. */
@@ -31,8 +31,8 @@ function isProgram(path: string): boolean {
 export function findProgram(given = process.env.AFT_BIN): string {
   const name = given || "aft";
   const directories = name.includes("/") ? [""] : [...(process.env.PATH?.split(delimiter) ?? []), LAYER_DIRECTORY];
-  const found = directories.map((directory) => resolve(directory, name)).find(isProgram);
-  if (found) return found;
+  const found = directories.map((directory) => join(directory, name)).find(isProgram);
+  if (found) return resolve(found);
   const why = `the program ${name} was not found. Install it as docs/install.md says, and put it into PATH or AFT_BIN`;
   throw Object.assign(new UnavailableError("SIDECAR_UNAVAILABLE", "no_program", why), { retryable: false });
 }
@@ -45,15 +45,15 @@ function failureOf(output: string, status: number | string): AftError {
     : new UnavailableError("STORE_UNAVAILABLE", "start", output);
 }
 
-/** Resolves to the directory of the child's socket. */
-function readiness(child: ChildProcess): Promise<string> {
+/** Resolves to the directory of the child's socket, and to whether its store is a directory. */
+function readiness(child: ChildProcess): Promise<{ directory: string; isEmbedded: boolean }> {
   let output = "";
   return new Promise((resolve, reject) => {
     const onOutput = (text: string): void => {
-      const directory = READY.exec((output += text))?.[1];
+      const [, directory, store] = READY.exec((output += text)) ?? [];
       if (!directory) return;
       child.stdout!.off("data", onOutput);
-      resolve(directory);
+      resolve({ directory, isEmbedded: !!store?.startsWith('"embedded ') });
     };
     child.on("error", (error) => reject(lost("not_sent", `the sidecar cannot be started: ${error.message}`, error)));
     child.on("close", (status, signal) => reject(failureOf(output.trim(), status ?? signal!)));
@@ -69,7 +69,7 @@ function isGone(error: unknown): boolean {
 export class ChildTransport implements Transport {
   readonly keepsConnection = true;
   /** Private, so that a printed client shows no password. */
-  readonly #url: string;
+  #url: string | (() => Promise<string>);
   #child?: ChildProcess;
   #directory?: string;
   #socket?: SocketTransport;
@@ -80,7 +80,7 @@ export class ChildTransport implements Transport {
   constructor(
     private readonly program: string,
     private readonly flags: readonly string[],
-    url: string,
+    url: string | (() => Promise<string>),
   ) {
     this.#url = url;
   }
@@ -128,16 +128,25 @@ export class ChildTransport implements Transport {
 
   async #spawn(): Promise<void> {
     this.#child?.stdin?.end();
+    const url = typeof this.#url === "string" ? this.#url : await this.#url();
+    const renews = typeof this.#url === "string" ? [] : ["--renews-address"];
     const place = this.#directory && !this.flags.some((flag) => flag.startsWith("--ipc-dir"));
     // Only the first start may create the store.
     const again = [...this.flags.filter((flag) => !flag.startsWith("--create")), "--create=false"];
     const flags = this.#directory ? again : this.flags;
-    const given = ["child", ...(place ? ["--ipc-dir", this.#directory!] : []), ...flags];
+    const given = ["child", ...(place ? ["--ipc-dir", this.#directory!] : []), ...flags, ...renews];
     const child = (this.#child = spawn(this.program, given, { stdio: ["pipe", "pipe", "inherit"] }));
     // No process list shows the input. The child ends when its input does, so also after a kill of this process.
-    child.stdin?.on("error", () => undefined).write(`${this.#url}\n`);
-    this.#directory = await readiness(child);
-    this.#socket ??= new SocketTransport(this.#directory);
+    child.stdin?.on("error", () => undefined).write(`${url}\n`);
+    const { directory, isEmbedded } = await readiness(child);
+    // The working directory may change before a restart.
+    if (isEmbedded && this.#url === url && !url.includes("://")) this.#url = resolve(url);
+    // Another store at the same path has another directory.
+    if (directory !== this.#directory) {
+      this.#socket?.close();
+      this.#socket = new SocketTransport(directory);
+    }
+    this.#directory = directory;
     this.#starts += 1;
     for (const handle of [child, child.stdin as Socket, child.stdout as Socket]) handle.unref();
   }

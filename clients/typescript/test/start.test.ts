@@ -124,3 +124,26 @@ test("a start that fails names its cause, and no password", async (context) => {
     assert.doesNotMatch(inspect(error), /hush/);
   }
 });
+
+test("a function gives the address for each start, and the client follows a store that was replaced", async (context) => {
+  const site = new Site(context);
+  let asked = 0;
+  const client = await start(async () => (asked++, site.store), { program: site.program });
+  await client.increment("n");
+  execFileSync(PROGRAM, ["backup", "--store", site.store, `${site.store}-backup`]);
+  await client.increment("n");
+  renameSync(site.store, `${site.store}-old`);
+  renameSync(`${site.store}-backup`, site.store);
+  const other = await site.start();
+  assert.equal((await other.increment("n", 10)).value, 11);
+  await until(async () => String(await client.get("n")) === "11");
+  assert.ok(asked > 1);
+  await client.close();
+});
+
+test("the address of another store becomes no directory", async (context) => {
+  const { program } = new Site(context);
+  for (const address of ["Server=db;Database=shop", "localhost", "sqlite:shop"]) {
+    await assert.rejects(start(address, { program }), InvalidRequestError);
+  }
+});

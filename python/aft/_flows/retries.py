@@ -18,6 +18,7 @@ from aft.errors import (
     OutcomeUnknown,
     RetryableError,
     SidecarUnavailable,
+    StoreUnavailable,
     Unsupported,
 )
 from aft.policy import Retry, RetryPolicy
@@ -93,7 +94,11 @@ def outlasting(
 def restart_pause_s(settings: Settings, error: BaseException, until: float, has_waited: bool) -> float:
     """Give the pause before the next look for a sidecar. Raises the error if no wait can help."""
     left_s = until - settings.clock()
-    if not (isinstance(error, RetryableError) and error.is_restart and left_s > 0):
+    # The first request after a change of the password fails before the sidecar has ended.
+    may_cause_restart = settings.renews_address and isinstance(error, StoreUnavailable)
+    if not (
+        isinstance(error, RetryableError) and (error.is_restart or may_cause_restart) and left_s > 0
+    ):
         raise error
     if not has_waited:
         _telemetry.report_wait(error, left_s)

@@ -65,6 +65,8 @@ class Settings:
     fresh: bool = False
     #: Whether single reads are fresh by default. Those of a serializable client are, too.
     asks_store: bool = False
+    #: Whether the sidecar restarts with a new address when its store refuses it. Calls wait for that.
+    renews_address: bool = False
     #: Copies of the settings, such as those for another codec, share the session.
     session: Session = field(default_factory=Session)
 

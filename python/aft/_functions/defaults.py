@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import os
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from aft import _started
 from aft.errors import InvalidRequest, WrongType
 
 if TYPE_CHECKING:
@@ -17,6 +19,8 @@ C = TypeVar("C")
 # No context variable: the threads and tasks that a program or a test starts use the same clients.
 _chosen: tuple[object, ...] = ()
 _of_environment: dict[type, Any] = {}
+_stand_ins: tuple[object, ...] = ()
+"""The clients of the fixture of pytest, if they stand for no default sidecar."""
 
 
 class Choice:
@@ -37,8 +41,8 @@ def use(*clients: Client[Any] | AsyncClient[Any]) -> Choice:
     """Set the default clients of this process: decorated functions without ``client=`` use them.
 
     Give a `Client` for plain functions, an `AsyncClient` for coroutine functions, or both. Without
-    clients, the default is the sidecar that ``AFT_IPC_DIR`` names at the next call. In a ``with``
-    statement, the choice ends with the block.
+    clients, the default is the sidecar that ``AFT_IPC_DIR`` names at the next call. Without such a
+    sidecar, it is the store of `aft.start`. In a ``with`` statement, the choice ends with the block.
     """
     global _chosen
     kinds = [_is_asyncio(client) for client in clients]
@@ -57,6 +61,10 @@ def forget() -> None:
 def client_of(kind: type[C]) -> C:
     """Give the default client of a kind."""
     chosen = _chosen
+    # The fixture redirects the client of `aft.start`, which has the program's codec and isolation.
+    if _started.has_starts() and (chosen == _stand_ins if chosen else not has_default_sidecar()):
+        started: C = _started.client_of(kind)
+        return started
     for client in chosen:
         if isinstance(client, kind):
             return client
@@ -67,6 +75,13 @@ def client_of(kind: type[C]) -> C:
         )
     found: C = _of_environment.get(kind) or _of_environment.setdefault(kind, kind())
     return found
+
+
+def has_default_sidecar() -> bool:
+    """Whether the environment names a sidecar, or one has run in the default directory."""
+    from aft._transport.directory import DIR_VARIABLE, was_default_served
+
+    return bool(os.environ.get(DIR_VARIABLE)) or was_default_served()
 
 
 def is_of_kind(client: object, kind: type) -> bool:

@@ -7,6 +7,7 @@ import threading
 import time
 from typing import Any
 
+from aft import _started
 from aft._child import Child
 from aft._process import PerProcess
 from aft._protocol.encoding import Sendable
@@ -22,16 +23,16 @@ class ChildTransport(LocalTransport):
 
     def __init__(self, directory: IpcDir, child: Child, *, owns_child: bool = True) -> None:
         super().__init__(directory)
-        self._child = child
+        self.child = child
         self._owns_child = owns_child
         self._starting = PerProcess(threading.RLock)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle with the URL: the receiver starts a sidecar if it finds none."""
-        return ChildTransport, (self.directory, self._child)
+        return ChildTransport, (self.directory, self.child)
 
     def another(self) -> ChildTransport:
-        other = ChildTransport(self.directory, self._child, owns_child=False)
+        other = ChildTransport(self.directory, self.child, owns_child=False)
         other._starting = self._starting
         return other
 
@@ -64,15 +65,16 @@ class ChildTransport(LocalTransport):
                 # A worker that has changed its user needs a directory of its own.
                 path = self.directory.path
                 is_ours = os.access(os.path.dirname(path), os.W_OK)
-                self._child.launch(path if is_ours else None, is_first=False)
-                self.directory.path = os.path.realpath(self._child.wait_until_ready())
+                self.child.launch(path if is_ours else None, is_first=False)
+                self.directory.path = os.path.realpath(self.child.wait_until_ready())
         finally:
             starting.release()
 
     def close(self) -> None:
         super().close()
         if self._owns_child:
-            self._child.end()
+            _started.note_close(self)
+            self.child.end()
 
     def __del__(self) -> None:
         # Other transports may share the child, which ends with the last of them.

@@ -16,7 +16,7 @@ from aft.policy import DEADLINE_S, RESTART_DEADLINE_S, Isolation, Nested, Retry
 
 
 async def start(
-    url: str | os.PathLike[str],
+    url: str | os.PathLike[str] | Callable[[], str],
     *,
     program: str | os.PathLike[str] | None = None,
     flags: Iterable[str] = (),
@@ -34,5 +34,7 @@ async def start(
         deadline, commit_deadline, isolation, codec, nested, on_retry, restart_deadline, fresh
     )
     child = Child(url, program, flags)
-    child.launch()
-    return AsyncClient._with_driver(AsyncDriver(await asyncio.to_thread(transport_to, child)), settings)
+    # A function for the address may ask a server.
+    await asyncio.to_thread(child.launch)
+    transport = await asyncio.to_thread(transport_to, child, settings)
+    return AsyncClient._with_driver(AsyncDriver(transport), settings)

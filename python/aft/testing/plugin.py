@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
-from aft._functions.defaults import use
+from aft._child import TEST_VARIABLE
+from aft._functions import defaults
+from aft._transport.child import ChildTransport
 from aft._transport.directory import DEFAULT_DIR, DIR_VARIABLE, IpcDir, development_dir
 from aft._transport.driver import Driver, Transport
 from aft._transport.local import LocalTransport
@@ -77,7 +79,7 @@ def _aft_first(request: pytest.FixtureRequest) -> None:
 
 @pytest.fixture
 def aft_sidecar(_aft_kind: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeAft | MemorySidecar]:
-    """Give an empty sidecar, which takes the place of the one in AFT_IPC_DIR. --aft chooses its kind."""
+    """Give an empty sidecar, in the place of AFT_IPC_DIR and aft.start. --aft chooses its kind."""
     with contextlib.ExitStack() as stack:
         sidecar: FakeAft | MemorySidecar
         if _aft_kind == "fake":
@@ -86,15 +88,18 @@ def aft_sidecar(_aft_kind: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fak
         else:
             sidecar = stack.enter_context(MemorySidecar())
             directory = str(sidecar.ipc_dir)
-        places = _default_places()
+        places, has_default = _default_places(), defaults.has_default_sidecar()
         # For processes that the test starts.
         monkeypatch.setenv(DIR_VARIABLE, directory)
         _places.update(_default_places())
         # Not the test's own `monkeypatch`, whose `undo` would end the protection.
         patch = stack.enter_context(monkeypatch.context())
+        patch.setenv(TEST_VARIABLE, directory)
         # A client of its own, since a test may close the default clients.
         _redirect(patch, places | _places, sidecar.client()._driver.transport, directory)
-        with use(sidecar.client(), sidecar.async_client()):
+        clients = sidecar.client(), sidecar.async_client()
+        patch.setattr(defaults, "_stand_ins", () if has_default else clients)
+        with defaults.use(*clients):
             yield sidecar
 
 
@@ -107,7 +112,7 @@ def aft(aft_sidecar: FakeAft | MemorySidecar) -> FakeAft | MemorySidecar:
 def _redirect(
     patch: pytest.MonkeyPatch, places: Collection[str], stand_in: Transport, directory: str
 ) -> None:
-    """Let ``stand_in`` carry the requests of all clients whose sidecar is one of ``places``.
+    """Let ``stand_in`` carry the requests of all clients of `aft.start`, and of ``places``.
 
     A module can make its client at import, before any fixture runs. So this changes the classes of the
     drivers, which all clients share. A pickled copy of a redirected client uses ``directory``.
@@ -115,6 +120,8 @@ def _redirect(
 
     def transport(driver: Any) -> Any:
         own = vars(driver)["transport"]
+        if isinstance(own, ChildTransport):
+            return stand_in
         # The address of a URL can end with a mark of the credentials.
         return stand_in if own.address in places or own.address.rpartition(" as ")[0] in places else own
 

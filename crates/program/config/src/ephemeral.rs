@@ -21,8 +21,7 @@ impl Config {
         let unavailable = [
             (self.cluster.source(), "has no peers"),
             (self.cluster.cluster_key.as_ref().map(|_| "cluster-key"), "has no peers"),
-            (self.network.grpc.map(|_| "grpc"), "has no ports for clients"),
-            (self.network.http.map(|_| "http"), "has no ports for clients"),
+            (self.network.grpc.map(|_| "grpc"), "has no port for gRPC"),
             (self.logs.history.as_ref().map(|_| "history"), "does not see all commits"),
         ];
         match unavailable.into_iter().find_map(|(name, why)| Some((name?, why))) {

@@ -17,6 +17,7 @@ mod node;
 pub mod reference;
 mod serving;
 mod sources;
+mod store_address;
 mod traces;
 mod transactions;
 
@@ -266,7 +267,7 @@ mod tests {
             ("--storage embedded --dns nodes", "dns"),
             ("--ephemeral --storage s3", "permanent aft sidecar"),
             ("--ephemeral --storage redis --peer 10.0.0.2", "no peers"),
-            ("--ephemeral --http 127.0.0.1:80", "no ports"),
+            ("--ephemeral --grpc 127.0.0.1:80", "no port for gRPC"),
             ("--ephemeral --history file", "history"),
             ("--ephemeral --storage postgres --postgres-connections 0", "postgres-connections"),
             ("--storage redis --ip 0.0.0.0 --dns nodes", "cannot reach 0.0.0.0"),

@@ -14,16 +14,16 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, ValueEnum};
 
-use super::{ConfigError, Doubts, doubts, forms, refused};
+use super::{ConfigError, Doubts, doubts, forms, refused, store_address};
 use aft_grpc_http::text_file;
-use aft_store_open::StorageKind;
+use aft_store_open::{StorageKind, StoreAddress};
 
 /// Largest file that is read. A file with all options has about 20 KB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Options that `-h` shows; `--help` shows all.
-const COMMON: [&str; 11] = [
-    "ipc-dir", "ip", "admin", "grpc", "http", "storage", "data-dir", "peer", "manager", "log",
-    "config",
+const COMMON: [&str; 12] = [
+    "ipc-dir", "ip", "admin", "grpc", "http", "store", "storage", "data-dir", "peer", "manager",
+    "log", "config",
 ];
 /// Headings of the configuration options. Other headings belong to the commands.
 const GROUPS: &[&str] = &[
@@ -43,7 +43,7 @@ const GROUPS: &[&str] = &[
     "Traces",
 ];
 /// Options whose values are never shown.
-const SECRET: &[&str] = &["redis-url", "postgres-url"];
+const SECRET: &[&str] = &["store", "redis-url", "postgres-url"];
 
 /// A command line that can be parsed again, for instance after the configuration file has changed.
 #[derive(Clone)]
@@ -139,16 +139,17 @@ impl CommandLine {
             .transpose()?
             .unwrap_or_default();
         in_file.extend(self.trimmed.clone());
-        let store = chosen_store(given, &in_file);
+        let address = store_address::chosen(given, &in_file)?;
+        let overruled = put_address(address.as_ref(), &mut in_file);
+        let store = address.map(|address| address.kind).or_else(|| chosen_store(given, &in_file));
         let foreign = foreign_options(subcommand, given, &in_file, store);
         let command = self.command.clone().mut_subcommand(name, |subcommand| {
-            subcommand.mut_args(|arg| with_defaults(arg, &in_file, store))
+            subcommand.mut_args(|arg| with_defaults(unset(arg, overruled), &in_file, store))
         });
         self.parse_with(&command, &in_file, &foreign).map_err(|error| match (error, &file) {
             (ParseError::Config(ConfigError::Value { name, why }), Some(path))
-                if in_file.contains_key(&name)
-                    && !is_explicit(given, &name)
-                    && !self.trimmed.contains_key(&name) =>
+                if in_file.get(&name).is_some_and(|found| !found.is_of_variable())
+                    && !is_explicit(given, &name) =>
             {
                 let line = in_file.get(&name).map_or(0, |found| found.line);
                 let why = format!("line {line} ({name}): {why}");
@@ -279,6 +280,31 @@ fn accept_anything(arg: Arg) -> Arg {
     if arg.get_action().takes_values() { arg.value_parser(ValueParser::os_string()) } else { arg }
 }
 
+/// Makes the options that an address stands for values of the file. Returns the options whose variables do not count.
+fn put_address(
+    address: Option<&StoreAddress>,
+    in_file: &mut BTreeMap<String, InFile>,
+) -> &'static [&'static str] {
+    let Some(address) = address else {
+        in_file.remove("store");
+        return &["store"];
+    };
+    for (name, text) in [("storage", address.kind.name()), (address.option, &address.value.0)] {
+        in_file.insert(name.to_owned(), InFile { texts: vec![text.to_owned()], line: 0 });
+    }
+    &store_address::RIVALS
+}
+
+/// Lets the `overruled` options ignore their variables.
+fn unset(arg: Arg, overruled: &[&str]) -> Arg {
+    match arg.get_long().filter(|name| overruled.contains(name)) {
+        // A trimmed variable has become the default.
+        Some("store") => arg.env(None::<&'static str>).default_value(None::<&'static str>),
+        Some(_) => arg.env(None::<&'static str>),
+        None => arg,
+    }
+}
+
 /// Puts the file's value in the place of the default. Options of stores other than the chosen one keep their defaults.
 fn with_defaults(arg: Arg, in_file: &BTreeMap<String, InFile>, store: Option<StorageKind>) -> Arg {
     let long = arg.get_long().unwrap_or_default().to_owned();
@@ -402,9 +428,15 @@ fn explain(
 /// What a file says of one option.
 #[derive(Debug, Clone)]
 pub struct InFile {
-    texts: Vec<String>,
-    /// Counted from 1.
+    pub(super) texts: Vec<String>,
+    /// Counted from 1. 0 for a value that no line of the file has.
     line: usize,
+}
+
+impl InFile {
+    pub(super) fn is_of_variable(&self) -> bool {
+        self.line == 0
+    }
 }
 
 fn read_file(path: &Path, command: &Command) -> Result<BTreeMap<String, InFile>, ConfigError> {

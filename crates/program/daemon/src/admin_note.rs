@@ -48,7 +48,7 @@ pub(super) fn write(directory: &Path, admin: Option<SocketAddr>) {
 }
 
 /// Creates the file anew, because a client may have put a link in its place.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let _ = fs::remove_file(path);
     let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
     file.set_permissions(Permissions::from_mode(0o640))?;

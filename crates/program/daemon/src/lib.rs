@@ -9,6 +9,7 @@ pub mod child;
 mod clock_behind;
 pub mod counters;
 mod drain;
+mod endpoints;
 mod gateway;
 mod group_counts;
 mod group_metrics;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::check_ins;
-use super::child::{self, Child};
+use super::child::Child;
 use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
 use super::drain;
+use super::endpoints::LazyEndpoints;
 use super::gateway;
 use super::group_counts::GroupCounter;
 use super::health::SidecarHealth;
@@ -119,7 +120,7 @@ pub fn run(loaded: Loaded, file: Option<ConfigFile>) -> Result<(), SidecarError>
 pub(super) fn serve(
     loaded: Loaded,
     file: Option<ConfigFile>,
-    child: Option<Child>,
+    child: Option<(SocketDirectory, Child)>,
 ) -> Result<(), SidecarError> {
     let config = &loaded.config;
     let is_ephemeral = config.serving.ephemeral;
@@ -139,10 +140,10 @@ pub(super) fn serve(
     let context = store_runtime.handle().clone();
     let entered = context.enter();
 
-    let (directory, orphaned) = match child {
-        Some(Child { directory, orphaned }) => {
+    let (directory, child) = match child {
+        Some((directory, child)) => {
             signals.ignore_interrupts();
-            (directory, Some(orphaned))
+            (directory, Some(child))
         }
         None => (SocketDirectory::lock(&config.serving.ipc_dir)?, None),
     };
@@ -168,6 +169,7 @@ pub(super) fn serve(
         return Ok(());
     };
     let store = store?;
+    let child = child.map(|child| child.with_open_store(config));
     let mut history = open_history(config)?;
     let mut node = new_node(config, &*store)?;
     let clock = Clock::start();
@@ -244,7 +246,12 @@ pub(super) fn serve(
         runtime.spawn(store_health::watch(monitored.clone()));
     }
     if config.store.kind == StorageKind::Embedded {
-        runtime.spawn(handout::serve(store.clone(), config.store.data_dir.clone()));
+        let daemon_directory = child.is_none().then(|| config.serving.ipc_dir.clone());
+        runtime.spawn(handout::serve(
+            store.clone(),
+            config.store.data_dir.clone(),
+            daemon_directory,
+        ));
     }
     let tracer = traces::start(
         config.traces.endpoint.as_deref(),
@@ -280,11 +287,13 @@ pub(super) fn serve(
         sampler: parking_lot::Mutex::default(),
         groups: GroupCounter::new(handle.clone(), store.clone()),
     });
+    let endpoints = Arc::new(LazyEndpoints::new(health.clone(), prometheus));
     if let Some((listener, _)) = admin {
-        runtime.spawn(admin::serve(listener, health.clone(), prometheus, admin_access));
+        let endpoints = endpoints.clone();
+        runtime.spawn(async move { endpoints.get().serve(listener, admin_access).await });
     }
-    if let Some(orphaned) = orphaned {
-        runtime.spawn(child::end_when_unused(orphaned, handle.clone()));
+    if let Some(child) = child {
+        child.start_tasks(&runtime, &loaded, &health, endpoints);
     }
     if follows_no_log {
         runtime.spawn(check_ins::run(monitored.clone(), handle.clone(), admin_address.is_some()));
@@ -326,7 +335,7 @@ pub(super) fn serve(
     if has_panicked { Err(SidecarError::Panicked) } else { Ok(()) }
 }
 
-async fn open_store(
+pub(super) async fn open_store(
     loaded: &Loaded,
     background: &tokio::runtime::Handle,
 ) -> Result<Arc<dyn Storage>, StoreError> {

@@ -12,8 +12,10 @@ use crate::offline::{OfflineError, OpenStore};
 use aft_config::{Config, node_config};
 use aft_node::NodeConfig;
 use aft_ops::clock::Clock;
+use aft_ops::io_runtime::io_runtime;
 use aft_ops::logging::LogOnChange;
 use aft_ops::signals::Signals;
+use aft_storage::memory::MemoryStore;
 use aft_storage::{Share, Storage, StorageError, Sweep, Swept};
 
 /// Number of sweeps after which `--once` ends. The second sweep finds the records whose last versions the first one
@@ -82,22 +84,51 @@ pub fn run(
         if !store.profile().collects_garbage {
             return Err(GcError::SidecarsOnly);
         }
-        let mut config = node_config(config, store, 0);
-        let most = options.entries_per_s.map_or(usize::MAX, |most| most as usize);
-        config.sweep_entries = config.sweep_entries.min(most);
-        let mut sweeper = Sweeper { store, options, config, done: GcSummary::default(), progress };
-        let mut signals = Signals::listen()?;
-        tokio::select! {
-            ended = sweeper.run() => ended?,
-            name = signals.termination() => tracing::info!(event = "daemon.ending", "{name}: ending"),
-        }
-        Ok(sweeper.done)
+        sweep(Target::Store(store), node_config(config, store, 0), options, progress).await
     })
 }
 
+/// Takes a step of a sweep in another process. The error is a text for the user.
+pub type RemoteStep<'a> = &'a mut dyn FnMut(&Sweep) -> Result<Swept, String>;
+
+/// Does what [`run`] does, for an embedded store that another process has open.
+pub fn run_remotely(
+    config: &Config,
+    options: &GcOptions,
+    step: RemoteStep<'_>,
+    progress: impl FnMut(&GcSummary),
+) -> Result<GcSummary, GcError> {
+    // The times of a sweep depend on the options alone.
+    let config = node_config(config, &MemoryStore::default(), 0);
+    io_runtime()?.block_on(sweep(Target::Remote(step), config, options, progress))
+}
+
+async fn sweep(
+    target: Target<'_>,
+    mut config: NodeConfig,
+    options: &GcOptions,
+    progress: impl FnMut(&GcSummary),
+) -> Result<GcSummary, GcError> {
+    let most = options.entries_per_s.map_or(usize::MAX, |most| most as usize);
+    config.sweep_entries = config.sweep_entries.min(most);
+    let mut sweeper =
+        Sweeper { target, options: *options, config, done: GcSummary::default(), progress };
+    let mut signals = Signals::listen()?;
+    tokio::select! {
+        ended = sweeper.run() => ended?,
+        name = signals.termination() => tracing::info!(event = "daemon.ending", "{name}: ending"),
+    }
+    Ok(sweeper.done)
+}
+
+enum Target<'a> {
+    Store(&'a dyn Storage),
+    Remote(RemoteStep<'a>),
+}
+
 struct Sweeper<'a, P> {
-    store: &'a dyn Storage,
-    options: &'a GcOptions,
+    target: Target<'a>,
+    options: GcOptions,
     config: NodeConfig,
     done: GcSummary,
     progress: P,
@@ -110,7 +141,10 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
         let mut failures = 0;
         loop {
             let began = clock.elapsed();
-            let reading = self.store.clock().await;
+            let reading = match self.target {
+                Target::Store(store) => store.clock().await,
+                Target::Remote(_) => None,
+            };
             let now_ns = clock.now().wall_ns;
             let bound = self.config.clock_bound;
             if reading.is_some_and(|reading| reading.differs_by_more(now_ns, bound)) {
@@ -142,9 +176,14 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
     }
 
     /// One step of the sweep, unless a newer version of aft has changed the format.
-    async fn step(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
-        self.store.watch_format().await?;
-        self.store.sweep(sweep).await
+    async fn step(&mut self, sweep: &Sweep) -> Result<Swept, StorageError> {
+        match &mut self.target {
+            Target::Store(store) => {
+                store.watch_format().await?;
+                store.sweep(sweep).await
+            }
+            Target::Remote(step) => step(sweep).map_err(StorageError::Unconfirmed),
+        }
     }
 
     /// Logs a complete sweep. Returns whether it was the last one.

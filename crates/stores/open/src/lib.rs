@@ -1,6 +1,7 @@
 //! The stores: the options of each, and how the daemon opens it.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod address;
 mod anna;
 mod dynamodb;
 mod ephemeral;
@@ -31,6 +32,7 @@ use tokio::runtime::Handle;
 
 use aft_options::ConfigError;
 
+pub use address::StoreAddress;
 pub use anna::{Anna, AnnaDurability, AnnaPublish};
 pub use dynamodb::DynamoDb;
 pub use ephemeral::open_ephemeral;
@@ -42,6 +44,12 @@ pub use s3::S3;
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Storage")]
 pub struct Store {
+    /// The store, as aft.start takes it: postgres://…, redis://…, or a directory
+    ///
+    /// This option stands for --storage together with --postgres-url, --redis-url or --data-dir. Other users can read a
+    /// command line, so put an address with a password into AFT_STORE.
+    #[arg(id = "store", long = "store", value_name = "URL")]
+    pub address: Option<Secret>,
     /// Where versions and commits are kept
     #[arg(
         id = "storage",

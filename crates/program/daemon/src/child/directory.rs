@@ -30,6 +30,13 @@ pub(super) fn choose(store: &Store) -> Result<PathBuf, SidecarError> {
     Ok(private_directory()?.join(format!("{number:016x}")))
 }
 
+/// Whether a child has chosen this directory, and not the user.
+pub(super) fn is_chosen(path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let is_private = path.parent().is_some_and(|parent| parent.ends_with(private_name()));
+    is_private && name.len() == 16 && u64::from_str_radix(name, 16).is_ok()
+}
+
 /// Creates the directory of a store if necessary. Returns a number that is the same for all paths of that directory.
 fn identity(data_dir: &Path) -> io::Result<u64> {
     let data_dir = std::path::absolute(data_dir)?;
@@ -84,9 +91,9 @@ pub(super) fn tidy_up(own: &Path) {
 
 /// A client whose directory is gone starts a child, which creates the directory again. So a failure does no harm.
 fn remove_if_unused(path: &Path) {
-    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let is_chosen = name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
-    if is_chosen && let Ok(locked) = SocketDirectory::lock(path) {
+    if is_chosen(path)
+        && let Ok(locked) = SocketDirectory::lock(path)
+    {
         // One step, so that a child that starts now keeps the files that it makes.
         let removed = path.with_extension("removed");
         let _ = fs::rename(path, &removed).and_then(|()| fs::remove_dir_all(&removed));

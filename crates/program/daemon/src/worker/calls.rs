@@ -87,6 +87,9 @@ impl Worker {
                 Ok(FromNetwork::Call(call)) => {
                     let NetworkCall { at, mut caller, request, reply } = *call;
                     caller.connection |= NETWORK_BIT;
+                    if self.node.config().is_ephemeral {
+                        self.reseed();
+                    }
                     self.take(self.clock.now(), at, caller, request, Route::Network(reply));
                 }
                 Ok(FromNetwork::Closed(connection)) => self.closed(connection | NETWORK_BIT),

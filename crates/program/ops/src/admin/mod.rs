@@ -34,12 +34,12 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Json, Router};
-use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use explanation::{Explanation, IdFacts};
 use live::Live;
+pub use metrics_exporter_prometheus::PrometheusHandle;
 pub use operations::TRANSACTIONS_MAX;
 use overview::Overview;
 pub use prometheus::SECONDS;
@@ -126,19 +126,40 @@ pub fn serve(
     prometheus: PrometheusHandle,
     access: AdminAccess,
 ) -> http::Serving {
-    Box::pin(route_and_serve(listener, daemon, prometheus, access))
+    Box::pin(async move { Endpoints::start(daemon, prometheus).serve(listener, access).await })
 }
 
-async fn route_and_serve(
-    listener: TcpListener,
+/// What the admin endpoints of one daemon share.
+pub struct Endpoints {
     daemon: Arc<dyn HealthSource>,
     prometheus: PrometheusHandle,
-    access: AdminAccess,
-) {
-    tokio::spawn(access.clone().refresh());
-    let inspections = Arc::new(Semaphore::new(operations::INSPECTIONS_MAX));
-    let questions = Arc::new(operations::Questions::new());
-    let live = Live::start(daemon.clone());
+    inspections: Arc<Semaphore>,
+    live: Arc<Live>,
+}
+
+impl Endpoints {
+    /// Samples the daemon until the runtime ends. Must be called within a runtime.
+    pub fn start(daemon: Arc<dyn HealthSource>, prometheus: PrometheusHandle) -> Self {
+        let inspections = Arc::new(Semaphore::new(operations::INSPECTIONS_MAX));
+        Self { live: Live::start(daemon.clone()), daemon, prometheus, inspections }
+    }
+
+    /// Serves one endpoint until the future is dropped.
+    pub fn serve(&self, listener: TcpListener, access: AdminAccess) -> http::Serving {
+        let admin = Admin {
+            daemon: self.daemon.clone(),
+            prometheus: self.prometheus.clone(),
+            inspections: self.inspections.clone(),
+            questions: Arc::new(operations::Questions::new()),
+            live: self.live.clone(),
+            access,
+        };
+        Box::pin(route_and_serve(listener, admin))
+    }
+}
+
+async fn route_and_serve(listener: TcpListener, admin: Admin) {
+    let access = admin.access.clone();
     let router = Router::new()
         .route("/", get(page::show))
         .route("/metrics", get(show_metrics))
@@ -152,8 +173,8 @@ async fn route_and_serve(
         .route("/explain", get(operations::explain))
         .route("/outcome", get(operations::outcome))
         .route("/log-level", get(operations::log_level).put(operations::set_log_level))
-        .with_state(Admin { daemon, prometheus, inspections, questions, live, access });
-    http::serve(listener, router).await;
+        .with_state(admin);
+    tokio::join!(http::serve(listener, router), access.refresh());
 }
 
 async fn show_metrics(State(admin): State<Admin>) -> impl IntoResponse {

@@ -4,13 +4,14 @@
 //! reaches the sidecar of exactly this store. Every user can connect to such a name, or take it. Therefore each side checks that
 //! the other one could also read the store's files: its user is root or the owner.
 //!
-//! The reader sends one line with its checkpoint. The sidecar replies with a `stream`.
+//! The reader sends one line with its checkpoint. The sidecar replies with a `stream`. A daemon also tells its socket
+//! directory, so that commands find it by its store.
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,11 @@ const SNAPSHOTS_MAX: usize = 2;
 /// The connection ends if the other side neither sends nor takes anything for this time.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 const CHECKPOINT_BYTES_MAX: u64 = 256;
+/// The line that asks for the socket directory. It also begins the reply, which an older sidecar's reply does not.
+const DIRECTORY: &str = "socket directory\n";
+/// How long a command waits for that reply.
+const DIRECTORY_WAIT_MAX: Duration = Duration::from_secs(5);
+const PATH_BYTES_MAX: u64 = 8 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
 /// Pause after the system had no descriptor for a new connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -42,8 +48,9 @@ fn is_trusted(other: &UnixStream, owner: u32) -> bool {
     socket_peercred(other).is_ok_and(|other| other.uid.is_root() || other.uid.as_raw() == owner)
 }
 
-/// Serves snapshots until the runtime ends.
-pub async fn serve(store: Arc<dyn Storage>, data_dir: std::path::PathBuf) {
+/// Serves snapshots until the runtime ends. `ipc_dir` is the socket directory of a daemon.
+pub async fn serve(store: Arc<dyn Storage>, data_dir: PathBuf, ipc_dir: Option<PathBuf>) {
+    let ipc_dir = ipc_dir.and_then(|path| std::path::absolute(path).ok()).unwrap_or_default();
     let bind = || {
         let (address, owner) = locate(&data_dir)?;
         let listener = UnixListener::bind_addr(&address)?;
@@ -66,7 +73,7 @@ pub async fn serve(store: Arc<dyn Storage>, data_dir: std::path::PathBuf) {
             continue;
         };
         // An error means that the reader has gone. The reader then reports it.
-        let _ = admit(reader, owner, &places, &store);
+        let _ = admit(reader, owner, &places, &store, ipc_dir.clone());
     }
 }
 
@@ -75,6 +82,7 @@ fn admit(
     owner: u32,
     places: &Arc<Semaphore>,
     store: &Arc<dyn Storage>,
+    ipc_dir: PathBuf,
 ) -> io::Result<()> {
     let refuse = |why: String| send(&reader, [Err(TransferError::Source(why))].into_iter());
     if !is_trusted(&reader, owner) {
@@ -86,16 +94,19 @@ fn admit(
         ));
     };
     let store = store.clone();
-    Handle::current().spawn_blocking(move || (hand_out(&reader, &*store), place).0);
+    Handle::current().spawn_blocking(move || (hand_out(&reader, &*store, &ipc_dir), place).0);
     Ok(())
 }
 
-fn hand_out(reader: &UnixStream, store: &dyn Storage) -> io::Result<()> {
+fn hand_out(mut reader: &UnixStream, store: &dyn Storage, ipc_dir: &Path) -> io::Result<()> {
     reader.set_nonblocking(false)?;
     reader.set_read_timeout(Some(SILENCE_MAX))?;
     reader.set_write_timeout(Some(SILENCE_MAX))?;
     let mut checkpoint = String::new();
     BufReader::new(reader.take(CHECKPOINT_BYTES_MAX)).read_line(&mut checkpoint)?;
+    if checkpoint == DIRECTORY {
+        return write!(reader, "{DIRECTORY}{}", ipc_dir.display());
+    }
     tracing::info!(event = "backup.reading", "another process reads a snapshot of the store");
     match store.snapshot(checkpoint.trim()) {
         Some(Ok(items)) => send(reader, items.map(|item| item.map_err(TransferError::of_source))),
@@ -110,21 +121,35 @@ fn send(reader: &UnixStream, mut items: impl Iterator<Item = Item>) -> io::Resul
     stream.finish()
 }
 
+fn connect_to(data_dir: &Path) -> io::Result<UnixStream> {
+    let (address, owner) = locate(data_dir)?;
+    let sidecar = UnixStream::connect_addr(&address)?;
+    if !is_trusted(&sidecar, owner) {
+        return Err(io::Error::other("a process of another user has its socket"));
+    }
+    Ok(sidecar)
+}
+
+/// The socket directory of the daemon that uses the store in `data_dir`, if there is such a daemon.
+pub fn daemon_of(data_dir: &Path) -> Option<PathBuf> {
+    let mut sidecar = connect_to(data_dir).ok()?;
+    sidecar.set_read_timeout(Some(DIRECTORY_WAIT_MAX)).ok()?;
+    sidecar.write_all(DIRECTORY.as_bytes()).ok()?;
+    let reply = io::read_to_string(sidecar.take(PATH_BYTES_MAX)).ok()?;
+    reply.strip_prefix(DIRECTORY).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
 /// Asks the sidecar that uses the store in `data_dir` for a snapshot.
 pub(super) fn request(
     data_dir: &Path,
     checkpoint: &str,
 ) -> Result<impl Iterator<Item = Item> + use<>, TransferError> {
     let connect = || {
-        let (address, owner) = locate(data_dir)?;
-        let sidecar = UnixStream::connect_addr(&address)?;
-        if !is_trusted(&sidecar, owner) {
-            return Err(io::Error::other("a process of another user has its socket"));
-        }
+        let sidecar = connect_to(data_dir)?;
         sidecar.set_read_timeout(Some(SILENCE_MAX))?;
         // A sidecar that refuses the request does not read it. The reply says why.
         let _ = (&sidecar).write_all(format!("{checkpoint}\n").as_bytes());
-        Ok(sidecar)
+        io::Result::Ok(sidecar)
     };
     let sidecar = connect().map_err(|why| {
         TransferError::Source(format!(

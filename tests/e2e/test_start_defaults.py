@@ -1,0 +1,114 @@
+"""Decorated functions and the fixture of pytest follow `aft.start`."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import aft
+import pytest
+
+from daemon import BINARY, Daemon
+
+SHOP = """
+import asyncio, os, aft, aft.aio
+
+client = aft.start(os.environ["STORE_URL"], codec=aft.JSON)
+other = asyncio.run(aft.aio.start(os.environ["STORE_URL"], codec=aft.JSON))
+
+@aft.transactional
+def order(txn):
+    txn.put("stock", txn.get("stock") - 1)
+
+@aft.transactional
+async def order_later(txn):
+    await txn.put("stock", await txn.get("stock") - 1)
+"""
+
+TESTS = """
+import asyncio, os, subprocess, sys
+import aft, shop
+
+def test_orders(aft_sidecar):
+    shop.client.put("stock", 5)
+    shop.order()
+    asyncio.run(shop.order_later())
+    asyncio.run(shop.other.increment("stock", -1))
+    with aft.start(os.environ["STORE_URL"] + "-late") as late:
+        late.increment("stock", -1)
+    assert aft_sidecar.values == {"stock": b"1"}
+    subprocess.run([sys.executable, "-c", "import shop; shop.client.put('stock', 0)"])
+    if not isinstance(aft_sidecar, aft.testing.FakeAft):
+        command = [os.environ["AFT_BIN"], "put", "--store", os.environ["STORE_URL"], "stock", "7"]
+        subprocess.run(command, check=True)
+        assert aft_sidecar.values == {"stock": b"7"}
+"""
+
+
+def python(place: Path, *arguments: str, **variables: str) -> str:
+    inherited = {
+        name: text for name, text in os.environ.items() if not name.startswith(("AFT", "PYTEST"))
+    }
+    variables |= {"AFT_BIN": BINARY, "STORE_URL": str(place / "data"), "TMPDIR": str(place)}
+    (place / "shop.py").write_text(SHOP)
+    done = subprocess.run(
+        [sys.executable, *arguments],
+        cwd=place,
+        env=inherited | variables,
+        capture_output=True,
+        text=True,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout.strip()
+
+
+@pytest.fixture
+def stocked(place: Path) -> Path:
+    with aft.start(place / "data", program=BINARY) as client:
+        client.put("stock", b"100")
+    return place
+
+
+def stock_in(place: Path) -> bytes | None:
+    with aft.start(place / "data", program=BINARY) as client:
+        return client.get("stock")
+
+
+def test_decorated_functions_of_both_kinds_use_the_started_store(stocked: Path) -> None:
+    python(stocked, "-c", "import asyncio, shop; shop.order(); asyncio.run(shop.order_later())")
+    assert stock_in(stocked) == b"98"
+
+
+def test_a_decorated_function_needs_no_variable_for_the_client(stocked: Path) -> None:
+    code = "import aft; aft.start('data'); aft.transactional(lambda txn: txn.increment('stock'))()"
+    python(stocked, "-c", code)
+    assert stock_in(stocked) == b"101"
+
+
+def test_a_named_sidecar_stays_the_default(stocked: Path, start: Callable[..., Daemon]) -> None:
+    daemon = start(data=stocked / "other")
+    code = "import aft, shop; print(aft.transactional(lambda txn: txn.increment('stock'))())"
+    assert python(stocked, "-c", code, AFT_IPC_DIR=str(daemon.ipc)) == "1"
+    assert stock_in(stocked) == b"100"
+
+
+def test_a_decorated_function_does_not_guess_between_two_stores(stocked: Path) -> None:
+    code = """
+import aft, pytest, shop
+with aft.start("second"), pytest.raises(aft.InvalidRequest, match="several stores"):
+    shop.order()
+shop.order()
+"""
+    python(stocked, "-c", code)
+    assert stock_in(stocked) == b"99"
+
+
+def test_a_test_with_the_fixture_reaches_no_real_store(stocked: Path) -> None:
+    (stocked / "test_shop.py").write_text(TESTS)
+    plugin = ["-p", "aft.testing.plugin", "--aft", "both", "-p", "no:cacheprovider"]
+    assert "2 passed" in python(stocked, "-m", "pytest", *plugin, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert stock_in(stocked) == b"100"
+    assert not (stocked / "data-late").exists()
