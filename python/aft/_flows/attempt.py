@@ -208,7 +208,7 @@ class Attempt(Operations):
         self._doubtful_calls[this] = None
         nested_calls.set((*outer_calls, this))
         try:
-            yield from this.wait(self.patience_s)
+            yield from turns.wait(this, self.patience_s)
             writes_before = self._writes
             if commits := commits_of(after):
                 yield from self._send([Request(after=commits).SerializeToString()])
@@ -298,10 +298,6 @@ class Attempt(Operations):
         if not self.name:
             self._sidecar.keep_id(reply.next_id)
             self._note_reply(reply)
-        self.note_token(token, is_local)
-
-    def note_token(self, token: bytes, is_local: bool) -> None:
-        """Take the token of this attempt's commit."""
         self._commit_token, self.phase = token, COMMITTED
         self.settings.session.add(token, is_local)
         if self._callbacks:
@@ -607,8 +603,8 @@ class Attempt(Operations):
         for error in (*self._doubtful_writes.values(), *self._doubtful_calls.values()):
             if isinstance(error, AlreadyCommitted) and error.id == self.id:
                 raise error
-        if self.lost_update is not None:
-            raise self.lost_update
+        if self.interleaving is not None:
+            raise self.interleaving
         for error in self._doubtful_writes.values():
             why = error.message if isinstance(error, AftError) else error and quoted(error)
             why = why or "the write has not ended"

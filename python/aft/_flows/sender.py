@@ -17,6 +17,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from aft._flows import outcomes, retries
+from aft._flows.precedence import Use
 from aft._flows.settings import Settings, session_for
 from aft._flows.turns import Turns
 from aft._process import NOTED_PID, pid
@@ -40,9 +41,8 @@ from aft._protocol.encoding import (
     varint,
 )
 from aft._protocol.flow import Answer, Flow, Poll, Reply, Request
-from aft._protocol.replies import error_of, value_in, values_of
+from aft._protocol.replies import error_of, values_of
 from aft._protocol.sidecar import SILENCE_MAX_S, WRITE_BYTES, Bounds, Sidecar
-from aft._protocol.usual_replies import FirstValue, Names
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Codec
 from aft.errors import (
@@ -132,7 +132,7 @@ class Sender:
     """The key of the read-modify-write in progress, its thread, and whether the key is a prefix."""
     turns: Turns | None = None
     """The nested calls. Most attempts have none."""
-    lost_update: TransactionAborted | None = None
+    interleaving: TransactionAborted | None = None
     """Why the attempt cannot commit, if nested calls have overlapped."""
 
     def __init__(self, settings: Settings, sidecar: Sidecar, isolation: Level) -> None:
@@ -200,14 +200,11 @@ class Sender:
         """Give the beginning of an attempt that no other thread knows, for `note_beginning`."""
         return self._beginning(wait_s)
 
-    def note_beginning(self, request: bytes, answer: Answer | Names, wait_s: float) -> Flow[Any] | None:
+    def note_beginning(self, request: bytes, answer: Answer, wait_s: float) -> Flow[Any] | None:
         """Take the answer to `plain_beginning`. Gives a flow if it is no plain success."""
-        if isinstance(answer, tuple):
-            self._note_names(*answer)
-        elif isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
+        if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
             return self._await_reply(request, 0, wait_s, answer)
-        else:
-            self._note_reply(answer)
+        self._note_reply(answer)
         return None
 
     def _forget_missing(self) -> None:
@@ -220,6 +217,7 @@ class Sender:
             not self.name
             or key in self.written
             or key in self._read
+            or self.turns is not None
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
         ):
@@ -227,14 +225,12 @@ class Sender:
         is_bare = not (self.branch or self.traceparent)
         return (self._name_field if is_bare else self._address()) + get_step(key)
 
-    def note_read(self, key: str, answer: bytes | Reply) -> bytes | None:
-        """Give the value of a key, and keep it for repeated reads."""
-        value = answer if isinstance(answer, bytes) else value_in(answer, self.id, self.name)
+    def note_read(self, key: str, value: bytes | None) -> None:
+        """Keep the value of a key for repeated reads."""
         if self._has_missing:
             self._forget_missing()
         if value is not None and len(value) <= KEPT_VALUE_BYTES_MAX and len(self._read) < KEPT_KEYS_MAX:
             self._read[key] = value
-        return value
 
     def plain_request(self, keys: Sequence[str]) -> bytes | None:
         """Give the request that reads keys, if it needs no flow. It begins the attempt if necessary.
@@ -243,6 +239,7 @@ class Sender:
         """
         if (
             self._read
+            or self.turns is not None
             or self.phase is not RUNNING
             or self._pid != NOTED_PID[0]
             or (self.written and not self.written.keys().isdisjoint(keys))
@@ -259,16 +256,8 @@ class Sender:
             return None
         return self._beginning(0.0) + step
 
-    def note_values(
-        self, keys: Sequence[str], request: bytes, answer: Answer | FirstValue
-    ) -> dict[str, bytes | None] | None:
+    def note_values(self, request: bytes, answer: Answer) -> dict[str, bytes | None] | None:
         """Take the answer to `plain_request`. Gives ``None`` if `values_after` has to take it."""
-        if isinstance(answer, tuple):
-            if self.id or self.phase is not RUNNING:
-                return None
-            self._note_names(*answer[1])
-            self._sending.release()
-            return {keys[0]: self.note_read(keys[0], answer[0])}
         if isinstance(answer, BaseException) or answer.HasField("error") or answer.replayed:
             return None
         if request[0] == BEGIN[0]:
@@ -278,11 +267,10 @@ class Sender:
             self._sending.release()
         return self._values_in(answer)
 
-    def values_after(self, request: bytes, answer: Answer | FirstValue) -> Flow[dict[str, Any]]:
+    def values_after(self, request: bytes, answer: Answer) -> Flow[dict[str, Any]]:
         """Go on after an answer to `plain_request` that is no plain success."""
         try:
-            first = Reply.FromString(answer[2]) if isinstance(answer, tuple) else answer
-            return self._values_in((yield from self._await_reply(request, 0, 0.0, first)))
+            return self._values_in((yield from self._await_reply(request, 0, 0.0, answer)))
         finally:
             if request[0] == BEGIN[0]:
                 self._sending.release()
@@ -293,8 +281,7 @@ class Sender:
             self._forget_missing()
         if len(found) == 1:
             for key, value in found.items():
-                if value is not None:
-                    self.note_read(key, value)
+                self.note_read(key, value)
         return found
 
     def _known(self, keys: Sequence[str]) -> dict[str, bytes | None]:
@@ -336,7 +323,7 @@ class Sender:
         if self.phase is not RUNNING or self._pid != NOTED_PID[0]:
             self._check_running()
         if self.turns is not None:
-            self._note_nested_writes((key,))
+            self.note_nested((key,), Use.WRITE)
         self._writes += 1
         self._written_bytes += size
         self._buffered_bytes += size
@@ -361,15 +348,18 @@ class Sender:
                 self._doubtful_writes[object()] = TransactionAborted(why, self.id or None)
                 return
 
-    def _note_nested_writes(self, keys: Collection[str]) -> None:
-        """Keep the attempt from committing if a nested call overwrites what it has not seen."""
-        if self.turns is None:
+    def note_nested(self, keys: Collection[str], kind: Use) -> None:
+        """Keep the attempt from committing if no order of its nested calls explains this use of keys."""
+        if self.turns is None or self.interleaving is not None:
             return
-        for key in filter(self.turns.note_write, keys):
-            why = f"two nested calls have changed the key {quoted(key)} of one transaction at once"
+        if (key := self.turns.note_uses(keys, kind)) is not None:
+            why = (
+                "two nested calls of one transaction have overlapped, and each depends on the other "
+                f"(at the key {quoted(key)})"
+            )
             # With the id, the error would say that the sidecar has ended the attempt.
-            self.lost_update = TransactionAborted(why)
-            self._doubtful_writes[self.turns] = self.lost_update
+            self.interleaving = TransactionAborted(why)
+            self._doubtful_writes[self.turns] = self.interleaving
 
     def buffers_all(self, writes: Mapping[str, Any], codec: Codec[Any]) -> bool:
         """Do what `buffers` does with a few writes. Otherwise the caller gives all of them to `put`."""
@@ -523,16 +513,11 @@ class Sender:
             del self._buffer[:sent_writes]
             self._buffered_bytes = 0
         if not self.name:
+            self.id, self.node = reply.id, reply.node
             # Without the name of its node, the attempt id is the same on all ways.
-            self._note_names(reply.attempt.partition("@")[0], reply.id, reply.node)
-            return
-        if self._has_missing:
+            self._note_name(reply.attempt.partition("@")[0])
+        elif self._has_missing:
             self._forget_missing()
-        self._note_request()
-
-    def _note_names(self, name: str, id: str, node: str) -> None:  # noqa: A002
-        self.id, self.node = id, node
-        self._note_name(name)
         self._note_request()
 
     def _note_request(self) -> None:

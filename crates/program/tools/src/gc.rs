@@ -12,10 +12,12 @@ use crate::offline::{OfflineError, OpenStore};
 use aft_config::{Config, node_config};
 use aft_node::NodeConfig;
 use aft_ops::clock::Clock;
+use aft_ops::io_runtime::io_runtime;
 use aft_ops::logging::LogOnChange;
 use aft_ops::signals::Signals;
 use aft_storage::horizon::{Horizon, HorizonKeeper};
-use aft_storage::{ClockReading, Share, Storage, StorageError, Swept};
+use aft_storage::memory::MemoryStore;
+use aft_storage::{ClockReading, Share, Storage, StorageError, Sweep, Swept};
 
 /// Number of sweeps after which `--once` ends. The second sweep finds the records whose last versions the first one
 /// deleted.
@@ -83,24 +85,53 @@ pub fn run(
         if !store.profile().collects_garbage {
             return Err(GcError::SidecarsOnly);
         }
-        let mut config = node_config(config, store, 0);
-        let most = options.entries_per_s.map_or(usize::MAX, |most| most as usize);
-        config.sweep_entries = config.sweep_entries.min(most);
-        let keeper = HorizonKeeper::of_command(config.retention());
-        let (horizon, done) = Default::default();
-        let mut sweeper = Sweeper { store, options, config, keeper, horizon, done, progress };
-        let mut signals = Signals::listen()?;
-        tokio::select! {
-            ended = sweeper.run() => ended?,
-            name = signals.termination() => tracing::info!(event = "daemon.ending", "{name}: ending"),
-        }
-        Ok(sweeper.done)
+        sweep(Target::Store(store), node_config(config, store, 0), options, progress).await
     })
 }
 
+/// Takes a step of a sweep in another process. The error is a text for the user.
+pub type RemoteStep<'a> = &'a mut dyn FnMut(&Sweep) -> Result<Swept, String>;
+
+/// Does what [`run`] does, for an embedded store that another process has open.
+pub fn run_remotely(
+    config: &Config,
+    options: &GcOptions,
+    step: RemoteStep<'_>,
+    progress: impl FnMut(&GcSummary),
+) -> Result<GcSummary, GcError> {
+    // The times of a sweep depend on the options alone.
+    let config = node_config(config, &MemoryStore::default(), 0);
+    io_runtime()?.block_on(sweep(Target::Remote(step), config, options, progress))
+}
+
+async fn sweep(
+    target: Target<'_>,
+    mut config: NodeConfig,
+    options: &GcOptions,
+    progress: impl FnMut(&GcSummary),
+) -> Result<GcSummary, GcError> {
+    let most = options.entries_per_s.map_or(usize::MAX, |most| most as usize);
+    config.sweep_entries = config.sweep_entries.min(most);
+    let keeper = HorizonKeeper::of_command(config.retention());
+    let (horizon, done) = Default::default();
+    let mut sweeper =
+        Sweeper { target, options: *options, config, keeper, horizon, done, progress };
+    let mut signals = Signals::listen()?;
+    tokio::select! {
+        ended = sweeper.run() => ended?,
+        name = signals.termination() => tracing::info!(event = "daemon.ending", "{name}: ending"),
+    }
+    Ok(sweeper.done)
+}
+
+enum Target<'a> {
+    Store(&'a dyn Storage),
+    Remote(RemoteStep<'a>),
+}
+
 struct Sweeper<'a, P> {
-    store: &'a dyn Storage,
-    options: &'a GcOptions,
+    target: Target<'a>,
+    options: GcOptions,
     config: NodeConfig,
     keeper: HorizonKeeper,
     horizon: Horizon,
@@ -115,7 +146,10 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
         let mut failures = 0;
         loop {
             let began = clock.elapsed();
-            let reading = self.store.clock().await;
+            let reading = match self.target {
+                Target::Store(store) => store.clock().await,
+                Target::Remote(_) => None,
+            };
             let now_ns = clock.now().wall_ns;
             let bound = self.config.clock_bound;
             if reading.is_some_and(|reading| reading.differs_by_more(now_ns, bound)) {
@@ -150,15 +184,20 @@ impl<P: FnMut(&GcSummary)> Sweeper<'_, P> {
         reading: Option<ClockReading>,
         clock: Clock,
     ) -> Result<Swept, StorageError> {
-        self.store.watch_format().await?;
-        if let Some(horizon) = self.keeper.look(self.store, reading, clock.elapsed()).await? {
-            self.note_horizon(horizon);
+        if let Target::Store(store) = self.target {
+            store.watch_format().await?;
+            if let Some(horizon) = self.keeper.look(store, reading, clock.elapsed()).await? {
+                self.note_horizon(horizon);
+            }
         }
         let now_ns = clock.now().wall_ns;
         let ended_before = self.config.superseded_before(now_ns);
         let share = self.options.share;
         let sweep = self.config.sweep(now_ns, Some(now_ns), ended_before, share, &self.horizon);
-        self.store.sweep(&sweep).await
+        match &mut self.target {
+            Target::Store(store) => store.sweep(&sweep).await,
+            Target::Remote(step) => step(&sweep).map_err(StorageError::Unconfirmed),
+        }
     }
 
     fn note_horizon(&mut self, horizon: Horizon) {
