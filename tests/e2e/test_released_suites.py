@@ -1,7 +1,8 @@
 """The examples and the Python tests of each release pass with today's client and sidecar.
 
 They come from the history of this repository. `release_suites/left-out.ini` lists the tests that do not
-run, each with its reason.
+run, each with its reason. A test does not run either if a later release or today's suite has the same
+test, unless `AFT_TEST_COPIES` is set.
 """
 
 from __future__ import annotations
@@ -14,15 +15,14 @@ from pathlib import Path
 
 import pytest
 
+import release_copies
 import releases
 from daemon import BINARY
 from dag_workers import Worker, environment
 from ports import free_offset
-from releases import RELEASES
+from releases import RELEASES, ROOT
 
 PLUGIN = Path(__file__).with_name("release_suites")
-#: The number of parts of the tests of a release. The parts can run at the same time.
-PARTS = 3
 
 
 def is_private(name):
@@ -62,20 +62,37 @@ def allow_for_a_busy_machine(path):
     path.write_text(path.read_text().replace("deadline=0.2)", "deadline=10)"))
 
 
-@pytest.mark.parametrize("part", range(PARTS))
-@pytest.mark.parametrize("version", RELEASES)
-def test_the_tests_of_a_release_pass(version, part, place):
+def suite_of(version, directory):
+    """Write the tests and the examples of a release, so that they run with today's client."""
     files = ("python/tests", "python/examples", "python/pyproject.toml")
-    tree = releases.extract(version, place, *files) / "python"
+    tree = releases.extract(version, directory / version, *files) / "python"
     for path in (tree / "tests").glob("*.py"):
         hide_private_names(path)
     allow_for_a_busy_machine(tree / "tests/test_cloudburst.py")
     with (tree / "tests/responder.py").open("a") as responder:
         responder.write("\nfrom release_plugin import Responder\n")
+    return tree
+
+
+def copies_in(tree, version, directory):
+    """The tests of a release that a later release or today's suite has, too."""
+    if os.environ.get("AFT_TEST_COPIES"):
+        return []
+    later = [suite_of(other, directory) for other in RELEASES if other not in releases.up_to(version)]
+    known = {
+        one for other in (*later, ROOT / "python") for one in release_copies.digests(other).values()
+    }
+    return [name for name, digest in release_copies.digests(tree).items() if digest in known]
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_the_tests_of_a_release_pass(version, place):
+    tree = suite_of(version, place)
+    (place / "copies").write_text("\n".join(copies_in(tree, version, place)))
     variables = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
     path = os.pathsep.join(filter(None, [str(PLUGIN), os.environ.get("PYTHONPATH")]))
     variables |= {"AFT_BIN": BINARY, "PYTHONPATH": path}
-    options = ["-p", "release_plugin", f"--release={version}", f"--part={part}/{PARTS}", "-rfEs"]
+    options = ["-p", "release_plugin", f"--release={version}", f"--copies={place}/copies", "-rfEs"]
     # A newer pytest may warn of an older test. The plug-in of schemathesis takes seconds to load.
     options += ["-W", "ignore::pytest.PytestDeprecationWarning", "-p", "no:schemathesis"]
     options += ["--tb=short", "--timeout=120", "-o", "addopts=-q"]

@@ -9,7 +9,6 @@ import atexit
 import configparser
 import os
 import subprocess
-import zlib
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -77,7 +76,7 @@ class Responder:
 
 def pytest_addoption(parser):
     parser.addoption("--release", help="the version whose tests run")
-    parser.addoption("--part", help="N/COUNT: runs only one part of the modules")
+    parser.addoption("--copies", help="a file with MODULE::TEST for each test that runs elsewhere")
 
 
 def is_left_out(config, module, test):
@@ -88,13 +87,15 @@ def is_left_out(config, module, test):
 def pytest_ignore_collect(collection_path, config):
     if not collection_path.match("test_*.py"):
         return None
-    part, count = map(int, config.getoption("part").split("/"))
-    is_of_other_part = zlib.crc32(collection_path.name.encode()) % count != part
-    return is_of_other_part or is_left_out(config, collection_path.stem, "*") or None
+    return is_left_out(config, collection_path.stem, "*") or None
 
 
 def pytest_collection_modifyitems(config, items):
+    copies = set(Path(config.getoption("copies")).read_text().split())
+
     def is_kept(item):
+        if f"{item.path.stem}::{item.originalname}" in copies:
+            return False
         given = item.callspec.params if hasattr(item, "callspec") else {}
         if any(given.get(fixture) in ways for fixture, ways in OTHER_WAYS.items()):
             return False
