@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import gzip
 import json
 import tarfile
@@ -83,6 +84,25 @@ def check_identities(client: aft.Client, door: Door) -> None:
     assert next(client.consume("letters", "declared")).payload == b"kept"
     assert door.do(WHOLE_STEP, once=WHOLE_ONCE).replayed
     assert door.refusal(put("whole", b"other"), once=WHOLE_ONCE) == ("ID_REUSED", "steps")
+
+
+@dataclasses.dataclass
+class Receipt:
+    total: int
+
+
+def check_queue_and_locks(client: aft.Client) -> None:
+    """Check the contents that `release_programs/fill_0_4_0.py` writes."""
+    replay = client.run(lambda _: pytest.fail("ran again"), id="fixture-typed", returns=Receipt)
+    assert replay.value == Receipt(5)
+    # The fixtures are years old, so the delayed message is due.
+    waiting = [(message.payload, message.key) for message in client.peek("jobs", "workers")]
+    assert waiting == [(b"keyed", "customer"), (b"delayed", None)]
+    assert [one.payload for one in client.peek("prints", "printer", dead_letters=True)] == [b"dead"]
+    # Only a store with isolation levels has the lock.
+    if token := client.get("fixture-lock"):
+        with client.lock("fixture-lock", wait=0) as lock:
+            assert lock.token > int(token)
 
 
 def pack(directory: Path, target: Path) -> None:

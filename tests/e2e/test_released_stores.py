@@ -121,6 +121,9 @@ def test_the_store_opens_whole_and_takes_writes(file, stores, launch):
         if "0.3.0" in up_to(file.parent.name):
             with aft.Client(daemon.ipc) as client, Door(daemon.ipc) as door:
                 stored.check_identities(client, door)
+        if "0.4.0" in up_to(file.parent.name):
+            with aft.Client(daemon.ipc) as client:
+                stored.check_queue_and_locks(client)
         assert daemon.terminate() == 0
 
 
