@@ -327,9 +327,10 @@ class Shop:
 
 def test_methods_take_the_transaction_after_self() -> None:
     shop: Any = Shop()
+    before = dict(shops.values)
     assert shop.sell("lamp") is shop
     assert asyncio.run(shop.order("desk")) is shop
-    assert shops.values == {"lamp": b"sold", "desk": b"ordered"}
+    assert shops.values == before | {"lamp": b"sold", "desk": b"ordered"}
 
 
 def test_methods_are_called_by_way_of_their_class() -> None:
@@ -337,9 +338,9 @@ def test_methods_are_called_by_way_of_their_class() -> None:
     assert kind.sell(shop, "chair") is shop
     assert kind.sell.once("sale-1", shop, "stool").value is shop
     assert asyncio.run(kind.order(shop, "shelf")) is shop
-    assert shops.values.keys() > {"chair", "stool", "shelf"}
+    assert shops.values.keys() >= {"chair", "stool", "shelf"}
     assert pickle.loads(pickle.dumps(Shop.sell)) is Shop.sell
-    assert kind.audit("lamp", "desk") == ("lamp", "desk"), (
+    assert kind.audit("chair", "desk") == ("chair", "desk"), (
         "without an instance, the transaction comes first"
     )
 
