@@ -132,21 +132,24 @@ def test_more_tasks_than_sockets(ipc_dir: Path, responder: Responder) -> None:
     assert sockets[0] - len(ORIGINAL_KINDS) <= CHANNELS_MAX
 
 
-def test_the_deadline_counts_from_the_call(ipc_dir: Path, responder: Responder) -> None:
+def test_the_deadline_counts_from_the_call(
+    ipc_dir: Path, responder: Responder, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def work() -> None:
-        async with aft.aio.AsyncClient(ipc_dir, deadline=1.5) as client:
+        async with aft.aio.AsyncClient(ipc_dir, deadline=30) as client:
             await client.get("warm")
-            for _ in range(CHANNELS_MAX * 3):
+            for _ in range(CHANNELS_MAX):
                 responder.next(Kind.GET, responder.hold)
-            begin = time.monotonic()
-            asked = (client.get(f"k{n}") for n in range(CHANNELS_MAX * 3))
-            errors = await asyncio.gather(*asked, return_exceptions=True)
-            took.append(time.monotonic() - begin)
-            assert all(isinstance(error, aft.SidecarUnavailable) for error in errors)
+            calls = [asyncio.create_task(client.get(f"k{n}")) for n in range(CHANNELS_MAX * 3)]
+            await asyncio.to_thread(until, lambda: len(responder.held) == CHANNELS_MAX)
+            # The deadline passes for the client and its loop. The channels become free only then.
+            real = time.monotonic
+            monkeypatch.setattr(time, "monotonic", lambda: real() + 30)
+            responder.release()
+            errors = (await asyncio.gather(*calls, return_exceptions=True))[CHANNELS_MAX:]
+            assert all(isinstance(error, aft.SidecarUnavailable) and not error.sent for error in errors)
 
-    took: list[float] = []
     go(work())
-    assert took[0] < 1.5 * 2, "the deadline includes the wait for a channel"
 
 
 def test_a_call_that_gets_no_channel_says_so(ipc_dir: Path, responder: Responder) -> None:

@@ -8,7 +8,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
@@ -200,22 +199,28 @@ def test_no_directory(ipc_dir: Path) -> None:
         client.get("a")
 
 
-def test_no_socket(client: aft.Client, ipc_dir: Path) -> None:
-    began = time.monotonic()
-    with pytest.raises(aft.SidecarUnavailable, match="get does not exist") as caught:
+#: A client with these options that waits for a socket outlasts the time limit of its test.
+ENDLESS = {"deadline": 3_600, "commit_deadline": 3_600, "restart_deadline": 3_600}
+
+
+def test_no_socket(ipc_dir: Path) -> None:
+    with (
+        aft.Client(ipc_dir, **ENDLESS) as client,
+        pytest.raises(aft.SidecarUnavailable, match="get does not exist") as caught,
+    ):
         client.get("a")
     assert not caught.value.sent
-    assert time.monotonic() - began < 4, "the client must not wait for a missing socket"
 
 
-def test_a_socket_that_a_dead_sidecar_left(client: aft.Client, ipc_dir: Path) -> None:
+def test_a_socket_that_a_dead_sidecar_left(ipc_dir: Path) -> None:
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(ipc_dir / "start"))
-    began = time.monotonic()
-    with pytest.raises(aft.SidecarUnavailable, match="no process listens at") as caught:
+    with (
+        aft.Client(ipc_dir, **ENDLESS) as client,
+        pytest.raises(aft.SidecarUnavailable, match="no process listens at") as caught,
+    ):
         client.transaction().__enter__().attempt  # noqa: B018
     assert not caught.value.sent
-    assert time.monotonic() - began < 4
 
 
 def test_what_a_killed_sidecar_left_keeps_nobody_from_an_older_one(ipc_dir: Path) -> None:
@@ -290,7 +295,7 @@ def test_a_sidecar_that_ends_before_it_answers_is_not_waited_for(ipc_dir: Path, 
 
 
 def test_a_directory_that_was_emptied_is_used_anew(ipc_dir: Path, calls: bool) -> None:
-    with aft.Client(ipc_dir) as client:
+    with aft.Client(ipc_dir, **ENDLESS) as client:
         first = Responder(ipc_dir, calls)
         assert client.get("a") is None
         first.close()
@@ -298,9 +303,8 @@ def test_a_directory_that_was_emptied_is_used_anew(ipc_dir: Path, calls: bool) -
             left.unlink()
         second = Responder(ipc_dir, calls)
         try:
-            began = time.monotonic()
+            # The client must make a new socket for answers, and not wait at the one that is gone.
             client.run(lambda txn: None, retries=1000)
-            assert time.monotonic() - began < 4, "the client must make a new socket for answers at once"
         finally:
             second.close()
 
