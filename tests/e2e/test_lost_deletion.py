@@ -3,7 +3,7 @@
 import aft
 import pytest
 
-from daemon import until
+from new_server import new_server_noticed_by
 from redis_server import Redis
 
 
@@ -23,8 +23,9 @@ def test_the_key_is_back_beside_the_rest_of_its_commit(redis, start):
         assert redis.cli("SAVE") == "OK"
         client.delete("b")
         assert client.get("b") is None
-        redis.kill()
-        redis.start()
-        until(lambda: client.get("b") == b"1", 30)
+        with new_server_noticed_by(daemon):
+            redis.kill()
+            redis.start()
+        assert client.get("b") == b"1"
         with client.transaction() as txn:
             assert dict(txn.scan(values=True)) == {"a": b"1", "b": b"1"}

@@ -16,6 +16,7 @@ import pytest
 
 import stored
 from daemon import Daemon, run, until
+from new_server import new_server_noticed_by
 from postgres_server import Postgres
 from wire import Raw
 
@@ -92,8 +93,9 @@ def test_sidecars_leave_a_frozen_server_for_its_copy(
     unlock = "SET default_transaction_read_only = off;"
     green.load(unlock + blue.dump() + "UPDATE aft.store SET log_base = 0;")
     with frozen(blue):
-        green.sql("ALTER SYSTEM RESET default_transaction_read_only")
-        green.sql("SELECT pg_reload_conf()")
+        with new_server_noticed_by(one, two):
+            green.sql("ALTER SYSTEM RESET default_transaction_read_only")
+            green.sql("SELECT pg_reload_conf()")
         for writer, reader, key in ((one, two, "first"), (two, one, "second")):
             until(lambda writer=writer, key=key: commits(writer, key), 30)
             with Raw(reader.ipc) as raw:

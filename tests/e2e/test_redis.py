@@ -13,6 +13,7 @@ import aft
 import pytest
 
 from daemon import Daemon, run, until
+from new_server import new_server_noticed_by
 from ports import free_offset
 from redis_server import Redis
 from tls import certificate
@@ -312,11 +313,12 @@ def test_a_master_that_sentinels_watch(
         raw.write({"before": b"v"})
     daemon.kill()
     daemon = start(*on(sentinel, "--redis-sentinel", "mine"))
-    with Raw(daemon.ipc) as raw:
+    with new_server_noticed_by(daemon):
         master.kill()
         until(lambda: "role:master" in replica.cli("INFO", "replication"), 30)
+    with Raw(daemon.ipc) as raw:
         until(lambda: raw.try_write({"after": b"v"}), 60)
-        assert until(lambda: raw.try_get(["before", "after"])) == {"before": b"v", "after": b"v"}
+        assert raw.get(["before", "after"]) == {"before": b"v", "after": b"v"}
     assert replica.cli("ZCARD", "aft:{0}:log") == "2"
 
 
@@ -326,12 +328,14 @@ def test_commits_follow_a_planned_failover_while_the_former_master_takes_writes(
     former, present = serve().start(), serve().start()
     sentinel = serve(sentinel=True).start()
     sentinel.cli("SENTINEL", "MONITOR", "mine", "127.0.0.1", str(former.port), "1")
-    with aft.Client(start(*on(sentinel, "--redis-sentinel", "mine")).ipc) as client:
+    daemon = start(*on(sentinel, "--redis-sentinel", "mine"))
+    with aft.Client(daemon.ipc) as client:
         client.put("before", b"v")
         # The sentinel names another master, and no connection to the former one breaks.
-        sentinel.cli("SENTINEL", "REMOVE", "mine")
-        sentinel.cli("SENTINEL", "MONITOR", "mine", "127.0.0.1", str(present.port), "1")
-        until(lambda: client.get("before") is None, 30)
+        with new_server_noticed_by(daemon):
+            sentinel.cli("SENTINEL", "REMOVE", "mine")
+            sentinel.cli("SENTINEL", "MONITOR", "mine", "127.0.0.1", str(present.port), "1")
+        assert client.get("before") is None
         client.put("after", b"v")
     assert [server.cli("ZCARD", "aft:{0}:log") for server in (former, present)] == ["1", "1"]
 
