@@ -31,6 +31,7 @@ from wire import Raw
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "own_network: runs in a network namespace with only loopback")
+    config.addinivalue_line("markers", "timed: bounds elapsed time, so scripts/test runs it alone")
     # Otherwise these programs would ask the cloud's metadata service or a registry of packages.
     os.environ.update(
         AWS_EC2_METADATA_DISABLED="true", CARGO_NET_OFFLINE="true", npm_config_offline="true"

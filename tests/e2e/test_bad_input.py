@@ -385,6 +385,7 @@ def test_a_transaction_that_writes_too_much(start: Callable[..., Daemon]) -> Non
         assert raw.put_response({f"{second}/more": bytes(50_000)}, second).tuples[0].error == 0
 
 
+@pytest.mark.timed
 def test_a_transaction_of_very_many_keys(daemon: Daemon, raw: Raw) -> None:
     """The transaction may be refused. But other clients must not wait for it."""
     tid = raw.start().id

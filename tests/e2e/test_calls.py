@@ -218,6 +218,7 @@ def test_without_descriptors_to_spare_new_clients_wait(launch: Callable[..., Dae
             client.__exit__()
 
 
+@pytest.mark.timed
 def test_whoever_waits_is_answered_before_the_end(start: Callable[..., Daemon]) -> None:
     daemon = start()
     with Calling(daemon.ipc) as raw:

@@ -28,6 +28,8 @@ REQUEST_S, OUTCOME_S, PEER_S = 4.0, 10.0, 2.0
 # Extra time, in seconds, that the promised bounds get on a busy machine.
 SLACK_S = 1.5
 
+pytestmark = pytest.mark.timed
+
 
 @contextmanager
 def within(seconds: float) -> Iterator[None]:

@@ -18,6 +18,8 @@ from grpc_client import Grpc
 AFT = "aft.v1.Aft"
 #: A client that is not part of the flood gets each reply within this time.
 SERVED_WITHIN_S = 3.0
+
+pytestmark = pytest.mark.timed
 #: The greeting of an HTTP/2 client, with empty settings.
 GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
 #: POST /aft.v1.Aft/Limits, with the headers of gRPC.

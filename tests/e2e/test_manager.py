@@ -213,6 +213,7 @@ def test_the_cluster_goes_on_without_its_manager(manager: Manager, join: Callabl
     assert first.daemon.terminate() == 0
 
 
+@pytest.mark.timed
 def test_a_manager_that_is_away_holds_up_no_start_and_no_end(
     node: Callable[..., Node], names: Any
 ) -> None:

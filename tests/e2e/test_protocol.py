@@ -136,6 +136,7 @@ def test_missing_keys_say_so_and_may_appear_later(raw: Raw) -> None:
     until(lambda: raw.get("later", tid) == {"later": b"now"})
 
 
+@pytest.mark.timed
 def test_asking_for_a_missing_key_stays_cheap(start: Callable[..., Daemon], speak: Speak) -> None:
     daemon = start()
     with speak(daemon.ipc) as raw:
@@ -408,6 +409,7 @@ def test_each_kind_of_answer_goes_to_the_address_in_the_request(
                 assert client.abort(tid).status == ABORTED
 
 
+@pytest.mark.timed
 def test_many_keys_at_once(raw: Raw) -> None:
     keys = [f"k{number}" for number in range(20_000)]
     raw.put(dict.fromkeys(keys, b"v"))

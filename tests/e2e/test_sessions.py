@@ -30,6 +30,7 @@ def committed(cluster: Cluster, number: int, **values: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("options", [(), QUIET])
+@pytest.mark.timed
 def test_a_token_is_enough_on_another_node(
     cluster_of: Callable[..., Cluster], options: tuple[str, ...]
 ) -> None:
@@ -133,6 +134,7 @@ def test_the_token_of_a_commit_that_the_store_lacks_is_dropped(cluster: Cluster)
 
 
 @ours
+@pytest.mark.timed
 def test_while_the_store_is_away(cluster_of: Callable[..., Cluster], server: Server) -> None:
     cluster = cluster_of(2, *QUIET)
     # A running node could find the commit in the log before the store goes silent.

@@ -52,6 +52,7 @@ def test_a_drain_says_what_it_waits_for(daemon: Daemon, raw: Raw) -> None:
 
 
 @pytest.mark.parametrize("second", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.timed
 def test_a_second_signal_ends_the_drain(daemon: Daemon, raw: Raw, second: signal.Signals) -> None:
     raw.start()
     daemon.process.terminate()
