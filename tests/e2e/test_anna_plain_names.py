@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 import aft
+import pytest
 from aft._wire import anna_pb2
 
 from anna import IP, Reader, Server, ours
@@ -157,6 +158,7 @@ def test_names_of_ours_and_of_annas_are_not_touched(executor: Raw, store: Reader
     assert store.get(f"ANNA_METADATA{prefix}").error == anna_pb2.KEY_DNE
 
 
+@pytest.mark.timed
 def test_a_spinning_get_finds_what_others_put(executor: Raw, store: Reader, prefix: str) -> None:
     key, later = prefix + "object", prefix + "later"
     tid = executor.start().id

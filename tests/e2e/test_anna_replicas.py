@@ -150,6 +150,7 @@ def read_everywhere(pair: Pair, written: dict[str, bytes | None]) -> None:
 
 
 @pytest.mark.parametrize("durability", ["any", "living"])
+@pytest.mark.timed
 def test_one_dies_and_comes_back_empty(
     replicas: Replicas, start: Callable[..., Daemon], prefix: str, durability: str
 ) -> None:

@@ -37,6 +37,7 @@ def pair(server: Server, start: Callable[..., Daemon]) -> Pair:
     return Pair(server, start)
 
 
+@pytest.mark.timed
 def test_each_sees_what_the_other_commits(pair: Pair, prefix: str) -> None:
     keys = [f"{prefix}{number}" for number in range(5)]
     with Raw(pair.one.ipc) as one, Raw(pair.two.ipc) as two:
@@ -170,6 +171,7 @@ def test_one_that_comes_later_knows_all(pair: Pair, prefix: str) -> None:
         assert two.get(list(values)) == values, "a ready sidecar knows all commits"
 
 
+@pytest.mark.timed
 def test_a_spinning_get_finds_what_the_other_commits(pair: Pair, prefix: str) -> None:
     """Cloudburst waits in this way for the result of a function that runs on another machine."""
     key = prefix + "result"

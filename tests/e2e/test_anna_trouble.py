@@ -137,6 +137,7 @@ def error_of(answer: object) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("trouble", ["gone", "silent"])
+@pytest.mark.timed
 def test_everybody_is_answered_in_time_while_the_store_is_away(
     server: Server, start: Callable[..., Daemon], offset: str, prefix: str, trouble: str
 ) -> None:
