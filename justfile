@@ -1,8 +1,12 @@
 # Daily commands; `just --list` shows them.
 
-# Run the tests; `just test --all` adds those with Chromium, Node.js, Go, Java, DynamoDB and S3
+# Run the first tests; `just test --all` runs all tests
 test *options:
     scripts/test {{options}}
+
+# Before a release: all seeds, the mutants, and the upgrade from the last release
+test-long:
+    scripts/test-long
 
 # Run all linters and type checkers
 lint:

@@ -146,6 +146,15 @@ need_tools() {
     need_packages g++
 }
 
+# build_quickly FEATURE...: builds $target/quickstart/aft with these features only.
+# cargo gives a library the features that all named packages ask for, although it builds only the program. So the libraries
+# of the quick start are already those of `scripts/test`, and are not compiled again.
+build_quickly() {
+    local features=("${@/#/aft-sidecar/}" aft-store-{postgres,redis}/client)
+    cargo build --manifest-path "$root/Cargo.toml" --locked --profile quickstart --bin aft \
+        --package=aft-{sidecar,sim,store-postgres,store-redis} --no-default-features "${features[@]/#/--features=}"
+}
+
 # Makes a virtual environment with the Python client. The first argument names its extras; the others go to pip.
 need_python() {
     # An environment made by another Python, or for another folder, does not work.

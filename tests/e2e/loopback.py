@@ -1,7 +1,7 @@
 """Keeps tests on loopback.
 
 A test that listens on all addresses, or whose programs call other machines by themselves, has the mark
-`own_network`. It runs in a network namespace that has only loopback. `scripts/test` runs all tests in
+`own_network`. It runs in a network namespace that has only loopback. `scripts/test` gives each worker
 such a namespace; elsewhere the marked test gets its own. A test that changes the network has the mark
 `own_network(alone=True)`, and always gets its own.
 """

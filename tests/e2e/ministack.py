@@ -25,7 +25,7 @@ CREDENTIALS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
 def _program() -> str:
     beside = Path(sys.executable).parent / "ministack"
     found = str(beside) if beside.exists() else shutil.which("ministack")
-    assert found, "ministack is not installed: scripts/test does so, or: pip install ministack"
+    assert found, "ministack is not installed: scripts/test --all does so, or: pip install ministack"
     return found
 
 

@@ -1,7 +1,8 @@
 """Free ports for the servers that a test starts, and perhaps stops and starts again.
 
 All of them are outside of the range from which the system takes ports for outgoing connections. So no
-connection can occupy them while a server is stopped.
+connection can occupy them while a server is stopped. `scripts/test` gives each worker its own network.
+The workers share the ports only without that script, or on a machine without network namespaces.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ class Wall:
     def __init__(self, file: Path, *, all_clocks: bool = False) -> None:
         libraries = list(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
         assert libraries, (
-            "libfaketime is not installed: scripts/test does so, or: apt-get install libfaketime"
+            "libfaketime is not installed: scripts/test --all does so, or: apt-get install libfaketime"
         )
         self.file = file
         self.environment = {

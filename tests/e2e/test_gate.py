@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -212,3 +213,10 @@ def test_the_cause_of_a_failure_in_a_nested_script_comes_last(tmp_path):
         "failed:",
         "Tests",
     ]
+
+
+def test_each_of_the_first_tests_exists():
+    """CI runs `scripts/test --all`, which does not read this list."""
+    listed = re.findall(r"^(\S+)::(\w+)", (ROOT / "tests/first-tests.txt").read_text(), re.MULTILINE)
+    assert listed
+    assert [name for file, name in listed if f"def {name}(" not in (ROOT / file).read_text()] == []

@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from loopback import NO_NAMESPACE, SCRIPT
+
+NOTES_ITS_NETWORK = """
+import os, pathlib
+def test_it(worker_id, tmp_path):
+    pathlib.Path(worker_id).write_text(os.readlink("/proc/self/ns/net"))
+"""
 
 
 @pytest.mark.own_network
@@ -31,3 +38,18 @@ def test_a_command_gets_another_network_and_keeps_the_rest(place):
     *before, outer = subprocess.run(["sh", "-c", script], check=False, **how).stdout.splitlines()
     assert (inside.returncode, kept) == (3, before)
     assert network != outer
+
+
+def test_each_worker_gets_another_network(place):
+    if (
+        tried := subprocess.run([SCRIPT, "true"], capture_output=True, text=True, check=False)
+    ).returncode:
+        pytest.skip(tried.stderr.strip())
+    (place / "test_networks.py").write_text(NOTES_ITS_NETWORK)
+    workers = [sys.executable, SCRIPT.with_name("workers"), "2", SCRIPT]
+    kept = {name: text for name, text in os.environ.items() if not name.startswith("PYTEST_")}
+    subprocess.run(
+        [*workers, "--", "--dist=each", "-p", "no:schemathesis"], cwd=place, env=kept, check=True
+    )
+    networks = [file.read_text() for file in place.glob("gw*")]
+    assert len({*networks, os.readlink("/proc/self/ns/net")}) == 3
