@@ -80,6 +80,12 @@ impl Anna {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_horizon_conforms() {
+    let anna = Anna::start();
+    conformance::run_horizon(anna.open(1, Acks::Any).await, anna.run).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn conforms() {
     let anna = Anna::start();
     let store = anna.open(1, Acks::Any).await;

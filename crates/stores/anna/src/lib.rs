@@ -42,6 +42,7 @@
 //! | `aft~g~<node>` | the state of the logs of these incarnations (`NodeLogs`) |
 //! | `aft~nodes` | the nodes (a set) |
 //! | `aft~a~<node>` | the lease: which incarnation of a node is alive |
+//! | `aft~horizon` | the longest times that any sidecar has asked for |
 //! | `aft~format` | the number of this format (the object's timestamp) |
 //! | `aft~changes` | a counter that each writer raises, for idle sidecars (`signal.rs`) |
 //! | `aft~foreign` | exists if a sidecar has met a value of another program |
@@ -58,6 +59,7 @@ mod foreign;
 mod format;
 mod futures;
 mod held;
+mod horizon;
 mod ids;
 mod inherited;
 mod inspect;
@@ -102,6 +104,7 @@ pub use plain::{Publication, PublishedForm};
 
 use adopt::Sightings;
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
+use aft_storage::horizon::Horizon;
 use aft_storage::{
     CommitBatch, Garbage, LatticeType, LogPage, LogPosition, LogScope, LogSignal, PlainValue,
     Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Together, Usage,
@@ -377,6 +380,14 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
 
     async fn sweep(&self, sweep: &Sweep) -> Result<Swept, StorageError> {
         self.sweep_own(sweep).await
+    }
+
+    async fn horizon_record(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(Some(horizon::read(&*self.kv).await?.1))
+    }
+
+    async fn replace_horizon(&self, old: &Bytes, new: &Horizon) -> Result<bool, StorageError> {
+        horizon::replace(&*self.kv, old, new).await
     }
 
     async fn usage(&self) -> Result<Usage, StorageError> {

@@ -26,6 +26,9 @@ pub(super) const NODES: &str = "aft~nodes";
 /// The number of the store's format (the object's timestamp).
 pub(super) const FORMAT: &str = "aft~format";
 
+/// The record of the horizon.
+pub(super) const HORIZON: &str = "aft~horizon";
+
 /// Exists if a sidecar has met a value of another program.
 pub(super) const FOREIGN: &str = "aft~foreign";
 
