@@ -143,3 +143,28 @@ def test_an_import_fills_a_store_that_a_sidecar_has_used(kind, stores, start):
     imported(export, *store)
     with aft.Client(sidecar.ipc) as client:
         assert client.get("k", fresh=True) == b"old"
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_garbage_leaves_although_each_sidecar_is_frozen_after_its_call(kind, stores, start):
+    store = store_options(kind, stores)
+    sidecars = [start(*store, "--ephemeral", *SCRIPT, name=f"function-{number}") for number in range(3)]
+    clients = [aft.Client(sidecar.ipc) for sidecar in sidecars]
+    for number in range(20):
+        clients[0].put(f"session/{number}", b"open", ttl=0.5)
+    for sidecar in sidecars:
+        sidecar.pause()
+
+    def call_each_once():
+        for sidecar, client in zip(sidecars, clients, strict=True):
+            time.sleep(0.5)  # Each pause then outlasts a check-in.
+            sidecar.resume()
+            client.get("idle")
+            sidecar.pause()
+        return stored_keys(store) == 0
+
+    try:
+        until(call_each_once, 90)
+    finally:
+        for sidecar in sidecars:
+            sidecar.resume()

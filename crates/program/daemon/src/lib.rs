@@ -27,5 +27,6 @@ pub mod sidecar;
 mod store;
 mod store_metrics;
 mod store_tasks;
+mod upkeep;
 mod work;
 mod worker;

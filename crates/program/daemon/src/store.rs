@@ -14,6 +14,7 @@ use futures_util::{FutureExt, Stream};
 use metrics::{Histogram, counter, histogram};
 
 use super::counters;
+use super::upkeep::Upkeep;
 use aft_core::TransactionId;
 use aft_node::store_requests;
 use aft_node::{Event, OpId, StoreRequest, StoreResult};
@@ -81,22 +82,25 @@ pub(super) struct StoreDriver {
     /// The failures of each kind in [`BACKGROUND`].
     failures: [LogOnChange<StorageError>; BACKGROUND.len()],
     pub(super) totals: CallTotals,
+    pub(super) upkeep: Upkeep,
 }
 
 impl StoreDriver {
     /// `waker` is woken when [`next`](Self::next) may return an answer.
     pub(super) fn new(store: MonitoredStore, waker: Waker) -> Self {
-        let (open, seconds, totals) = Default::default();
+        let (open, seconds, totals, upkeep) = Default::default();
         let commit_seconds = counters::commit_phase("store");
         let failures = BACKGROUND.map(|(task, what)| {
             store_health::task_failures(task).increment(0);
             LogOnChange::new(what)
         });
-        Self { store, open, waker, seconds, commit_seconds, failures, totals }
+        Self { store, open, waker, seconds, commit_seconds, failures, totals, upkeep }
     }
 
     pub(super) fn submit(&self, op: OpId, request: StoreRequest) {
         let (panicked, kind) = (store_requests::panicked(&request), kind_of(&request));
+        let step = matches!(request, StoreRequest::FollowLog(..)).then(|| self.upkeep.begin_step());
+        let held = (step.is_none() && self.upkeep.holds_answers()).then(|| self.upkeep.clone());
         let storage = self.store.storage.clone();
         let answer = AssertUnwindSafe(store_requests::execute(storage, request)).catch_unwind();
         let began = clock::since_boot();
@@ -105,6 +109,10 @@ impl StoreDriver {
                 panics::count("store");
                 panicked
             });
+            drop(step);
+            if let Some(upkeep) = held {
+                upkeep.answers_may_go().await;
+            }
             (op, result, kind, began)
         }));
     }

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use super::calls::{FromNetwork, NetworkCall};
 use crate::counters::SocketStatus;
 use crate::sampler::Observation;
+use crate::upkeep::Upkeep;
 use aft_api::ErrorCode;
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{Failure, State, Step, TransactRequest, TransactResponse, step};
@@ -66,6 +67,7 @@ pub(crate) struct Handle {
     pub(super) urgent_log_scan: Arc<Notify>,
     pub(super) requests: Arc<AtomicU64>,
     pub(super) clock: Clock,
+    pub(crate) upkeep: Upkeep,
 }
 
 impl Service for Handle {

@@ -161,6 +161,7 @@ impl Worker {
             log_scan_wish: self.log_scan_wish.clone(),
             urgent_log_scan: self.urgent_log_scan.clone(),
             requests: self.requests.clone(),
+            upkeep: self.store.upkeep.clone(),
         }
     }
 
