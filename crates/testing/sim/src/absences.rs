@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::backend::Request;
+use super::clock::HEARD_FOR;
 use super::site::{RETRY_WINDOW, SHORT_RETRY_WINDOW, TRANSACTION_LIFE};
 use super::world::{SimEvent, World};
 use super::{Feature, Flaw};
@@ -24,6 +25,8 @@ const LAST_REQUESTS: usize = 120;
 pub(super) struct Absence {
     site: usize,
     until: Duration,
+    /// Whether the node's elapsed time stands still.
+    is_hidden: bool,
 }
 
 impl World<'_> {
@@ -66,14 +69,21 @@ impl World<'_> {
             return false;
         }
         self.report.counts.note("node: is away while the store forgets");
-        self.absence = Some(Absence { site, until: self.elapsed + AWAY_FOR });
+        let is_hidden = self.rng.bool();
+        self.absence = Some(Absence { site, until: self.elapsed + AWAY_FOR, is_hidden });
         self.put_off(|what| is_write_of(site, what), |rng| (rng.u32(..4) > 0).then_some(AWAY_FOR));
         self.freeze_for(site, AWAY_FOR);
-        if self.rng.bool() {
+        if is_hidden {
             self.hide_time(site, AWAY_FOR);
             self.report.counts.note("node: the elapsed time hides an absence");
         }
         true
+    }
+
+    /// Whether a node may still compare its clock with readings from before an absence that its elapsed time does not show.
+    pub(super) fn returns_from_hidden_absence(&self, site: usize, at: Duration) -> bool {
+        self.absence
+            .is_some_and(|away| away.is_hidden && away.site == site && at < away.until + HEARD_FOR)
     }
 
     /// The delay of a further copy of a request, if the copy is to arrive when the absent node is back.

@@ -26,7 +26,7 @@ pub(super) const EXACT_TO: Duration = Duration::from_millis(30);
 const WRONG_NS: i64 = 3_600_000_000_000;
 const WILD_NS: i64 = 50 * 365 * 24 * WRONG_NS;
 /// Time for which a node remembers another node's clock, with a reserve for late messages.
-const HEARD_FOR: Duration = Duration::from_secs(80);
+pub(super) const HEARD_FOR: Duration = Duration::from_secs(80);
 const ABLE: &str = "a node whose clock is right commits";
 
 /// A wall clock with its errors.
@@ -207,7 +207,10 @@ impl World<'_> {
             && (self.is_anything_ahead()
                 || self.was_anything_ahead()
                 || self.is_announced_ahead(number));
-        if self.sites[number].clock.is_right(elapsed) && wrong == 0 && !may_be_ahead {
+        // To a node, a pause that only its wall clock shows is a step of that clock, until it hears of other clocks again.
+        let has_stepped = !is_ahead && self.returns_from_hidden_absence(number, elapsed);
+        let is_right = self.sites[number].clock.is_right(elapsed) && !has_stepped;
+        if is_right && wrong == 0 && !may_be_ahead {
             self.broken(ABLE, format!("node {}: {why}", number + 1));
         }
     }
