@@ -105,10 +105,12 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         Script::Settle => {
             (&[outcomes, late, "horizon"][..2 + usize::from(c % 2)], &[&f, &v, &time])
         }
-        Script::Horizon => {
-            (&["horizon", late], &[&v, &time, &(a % 2).to_string(), &w][..3 + usize::from(c % 2)])
-        }
-        Script::WriteValue => (&[&version], &[&v, if c < 128 { "0" } else { "9" }]),
+        Script::Horizon => (
+            &["horizon", late],
+            &[v.as_str(), time.as_str(), ["0", "1"][usize::from(a % 2)], w.as_str()]
+                [..3 + usize::from(c % 2)],
+        ),
+        Script::WriteValue => (&[version.as_str()], &[&v, if c < 128 { "0" } else { "9" }]),
         Script::LatestVersions => {
             (&[heads, outcomes, "key"][..1 + usize::from(d % 3)], &[&f, &v, &f, &g, &w, &g])
         }

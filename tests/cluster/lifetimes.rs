@@ -5,6 +5,7 @@ use std::time::Duration;
 use aft_core::Timestamp;
 use aft_node::{Lifetime, NewValue, NodeConfig};
 use aft_storage::Share;
+use aft_storage::horizon::Horizon;
 use bytes::Bytes;
 
 use super::harness::{Cluster, some};
@@ -80,7 +81,7 @@ fn a_running_transaction_keeps_a_value_that_expires_meanwhile() {
 fn a_clock_that_was_set_back_brings_no_deleted_value_back() {
     let config = NodeConfig::default();
     let now = 1_790_000_000_000_000_000;
-    let sweep = config.sweep(now, Some(now), Timestamp(now * 2), Share::ALL);
+    let sweep = config.sweep(now, Some(now), Timestamp(now * 2), Share::ALL, &Horizon::default());
     assert!(sweep.ended_before <= sweep.superseded_before);
 }
 
