@@ -1,4 +1,4 @@
-"""The lifetime of a future. It is a part of the future's key, so whoever writes the future knows it."""
+"""The lifetime of a future. It is a part of the future's key, so each writer knows it."""
 
 import re
 import uuid

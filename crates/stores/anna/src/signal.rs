@@ -1,7 +1,7 @@
 //! One counter that all writers raise, so that an idle sidecar reads one object in place of all logs.
 //!
 //! Anna keeps the time of each read for ever, and a log scan reads a dozen objects for each log. The counter only says when a
-//! scan is worth its cost. No promise rests on the counter: whoever waits for a scan gets a real one.
+//! scan is worth its cost. No promise rests on the counter: a request that needs a scan gets a real one.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -130,7 +130,9 @@ impl<K: KeyValue> AnnaStore<K> {
         // A collection leaves an outcome that no longer names the value.
         let is_named =
             |found: &DecodedOutcome| matches!(found.location(key), ValueLocation::OutOfLine(_));
-        if value.is_some() || !found.is_none_or(is_named) {
+        let is_lost = value.is_none() && found.is_none_or(is_named);
+        // A check or an export must report the loss.
+        if !is_lost || self.duties.is_none() {
             return Ok(value);
         }
         self.losses.suspect();
