@@ -29,6 +29,12 @@ fn newest_versions_that_are_lost_are_caught() {
     assert_caught("what a node told of is read there", &options);
 }
 
+#[test]
+fn values_that_survive_a_loss_and_are_not_read_are_caught() {
+    let options = Options { flaw: Some(Flaw::IgnoresSurvivors), ..on_anna() };
+    assert_caught("what has survived is read", &options);
+}
+
 /// Only a node that lags behind a commit reads the plain value of that commit.
 #[test]
 fn published_values_that_look_foreign_are_caught() {

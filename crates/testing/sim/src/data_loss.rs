@@ -1,4 +1,4 @@
-//! The last step of some runs: a storage node loses data of which no replica exists.
+//! The last step of some runs: a storage node loses data that has no replica.
 //!
 //! The other promises end with such a loss, so the judge sees nothing of this step. One promise is left: no node shows less
 //! than the published values that have survived.
@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Flaw;
 use super::backend::SimulatedStore;
 use super::history::{Floor, Observation, OperationKind, Value};
 use super::world::{World, decode, key};
@@ -21,7 +22,8 @@ const READS: usize = 3;
 impl World<'_> {
     pub(super) fn look_after_data_loss(&mut self) {
         let Some(service) = self.service.clone() else { return };
-        if self.options.flaw.is_some() || !service.lose_data() {
+        let has_other_flaw = self.options.flaw.is_some_and(|flaw| flaw != Flaw::IgnoresSurvivors);
+        if has_other_flaw || !service.lose_data() {
             return;
         }
         let history = self.history.clone();

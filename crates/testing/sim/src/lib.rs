@@ -181,6 +181,8 @@ pub enum Flaw {
     Headless,
     /// On Anna, published values have no mark, so they look like the values of other programs.
     Unmarked,
+    /// On Anna, a published value is not used when its commit is lost.
+    IgnoresSurvivors,
     /// A transaction that migrates to another node loses its read set.
     Amnesic,
     /// The read sets of two branches are not compared when the branches are merged.

@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use aft_core::{Commit, Key, Outcome, TransactionId};
 use aft_storage::{StorageError, Usage};
 use aft_store_anna::{
-    AnnaOptions, AnnaStore, Connection, KeyValue, Publication, PublishedForm, published_value,
-    stored_outcome, stored_values,
+    AnnaOptions, AnnaStore, Connection, KeyValue, Publication, PublishedForm, RESERVED,
+    published_value, stored_outcome, stored_values,
 };
 use aft_wire::lattice::Lattice;
 
@@ -189,7 +189,14 @@ impl KeyValue for Flawed {
     }
 
     async fn get_newest(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
-        if self.hides(key) { Ok(None) } else { self.connection.get_newest(key).await }
+        // Only the search for lost data reads users' keys in this way. It would also find a lost latest version.
+        let is_substitute = matches!(self.flaw, Some(Flaw::Headless | Flaw::IgnoresSurvivors))
+            && !key.starts_with(RESERVED);
+        if self.hides(key) || is_substitute {
+            Ok(None)
+        } else {
+            self.connection.get_newest(key).await
+        }
     }
 
     async fn put(&self, key: &str, value: Lattice) -> Result<(), StorageError> {
