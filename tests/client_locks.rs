@@ -38,3 +38,15 @@ async fn a_lock_outlasts_its_lease_and_is_lost_without_a_sidecar() {
     lock.lost().await;
     assert!(lock.is_lost());
 }
+
+#[tokio::test]
+async fn a_lock_is_listed_and_released_by_force() {
+    for (_sidecar, client) in all_ways() {
+        let lock = client.lock("leader", &LockOptions::default()).await.unwrap();
+        assert_eq!(client.locks().await.unwrap()[0].token, lock.token());
+        client.release_by_force("leader", lock.token()).await.unwrap();
+        assert_eq!(client.lock_status("leader").await.unwrap().token, 0);
+        let late = client.run_once(&Once::default().lock(&lock), count).await;
+        assert_eq!(late.unwrap_err().code, ErrorCode::LockLost);
+    }
+}

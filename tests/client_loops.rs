@@ -94,6 +94,47 @@ async fn a_failed_message_becomes_a_dead_letter_and_is_sent_again() {
     }
 }
 
+#[tokio::test]
+async fn a_pool_holds_its_messages_until_each_has_ended() {
+    for (_sidecar, client) in all_ways() {
+        for payload in ["a", "b", "c"] {
+            emit(&client, payload).await;
+        }
+        let mail = client.consumer("orders", "mail");
+        assert!(mail.consume(&ConsumeOptions::default().held(2)).is_err());
+        let mut pool = mail.consume(&ConsumeOptions::default().auto_ack(false).held(2)).unwrap();
+        let first = pool.next().await.unwrap().unwrap();
+        let second = pool.next().await.unwrap().unwrap();
+        let ack = async |it: Transaction| it.ack(&first).await;
+        let once = Once::default();
+        let (third, acked) = tokio::join!(pool.next(), client.run_once(&once, &ack));
+        acked.unwrap();
+        client.fail(&second, Some(Duration::ZERO)).await.unwrap();
+        let again = pool.next().await.unwrap().unwrap();
+        assert_eq!((&again.id, again.deliveries), (&second.id, 2));
+        assert_eq!(client.ack(&second).await.unwrap_err().reason(), "message_lost");
+        assert_eq!(pool.next().await.unwrap(), None);
+        drop(pool);
+        assert_eq!(client.groups(None).await.unwrap()[0].held, 2);
+        for message in [third.unwrap().unwrap(), again] {
+            client.ack(&message).await.unwrap();
+        }
+        assert_eq!(mail.peek(10).await.unwrap(), []);
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_hangs_loses_its_message() {
+    let [(_sidecar, client), ..] = all_ways();
+    emit(&client, "a").await;
+    let (mail, options) =
+        (client.consumer("orders", "mail"), ConsumeOptions::default().lease(HOUR));
+    let mut hung = mail.consume(&options.clone().job_timeout(Duration::from_millis(50))).unwrap();
+    hung.next().await.unwrap().unwrap();
+    let mut other = mail.consume(&options.wait(HOUR)).unwrap();
+    assert_eq!(other.next().await.unwrap().unwrap().deliveries, 2);
+}
+
 async fn emit(client: &Client, payload: &'static str) {
     let work = async |it: Transaction| it.emit("orders", payload).await;
     client.run_once(&Once::default(), work).await.unwrap();

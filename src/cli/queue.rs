@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use aft_client::{Client, Consumer, Error, GroupStatus, Message};
+use aft_client::{Client, Consumer, Error, ErrorCode, GroupStatus, Message};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ enum Action {
     /// List the groups, with what waits for each
     ///
     /// The backlog has the due messages that the group has not handled, and OLDEST says for how long the first of them has been
-    /// due. A number with a + is a lower bound.
+    /// due. A number with a + is a lower bound. A topic that has messages and no group comes last, with the mode "no group".
     #[command(alias = "groups")]
     List {
         /// List only the groups of this topic [default: all topics]
@@ -108,7 +108,12 @@ pub fn run(args: &QueueArgs) -> ExitCode {
 }
 
 async fn list(client: &Client, topic: Option<&str>, common: &Common) -> Result<ExitCode, Error> {
-    let groups = client.groups(topic).await?;
+    let mut groups = client.groups(topic).await?;
+    match client.topics_without_group(topic).await {
+        // A sidecar before 0.5.0 cannot list them.
+        Err(error) if error.code == ErrorCode::Unsupported => {}
+        topics => groups.extend(topics?),
+    }
     let head = ["topic", "group", "backlog", "oldest", "held", "delayed", "dead letters", "mode"];
     match common.json {
         true => groups.iter().map(group_as_json).for_each(output::print_line),
@@ -148,7 +153,7 @@ async fn redrive(client: &Client, args: &RedriveArgs, common: &Common) -> Result
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_table<const N: usize>(
+pub(super) fn print_table<const N: usize>(
     head: [&str; N],
     rows: impl ExactSizeIterator<Item = [String; N]>,
     if_empty: &str,
@@ -161,6 +166,11 @@ fn print_table<const N: usize>(
 
 fn group_as_row(status: &GroupStatus) -> [String; 8] {
     let count = |count| text::at_least(count, status.is_partial);
+    let mode = match status.shared {
+        _ if status.group.is_empty() => "no group",
+        true => "shared",
+        false => "exclusive",
+    };
     [
         status.topic.clone(),
         status.group.clone(),
@@ -169,7 +179,7 @@ fn group_as_row(status: &GroupStatus) -> [String; 8] {
         count(status.held),
         count(status.delayed),
         count(status.dead_letters),
-        if status.shared { "shared" } else { "exclusive" }.to_owned(),
+        mode.to_owned(),
     ]
 }
 

@@ -26,3 +26,13 @@ def test_a_lock_passes_to_its_waiter_and_fences_transactions(start: Callable[...
     assert isinstance(second, str)
     assert int(second) > int(first["token"])
     assert call("POST", f"{path}/commit").code == "LOCK_LOST"
+
+
+def test_a_lock_is_listed_and_released_by_force(start: Callable[..., Daemon]) -> None:
+    call, lock = Http(start("--storage=memory", "--http=127.0.0.1:0")), {"name": "leader"}
+    token = call("POST", "/v1/locks/acquire", lock).json["token"]
+    (listed,) = call("POST", "/v1/locks/list", {}).json["locks"]
+    assert (listed["name"], listed["token"], listed["waiters"]) == ("leader", token, 0)
+    assert call("POST", "/v1/locks/release", lock).code == "INVALID"
+    assert call("POST", "/v1/locks/release", lock | {"token": token}).status == 204
+    assert call("POST", "/v1/locks/list", {}).json == {}

@@ -78,6 +78,18 @@ def test_the_metrics_follow_a_group_until_it_is_removed(daemon: Daemon, door: Do
     assert 'group="mail"' not in daemon.admin("/metrics")
 
 
+def test_a_topic_without_a_group_shows_until_it_has_one(daemon: Daemon, door: Door) -> None:
+    emit(door, b"1", b"2", topic="ordres")
+    assert re.search(r"ordres +2 .* no group", queue(daemon))
+    assert [(one["topic"], one["group"], one["backlog"]) for one in as_json(daemon)] == [
+        ("ordres", "", 2)
+    ]
+    assert until(lambda: series(daemon, "ungrouped_messages")) == {'{topic="ordres"}': 2}
+    door.do({"declare": {"topic": "ordres", "group": "mail"}})
+    assert "no group" not in queue(daemon)
+    until(lambda: not series(daemon, "ungrouped_messages"))
+
+
 def test_only_the_most_urgent_groups_have_labels(daemon: Daemon, door: Door) -> None:
     for number in range(120):
         door.do({"declare": {"topic": f"topic-{number:03}", "group": "mail"}})

@@ -8,7 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::exchange::id_without_age;
 use crate::outage::{Outage, WAIT_MAX, alone, millis};
-use crate::{Client, Consumer, Error, Message};
+use crate::pool::Pool;
+use crate::{Client, Consumer, Error, ErrorCode, Message};
+
+/// The most messages that a loop without `auto_ack` holds by default.
+const HELD: u32 = 100;
 
 /// How [`Consumer::consume`] takes messages.
 #[derive(Debug, Clone)]
@@ -16,11 +20,20 @@ use crate::{Client, Consumer, Error, Message};
 pub struct ConsumeOptions {
     lease: Duration,
     wait: Duration,
+    auto_ack: bool,
+    held: Option<u32>,
+    job_timeout: Option<Duration>,
 }
 
 impl Default for ConsumeOptions {
     fn default() -> Self {
-        Self { lease: Duration::from_secs(30), wait: Duration::ZERO }
+        Self {
+            lease: Duration::from_secs(30),
+            wait: Duration::ZERO,
+            auto_ack: true,
+            held: None,
+            job_timeout: None,
+        }
     }
 }
 
@@ -34,18 +47,46 @@ impl ConsumeOptions {
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
     }
+
+    /// With `false`, the loop acknowledges nothing, and holds several messages: for tasks that work at the same time, and for
+    /// batches. [`Client::ack`], [`Client::fail`] or an acknowledgement in a transaction ends each message.
+    pub fn auto_ack(self, auto_ack: bool) -> Self {
+        Self { auto_ack, ..self }
+    }
+
+    /// The most messages that a loop without `auto_ack` holds, from 1 to 1,000. The default is 100.
+    pub fn held(self, held: u32) -> Self {
+        Self { held: Some(held), ..self }
+    }
+
+    /// A message comes again if it has not ended this long after its delivery. By default, its lease is renewed without end.
+    pub fn job_timeout(self, job_timeout: Duration) -> Self {
+        Self { job_timeout: Some(job_timeout), ..self }
+    }
+
+    fn held_max(&self) -> Result<u32, Error> {
+        match (self.auto_ack, self.held) {
+            (true, None) => Ok(0),
+            (true, Some(_)) => Err(Error::new(ErrorCode::Invalid, "held needs auto_ack(false)")),
+            (false, Some(0)) => Err(Error::new(ErrorCode::Invalid, "held must be at least 1")),
+            (false, held) => Ok(held.unwrap_or(HELD)),
+        }
+    }
 }
 
 /// The messages of a group, one at a time. A task of the runtime renews the lease of the present message.
 ///
-/// If this is dropped, the present message has failed, and comes again after a pause.
+/// If this is dropped, the present message has failed, and comes again after a pause. Without `auto_ack`, the held messages are
+/// renewed beyond the end of the loop and beyond [`close`](Self::close). If this is dropped earlier, they stay for one more lease.
 pub struct Messages {
     client: Client,
     /// The consumer and its lease, with the reports that the sidecar has not confirmed.
     step: v1::Consume,
     wait: Duration,
-    /// The receipt of the present message, and the task that renews its lease.
-    present: Option<(String, JoinHandle<()>)>,
+    /// The receipt of the present message, and the task that renews its lease unless the pool does.
+    present: Option<(String, Option<JoinHandle<()>>)>,
+    /// Without `auto_ack`, from the first message on.
+    pool: Option<Pool>,
     is_closed: bool,
 }
 
@@ -53,18 +94,28 @@ impl Consumer {
     /// Begins a loop over the group's messages. It needs a sidecar of 0.4.0 or newer.
     ///
     /// # Errors
-    /// If the system gives no random bytes for the name of the consumer.
+    /// If the system gives no random bytes for the name of the consumer, or if the options contradict each other.
     pub fn consume(&self, options: &ConsumeOptions) -> Result<Messages, Error> {
         let step = v1::Consume {
             topic: self.topic.clone(),
             group: self.group.clone(),
             consumer: id_without_age()?,
             lease_ms: millis(options.lease).max(1),
-            ends_with_connection: self.client.transport.keeps_connection(),
+            held_max: options.held_max()?,
+            job_timeout_ms: options.job_timeout.map_or(0, |time| millis(time).max(1)),
+            // The jobs of a pool outlive its loop.
+            ends_with_connection: options.auto_ack && self.client.transport.keeps_connection(),
             ..v1::Consume::default()
         };
         let client = self.client.clone();
-        Ok(Messages { client, step, wait: options.wait, present: None, is_closed: false })
+        Ok(Messages {
+            client,
+            step,
+            wait: options.wait,
+            present: None,
+            pool: None,
+            is_closed: false,
+        })
     }
 }
 
@@ -82,6 +133,8 @@ impl Messages {
             let step = v1::Consume { limit: 1, wait_ms, ..self.step.clone() };
             let mut result = match self.client.try_step(self.request(step)).await {
                 Ok(result) => result,
+                // No outage: other consumers of the group were faster, and the store works.
+                Err(refusal) if refusal.error.reason() == "contended" => continue,
                 Err(refusal) if refusal.may_pass() && !left().is_zero() => {
                     outage.pause("the wait for a message", &refusal, left()).await;
                     continue;
@@ -91,10 +144,12 @@ impl Messages {
             outage = Outage::default();
             self.step.handled.clear();
             self.step.failed.clear();
+            self.pool.iter().for_each(|pool| pool.forget(&result.ended));
             if let Some(message) = result.messages.pop() {
                 return Ok(Some(self.hold(message)));
             }
-            if !result.is_pending && left().is_zero() {
+            let must_wait = result.is_pending || result.is_held_up && wait.is_zero();
+            if !must_wait && left().is_zero() {
                 self.end().await?;
             }
         }
@@ -104,6 +159,7 @@ impl Messages {
     /// Says with the next request that the present message has failed. It comes again after a pause, or becomes a dead letter.
     pub fn fail(&mut self) {
         let receipt = self.let_go();
+        self.pool.iter().for_each(|pool| pool.forget(receipt.as_slice()));
         self.step.failed.extend(receipt);
     }
 
@@ -115,24 +171,32 @@ impl Messages {
 
     fn acknowledge(&mut self) {
         let receipt = self.let_go();
-        self.step.handled.extend(receipt);
+        self.step.handled.extend(receipt.filter(|_| self.pool.is_none()));
     }
 
     fn hold(&mut self, message: v1::QueuedMessage) -> Message {
         let receipt = message.receipt.clone();
-        let renewal = v1::Consume { holding: vec![receipt.clone()], ..self.step.clone() };
-        self.present = Some((receipt, tokio::spawn(renew(self.client.clone(), renewal))));
+        let renewals = if self.step.held_max == 0 {
+            let renewal = v1::Consume { holding: vec![receipt.clone()], ..self.step.clone() };
+            Some(tokio::spawn(renew(self.client.clone(), renewal)))
+        } else {
+            let new = || Pool::new(self.client.clone(), self.step.clone());
+            self.pool.get_or_insert_with(new).hold(receipt.clone());
+            None
+        };
+        self.present = Some((receipt, renewals));
         Message::of(message, &self.step.topic, &self.step.group)
     }
 
     fn let_go(&mut self) -> Option<String> {
         let (receipt, renewals) = self.present.take()?;
-        renewals.abort();
+        renewals.iter().for_each(JoinHandle::abort);
         Some(receipt)
     }
 
     async fn end(&mut self) -> Result<(), Error> {
         if !self.is_closed {
+            self.pool.iter().for_each(Pool::close);
             self.client.ask(self.closing()).await?;
             self.is_closed = true;
         }
@@ -143,7 +207,8 @@ impl Messages {
         self.request(v1::Consume { closes: true, ..self.step.clone() })
     }
 
-    fn request(&self, step: v1::Consume) -> TransactRequest {
+    fn request(&self, mut step: v1::Consume) -> TransactRequest {
+        step.holding = self.pool.as_ref().map(Pool::receipts).unwrap_or_default();
         TransactRequest { after: self.client.session_with(&[]), ..alone(Step::Consume(step)) }
     }
 }
@@ -166,7 +231,10 @@ async fn renew(client: Client, step: v1::Consume) {
             Err(refusal) => break refusal.error.to_string(),
         }
     };
-    let topic = step.topic;
+    log_release(&step.topic, &why);
+}
+
+pub(crate) fn log_release(topic: &str, why: &dyn std::fmt::Display) {
     tracing::info!(
         event = "client.message_released",
         "the Rust client no longer holds its message of the topic {topic:?}: {why}"
@@ -175,7 +243,9 @@ async fn renew(client: Client, step: v1::Consume) {
 
 impl Drop for Messages {
     fn drop(&mut self) {
-        self.fail();
+        if self.pool.is_none() {
+            self.fail();
+        }
         if !self.is_closed {
             self.client.transport.tell(self.closing());
         }

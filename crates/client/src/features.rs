@@ -14,6 +14,14 @@ fn of_step(step: &Step) -> Option<&'static str> {
     match step {
         Step::Scan(it) => (it.reverse || !it.end_before.is_empty()).then_some("ranges"),
         Step::Watch(_) => Some("watch"),
+        Step::Locks(_) => Some("workers"),
+        Step::Release(it) if it.token != 0 => Some("workers"),
+        Step::Groups(it) if it.without_group => Some("workers"),
+        Step::Consume(it)
+            if it.held_max != 0 || it.job_timeout_ms != 0 || it.consumer.is_empty() =>
+        {
+            Some("workers")
+        }
         Step::Acquire(_) | Step::Release(_) | Step::Fence(_) => Some("locks"),
         Step::Emit(it) => {
             (!it.key.is_empty() || it.delay_ms != 0 || it.at_ms != 0).then_some("queue")

@@ -40,10 +40,26 @@ impl GroupOptions {
 impl Client {
     /// Lists the groups of a topic, or of all topics, with their backlogs.
     pub async fn groups(&self, topic: Option<&str>) -> Result<Vec<GroupStatus>, Error> {
+        self.list_groups(topic, false).await
+    }
+
+    /// Lists the topics that have messages and no group: the named one, or all. The `group` of each is empty.
+    pub async fn topics_without_group(
+        &self,
+        topic: Option<&str>,
+    ) -> Result<Vec<GroupStatus>, Error> {
+        self.list_groups(topic, true).await
+    }
+
+    async fn list_groups(
+        &self,
+        topic: Option<&str>,
+        without_group: bool,
+    ) -> Result<Vec<GroupStatus>, Error> {
         let (topic, mut start_after) = (topic.unwrap_or_default(), String::new());
         let mut groups = Vec::new();
         loop {
-            let step = v1::Groups { topic: topic.to_owned(), start_after };
+            let step = v1::Groups { topic: topic.to_owned(), start_after, without_group };
             let page = self.queue_step(Step::Groups(step)).await?;
             groups.extend(page.groups);
             if page.next.is_empty() {

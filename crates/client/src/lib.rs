@@ -30,7 +30,7 @@
 //! - `run` tries work until it has taken effect, and `retries` says when. `confirmation` judges an error of the work.
 //! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request, and `callbacks` what follows its commit.
 //! - `requests`: single requests. `values` and `range` have the types of keys and values.
-//! - `emit`, `outbox`, `consume` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
+//! - `emit`, `outbox`, `consume`, `pool` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
 //!   `outage` keeps the loops of all three going. `features` says which requests need a newer sidecar.
 //! - `exchange`: what all requests share. `session` has the commits that later transactions must see, and `owned` keeps
 //!   the transaction ids of different owners apart.
@@ -59,6 +59,7 @@ mod once;
 mod outage;
 mod outbox;
 mod owned;
+mod pool;
 mod port;
 mod range;
 mod requests;
@@ -84,7 +85,7 @@ pub use aft_wire::Isolation;
 pub use aft_wire::anna::Limits;
 
 pub use address::{Address, BadAddress};
-pub use aft_api::v1::GroupStatus;
+pub use aft_api::v1::{GroupStatus, LockStatus};
 pub use consume::{ConsumeOptions, Messages};
 pub use emit::EmitOptions;
 pub use errors::{Error, RunError};

@@ -11,7 +11,7 @@ use crate::exchange::id_without_age;
 use crate::lease::Validity;
 use crate::outage::{Outage, WAIT_MAX, alone, millis};
 use crate::retries::Refusal;
-use crate::{Client, Error};
+use crate::{Client, Error, ErrorCode, LockStatus};
 
 /// How [`Client::lock`] takes a lock.
 #[derive(Debug, Clone)]
@@ -54,6 +54,8 @@ pub struct Lock {
 struct Holder {
     client: Client,
     step: v1::Acquire,
+    /// No reply has granted the lock, so a request for it may still be on its way.
+    is_waiting: bool,
     is_released: bool,
 }
 
@@ -80,12 +82,49 @@ impl Client {
             ttl_ms: millis(options.ttl).max(1),
             ..v1::Acquire::default()
         };
-        let holder = Holder { client: self.clone(), step, is_released: false };
-        let Lease { token, valid_until, renew_at } = holder.take(options.wait).await?;
+        let mut holder =
+            Holder { client: self.clone(), step, is_waiting: true, is_released: false };
+        let Lease { token, valid_until, renew_at } = match holder.take(options.wait).await {
+            Ok(lease) => lease,
+            Err(error) => {
+                // The sidecar has answered the last request, so none is on its way.
+                holder.is_waiting = error.code != ErrorCode::LockHeld;
+                return Err(error);
+            }
+        };
+        holder.is_waiting = false;
         let validity = Validity::until(valid_until);
         let step = v1::Acquire { token, ..holder.step.clone() };
         let renewals = tokio::spawn(renew(self.clone(), step, renew_at, validity.clone()));
         Ok(Lock { holder, token, validity, renewals: renewals.abort_handle() })
+    }
+
+    /// Shows the token, the lease and the number of waiters of a lock. The token of a free lock is 0.
+    pub async fn lock_status(&self, name: impl Into<String>) -> Result<LockStatus, Error> {
+        let step = v1::Locks { name: name.into(), start_after: String::new() };
+        if step.name.is_empty() {
+            return Err(Error::new(ErrorCode::Invalid, "the name of the lock is empty"));
+        }
+        self.queue_step(Step::Locks(step)).await?.locks.pop().ok_or_else(Error::incomplete_reply)
+    }
+
+    /// Lists the locks that have a holder or a waiter.
+    pub async fn locks(&self) -> Result<Vec<LockStatus>, Error> {
+        let (mut step, mut locks) = (v1::Locks::default(), Vec::new());
+        loop {
+            let page = self.queue_step(Step::Locks(step.clone())).await?;
+            locks.extend(page.locks);
+            if page.next.is_empty() {
+                return Ok(locks);
+            }
+            step.start_after = page.next;
+        }
+    }
+
+    /// Takes a lock away from the holder with this token. Its fenced transactions fail from now on, and its next renewal does.
+    pub async fn release_by_force(&self, name: impl Into<String>, token: u64) -> Result<(), Error> {
+        let release = v1::Release { name: name.into(), token, ..v1::Release::default() };
+        self.queue_step(Step::Release(release)).await.map(drop)
     }
 
     async fn lease(&self, step: v1::Acquire) -> Result<Option<Lease>, Refusal> {
@@ -114,6 +153,11 @@ impl Lock {
     /// Whether another holder may have the lock. A lock that is lost stays lost.
     pub fn is_lost(&self) -> bool {
         self.validity.end().is_none()
+    }
+
+    /// The rest of the lease, unless a renewal extends it. 0 if the lock is lost.
+    pub fn lease_left(&self) -> Duration {
+        self.validity.end().map_or(Duration::ZERO, |end| end - Instant::now())
     }
 
     /// Waits until the lock is lost.
@@ -162,7 +206,7 @@ impl Holder {
 
     fn release(&self) -> TransactRequest {
         let (name, holder) = (self.step.name.clone(), self.step.holder.clone());
-        alone(Step::Release(v1::Release { name, holder }))
+        alone(Step::Release(v1::Release { name, holder, token: 0, gives_up: self.is_waiting }))
     }
 }
 

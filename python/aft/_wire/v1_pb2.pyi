@@ -135,14 +135,17 @@ class CommitResponse(_message.Message):
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
 class Consume(_message.Message):
-    __slots__ = ["closes", "consumer", "ends_with_connection", "failed", "group", "handled", "holding", "lease_ms", "limit", "returned", "topic", "wait_ms"]
+    __slots__ = ["closes", "consumer", "delay_ms", "ends_with_connection", "failed", "group", "handled", "held_max", "holding", "job_timeout_ms", "lease_ms", "limit", "returned", "topic", "wait_ms"]
     CLOSES_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     ENDS_WITH_CONNECTION_FIELD_NUMBER: _ClassVar[int]
     FAILED_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     HANDLED_FIELD_NUMBER: _ClassVar[int]
+    HELD_MAX_FIELD_NUMBER: _ClassVar[int]
     HOLDING_FIELD_NUMBER: _ClassVar[int]
+    JOB_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     RETURNED_FIELD_NUMBER: _ClassVar[int]
@@ -150,17 +153,20 @@ class Consume(_message.Message):
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     closes: bool
     consumer: str
+    delay_ms: int
     ends_with_connection: bool
     failed: _containers.RepeatedScalarFieldContainer[str]
     group: str
     handled: _containers.RepeatedScalarFieldContainer[str]
+    held_max: int
     holding: _containers.RepeatedScalarFieldContainer[str]
+    job_timeout_ms: int
     lease_ms: int
     limit: int
     returned: _containers.RepeatedScalarFieldContainer[str]
     topic: str
     wait_ms: int
-    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., consumer: _Optional[str] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., handled: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[str]] = ..., returned: _Optional[_Iterable[str]] = ..., holding: _Optional[_Iterable[str]] = ..., closes: bool = ..., ends_with_connection: bool = ...) -> None: ...
+    def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., consumer: _Optional[str] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., handled: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[str]] = ..., returned: _Optional[_Iterable[str]] = ..., holding: _Optional[_Iterable[str]] = ..., closes: bool = ..., ends_with_connection: bool = ..., held_max: _Optional[int] = ..., job_timeout_ms: _Optional[int] = ..., delay_ms: _Optional[int] = ...) -> None: ...
 
 class Declaration(_message.Message):
     __slots__ = ["dead_letter_topic", "deliveries_max"]
@@ -326,12 +332,14 @@ class GroupStatus(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., backlog: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., dead_letters: _Optional[int] = ..., delayed: _Optional[int] = ..., held: _Optional[int] = ..., is_partial: bool = ..., is_declared: bool = ..., shared: bool = ..., deliveries_max: _Optional[int] = ..., dead_letter_topic: _Optional[str] = ..., pause_ms: _Optional[int] = ..., pause_max_ms: _Optional[int] = ...) -> None: ...
 
 class Groups(_message.Message):
-    __slots__ = ["start_after", "topic"]
+    __slots__ = ["start_after", "topic", "without_group"]
     START_AFTER_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_GROUP_FIELD_NUMBER: _ClassVar[int]
     start_after: str
     topic: str
-    def __init__(self, topic: _Optional[str] = ..., start_after: _Optional[str] = ...) -> None: ...
+    without_group: bool
+    def __init__(self, topic: _Optional[str] = ..., start_after: _Optional[str] = ..., without_group: bool = ...) -> None: ...
 
 class Identity(_message.Message):
     __slots__ = ["operation"]
@@ -384,6 +392,26 @@ class LimitsResponse(_message.Message):
     value_bytes_max: int
     version: str
     def __init__(self, value_bytes_max: _Optional[int] = ..., message_bytes_max: _Optional[int] = ..., keys_max: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., scans: bool = ..., isolation_detail: _Optional[str] = ..., version: _Optional[str] = ..., retry_window_ms: _Optional[int] = ..., transaction_bytes_max: _Optional[int] = ..., transaction_keys_max: _Optional[int] = ..., idle_ms: _Optional[int] = ..., result_bytes_max: _Optional[int] = ..., reads_newest: bool = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class LockStatus(_message.Message):
+    __slots__ = ["lease_left_ms", "name", "token", "waiters"]
+    LEASE_LEFT_MS_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    WAITERS_FIELD_NUMBER: _ClassVar[int]
+    lease_left_ms: int
+    name: str
+    token: int
+    waiters: int
+    def __init__(self, name: _Optional[str] = ..., token: _Optional[int] = ..., lease_left_ms: _Optional[int] = ..., waiters: _Optional[int] = ...) -> None: ...
+
+class Locks(_message.Message):
+    __slots__ = ["name", "start_after"]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    START_AFTER_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    start_after: str
+    def __init__(self, name: _Optional[str] = ..., start_after: _Optional[str] = ...) -> None: ...
 
 class Mark(_message.Message):
     __slots__ = []
@@ -522,12 +550,16 @@ class Redrive(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., group: _Optional[str] = ..., message_ids: _Optional[_Iterable[str]] = ..., start_after: _Optional[str] = ...) -> None: ...
 
 class Release(_message.Message):
-    __slots__ = ["holder", "name"]
+    __slots__ = ["gives_up", "holder", "name", "token"]
+    GIVES_UP_FIELD_NUMBER: _ClassVar[int]
     HOLDER_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    gives_up: bool
     holder: str
     name: str
-    def __init__(self, name: _Optional[str] = ..., holder: _Optional[str] = ...) -> None: ...
+    token: int
+    def __init__(self, name: _Optional[str] = ..., holder: _Optional[str] = ..., token: _Optional[int] = ..., gives_up: bool = ...) -> None: ...
 
 class Retry(_message.Message):
     __slots__ = ["pause_ms", "wait_ms"]
@@ -608,7 +640,7 @@ class Status(_message.Message):
     def __init__(self, details: _Optional[_Iterable[_Union[Detail, _Mapping]]] = ...) -> None: ...
 
 class Step(_message.Message):
-    __slots__ = ["ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
+    __slots__ = ["ack", "acquire", "add", "cancel", "check", "consume", "declare", "emit", "fence", "get", "groups", "locks", "peek", "put", "receive", "redrive", "release", "scan", "watch"]
     ACK_FIELD_NUMBER: _ClassVar[int]
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
@@ -620,6 +652,7 @@ class Step(_message.Message):
     FENCE_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    LOCKS_FIELD_NUMBER: _ClassVar[int]
     PEEK_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     RECEIVE_FIELD_NUMBER: _ClassVar[int]
@@ -638,6 +671,7 @@ class Step(_message.Message):
     fence: Fence
     get: Get
     groups: Groups
+    locks: Locks
     peek: Peek
     put: Put
     receive: Receive
@@ -645,16 +679,19 @@ class Step(_message.Message):
     release: Release
     scan: Scan
     watch: Watch
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., scan: _Optional[_Union[Scan, _Mapping]] = ..., put: _Optional[_Union[Put, _Mapping]] = ..., check: _Optional[_Union[Check, _Mapping]] = ..., add: _Optional[_Union[Add, _Mapping]] = ..., emit: _Optional[_Union[Emit, _Mapping]] = ..., receive: _Optional[_Union[Receive, _Mapping]] = ..., declare: _Optional[_Union[Declare, _Mapping]] = ..., consume: _Optional[_Union[Consume, _Mapping]] = ..., groups: _Optional[_Union[Groups, _Mapping]] = ..., peek: _Optional[_Union[Peek, _Mapping]] = ..., redrive: _Optional[_Union[Redrive, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., locks: _Optional[_Union[Locks, _Mapping]] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., watch: _Optional[_Union[Watch, _Mapping]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ["cursor", "entries", "groups", "is_complete", "is_pending", "lease", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]
+    __slots__ = ["cursor", "ended", "entries", "groups", "is_complete", "is_held_up", "is_pending", "lease", "locks", "lost", "message_id", "messages", "next", "redriven", "resets", "total"]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
+    ENDED_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
+    IS_HELD_UP_FIELD_NUMBER: _ClassVar[int]
     IS_PENDING_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
+    LOCKS_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -663,11 +700,14 @@ class StepResult(_message.Message):
     RESETS_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     cursor: str
+    ended: _containers.RepeatedScalarFieldContainer[str]
     entries: _containers.RepeatedCompositeFieldContainer[Entry]
     groups: _containers.RepeatedCompositeFieldContainer[GroupStatus]
     is_complete: bool
+    is_held_up: bool
     is_pending: bool
     lease: Lease
+    locks: _containers.RepeatedCompositeFieldContainer[LockStatus]
     lost: _containers.RepeatedScalarFieldContainer[str]
     message_id: str
     messages: _containers.RepeatedCompositeFieldContainer[QueuedMessage]
@@ -675,7 +715,7 @@ class StepResult(_message.Message):
     redriven: int
     resets: bool
     total: str
-    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[QueuedMessage, _Mapping]]] = ..., is_pending: bool = ..., lost: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., redriven: _Optional[int] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
+    def __init__(self, entries: _Optional[_Iterable[_Union[Entry, _Mapping]]] = ..., next: _Optional[str] = ..., total: _Optional[str] = ..., message_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[QueuedMessage, _Mapping]]] = ..., is_pending: bool = ..., lost: _Optional[_Iterable[str]] = ..., ended: _Optional[_Iterable[str]] = ..., is_held_up: bool = ..., locks: _Optional[_Iterable[_Union[LockStatus, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[GroupStatus, _Mapping]]] = ..., redriven: _Optional[int] = ..., lease: _Optional[_Union[Lease, _Mapping]] = ..., cursor: _Optional[str] = ..., resets: bool = ..., is_complete: bool = ...) -> None: ...
 
 class StoredResult(_message.Message):
     __slots__ = ["format", "is_optional", "value"]

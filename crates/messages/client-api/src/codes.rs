@@ -164,6 +164,8 @@ Every way into a sidecar names its errors by the codes on this page.
 
 `PRECONDITION_FAILED` with the reason `message_lost` answers an [acknowledgement in a transaction](messages.md#effects-that-happen-once) whose
 message was taken over, handled or cancelled. Nothing took effect: go on with the next message.
+`INVALID` with the reason `message_acknowledged` says that the consumer's own loop has acknowledged the message before. The message does not come again,
+so correct the program: see [pools and batches](messages.md#pools-and-batches).
 
 | code | gRPC | HTTP | retry | what has happened | what to do |
 | --- | --- | --- | --- | --- | --- |

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::worker::Handle;
-use aft_api::reserved::GROUPS;
+use aft_api::reserved::{GROUPS, MESSAGES};
 use aft_api::v1::{self, GroupStatus, TransactRequest, step::Step};
 use aft_core::{Key, KeyRange};
 use aft_ops::admin::overview::{GroupRow, QueueCounts};
@@ -44,6 +44,8 @@ pub(super) struct GroupCounter {
 struct Progress {
     /// The latest count with the time of its start. `None` before the first count, and after a failure.
     latest: Option<(QueueCounts, Instant)>,
+    /// The topics that had messages and no group in that count.
+    ungrouped: Vec<GroupRow>,
     /// Whether the groups may differ from those of the last overview.
     has_news: bool,
     /// The earliest start of the next count. `None` while a count runs.
@@ -62,8 +64,13 @@ enum CountError {
 impl GroupCounter {
     pub(super) fn new(worker: Handle, store: Arc<dyn Storage>) -> Arc<Self> {
         let error_log = LogOnChange::new("cannot count the messages of the queue's groups");
-        let progress =
-            Progress { latest: None, has_news: false, next_at: Some(Instant::now()), error_log };
+        let progress = Progress {
+            latest: None,
+            ungrouped: Vec::new(),
+            has_news: false,
+            next_at: Some(Instant::now()),
+            error_log,
+        };
         Arc::new(Self { worker, store, progress: Mutex::new(progress) })
     }
 
@@ -74,6 +81,11 @@ impl GroupCounter {
         let rows = counts.rows.iter().take(rows_max).cloned().collect();
         let age_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         Some(QueueCounts { rows, age_ms, ..*counts })
+    }
+
+    /// The topics that had messages and no group in the latest count.
+    pub(super) fn ungrouped(&self) -> Vec<GroupRow> {
+        self.progress.lock().ungrouped.clone()
     }
 
     /// The latest count for an overview.
@@ -97,25 +109,38 @@ impl GroupCounter {
 
     async fn count_and_keep(self: Arc<Self>) {
         let began = Instant::now();
-        let counted = self.count(began).await;
+        let counted = async {
+            let groups = self.count(began, false, self.may_have_groups().await?).await?;
+            let messages = KeyRange { prefix: MESSAGES.to_owned(), ..KeyRange::default() };
+            let has_messages = self.first_key(messages).await?.is_some();
+            Ok((groups, self.count(began, true, has_messages).await?.rows))
+        };
+        let counted = counted.await;
         let pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         let mut progress = self.progress.lock();
         progress.next_at = Some(Instant::now() + pause);
         if matches!(&counted, Err(CountError::Refused(why)) if why.reason == "draining") {
             return;
         }
-        let latest = progress.error_log.note(counted).map(|counts| (counts, began));
+        let (counts, ungrouped) = progress.error_log.note(counted).unzip();
+        progress.ungrouped = ungrouped.unwrap_or_default();
+        let latest = counts.map(|counts| (counts, began));
         let before = std::mem::replace(&mut progress.latest, latest);
         let has_groups = before.iter().chain(&progress.latest).any(|(counts, _)| counts.groups > 0);
         progress.has_news |= has_groups;
     }
 
-    async fn count(&self, began: Instant) -> Result<QueueCounts, CountError> {
+    /// Counts the groups, or the topics without one. `has_more`: the store may have any.
+    async fn count(
+        &self,
+        began: Instant,
+        without_group: bool,
+        mut has_more: bool,
+    ) -> Result<QueueCounts, CountError> {
         let mut counts = QueueCounts::default();
         let mut start_after = String::new();
-        let mut has_more = self.may_have_groups().await?;
         while has_more && counts.groups < COUNTED_MAX && began.elapsed() < COUNT_TIME_MAX {
-            let page = self.page(start_after).await?;
+            let page = self.page(start_after, without_group).await?;
             counts.groups += page.groups.len();
             counts.rows.extend(page.groups.into_iter().map(row));
             keep_most_urgent(&mut counts.rows);
@@ -125,8 +150,12 @@ impl GroupCounter {
         Ok(QueueCounts { is_partial: has_more, ..counts })
     }
 
-    async fn page(&self, start_after: String) -> Result<v1::StepResult, CountError> {
-        let step = Step::Groups(v1::Groups { topic: String::new(), start_after });
+    async fn page(
+        &self,
+        start_after: String,
+        without_group: bool,
+    ) -> Result<v1::StepResult, CountError> {
+        let step = Step::Groups(v1::Groups { topic: String::new(), start_after, without_group });
         let steps = vec![v1::Step { step: Some(step) }];
         let request = TransactRequest { steps, ..TransactRequest::default() };
         let mut reply = self.worker.own_request(request).await;

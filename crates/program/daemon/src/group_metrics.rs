@@ -51,6 +51,18 @@ pub(super) fn render(counts: &QueueCounts) -> String {
     text
 }
 
+/// The gauge of the topics that have messages and no group.
+pub(super) fn render_ungrouped(topics: &[GroupRow]) -> String {
+    if topics.is_empty() {
+        return String::new();
+    }
+    let help = "Number of messages in a topic that has no group, without dead letters. At most 100 topics have this metric";
+    let labels = topics.iter().map(|row| format!("{{topic=\"{}\"}}", escaped(&row.topic)));
+    let labels: Vec<_> = labels.collect();
+    let counts = topics.iter().map(|row| (row.backlog + row.delayed) as f64);
+    gauge("aft_queue_ungrouped_messages", help, labels.iter().map(String::as_str).zip(counts))
+}
+
 fn gauge<'a>(name: &str, help: &str, samples: impl IntoIterator<Item = (&'a str, f64)>) -> String {
     let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
     for (labels, value) in samples {

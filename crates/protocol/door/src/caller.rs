@@ -94,6 +94,20 @@ impl Caller {
         Err(Failure::new(ErrorCode::Forbidden, "prefix", why))
     }
 
+    /// What follows `stem` in the prefixes that the caller may read below it, in order. None of the texts begins with another.
+    /// A listing that keeps to them has no foreign name in its cursor.
+    pub(crate) fn readable_below(&self, stem: &str) -> Vec<String> {
+        let Some(rights) = &self.rights else { return vec![String::new()] };
+        let rest_of = |prefix: &String| match stem.starts_with(prefix.as_str()) {
+            true => Some(String::new()),
+            false => prefix.strip_prefix(stem).map(str::to_owned),
+        };
+        let mut rests: Vec<_> = rights.prefixes.iter().filter_map(rest_of).collect();
+        rests.sort_unstable();
+        rests.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
+        rests
+    }
+
     /// Removes from a failure the name of a key that the caller may not read. A conflict or an abort can name any key of
     /// another transaction's commit, and the words of another node can name any key at all.
     pub(crate) fn hide_foreign_key(&self, failure: &mut Failure) {

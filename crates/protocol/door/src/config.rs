@@ -21,7 +21,8 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The longest time for which work may ask to be remembered.
 pub(crate) const REMEMBER_MAX: Duration = Duration::from_secs(366 * 24 * 3_600);
 /// The fields of a request that some releases ignore.
-const FEATURES: &[&str] = &["confirm", "fresh", "locks", "queue", "ranges", "remember", "watch"];
+const FEATURES: &[&str] =
+    &["confirm", "fresh", "locks", "queue", "ranges", "remember", "watch", "workers"];
 
 /// What the door needs to know beside the configuration of its node.
 #[derive(Debug, Clone)]
@@ -38,6 +39,9 @@ pub struct Config {
     pub watches_max: usize,
     /// Whether a repeated read returns the newest value. The door tells it, so that clients keep no values.
     pub reads_newest: bool,
+    /// How old the writes can be that one server of the store loses alone, while the others keep later ones. 0 for a store that
+    /// loses nothing, or only the end of all its writes.
+    pub partial_loss_within: Duration,
     /// Gives the address of a node in the spelling of the nodes, or says why a text is no address.
     pub node_address: fn(&str) -> Result<String, String>,
 }
@@ -51,6 +55,7 @@ impl Default for Config {
             connection_requests_max: 16_384,
             watches_max: 50_000,
             reads_newest: false,
+            partial_loss_within: Duration::ZERO,
             node_address: |text| Ok(text.to_owned()),
         }
     }

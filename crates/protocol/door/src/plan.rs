@@ -293,7 +293,7 @@ fn target(
         request.set_isolation(v1::Isolation::Serializable);
         return match is_alone && request.end.is_none() && once.id.is_none() {
             true => Ok(Target::Lock(asked)),
-            false => malformed("acquire and release are no parts of a transaction"),
+            false => malformed("acquire, release and locks are no parts of a transaction"),
         };
     }
     match (&request.end, &request.begin) {

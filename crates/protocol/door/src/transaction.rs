@@ -65,7 +65,7 @@ pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
     }
     // An earlier copy of the request may be what has handled the message.
     if let Err(lost) = &result
-        && lost.reason == outbox::MESSAGE_LOST
+        && outbox::refuses_receipt(lost)
         && plan.is_whole()
     {
         result = Box::pin(request.lose_lock(lost.clone())).await;

@@ -393,7 +393,7 @@ pub struct Begin {
 pub struct Step {
     #[prost(
         oneof = "step::Step",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 19, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 20, 19, 15"
     )]
     pub step: ::core::option::Option<step::Step>,
 }
@@ -432,11 +432,13 @@ pub mod step {
         Ack(super::Ack),
         #[prost(message, tag = "14")]
         Cancel(super::Cancel),
-        /// Each of these two is the only step of a request without `begin`, `attempt`, `once` and an end.
+        /// Each of these three is the only step of a request without `begin`, `attempt`, `once` and an end.
         #[prost(message, tag = "17")]
         Acquire(super::Acquire),
         #[prost(message, tag = "18")]
         Release(super::Release),
+        #[prost(message, tag = "20")]
+        Locks(super::Locks),
         #[prost(message, tag = "19")]
         Fence(super::Fence),
         /// No part of a transaction: the only step of a request without `begin` and `attempt`.
@@ -567,13 +569,20 @@ pub struct Cancel {
 /// 3. Run the loop's body. Each third of the lease, send `limit` 0 with the receipt in `holding`. Then go to 1, also if the
 ///     body has committed an Ack. If the body leaves the loop, go to 4 with the receipt in `failed`.
 /// 4. Send `closes`.
+///
+/// A loop for a pool of threads or for batches acknowledges nothing. It names `held_max` in each request, and in `holding` each
+/// receipt that no result has called `ended`. It sends `limit` 0 each third of the lease while it has such a receipt, after its end
+/// with `closes`. Any process ends a delivery: by an Ack, or by a Consume without `consumer`.
+///
+/// `held_max`, `job_timeout_ms`, `delay_ms` and an empty `consumer` need the feature `workers`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Consume {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub group: ::prost::alloc::string::String,
-    /// Tells this consumer from all others, such as a UUID: 1 to 64 bytes. It is not used again after `closes`.
+    /// Tells this consumer from all others, such as a UUID: 1 to 64 bytes. It takes no messages after `closes`. Empty in a
+    /// request that has only `handled`, `failed`, `returned` and `delay_ms`: its receipts count whichever consumer holds them.
     #[prost(string, tag = "3")]
     pub consumer: ::prost::alloc::string::String,
     /// The most messages in the result, at most 1,000. 0 takes none, and does not wait.
@@ -587,10 +596,12 @@ pub struct Consume {
     /// that is not shared. From 100 to 43,200,000 (12 hours). 0 for 30,000.
     #[prost(uint32, tag = "6")]
     pub lease_ms: u32,
-    /// The receipts of the messages that the consumer has handled. The group does not get them again.
+    /// The receipts of the messages that the consumer has handled. The group does not get them again. An outdated receipt
+    /// acknowledges nothing: see `lost`.
     #[prost(string, repeated, tag = "7")]
     pub handled: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The receipts of the messages whose handling has failed. They come again after a pause, or become dead letters.
+    /// The receipts of the messages whose handling has failed. They come again after a pause, or become dead letters. Without
+    /// `consumer`, the receipt of an acknowledged message is INVALID, with the reason `message_acknowledged`.
     #[prost(string, repeated, tag = "8")]
     pub failed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The receipts of the messages that the consumer has not looked at. They come again at once, and the delivery does not count.
@@ -601,13 +612,23 @@ pub struct Consume {
     #[prost(string, repeated, tag = "10")]
     pub holding: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The consumer ends, and another one can become active. Messages that are neither `handled` nor `failed` are returned.
-    /// `limit` must be 0.
+    /// With `held_max`, those in `holding` stay, and the consumer ends with the last of them. `limit` must be 0.
     #[prost(bool, tag = "11")]
     pub closes: bool,
     /// The lease also ends when the connection of this request closes. Set this only on a connection that stays open for as long
     /// as the consumer lives. A request with `limit` 0 and without this field, on any connection, leaves that as it is.
     #[prost(bool, tag = "12")]
     pub ends_with_connection: bool,
+    /// The consumer holds at most this many messages, up to 1,000. A message stops counting as soon as an Ack of it has committed.
+    /// 0 for no such limit: then a message counts until a request reports it.
+    #[prost(uint32, tag = "13")]
+    pub held_max: u32,
+    /// A delivery ends this many milliseconds after its beginning as if its lease had ended, in spite of renewals. 0 for never.
+    #[prost(uint32, tag = "14")]
+    pub job_timeout_ms: u32,
+    /// The messages in `failed` come again after this many milliseconds, at most 86,400,000. Absent for the pause of the group.
+    #[prost(uint32, optional, tag = "15")]
+    pub delay_ms: ::core::option::Option<u32>,
 }
 /// A message of the outbox.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -640,6 +661,9 @@ pub struct QueuedMessage {
 /// If another consumer has taken the message over, or it is handled or cancelled, the step fails with PRECONDITION_FAILED and
 /// the reason `message_lost`. If that happens after the step, the commit fails with CONFLICT. A store without isolation levels
 /// refuses the step as UNSUPPORTED.
+///
+/// If the consumer itself has acknowledged this delivery and let it go, the step is INVALID, with the reason
+/// `message_acknowledged`. The message does not come again, so a program must not pass over this error.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ack {
     #[prost(string, tag = "1")]
@@ -658,6 +682,10 @@ pub struct Groups {
     /// The `next` of the last page. Empty for the first page.
     #[prost(string, tag = "2")]
     pub start_after: ::prost::alloc::string::String,
+    /// Lists the topics that have messages and no group instead, each with an empty `group`. Dead letters do not count, since their
+    /// groups show them. Needs the feature `workers`.
+    #[prost(bool, tag = "3")]
+    pub without_group: bool,
 }
 /// A group, with what waits for it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -686,7 +714,7 @@ pub struct GroupStatus {
     pub is_partial: bool,
     #[prost(bool, tag = "9")]
     pub is_declared: bool,
-    /// The settings, as in Declare, with the defaults filled in.
+    /// The settings, as in Declare, with the defaults filled in. `dead_letter_topic` is empty if the caller may not read that topic.
     #[prost(bool, tag = "10")]
     pub shared: bool,
     #[prost(uint32, tag = "11")]
@@ -829,6 +857,38 @@ pub struct Release {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
+    /// In place of `holder`: releases the lock by force, if its holder has this token. Needs the feature `workers`.
+    #[prost(uint64, tag = "3")]
+    pub token: u64,
+    /// An Acquire of this holder may still be on its way, and must not take the lock. It fails with LOCK_HELD for the next 10 s.
+    #[prost(bool, tag = "4")]
+    pub gives_up: bool,
+}
+/// Lists one page of the locks that have a holder or a waiter, and whose names the caller may read. The result has `locks` and
+/// `next`. A page may be empty without being the last one. Needs the feature `workers`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Locks {
+    /// Shows only this lock, also if it is free. Empty for all locks.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The `next` of the last page. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub start_after: ::prost::alloc::string::String,
+}
+/// A lock as the store has it now.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The token of the holder. 0 if the lock is free.
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// The holder's lease ends in this many milliseconds, unless it is renewed. 0 if the lock is free.
+    #[prost(uint32, tag = "3")]
+    pub lease_left_ms: u32,
+    /// The number of those who wait for the lock.
+    #[prost(uint32, tag = "4")]
+    pub waiters: u32,
 }
 /// Lets the transaction commit only if the lock has had no holder after the one with this token, and was not released. The
 /// store checks that in the same step as the commit, at each isolation level and on any node. Otherwise this step or the
@@ -981,6 +1041,15 @@ pub struct StepResult {
     /// Of a consume: the receipts in `handled` and `holding` whose messages the consumer has lost, so that the group gets them again.
     #[prost(string, repeated, tag = "7")]
     pub lost: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Of a consume with `held_max`: the receipts in `holding` whose deliveries have ended, in any way.
+    #[prost(string, repeated, tag = "13")]
+    pub ended: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Of a consume with `held_max` and without messages: a further message comes when one of the consumer's own has ended.
+    #[prost(bool, tag = "14")]
+    pub is_held_up: bool,
+    /// Of a `locks` step.
+    #[prost(message, repeated, tag = "16")]
+    pub locks: ::prost::alloc::vec::Vec<LockStatus>,
     /// Of a `groups` step.
     #[prost(message, repeated, tag = "8")]
     pub groups: ::prost::alloc::vec::Vec<GroupStatus>,

@@ -46,6 +46,9 @@ pub struct Lock {
     /// The next holder comes first.
     #[prost(message, repeated, tag = "5")]
     pub waiters: ::prost::alloc::vec::Vec<Waiter>,
+    /// Those who have given up in the last seconds. A late request of theirs takes nothing.
+    #[prost(message, repeated, tag = "6")]
+    pub departed: ::prost::alloc::vec::Vec<Waiter>,
 }
 /// One who waits for a lock.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -111,6 +114,12 @@ pub struct Consumer {
     /// The loop has gone on without acknowledging a message, so paused messages do not hold it up.
     #[prost(bool, tag = "8")]
     pub skips_paused: bool,
+    /// The consumer has named `held_max`, so it does not report the messages that transactions acknowledge.
+    #[prost(bool, tag = "9")]
+    pub is_pool: bool,
+    /// The consumer takes no more messages, and ends with the last one that it holds.
+    #[prost(bool, tag = "10")]
+    pub is_closing: bool,
 }
 /// A message that a consumer holds.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -123,6 +132,17 @@ pub struct Delivery {
     /// How often the group has got the message, including this time.
     #[prost(uint32, tag = "3")]
     pub count: u32,
+    /// When the delivery ends in spite of renewals. 0 for never.
+    #[prost(fixed64, tag = "4")]
+    pub ends_ns: u64,
+}
+/// The last deliveries that have ended otherwise than by their consumer's acknowledgement: the value of
+/// `_aft.groups/.lost/TOPIC/GROUP`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostReceipts {
+    /// A digest of each receipt, oldest first.
+    #[prost(fixed32, repeated, tag = "1")]
+    pub digests: ::prost::alloc::vec::Vec<u32>,
 }
 /// The deliveries of a message that have ended without an acknowledgement: the value of
 /// `_aft.acknowledged/TOPIC/ID/GROUP.deliveries`. Releases before 0.4.0 store only `count`, as decimal text.

@@ -5,15 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use super::rules::{Answer, Wish};
-use super::{Name, Request, fence, millis};
+use super::rules::{Answer, DEPARTED_FOR};
+use super::{Name, fence, millis};
 use crate::attempt::{Attempt, Found, Verdict};
 use crate::contest::Contest;
 use crate::failure::{mismatch, refused};
 use crate::plan::{Commit, Plan};
 use crate::records::Lock;
 use crate::task::Task;
-use crate::turns::Subject;
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
 use aft_core::Key;
@@ -31,35 +30,20 @@ pub(super) struct Changed {
     pub(super) at: Duration,
 }
 
+impl Changed {
+    fn is_grant(&self) -> bool {
+        matches!(self.answer, Answer::Granted { .. })
+    }
+}
+
 /// The time by which leases begin and end, and the same moment as [`Now::elapsed`](aft_node::Now::elapsed).
 pub(super) async fn time(task: &Task) -> Result<(u64, Duration), Failure> {
     let time = task.consult(|now, node| node.agreed_time(now).map(|at_ns| (at_ns, now.elapsed)));
     time.await.map_err(|why| refused(&why))
 }
 
-pub(super) async fn apply(task: &Task, plan: &Plan, request: &Request) -> Result<Changed, Failure> {
-    let mut contest = Contest { has_turn: true, ..Contest::default() };
-    let mut is_fresh = !task.shared.node.shares_store;
-    loop {
-        let failure = match in_turn(task, plan, request, &mut contest).await {
-            Ok((changed, is_stored)) if is_stored || is_fresh => return Ok(changed),
-            // No guard has checked the record, and another node may have changed it.
-            Ok(_) => {
-                task.refresh().await?;
-                is_fresh = true;
-                continue;
-            }
-            Err(failure) => failure,
-        };
-        if failure.error_code() != ErrorCode::Conflict || task.now().elapsed >= task.last_round_at()
-        {
-            return Err(repeatable(failure, &request.name));
-        }
-    }
-}
-
 /// Repeating a request about a lock does no harm, so an unknown outcome is a reason to try again.
-fn repeatable(failure: Failure, name: &Name) -> Failure {
+pub(super) fn repeatable(failure: Failure, name: &Name) -> Failure {
     match failure.error_code() {
         ErrorCode::OutcomeUnknown => {
             let why = "the store has not confirmed the change of the lock; send the request again";
@@ -73,32 +57,13 @@ fn repeatable(failure: Failure, name: &Name) -> Failure {
     }
 }
 
-/// Makes one try. The flag says whether it has committed.
-async fn in_turn(
+/// Makes one try for the first requests in the line of a lock. The flag says whether it has committed.
+pub(super) async fn transact(
     task: &Task,
     plan: &Plan,
-    request: &Request,
+    name: &Name,
     contest: &mut Contest,
-) -> Result<(Changed, bool), Failure> {
-    let (key, deadline) = (request.name.record.clone(), task.last_round_at());
-    let turn = match request.wish {
-        Wish::Take { .. } if contest.retry.is_none() => {
-            task.take_turn(vec![Subject::Key(key)], deadline).await
-        }
-        // A crowd of new waiters must not let a lease run out.
-        _ => task.take_next_turn(key, deadline).await,
-    };
-    let result = transact(task, plan, request, contest).await;
-    task.state().leave(turn);
-    result
-}
-
-async fn transact(
-    task: &Task,
-    plan: &Plan,
-    request: &Request,
-    contest: &mut Contest,
-) -> Result<(Changed, bool), Failure> {
+) -> Result<(Vec<Changed>, bool), Failure> {
     // The client may have gone on at another node, and released the lock there. A late grant would have no holder.
     if task.now().elapsed >= task.asked_at + task.shared.node.request_timeout {
         let why = "the request about the lock has waited for too long; send it again";
@@ -106,8 +71,8 @@ async fn transact(
     }
     let (_, Found::Running(attempt)) = task.begin_new(&[]).await? else { return Err(mismatch()) };
     contest.enter(task, plan, &attempt, true).await;
-    let mut changed = match decide(task, request, &attempt).await {
-        Ok((changed, true)) => changed,
+    let mut decisions = match decide(task, name, &attempt).await {
+        Ok((decisions, true)) => decisions,
         unchanged => {
             let _ = task.abort(&attempt).await;
             return unchanged;
@@ -116,10 +81,10 @@ async fn transact(
     contest.before_commit(task, plan, &attempt).await;
     match task.commit(&attempt, &Commit::default(), Isolation::Serializable).await? {
         Verdict::Committed(token) => {
-            if matches!(changed.answer, Answer::Granted { .. }) {
-                changed.token = token.ok_or_else(mismatch)?.at.0;
+            if let Some(grant) = decisions.iter_mut().find(|one| one.is_grant()) {
+                grant.token = token.ok_or_else(mismatch)?.at.0;
             }
-            Ok((changed, true))
+            Ok((decisions, true))
         }
         Verdict::Aborted(failure) => {
             contest.note_failure(task, &attempt, &failure);
@@ -128,39 +93,52 @@ async fn transact(
     }
 }
 
-/// Reads the record, and writes what follows from the request. The flag says whether anything was written.
+/// Reads the record, and writes what follows from the requests. The flag says whether anything was written.
 async fn decide(
     task: &Task,
-    request: &Request,
+    name: &Name,
     attempt: &Attempt,
-) -> Result<(Changed, bool), Failure> {
-    let (name, txn) = (&request.name, Some(&attempt.stored));
+) -> Result<(Vec<Changed>, bool), Failure> {
+    // The read must come after the requests, or it could miss a change that one of their clients knows of.
+    let entries = task.state().lock_waiters.batches.next(&name.record);
+    let txn = Some(&attempt.stored);
     let before = Lock::of(&task.get_one(txn, name.record.clone()).await?);
     let (now_ns, at) = time(task).await?;
     let mut lock = before.clone();
-    let answer = lock.decide(&request.holder, request.wish, now_ns);
-    let changed = Changed { answer, token: lock.token, at };
-    if lock == before {
-        return Ok((changed, false));
+    let mut decisions: Vec<Changed> = Vec::new();
+    let mut is_granted = false;
+    for entry in &entries {
+        // A grant has its token only after the commit. So a further request of the new holder waits for the next one.
+        if is_granted && entry.holder == lock.holder {
+            break;
+        }
+        let answer = lock.decide(&entry.holder, entry.wish, now_ns);
+        let changed = Changed { answer, token: lock.token, at };
+        is_granted |= changed.is_grant();
+        decisions.push(changed);
     }
-    if matches!(answer, Answer::Granted { .. }) && fence::needs_claim(task) {
+    if lock == before {
+        return Ok((decisions, false));
+    }
+    if is_granted && fence::needs_claim(task) {
         task.get_one(txn, name.used.clone()).await?;
     }
-    task.put(txn, writes(name, &lock, answer)).await?;
-    Ok((changed, true))
+    task.put(txn, writes(name, &lock, &decisions)).await?;
+    Ok((decisions, true))
 }
 
-fn writes(name: &Name, lock: &Lock, answer: Answer) -> Vec<(Key, NewValue)> {
-    let lifetime = Lifetime::For(millis(lock.ttl_ms) + KEPT_FOR);
-    let record = match lock.is_unused() {
+fn writes(name: &Name, lock: &Lock, decisions: &[Changed]) -> Vec<(Key, NewValue)> {
+    let kept_for = if lock.is_unused() { DEPARTED_FOR } else { millis(lock.ttl_ms) + KEPT_FOR };
+    let lifetime = Lifetime::For(kept_for);
+    let record = match lock.is_unused() && lock.departed.is_empty() {
         true => NewValue::DELETION,
         false => NewValue { value: lock.encode_to_vec().into(), lifetime },
     };
-    let fence = match answer {
+    let fence = decisions.iter().rev().find_map(|changed| match changed.answer {
         Answer::Granted { .. } => Some(NewValue { value: Bytes::new(), lifetime }),
         Answer::Released => Some(NewValue::DELETION),
         _ => None,
-    };
+    });
     let fence = fence.map(|fence| (name.fence.clone(), fence));
     [(name.record.clone(), record)].into_iter().chain(fence).collect()
 }

@@ -10,11 +10,13 @@
 //!
 //! Fenced transactions guard only the second key, so renewals and waiters do not disturb them.
 //!
-//! `rules` decides who has the lock, `change` commits a decision, `waiting` lets a request wait, and `fence` binds a
-//! transaction to a lock.
+//! `rules` decides who has the lock. `batches` gathers the requests about one lock, and `change` commits their decisions
+//! together. `waiting` lets a request wait, `fence` binds a transaction to a lock, and `listing` shows locks to operators.
 
+mod batches;
 mod change;
 mod fence;
+mod listing;
 mod rules;
 mod waiting;
 
@@ -45,9 +47,16 @@ const TTL_MS: RangeInclusive<u32> = 100..=86_400_000;
 const DEFAULT_TTL_MS: u32 = 30_000;
 /// The folder of the keys that fenced transactions guard.
 const FENCE: &str = "fence/";
+const RECORD: &str = "record/";
 
-/// An acquire or a release that is valid and allowed.
-pub(crate) struct Request {
+/// A request about locks that is valid and allowed.
+pub(crate) enum Request {
+    Change(Ask),
+    List(v1::Locks),
+}
+
+/// An acquire or a release.
+pub(crate) struct Ask {
     name: Name,
     /// A digest of the holder's text and its owner.
     holder: Bytes,
@@ -71,7 +80,7 @@ impl Name {
         let key = |kind: &str| {
             Key::parse(&[LOCKS, kind, &text].concat()).map_err(|why| invalid("lock", why))
         };
-        Ok(Self { record: key("record/")?, fence: key(FENCE)?, used: key("used/")?, text })
+        Ok(Self { record: key(RECORD)?, fence: key(FENCE)?, used: key("used/")?, text })
     }
 }
 
@@ -88,30 +97,42 @@ pub(crate) fn check_store(guards: GuardSupport) -> Result<(), Failure> {
 }
 
 impl Request {
-    /// Takes an acquire or a release out of a request, if it has one.
+    /// Takes a step about locks out of a request, if it has one.
     pub(crate) fn take(
         steps: &mut Vec<v1::Step>,
         caller: &Caller,
     ) -> Result<Option<Self>, Failure> {
-        let is_ours =
-            |step: &v1::Step| matches!(step.step, Some(Sent::Acquire(_) | Sent::Release(_)));
+        let is_ours = |step: &v1::Step| {
+            matches!(step.step, Some(Sent::Acquire(_) | Sent::Release(_) | Sent::Locks(_)))
+        };
         if !steps.iter().any(is_ours) {
             return Ok(None);
         }
         let (wish, name, holder) =
             match steps.pop().filter(|_| steps.is_empty()).and_then(|one| one.step) {
                 Some(Sent::Acquire(acquire)) => (wish_of(&acquire)?, acquire.name, acquire.holder),
-                Some(Sent::Release(release)) => (Wish::Release, release.name, release.holder),
+                Some(Sent::Release(release)) => (end_of(&release)?, release.name, release.holder),
+                Some(Sent::Locks(locks)) => return Ok(Some(Self::List(locks))),
                 _ => {
-                    return Err(invalid(
-                        "request",
-                        "acquire and release are the only step of their request",
-                    ));
+                    let why = "acquire, release and locks are the only step of their request";
+                    return Err(invalid("request", why));
                 }
             };
         let name = Name::of(name)?;
         caller.may_write(&name.text)?;
-        Ok(Some(Self { name, holder: digest(&holder, caller)?, wish }))
+        let holder = match wish {
+            Wish::Force { .. } => Bytes::new(),
+            _ => digest(&holder, caller)?,
+        };
+        Ok(Some(Self::Change(Ask { name, holder, wish })))
+    }
+}
+
+fn end_of(release: &v1::Release) -> Result<Wish, Failure> {
+    match release.token {
+        0 => Ok(Wish::Release { gives_up: release.gives_up }),
+        token if release.holder.is_empty() && !release.gives_up => Ok(Wish::Force { token }),
+        _ => Err(invalid("lock", "a release by force has only a name and a token")),
     }
 }
 
@@ -142,8 +163,15 @@ pub(crate) async fn serve(
     plan: &Plan,
     request: &Request,
 ) -> Result<StepResult, Failure> {
+    match request {
+        Request::Change(ask) => serve_change(task, plan, ask).await,
+        Request::List(locks) => listing::list_locks(task, locks).await,
+    }
+}
+
+async fn serve_change(task: &mut Task, plan: &Plan, request: &Ask) -> Result<StepResult, Failure> {
     let name = &request.name;
-    let changed = change::apply(task, plan, request).await?;
+    let changed = batches::apply(task, plan, request).await?;
     let lease = match changed.answer {
         Answer::Granted { ttl_ms } | Answer::Holds { ttl_ms } => {
             if matches!(request.wish, Wish::Take { .. }) {

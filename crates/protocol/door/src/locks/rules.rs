@@ -1,10 +1,14 @@
 //! Who has a lock, and who is next. Times are nanoseconds since the Unix epoch. They decide only when a lock changes hands:
 //! neither tokens nor fences rest on them.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
 
 use crate::records::{Lock, Waiter};
+use aft_api::v1::LockStatus;
 use aft_node::{ReadValue, ValueSource};
 
 /// Each change writes all waiters.
@@ -12,14 +16,28 @@ pub(super) const WAITERS_MAX: usize = 1_000;
 /// While a lock is free, a waiter loses its place if it sends no request for this long. So any number of dead waiters
 /// together keep the lock free only once for this time.
 const PATIENCE_NS: u64 = 2_000_000_000;
+/// How long the record remembers a waiter that has given up. A request that is older than that has passed its deadline.
+pub(super) const DEPARTED_FOR: Duration = Duration::from_secs(10);
 /// A time that is further ahead comes from a clock that was wrong.
 const AHEAD_MAX_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy)]
 pub(super) enum Wish {
-    Take { ttl_ms: u32, wait_ms: u32 },
-    Renew { ttl_ms: u32, token: u64 },
-    Release,
+    Take {
+        ttl_ms: u32,
+        wait_ms: u32,
+    },
+    Renew {
+        ttl_ms: u32,
+        token: u64,
+    },
+    /// `gives_up`: a Take of this holder may still come.
+    Release {
+        gives_up: bool,
+    },
+    Force {
+        token: u64,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,7 +109,8 @@ impl Lock {
     /// Moves times from the future to the present, or the lock would stay taken until a clock that was set back has caught
     /// up. What they date has happened already, so no lease gets too short. Returns whether there was such a time.
     fn correct_times(&mut self, now_ns: u64) -> bool {
-        let seen = self.waiters.iter_mut().map(|waiter| &mut waiter.seen_ns);
+        let seen =
+            self.waiters.iter_mut().chain(&mut self.departed).map(|waiter| &mut waiter.seen_ns);
         let mut is_corrected = false;
         for time in seen.chain([&mut self.since_ns]) {
             if *time > now_ns.saturating_add(AHEAD_MAX_NS) {
@@ -110,24 +129,38 @@ impl Lock {
     pub(super) fn decide(&mut self, holder: &Bytes, wish: Wish, now_ns: u64) -> Answer {
         self.correct_times(now_ns);
         self.drop_silent(holder, now_ns);
+        let remembered_ns = now_ns.saturating_sub(DEPARTED_FOR.as_secs() * nanos(1_000));
+        self.departed.retain(|one| one.seen_ns > remembered_ns);
         let holds = self.holder == holder;
+        let has_departed = self.departed.iter().any(|one| one.holder == holder);
         match wish {
+            Wish::Take { .. } if has_departed => Answer::Held,
             Wish::Renew { token, .. } if !holds || token != self.token => Answer::Lost,
             Wish::Take { ttl_ms, wait_ms } if !holds => self.take(holder, ttl_ms, wait_ms, now_ns),
             Wish::Take { ttl_ms, .. } | Wish::Renew { ttl_ms, .. } => {
                 (self.since_ns, self.ttl_ms) = (now_ns, ttl_ms);
                 Answer::Holds { ttl_ms }
             }
-            Wish::Release if holds => {
-                let waiters = std::mem::take(&mut self.waiters);
-                *self = Self { since_ns: now_ns, waiters, ..Self::default() };
-                Answer::Released
-            }
-            Wish::Release => {
+            Wish::Release { gives_up } => {
+                if gives_up && !has_departed && self.departed.len() < WAITERS_MAX {
+                    self.departed.push(Waiter {
+                        holder: holder.clone(),
+                        seen_ns: now_ns,
+                        wait_ms: 0,
+                    });
+                }
                 self.waiters.retain(|waiter| waiter.holder != holder);
-                Answer::Left
+                if holds { self.release(now_ns) } else { Answer::Left }
             }
+            Wish::Force { token } if token == self.token => self.release(now_ns),
+            Wish::Force { .. } => Answer::Left,
         }
+    }
+
+    fn release(&mut self, now_ns: u64) -> Answer {
+        (self.holder, self.token) = (Bytes::new(), 0);
+        (self.since_ns, self.ttl_ms) = (now_ns, 0);
+        Answer::Released
     }
 
     fn take(&mut self, holder: &Bytes, ttl_ms: u32, wait_ms: u32, now_ns: u64) -> Answer {
@@ -151,19 +184,37 @@ impl Lock {
         Answer::Waits { wait_ms }
     }
 
-    /// When a waiter must look at the lock again. `None` if its client must ask now: to take the lock, or to keep its place.
-    pub(super) fn next_look_ns(mut self, holder: &Bytes, now_ns: u64) -> Option<u64> {
+    /// When each waiter must look at the lock again. A waiter is missing if its client must ask now: to take the lock, or to
+    /// keep its place.
+    pub(super) fn next_looks_ns(mut self, now_ns: u64) -> BTreeMap<Bytes, u64> {
+        let mut looks = BTreeMap::new();
         if self.correct_times(now_ns) {
-            return None;
+            return looks;
         }
-        self.drop_silent(holder, now_ns);
-        let (place, free_ns) = (self.place_of(holder)?, self.free_ns());
-        if !self.is_free(now_ns) {
-            return Some(free_ns);
+        self.drop_silent(&Bytes::new(), now_ns);
+        let (free_ns, is_free) = (self.free_ns(), self.is_free(now_ns));
+        // When all earlier waiters have lost their places.
+        let mut is_next_ns = 0;
+        for waiter in self.waiters {
+            let shows_life_ns = waiter.seen_ns.max(free_ns).saturating_add(PATIENCE_NS / 2);
+            let look_ns = if is_free { is_next_ns.min(shows_life_ns) } else { free_ns };
+            is_next_ns = is_next_ns.max(waiter.lapses_ns(free_ns));
+            if look_ns > now_ns {
+                looks.insert(waiter.holder, look_ns);
+            }
         }
-        let (before, own) = (&self.waiters[..place], &self.waiters[place]);
-        let is_next_ns = before.iter().map(|waiter| waiter.lapses_ns(free_ns)).max()?;
-        let shows_life_ns = own.seen_ns.max(free_ns).saturating_add(PATIENCE_NS / 2);
-        Some(is_next_ns.min(shows_life_ns)).filter(|look_ns| *look_ns > now_ns)
+        looks
+    }
+
+    pub(super) fn status(mut self, name: String, now_ns: u64) -> LockStatus {
+        self.correct_times(now_ns);
+        self.drop_silent(&Bytes::new(), now_ns);
+        let waiters = u32::try_from(self.waiters.len()).unwrap_or(u32::MAX);
+        if self.is_free(now_ns) {
+            return LockStatus { name, waiters, ..LockStatus::default() };
+        }
+        let left_ms = (self.free_ns() - now_ns).div_ceil(nanos(1));
+        let lease_left_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
+        LockStatus { name, token: self.token, lease_left_ms, waiters }
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the dead letters of a group, and sends them to the group again.
 
 use super::change::{Change, Tries};
-use super::group::{Group, message_key, messages_of};
+use super::group::{Group, hiding_topic, message_key, messages_of};
 use super::ids::{self, Tags};
 use super::{list_up_to, record_in};
 use crate::failure::invalid;
@@ -58,7 +58,7 @@ pub(super) async fn redrive(
     let Some(topic) = group.dead_letter_topic(task).await? else {
         return Ok(StepResult::default());
     };
-    task.caller.may_write(&messages_of(&topic, ""))?;
+    hiding_topic(task.caller.may_write(&messages_of(&topic, "")))?;
     let (end, after) = match redrive.start_after.split_once('.') {
         Some((end, after)) => (end.to_owned(), after),
         None if redrive.start_after.is_empty() => (end_of_letters(task), ""),

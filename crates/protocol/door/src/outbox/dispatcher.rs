@@ -128,7 +128,9 @@ async fn second_pass(task: &mut Task, group: &Group, reader: &mut Reader) -> boo
 impl State {
     /// Answers the requests that need not wait. Returns when the others need the next round at the latest.
     fn settle(&mut self, group: &Group, batch: &Batch, outcome: Outcome) -> Option<Duration> {
-        self.queues.of(group).bound.retain(|name, _| outcome.consumers.contains(name));
+        let queue = self.queues.of(group);
+        queue.bound.retain(|name, _| outcome.consumers.contains(name));
+        queue.has_pool = outcome.has_pool;
         let mut next_round = None;
         for (ticket, reply) in batch.tickets.iter().zip(outcome.replies) {
             let is_known = outcome.consumers.contains(&ticket.call.consumer);
@@ -226,7 +228,7 @@ fn waits_until(waiting: &Waiting, reply: &Reply) -> Option<Duration> {
     if waiting.call.limit == 0 || !reply.messages.is_empty() || reply.is_unfinished {
         return None;
     }
-    match reply.is_blocked && waiting.call.wait.is_zero() {
+    match (reply.is_blocked || reply.is_held_up) && waiting.call.wait.is_zero() {
         true => waiting.reported_at.map(|at| at + PAUSE_WAIT),
         false => Some(waiting.until),
     }
@@ -237,7 +239,9 @@ fn result_of(waiting: Waiting, reply: Reply, is_known: bool) -> StepResult {
     let Waiting { call, lost, .. } = waiting;
     let is_pending = reply.messages.is_empty() && (reply.is_blocked || reply.is_unfinished);
     if !call.is_receive {
-        return StepResult { messages: reply.messages, is_pending, lost, ..StepResult::default() };
+        let Reply { messages, ended, is_held_up, .. } = reply;
+        let is_held_up = is_held_up && messages.is_empty();
+        return StepResult { messages, is_pending, lost, ended, is_held_up, ..Default::default() };
     }
     let next = match (is_pending, is_known) {
         (true, false) => ASK_AGAIN.to_owned(),

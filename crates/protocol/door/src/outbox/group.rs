@@ -23,6 +23,8 @@ pub(super) const DELAYED: &str = ".delayed";
 pub(super) const DECLARED: &str = ".declared";
 /// The folder of the groups' states, below [`GROUPS`].
 pub(super) const STATES: &str = ".state/";
+/// The folder of the groups' lost receipts, below [`GROUPS`].
+const LOST: &str = ".lost/";
 
 const DEFAULT_PAUSE_MS: u32 = 1_000;
 const DEFAULT_PAUSE_MAX_MS: u32 = 300_000;
@@ -73,6 +75,10 @@ impl Group {
 
     pub(super) fn state_key(&self) -> Result<Key, Failure> {
         key(&[GROUPS, STATES, &self.topic, "/", &self.name])
+    }
+
+    pub(super) fn lost_key(&self) -> Result<Key, Failure> {
+        key(&[GROUPS, LOST, &self.topic, "/", &self.name])
     }
 
     pub(super) fn acknowledgement_key(&self, id: &str) -> Result<Key, Failure> {
@@ -146,6 +152,12 @@ pub(super) fn writable(topic: &str, caller: &Caller) -> Result<String, Failure> 
 pub(super) fn readable(topic: &str, caller: &Caller) -> Result<String, Failure> {
     let topic = checked(topic, "topic")?;
     caller.may_read(&messages_of(&topic, "")).map(|()| topic)
+}
+
+/// Checks the right to a group's dead-letter topic. The caller has not named that topic, so the refusal does not either.
+pub(super) fn hiding_topic(right: Result<(), Failure>) -> Result<(), Failure> {
+    let why = "the token gives no right to the dead-letter topic of this group";
+    right.map_err(|failure| Failure::new(failure.error_code(), &failure.reason, why))
 }
 
 /// Escapes the name of a topic or group. Two names and an id must fit into a key.

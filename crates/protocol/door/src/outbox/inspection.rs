@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::group::{DECLARED, DELAYED, Group, message_key, messages_of, unescaped};
+use super::group::{DECLARED, DELAYED, Group, hiding_topic, message_key, messages_of, unescaped};
 use super::ids::{self, position};
-use super::{MESSAGES_MAX, NS_PER_MS, list, record_in, time};
+use super::{MESSAGES_MAX, NS_PER_MS, list, partial_loss, record_in, time, topics};
 use crate::config::PAGE_BYTES;
 use crate::failure::{invalid, mismatch};
 use crate::records::{Consumer, Declaration, Delivery, GroupState, History};
@@ -16,7 +16,7 @@ use aft_api::v1::{self, Failure, GroupStatus, QueuedMessage, StepResult};
 const GROUP_KEYS_MAX: usize = 200;
 /// One count ends after this number of pages or this time.
 const PAGES_MAX: usize = 100;
-const COUNT_TIME: Duration = Duration::from_millis(300);
+pub(super) const COUNT_TIME: Duration = Duration::from_millis(300);
 /// After this number of pages of handled messages, a walk goes on at the group's head. It then misses late commits before the head.
 const HANDLED_PAGES_MAX: usize = 2;
 const DEFAULT_PEEK_LIMIT: usize = 100;
@@ -63,13 +63,15 @@ pub(super) async fn groups(
     Ok(result)
 }
 
-/// One page of the names `TOPIC.declared/GROUP` and `TOPIC/GROUP`, in this order.
+/// One page of the names `TOPIC.declared/GROUP` and `TOPIC/GROUP`, in this order. It keeps to the topics that the caller may
+/// read, because the cursor is a name.
 async fn group_keys(
     task: &Task,
     topic: &str,
     start_after: &str,
 ) -> Result<(Vec<String>, Option<String>), Failure> {
-    if topic.is_empty() {
+    let folders = topics::folders(task, topic, DECLARED);
+    if folders == [""] {
         let (mut names, mut next) = list(task, GROUPS, start_after, GROUP_KEYS_MAX).await?;
         // Locks and states lie below a dot, with which no topic begins.
         if next.as_ref().is_some_and(|next| next.starts_with('.')) {
@@ -81,7 +83,7 @@ async fn group_keys(
         return Ok((names, next));
     }
     let mut names = Vec::new();
-    for folder in [[topic, DECLARED, "/"].concat(), [topic, "/"].concat()] {
+    for folder in folders {
         let after = match start_after.strip_prefix(&folder) {
             Some(after) => after,
             None if start_after < folder.as_str() => "",
@@ -91,6 +93,10 @@ async fn group_keys(
         names.extend(page.iter().map(|name| format!("{folder}{name}")));
         if let Some(next) = next {
             return Ok((names, Some(format!("{folder}{next}"))));
+        }
+        if names.len() >= GROUP_KEYS_MAX {
+            let last = names.last().cloned();
+            return Ok((names, last));
         }
     }
     Ok((names, None))
@@ -140,7 +146,8 @@ pub(super) async fn peek(
 
 impl<'a> View<'a> {
     async fn read(task: &'a Task, group: &'a Group) -> Result<Self, Failure> {
-        let reads = task.get(None, vec![group.declaration_key()?, group.state_key()?]).await?;
+        let reads =
+            partial_loss::read(task, vec![group.declaration_key()?, group.state_key()?]).await?;
         let [declared, state] = &reads[..] else { return Err(mismatch()) };
         let declaration = declared.value.as_ref().map(|value| record_in(Some(value)));
         // An operator may look at the queue just because a clock is wrong.
@@ -176,13 +183,19 @@ impl<'a> View<'a> {
 
     async fn status(&self) -> Result<GroupStatus, Failure> {
         let settings = self.declaration.clone().unwrap_or_default();
+        let dead_letters = messages_of(&settings.dead_letter_topic, "");
+        let shows_topic = self.task.caller.may_read(&dead_letters).is_ok();
         let mut status = GroupStatus {
             topic: unescaped(&self.group.topic),
             group: unescaped(&self.group.name),
             is_declared: self.declaration.is_some(),
             shared: settings.shared,
             deliveries_max: settings.deliveries_max,
-            dead_letter_topic: unescaped(&settings.dead_letter_topic),
+            dead_letter_topic: unescaped(if shows_topic {
+                &settings.dead_letter_topic
+            } else {
+                ""
+            }),
             pause_ms: settings.first_pause_ms(),
             pause_max_ms: settings.longest_pause_ms(),
             ..GroupStatus::default()
@@ -248,7 +261,7 @@ impl<'a> View<'a> {
         let mut result = StepResult::default();
         let topic = self.declaration.as_ref().map(|declared| &declared.dead_letter_topic);
         let Some(topic) = topic.filter(|topic| !topic.is_empty()) else { return Ok(result) };
-        self.task.caller.may_read(&messages_of(topic, ""))?;
+        hiding_topic(self.task.caller.may_read(&messages_of(topic, "")))?;
         let (ids, next) =
             self.group.dead_letters(self.task, topic, (after, None), MESSAGES_MAX).await?;
         let cut = self.show(topic, &ids, limit, &mut result).await?;
@@ -294,7 +307,7 @@ impl<'a> View<'a> {
     /// Adds the counts, the pauses and the consumers.
     async fn add_progress(&self, messages: &mut [QueuedMessage]) -> Result<(), Failure> {
         let keys = messages.iter().map(|message| self.group.history_key(&message.id));
-        let reads = self.task.get(None, keys.collect::<Result<_, _>>()?).await?;
+        let reads = partial_loss::read(self.task, keys.collect::<Result<_, _>>()?).await?;
         for (message, read) in messages.iter_mut().zip(reads) {
             let history = History::of(read.value.as_ref());
             message.deliveries = history.count;
@@ -315,7 +328,7 @@ impl<'a> View<'a> {
 }
 
 /// Counts ids page by page, for a limited time.
-struct Count {
+pub(super) struct Count {
     total: u64,
     pages: usize,
     ends_at: Duration,
@@ -323,23 +336,23 @@ struct Count {
 }
 
 impl Count {
-    fn new(task: &Task, after: Option<String>) -> Self {
+    pub(super) fn new(task: &Task, after: Option<String>) -> Self {
         Self { total: 0, pages: 0, ends_at: task.now().elapsed + COUNT_TIME, next: after }
     }
 
     /// The text after which the next page begins, unless the count ends.
-    fn goes_on(&self, task: &Task) -> Option<String> {
+    pub(super) fn goes_on(&self, task: &Task) -> Option<String> {
         let has_time = self.pages <= HANDLED_PAGES_MAX || task.now().elapsed < self.ends_at;
         self.next.clone().filter(|_| has_time && self.pages < PAGES_MAX)
     }
 
-    fn add(&mut self, (ids, next): (Vec<String>, Option<String>)) {
+    pub(super) fn add(&mut self, (ids, next): (Vec<String>, Option<String>)) {
         self.total += ids.len() as u64;
         self.pages += 1;
         self.next = next;
     }
 
-    fn end(self, is_partial: &mut bool) -> u64 {
+    pub(super) fn end(self, is_partial: &mut bool) -> u64 {
         *is_partial |= self.next.is_some();
         self.total
     }

@@ -8,6 +8,7 @@
 //! | `_aft.groups/TOPIC/GROUP` | none; the group exists while the key does |
 //! | `_aft.groups/TOPIC.declared/GROUP` | the [`Declaration`](crate::records::Declaration) |
 //! | `_aft.groups/.state/TOPIC/GROUP` | the [`GroupState`](crate::records::GroupState): consumers, and the messages that they hold |
+//! | `_aft.groups/.lost/TOPIC/GROUP` | the [`LostReceipts`](crate::records::LostReceipts) |
 //! | `_aft.acknowledged/TOPIC/ID/GROUP` | none; the group has handled the message |
 //! | `_aft.acknowledged/TOPIC/ID/GROUP.deliveries` | the [`History`](crate::records::History) of a message that has come back |
 //!
@@ -18,8 +19,9 @@
 //! - The requests of consumers wait in the `registry`. One `dispatcher` for each group serves all of them in a `round`, which
 //!   ends in one guarded `change`.
 //! - The `reader` finds unhandled messages, and keeps them in its `window`.
-//! - `removal` deletes the messages that all groups have handled.
-//! - `inspection` and `dead_letters` serve operators.
+//! - `removal` deletes the messages that all groups have handled. `partial_loss` has what a Redis cluster needs beyond that.
+//! - `receipts` tells why a receipt is outdated.
+//! - `inspection`, `topics` and `dead_letters` serve operators.
 
 mod change;
 mod dead_letters;
@@ -27,12 +29,15 @@ mod dispatcher;
 mod group;
 mod ids;
 mod inspection;
+mod partial_loss;
 mod reader;
+mod receipts;
 mod registry;
 mod removal;
 mod request;
 mod round;
 mod steps;
+mod topics;
 mod window;
 
 use bytes::Bytes;
@@ -46,9 +51,10 @@ use aft_node::NewValue;
 
 use registry::Job;
 
+pub(crate) use receipts::refuses_receipt;
 pub(crate) use registry::Queues;
 pub(crate) use request::Request;
-pub(crate) use steps::{MESSAGE_LOST, Step};
+pub(crate) use steps::Step;
 
 /// The most messages in one request or result.
 const MESSAGES_MAX: usize = 1_000;
@@ -56,7 +62,17 @@ const NS_PER_MS: u64 = 1_000_000;
 
 pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResult, Failure> {
     match request {
-        Request::Consume(group, call) => return dispatcher::ask(task, group, call).await,
+        Request::Consume(group, call) => {
+            let result = dispatcher::ask(task, group, call).await?;
+            if call.is_by_receipt() {
+                task.restart_deadline();
+                receipts::check_unacknowledged(task, group, &call.reports.failed).await?;
+            }
+            return Ok(result);
+        }
+        Request::Ungrouped { topic, start_after } => {
+            return topics::without_group(task, topic, start_after).await;
+        }
         Request::Groups { topic, start_after } => {
             return inspection::groups(task, topic, start_after).await;
         }
@@ -71,7 +87,8 @@ pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResu
             task.state().queues.untidy.walk(&group.topic);
         }
         Request::Remove(group) => {
-            let keys = [group.key()?, group.declaration_key()?, group.state_key()?];
+            let keys =
+                [group.key()?, group.declaration_key()?, group.state_key()?, group.lost_key()?];
             task.put(None, keys.map(|key| (key, NewValue::DELETION)).into()).await?;
             removal::forget_group(task, group).await?;
         }
@@ -140,6 +157,6 @@ async fn split_by_value(
     key_of: impl Fn(&str) -> Result<Key, Failure>,
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
     let keys = ids.iter().map(|id| key_of(id)).collect::<Result<_, _>>()?;
-    let mut reads = task.get(None, keys).await?.into_iter();
+    let mut reads = partial_loss::read(task, keys).await?.into_iter();
     Ok(ids.into_iter().partition(|_| reads.next().is_some_and(|read| read.value.is_some())))
 }

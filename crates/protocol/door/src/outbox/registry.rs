@@ -1,7 +1,7 @@
 //! What the door keeps in memory of groups: the requests that wait, and what saves work in the next round. The store has all that
 //! promises depend on.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +11,15 @@ use super::reader::Reader;
 use super::removal::Untidy;
 use super::request::Call;
 use crate::task::{State, TaskId};
-use aft_api::reserved::{GROUPS, MESSAGES};
+use aft_api::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
 use aft_api::v1::{Failure, StepResult};
 use aft_core::{Commit, Timestamp};
 use aft_node::News;
 
 /// The most new messages that a group remembers by id between two rounds.
 const ARRIVALS_MAX: usize = 1_024;
+/// The most messages that a group remembers as acknowledged by transactions.
+const COMMITTED_MAX: usize = 4_096;
 /// The door forgets an idle group after this time, or earlier if it has this number of groups.
 const IDLE_MAX: Duration = Duration::from_secs(600);
 const GROUPS_MAX: usize = 1_024;
@@ -56,6 +58,10 @@ pub(super) struct Queue {
     pub(super) dispatcher: Option<TaskId>,
     /// The dispatcher has the reader while it runs.
     pub(super) reader: Option<Box<Reader>>,
+    /// The messages that transactions have acknowledged, until a round takes them from their consumers.
+    pub(super) committed: BTreeSet<String>,
+    /// Whether the last round has seen a pool, whose room and keys an acknowledgement frees.
+    pub(super) has_pool: bool,
     arrivals: Arrivals,
     used_at: Duration,
 }
@@ -180,6 +186,11 @@ impl Queues {
     }
 }
 
+fn writes_state(commit: &Commit) -> bool {
+    let mut names = commit.keys.iter().filter_map(|one| one.key.as_str().strip_prefix(GROUPS));
+    names.any(|name| name.starts_with(STATES))
+}
+
 impl State {
     /// Puts a request in line for the next round of its group.
     pub(super) fn line_up_call(&mut self, group: &Group, task: TaskId, call: Call) {
@@ -258,10 +269,15 @@ impl State {
     }
 
     fn note_commit(&mut self, commit: &Commit, own_address: &str) {
+        let mut is_round = None;
         for written in &commit.keys {
             let (key, is_deleted) = (written.key.as_str(), written.expires == Timestamp(0));
             if let Some(rest) = key.strip_prefix(MESSAGES).filter(|_| !is_deleted) {
                 self.note_message(rest);
+            } else if let Some(rest) = key.strip_prefix(ACKNOWLEDGED).filter(|_| !is_deleted) {
+                if !*is_round.get_or_insert_with(|| writes_state(commit)) {
+                    self.note_acknowledgement(rest);
+                }
             } else if let Some(rest) = key.strip_prefix(GROUPS) {
                 match rest.strip_prefix(STATES) {
                     // The dispatcher knows what its own rounds have written.
@@ -278,6 +294,23 @@ impl State {
         let topic = folder.strip_suffix(DELAYED).unwrap_or(folder);
         for (_, queue) in self.queues.of_topic(topic).filter(|(group, _)| group.gets(id)) {
             queue.arrivals.push(id);
+            queue.wake(&mut self.ready);
+        }
+    }
+
+    fn note_acknowledgement(&mut self, names: &str) {
+        let mut parts = names.split('/');
+        let (Some(folder), Some(id), Some(name)) = (parts.next(), parts.next(), parts.next())
+        else {
+            return;
+        };
+        let topic = folder.strip_suffix(DELAYED).unwrap_or(folder);
+        let Some(queue) = self.queues.groups.get_mut(&Group::new(topic, name)) else { return };
+        if queue.committed.len() >= COMMITTED_MAX {
+            queue.committed.pop_first();
+        }
+        queue.committed.insert(id.to_owned());
+        if queue.has_pool {
             queue.wake(&mut self.ready);
         }
     }

@@ -9,15 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::change::{Change, Tries};
+use super::change::{Change, Tries, has_guards};
 use super::group::{DECLARED, DELAYED, Group, message_key};
-use super::{MESSAGES_MAX, key, list, split_by_value};
+use super::{MESSAGES_MAX, key, list, partial_loss, split_by_value};
 use crate::task::Task;
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS};
 use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::NewValue;
-use aft_storage::GuardSupport;
 
 /// The pause between two rounds of tidying on a store that is not shared.
 const TIDY_EACH: Duration = Duration::from_secs(1);
@@ -41,6 +40,8 @@ struct Work {
     ids: BTreeSet<String>,
     /// How far the acknowledgements are walked through, by folder.
     walks: BTreeMap<&'static str, String>,
+    /// Some of the messages must wait until the store can no longer lose their acknowledgements.
+    has_unsettled: bool,
 }
 
 impl Untidy {
@@ -53,6 +54,19 @@ impl Untidy {
         if !ids.is_empty() {
             let noted = &mut self.of(topic).ids;
             noted.extend(ids.into_iter().take(UNTIDY_MAX - noted.len()));
+        }
+    }
+
+    fn note_unsettled(&mut self, topic: &str, ids: Vec<String>) {
+        if ids.is_empty() {
+            return;
+        }
+        self.note(topic, ids);
+        let work = self.of(topic);
+        work.has_unsettled = true;
+        // A walk finds the messages for which there was no room.
+        if work.ids.len() >= UNTIDY_MAX {
+            self.walk(topic);
         }
     }
 
@@ -141,7 +155,11 @@ pub(super) async fn tidy(mut task: Task, topic: String) {
 }
 
 async fn tidy_once(task: &mut Task, topic: &str, work: Work) -> Result<(), Failure> {
-    let Work { mut ids, walks } = work;
+    let Work { mut ids, walks, has_unsettled } = work;
+    // A walk that is under way removes settled messages, and does not wait.
+    if has_unsettled && walks.values().all(String::is_empty) {
+        partial_loss::pause(task).await;
+    }
     let mut pages = Vec::new();
     for (folder, after) in walks {
         task.restart_deadline();
@@ -162,7 +180,7 @@ async fn tidy_once(task: &mut Task, topic: &str, work: Work) -> Result<(), Failu
         let next = next.filter(|_| removed > 0 || names.is_empty());
         remove_leftovers(task, topic, folder, names).await?;
         if let Some(next) = next {
-            task.state().queues.untidy.of(topic).walks.entry(folder).or_insert(next);
+            task.state().queues.untidy.of(topic).walks.insert(folder, next);
         }
     }
     Ok(())
@@ -229,6 +247,12 @@ async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<usize,
         let (done, _) = sort_out(task, topic, ids.to_vec(), &groups, None).await?;
         removed += done.len();
         let (handled, gone): (Vec<_>, Vec<_>) = done.into_iter().partition(|one| one.is_handled);
+        let mut handled = handled.into_iter().map(|one| one.id).collect();
+        let unsettled = partial_loss::take_unsettled(task, &mut handled, &groups).await?;
+        removed -= unsettled.len();
+        task.state().queues.untidy.note_unsettled(topic, unsettled);
+        let handled: Vec<_> =
+            handled.into_iter().map(|id| Removal { id, is_handled: true }).collect();
         for handled in handled.chunks(messages_at_once(&groups)) {
             task.restart_deadline();
             delete_handled(task, topic, handled.to_vec(), &groups).await?;
@@ -245,15 +269,14 @@ async fn remove(task: &mut Task, topic: &str, ids: Vec<String>) -> Result<usize,
 }
 
 /// Deletes handled messages with their acknowledgements. A failover may have lost an acknowledgement, together with the consumer's
-/// writes or a dead letter. So the commit guards the acknowledgements on a store that checks guards in the step that decides.
+/// writes or a dead letter. So the commit guards the acknowledgements.
 async fn delete_handled(
     task: &Task,
     topic: &str,
     mut handled: Vec<Removal>,
     groups: &BTreeSet<Group>,
 ) -> Result<(), Failure> {
-    let node = &task.shared.node;
-    if !node.shares_store || node.guards != GuardSupport::KeysAndRanges {
+    if !task.shared.node.shares_store || !has_guards(task) {
         return delete(task, deletions(topic, &handled, groups)?).await;
     }
     let mut tries = Tries::default();
@@ -287,7 +310,7 @@ fn messages_at_once(groups: &BTreeSet<Group>) -> usize {
 }
 
 /// All groups of a topic.
-async fn groups(task: &Task, topic: &str) -> Result<BTreeSet<Group>, Failure> {
+pub(super) async fn groups(task: &Task, topic: &str) -> Result<BTreeSet<Group>, Failure> {
     let mut groups = BTreeSet::new();
     for folder in ["", DECLARED] {
         let prefix = [GROUPS, topic, folder, "/"].concat();

@@ -31,6 +31,11 @@ pub(crate) enum Request {
         topic: String,
         start_after: String,
     },
+    /// The topics without a group. The fields are those of `Groups`.
+    Ungrouped {
+        topic: String,
+        start_after: String,
+    },
     Peek(Group, v1::Peek),
     Redrive(Group, v1::Redrive),
 }
@@ -38,7 +43,7 @@ pub(crate) enum Request {
 /// A Consume or a Receive.
 #[derive(Clone, Default)]
 pub(crate) struct Call {
-    /// Empty in a Receive that continues no loop.
+    /// Empty in a Receive that continues no loop, and in a Consume that only ends deliveries.
     pub(super) consumer: String,
     pub(super) is_receive: bool,
     /// The Receive begins a loop, which replaces earlier ones.
@@ -51,6 +56,19 @@ pub(crate) struct Call {
     /// The connection shows whether the consumer lives.
     pub(super) is_bound: bool,
     pub(super) reports: Arc<Reports>,
+    /// The most messages that a pool holds. 0 for a loop that reports each message.
+    pub(super) held_max: usize,
+    /// 0 for none.
+    pub(super) job_timeout_ms: u32,
+    /// The pause of the failed messages, in place of the group's.
+    pub(super) delay_ms: Option<u32>,
+}
+
+impl Call {
+    /// Whether the request is of no consumer, and its receipts count for any consumer.
+    pub(super) fn is_by_receipt(&self) -> bool {
+        self.consumer.is_empty() && !self.is_receive
+    }
 }
 
 /// What a consumer says about its messages.
@@ -126,6 +144,7 @@ impl Request {
             connection: caller.connection,
             is_bound: !caller.is_remote,
             reports: Arc::new(Reports { acknowledged: acknowledge, ..Reports::default() }),
+            ..Call::default()
         };
         Ok(Self::Consume(group, Box::new(call)))
     }
@@ -134,7 +153,9 @@ impl Request {
         let v1::Consume { handled, failed, returned, holding, closes, .. } = &consume;
         let limit = counted(consume.limit, &[handled, failed, returned, holding])?;
         let group = Group::writable(&consume.topic, &consume.group, caller)?;
-        if !(1..=CONSUMER_BYTES_MAX).contains(&consume.consumer.len()) {
+        let only_ends = limit == 0 && holding.is_empty() && !closes;
+        if consume.consumer.len() > CONSUMER_BYTES_MAX || consume.consumer.is_empty() && !only_ends
+        {
             let why = format!("the name of a consumer has 1 to {CONSUMER_BYTES_MAX} bytes");
             return Err(invalid("consumer", why));
         }
@@ -146,6 +167,11 @@ impl Request {
         }
         if *closes && limit > 0 {
             return Err(invalid("limit", "a consumer that closes takes no messages"));
+        }
+        if consume.delay_ms.is_some_and(|delay_ms| delay_ms > PAUSE_MS_MAX) {
+            let why =
+                format!("a failed message has a delay of at most {PAUSE_MS_MAX} milliseconds");
+            return Err(invalid("delay", why));
         }
         let receipts = |texts: &[String]| -> Result<Vec<Receipt>, Failure> {
             texts.iter().map(|text| group.receipt(text)).collect()
@@ -167,6 +193,9 @@ impl Request {
             connection: caller.connection,
             is_bound: consume.ends_with_connection,
             reports: Arc::new(reports),
+            held_max: counted(consume.held_max, &[])?,
+            job_timeout_ms: consume.job_timeout_ms,
+            delay_ms: consume.delay_ms,
             consumer: consume.consumer,
         };
         Ok(Self::Consume(group, Box::new(call)))
@@ -198,9 +227,12 @@ impl Request {
     }
 
     fn groups(groups: v1::Groups, caller: &Caller) -> Result<Self, Failure> {
-        let v1::Groups { topic, start_after } = groups;
+        let v1::Groups { topic, start_after, without_group } = groups;
         let topic = if topic.is_empty() { topic } else { readable(&topic, caller)? };
-        Ok(Self::Groups { topic, start_after })
+        Ok(match without_group {
+            true => Self::Ungrouped { topic, start_after },
+            false => Self::Groups { topic, start_after },
+        })
     }
 
     fn peek(peek: v1::Peek, caller: &Caller) -> Result<Self, Failure> {

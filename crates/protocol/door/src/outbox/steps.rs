@@ -15,8 +15,6 @@ use aft_core::{AttemptId, Key};
 use aft_node::{Demands, NewValue, ReadValue, Refusal, ValueSource};
 use aft_storage::GuardSupport;
 
-/// The reason of the failure of an ack.
-pub(crate) const MESSAGE_LOST: &str = "message_lost";
 const EMIT_KEY_BYTES_MAX: usize = 128;
 const DELAY_MS_MAX: u64 = 366 * 86_400_000;
 
@@ -159,7 +157,7 @@ impl Ack {
             task.refresh().await?;
             return Err(match self.is_held(&task.get(None, keys).await?) {
                 true => refused(&Refusal::Conflict(message)),
-                false => self.lost(),
+                false => self.receipt.refusal(task, group).await?,
             });
         }
         if ids::is_delayed(id) {
@@ -177,13 +175,5 @@ impl Ack {
             return acknowledgement.source == ValueSource::OwnWrite;
         }
         message.value.is_some() && History::of(history.value.as_ref()).ended == self.receipt.number
-    }
-
-    fn lost(&self) -> Failure {
-        let why = format!(
-            "the consumer has lost the message {}: it is taken over, handled or cancelled",
-            aft_core::abbreviated(&self.receipt.id)
-        );
-        Failure::new(ErrorCode::PreconditionFailed, MESSAGE_LOST, why)
     }
 }

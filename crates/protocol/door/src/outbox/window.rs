@@ -116,6 +116,13 @@ impl Window {
         self.entries.get(id).is_some_and(|entry| entry.epoch < epoch)
     }
 
+    /// Whether a later message has the same key.
+    pub(super) fn has_successor(&self, id: &str) -> bool {
+        let Some(lane) = lane(id) else { return false };
+        let mut later = self.lanes.range((Excluded((lane.to_owned(), id.to_owned())), Unbounded));
+        later.next().is_some_and(|(other, _)| other == lane)
+    }
+
     fn first_of(&self, lane: &str) -> Option<String> {
         let first = self.lanes.range((lane.to_owned(), String::new())..).next();
         first.filter(|(other, _)| other == lane).map(|(_, id)| id.clone())

@@ -15,7 +15,7 @@ fn acquire(holder: &str, wait_ms: u32, token: u64) -> TransactRequest {
 }
 
 fn release(holder: &str) -> TransactRequest {
-    alone(Step::Release(v1::Release { name: NAME.into(), holder: holder.into() }))
+    alone(Step::Release(v1::Release { name: NAME.into(), holder: holder.into(), ..Default::default() }))
 }
 
 fn fence(token: u64) -> Step {

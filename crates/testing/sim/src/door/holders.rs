@@ -122,7 +122,7 @@ async fn use_lock(line: &Line, holder: String) {
     }
     if line.chance(80) {
         hold.until = hold.until.min(line.now());
-        let release = v1::Release { name: step.name, holder: step.holder };
+        let release = v1::Release { name: step.name, holder: step.holder, ..Default::default() };
         line.ask(line.any_site(), with_steps([Step::Release(release)])).await;
     }
     line.record(|record| record.holds.push(hold));

@@ -1,23 +1,26 @@
-//! Takes, renews and releases locks.
+//! Takes, renews, releases and lists locks.
 
 use std::time::Duration;
 
 use aft_api::v1::{self, TransactRequest, step::Step};
+use axum::response::Response;
 use http::StatusCode;
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::Problem;
 use super::api::Api;
 use super::body::Json;
-use super::transact::Lease;
-use super::transact::steps::{Acquire, Release};
+use super::transact::steps::{Acquire, Locks, Release};
+use super::transact::{Encoding, Lease, StepResult};
+use super::{Problem, json};
 use crate::caller::Caller;
 use crate::error::Error;
 
 pub(super) fn add_to(api: Api) -> Api {
-    api.route(__path_acquire, acquire).route(__path_release, release)
+    api.route(__path_acquire, acquire)
+        .route(__path_release, release)
+        .route(__path_list_locks, list_locks)
 }
 
 /// A lock with its holder.
@@ -53,7 +56,8 @@ async fn acquire(
     if step.holder.is_empty() && step.token == 0 {
         let request = TransactRequest { wants_id: true, ..TransactRequest::default() };
         step.holder = caller.call(request).await?.next_id;
-        unclaimed.1 = Some(v1::Release { name: step.name.clone(), holder: step.holder.clone() });
+        let (name, holder) = (step.name.clone(), step.holder.clone());
+        unclaimed.1 = Some(v1::Release { name, holder, token: 0, gives_up: true });
     }
     let lease = wait_for_lease(&caller, step.clone(), began).await?;
     unclaimed.1 = None;
@@ -81,9 +85,19 @@ async fn wait_for_lease(
 }
 
 /// Release a lock
+///
+/// With `token` in place of `holder`, the holder with this token loses the lock.
 #[utoipa::path(post, path = "/v1/locks/release", tag = "Locks", request_body = Release,
     responses((status = 204, description = "The holder does not have the lock")))]
 async fn release(caller: Caller, Json(asked): Json<Release>) -> Result<StatusCode, Problem> {
-    caller.alone(Step::Release(asked.into())).await?;
+    caller.alone(Step::Release(asked.into_message()?)).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// List locks, or show one
+#[utoipa::path(post, path = "/v1/locks/list", tag = "Locks", request_body = Locks,
+    responses((status = 200, description = "A page of `locks`", body = StepResult)))]
+async fn list_locks(caller: Caller, Json(asked): Json<Locks>) -> Result<Response, Problem> {
+    let result = caller.alone(Step::Locks(asked.into())).await?;
+    Ok(json::response(&StepResult::new(&result, Encoding::Base64), 0))
 }

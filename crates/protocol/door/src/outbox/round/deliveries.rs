@@ -40,6 +40,8 @@ struct Search<'a> {
     reply: &'a mut Reply,
     order: Order,
     limit: usize,
+    /// The consumer is a pool without room. The search only finds out whether a message waits.
+    is_full: bool,
     /// The search has dealt with the messages up to this id.
     after: String,
     bytes: usize,
@@ -66,15 +68,31 @@ impl Round<'_> {
             self.reader.second_pass(self.task, self.group).await?;
         }
         self.end_leases(batch).await?;
-        self.note_held();
-        for (ticket, reply) in batch.tickets.iter().zip(replies).filter(|(one, _)| one.takes) {
-            self.serve(&ticket.call, reply).await?;
+        self.serve_takers(batch, replies).await?;
+        // A sweep reads all that pools hold, so it waits until a consumer finds nothing.
+        let mut pairs = batch.tickets.iter().zip(replies.iter());
+        let has_none = pairs.any(|(ticket, reply)| ticket.takes && reply.messages.is_empty());
+        if has_none && self.sweep_pools().await? {
+            self.serve_takers(batch, replies).await?;
         }
         let pause_end_ns = self.reader.window.first_pause().map(|(until_ns, _)| until_ns);
         let lease_ends = self.state.consumers.iter().map(Consumer::lease_end_ns);
-        let lease_end_ns = lease_ends.filter(|end_ns| *end_ns > self.now_ns).min();
+        let held = self.state.consumers.iter().flat_map(|consumer| &consumer.held);
+        let ends = lease_ends.chain(held.map(|delivery| delivery.ends_ns));
+        let lease_end_ns = ends.filter(|end_ns| *end_ns > self.now_ns).min();
         for at_ns in [self.reader.next_due_ns(), pause_end_ns, lease_end_ns].into_iter().flatten() {
             self.expect_change_at(at_ns);
+        }
+        Ok(())
+    }
+
+    async fn serve_takers(&mut self, batch: &Batch, replies: &mut [Reply]) -> Result<(), Failure> {
+        self.note_held();
+        for (ticket, reply) in batch.tickets.iter().zip(replies) {
+            if ticket.takes && reply.messages.is_empty() {
+                (reply.is_blocked, reply.is_held_up) = (false, false);
+                self.serve(&ticket.call, reply).await?;
+            }
         }
         Ok(())
     }
@@ -93,6 +111,7 @@ impl Round<'_> {
             return Ok(());
         }
         self.search(call, reply).await?;
+        reply.is_held_up |= reply.messages.is_empty() && self.holds_up_a_key(call);
         let is_at_end = reply.messages.is_empty() && !reply.is_unfinished;
         let Some(own) = self.consumer(&call.consumer).filter(|_| call.is_receive && is_at_end)
         else {
@@ -102,7 +121,7 @@ impl Round<'_> {
         let unacknowledged = std::mem::take(&mut own.held);
         if !unacknowledged.is_empty() {
             own.skips_paused = true;
-            self.end_all(unacknowledged, End::Failed).await?;
+            self.end_all(unacknowledged, End::Failed(None)).await?;
             self.note_held();
             self.search(call, reply).await?;
         }
@@ -118,7 +137,7 @@ impl Round<'_> {
             return false;
         }
         let is_active = |one: &&Consumer| {
-            let is_idle_loop = one.is_receive && one.held.is_empty();
+            let is_idle_loop = (one.is_receive || one.is_closing) && one.held.is_empty();
             one.name != call.consumer && !is_idle_loop
         };
         let active = self.state.consumers.iter().find(is_active);
@@ -130,8 +149,9 @@ impl Round<'_> {
     /// Puts the messages into the reply that the consumer holds and does not know of.
     async fn send_again(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Failure> {
         let Some(own) = self.consumer(&call.consumer) else { return Ok(()) };
-        let known: BTreeSet<_> = call.reports.holding.iter().map(|one| &one.id).collect();
-        let unknown = own.held.iter().filter(|delivery| !known.contains(&delivery.message_id));
+        let known: BTreeSet<_> =
+            call.reports.holding.iter().map(|one| (&one.id, one.number)).collect();
+        let unknown = own.held.iter().filter(|one| !known.contains(&(&one.message_id, one.number)));
         let mut bytes = 0;
         for delivery in unknown.cloned().collect::<Vec<_>>() {
             // A message that is handled or gone does not count. Otherwise new messages would overtake the rest.
@@ -173,7 +193,10 @@ impl Round<'_> {
         };
         // A Receive cannot return messages, so those of a batch would fail without having been reached.
         let limit = if call.is_receive && declaration.deliveries_max > 0 { 1 } else { call.limit };
-        let mut search = Search { call, reply, order, limit, after: String::new(), bytes: 0 };
+        let room = self.room_of(call);
+        let (limit, is_full) = (limit.min(room.max(1)), room == 0);
+        let mut search =
+            Search { call, reply, order, limit, is_full, after: String::new(), bytes: 0 };
         while search.wanted() > 0 && self.held.len() < HELD_MAX {
             if self.is_spent() {
                 search.reply.is_unfinished = true;
@@ -260,11 +283,13 @@ impl Round<'_> {
             search.reply.is_unfinished = !has_moved;
             return Ok(has_moved);
         }
-        if !search.has_room_for(&payload) {
+        search.reply.is_held_up = search.is_full;
+        if search.is_full || !search.has_room_for(&payload) {
             return Ok(false);
         }
         let count = history.count.saturating_add(1);
-        self.hand_out(search, Delivery { message_id: id, number: history.ended, count }, payload)?;
+        let delivery = Delivery { message_id: id, number: history.ended, count, ends_ns: 0 };
+        self.hand_out(search, delivery, payload)?;
         Ok(true)
     }
 

@@ -6,7 +6,7 @@ use super::Round;
 use crate::failure::mismatch;
 use crate::outbox::group::message_key;
 use crate::outbox::ids::{self, Tags};
-use crate::outbox::value_of;
+use crate::outbox::{partial_loss, value_of};
 use crate::records::{Delivery, History};
 use aft_api::v1::Failure;
 use aft_node::NewValue;
@@ -24,8 +24,8 @@ pub(super) struct Progress {
 /// How a delivery ends without an acknowledgement.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
-    /// The message comes again after a pause.
-    Failed,
+    /// The message comes again after a pause: of this number of milliseconds, or else that of the group.
+    Failed(Option<u32>),
     /// The consumer is gone. The message comes again at once.
     Expired,
     /// The consumer has not looked at the message, so the delivery does not count.
@@ -38,7 +38,8 @@ impl Round<'_> {
         ids.retain(|id| !self.progress.contains_key(id));
         let keys = |id: &String| [self.group.acknowledgement_key(id), self.group.history_key(id)];
         let keys = ids.iter().flat_map(keys).collect::<Result<_, _>>()?;
-        let mut values = self.task.get(None, keys).await?.into_iter().map(|read| read.value);
+        let mut values =
+            partial_loss::read(self.task, keys).await?.into_iter().map(|read| read.value);
         for id in ids {
             let (stored_acknowledgement, stored_history) =
                 values.next().zip(values.next()).ok_or_else(mismatch)?;
@@ -119,7 +120,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn end(&mut self, delivery: &Delivery, end: End) -> Result<(), Failure> {
+    pub(super) async fn end(&mut self, delivery: &Delivery, end: End) -> Result<(), Failure> {
         let id = &delivery.message_id;
         if self.progress_of(id).await?.is_handled {
             self.pass(id);
@@ -132,9 +133,9 @@ impl Round<'_> {
             if self.make_dead_letter(id, count).await? {
                 return Ok(());
             }
-        } else if end == End::Failed {
+        } else if let End::Failed(delay_ms) = end {
             history.failed_ns = self.now_ns;
-            history.pause_ms = self.stored.declaration.pause_ms_after(count);
+            history.pause_ms = delay_ms.unwrap_or(self.stored.declaration.pause_ms_after(count));
         }
         self.rely_on(id)?;
         // The acknowledgement deletes the history. Tidying finds one that a race leaves behind.

@@ -4,6 +4,7 @@
 
 mod deliveries;
 mod messages;
+mod pools;
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,9 +18,9 @@ use super::group::{GROUP_LIFETIME, Group, Receipt};
 use super::reader::Reader;
 use super::registry::Departure;
 use super::request::Call;
-use super::{record_in, removal, time, value_of};
+use super::{partial_loss, receipts, record_in, removal, time, value_of};
 use crate::failure::mismatch;
-use crate::records::{Declaration, GroupState};
+use crate::records::{Consumer, Declaration, GroupState};
 use crate::task::{Task, TaskId};
 use aft_api::v1::{Failure, QueuedMessage};
 use aft_node::{Lifetime, NewValue, ReadValue};
@@ -52,6 +53,10 @@ pub(super) struct Reply {
     /// The deliveries that have begun in this round.
     pub(super) receipts: Vec<Receipt>,
     pub(super) lost: Vec<String>,
+    /// The receipts of a pool whose deliveries have ended.
+    pub(super) ended: Vec<String>,
+    /// A message is left that waits for the end of one that the pool holds.
+    pub(super) is_held_up: bool,
     /// A message is left that the consumer must wait for.
     pub(super) is_blocked: bool,
     /// The round has not looked at all messages.
@@ -63,6 +68,7 @@ pub(super) struct Outcome {
     pub(super) replies: Vec<Reply>,
     /// The names in the group's state.
     pub(super) consumers: BTreeSet<String>,
+    pub(super) has_pool: bool,
     /// When a lease, a pause or a delay ends, as [`Now::elapsed`](aft_node::Now::elapsed).
     pub(super) next_change: Option<Duration>,
 }
@@ -96,6 +102,9 @@ struct Round<'a> {
     progress: BTreeMap<String, Progress>,
     payloads: BTreeMap<String, Option<Bytes>>,
     acknowledged: Vec<String>,
+    /// The messages whose deliveries end because their own consumers have acknowledged them.
+    settled: BTreeSet<String>,
+    has_swept: bool,
     /// The messages whose entries in the window rest on this round's commit.
     touched: Vec<String>,
     /// The messages that consumers hold, and their lanes.
@@ -117,7 +126,7 @@ struct Stored {
 impl Stored {
     async fn read(task: &Task, group: &Group) -> Result<Self, Failure> {
         let keys = vec![group.key()?, group.declaration_key()?, group.state_key()?];
-        let reads = task.get(None, keys).await?;
+        let reads = partial_loss::read(task, keys).await?;
         let [own, declared, state] = <[ReadValue; 3]>::try_from(reads).map_err(|_| mismatch())?;
         Ok(Self {
             own,
@@ -135,7 +144,8 @@ impl Stored {
         let stands_by = own.is_none() && !consumers.is_empty() && !self.declaration.shared;
         let ends_unknown = call.closes && own.is_none();
         let may_end_as_standby = stands_by && call.limit > 0 && call.wait.is_zero();
-        let is_held = |receipt: &Receipt| own.is_some_and(|own| own.place_of(receipt).is_some());
+        let holders = || consumers.iter().filter(|one| one.is_meant_by(&call.consumer));
+        let is_held = |receipt: &Receipt| holders().any(|one| one.place_of(receipt).is_some());
         let reports_unknown = !has_guards(task) && !call.reports.receipts().all(is_held);
         ends_unknown || may_end_as_standby || reports_unknown
     }
@@ -186,6 +196,8 @@ impl<'a> Round<'a> {
             progress: BTreeMap::new(),
             payloads: BTreeMap::new(),
             acknowledged: Vec::new(),
+            settled: BTreeSet::new(),
+            has_swept: false,
             touched: Vec::new(),
             held: BTreeSet::new(),
             busy_lanes: BTreeSet::new(),
@@ -212,6 +224,9 @@ impl<'a> Round<'a> {
         if batch.has_taker() {
             self.deliver(batch, &mut replies).await?;
         }
+        for (ticket, reply) in batch.tickets.iter().zip(&mut replies) {
+            reply.ended = self.ended_of(&ticket.call);
+        }
         self.drop_idle_consumers();
         self.commit(batch, tries).await?;
         let consumers = self.state.consumers.iter().map(|one| one.name.clone()).collect();
@@ -219,13 +234,16 @@ impl<'a> Round<'a> {
             // Both clocks tick on their own, so the time must not be just short of the change.
             self.began + Duration::from_nanos(at_ns.saturating_sub(self.now_ns).max(100_000))
         });
-        Ok(Outcome { replies, consumers, next_change })
+        let has_pool = self.state.consumers.iter().any(|one| one.is_pool);
+        Ok(Outcome { replies, consumers, has_pool, next_change })
     }
 
     async fn commit(&mut self, batch: &Batch, tries: &mut Tries) -> Result<(), Failure> {
         let (task, group) = (self.task, self.group);
         let ids = std::mem::take(&mut self.acknowledged);
         let untidy = removal::acknowledge(task, group, ids, &mut self.change).await?;
+        let lost = self.lost_receipts();
+        receipts::note_lost(task, group, &lost, &mut self.change).await?;
         let moves_floor =
             batch.has_taker() && self.reader.note_position(task, &mut self.state, self.now_ns);
         if moves_floor || self.state.consumers != self.stored.state.consumers {
@@ -239,7 +257,8 @@ impl<'a> Round<'a> {
             self.change.guard(group.state_key()?, self.stored.state_value.clone());
             self.change.guard(group.declaration_key()?, self.stored.declaration_value.clone());
         }
-        let renews = batch.new_calls().any(|call| !call.closes) && self.is_due_for_renewal();
+        let goes_on = |call: &Call| !call.closes && !call.is_by_receipt();
+        let renews = batch.new_calls().any(goes_on) && self.is_due_for_renewal();
         if renews {
             // This never writes the declaration, which this node may not know yet.
             let lifetime = Lifetime::For(GROUP_LIFETIME);
@@ -247,11 +266,28 @@ impl<'a> Round<'a> {
         }
         tries.commit(task, std::mem::take(&mut self.change)).await?;
         let mut state = task.state();
+        let committed = &mut state.queues.of(group).committed;
+        for id in self.settled.iter().chain(lost.iter().map(|receipt| &receipt.id)) {
+            committed.remove(id);
+        }
         state.queues.untidy.note(&group.topic, untidy);
         if renews {
             state.queues.untidy.walk(&group.topic);
         }
         Ok(())
+    }
+
+    /// The deliveries that this round has ended otherwise than by their consumer's acknowledgement.
+    fn lost_receipts(&self) -> Vec<Receipt> {
+        fn receipts_in(state: &GroupState) -> impl Iterator<Item = (&String, u32)> {
+            // A loop of Receive steps gets no receipts.
+            let consumers = state.consumers.iter().filter(|one: &&Consumer| !one.is_receive);
+            consumers.flat_map(|one| &one.held).map(|held| (&held.message_id, held.number))
+        }
+        let kept: BTreeSet<_> = receipts_in(&self.state).collect();
+        let ended = receipts_in(&self.stored.state).filter(|one| !kept.contains(one));
+        let lost = ended.filter(|(id, _)| !self.settled.contains(*id));
+        lost.map(|(id, number)| Receipt { id: id.clone(), number }).collect()
     }
 
     /// The lifetime of the state and the histories. Without them, a new delivery would get the receipt of an earlier one. So they

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::messages::End;
 use super::{Batch, Reply, Round, Ticket};
+use crate::outbox::change::has_guards;
 use crate::outbox::group::{Receipt, is_far_ahead};
 use crate::outbox::registry::Departure;
 use crate::outbox::request::Call;
@@ -12,7 +13,18 @@ use crate::records::{Consumer, Delivery, History};
 use aft_api::v1::Failure;
 
 impl Consumer {
-    pub(super) fn place_of(&self, receipt: &Receipt) -> Option<usize> {
+    /// Whether the reports of a request with this name concern this consumer. Those without a name concern all.
+    pub(super) fn is_meant_by(&self, name: &str) -> bool {
+        name.is_empty() || self.name == name
+    }
+
+    /// Whether the consumer's jobs hang. A pool may still work on other messages.
+    fn hangs(&self, now_ns: u64, is_present: bool) -> bool {
+        let overdue = self.held.iter().filter(|one| one.is_overdue(now_ns)).count();
+        overdue > 0 && (!self.is_pool || overdue == self.held.len() && !is_present)
+    }
+
+    pub(in crate::outbox) fn place_of(&self, receipt: &Receipt) -> Option<usize> {
         let is_it = |one: &Delivery| one.message_id == receipt.id && one.number == receipt.number;
         self.held.iter().position(is_it)
     }
@@ -26,6 +38,10 @@ impl Consumer {
 }
 
 impl Delivery {
+    fn is_overdue(&self, now_ns: u64) -> bool {
+        (1..=now_ns).contains(&self.ends_ns)
+    }
+
     fn has_history(&self) -> bool {
         self.number > 0 || self.count > 1
     }
@@ -38,8 +54,8 @@ impl Round<'_> {
 
     /// Takes a delivery away from a consumer, if the consumer holds it.
     pub(super) fn release(&mut self, name: &str, receipt: &Receipt) -> Option<Delivery> {
-        let consumer = self.consumer(name)?;
-        Some(consumer.held.remove(consumer.place_of(receipt)?))
+        let mut meant = self.state.consumers.iter_mut().filter(|one| one.is_meant_by(name));
+        meant.find_map(|consumer| Some(consumer.held.remove(consumer.place_of(receipt)?)))
     }
 
     async fn end_receipts(
@@ -71,6 +87,14 @@ impl Round<'_> {
         let Some(consumer) = self.consumer(&call.consumer) else { return };
         consumer.seen_ns = now_ns;
         consumer.lease_ms = call.lease_ms;
+        consumer.is_pool = call.held_max > 0;
+        let ends_ns = now_ns.saturating_add(u64::from(call.job_timeout_ms) * NS_PER_MS);
+        for delivery in consumer.held.iter_mut().filter(|_| call.job_timeout_ms > 0) {
+            // An end that is further ahead comes from a clock that has been corrected since.
+            if !(1..=ends_ns).contains(&delivery.ends_ns) {
+                delivery.ends_ns = ends_ns;
+            }
+        }
         if call.limit > 0 || call.is_bound {
             consumer.door = door;
             consumer.connection = call.connection;
@@ -111,8 +135,11 @@ impl Round<'_> {
                 reply.lost.push(self.group.receipt_text(&receipt.id, receipt.number));
             }
         }
+        if call.held_max > 0 && call.limit == 0 {
+            self.sweep_pools().await?;
+        }
         if call.closes {
-            self.remove(|consumer| consumer.name == *name, End::Returned).await?;
+            self.close(call).await?;
         }
         if call.begins_loop && ticket.takes {
             self.replace_loops(call).await?;
@@ -120,15 +147,28 @@ impl Round<'_> {
         Ok(())
     }
 
+    /// Ends a consumer. A pool keeps the messages on which it still works.
+    async fn close(&mut self, call: &Call) -> Result<(), Failure> {
+        let Some(pool) = self.consumer(&call.consumer).filter(|own| own.is_pool) else {
+            return self.remove(|consumer| consumer.name == call.consumer, End::Returned).await;
+        };
+        pool.is_closing = true;
+        let known: BTreeSet<_> =
+            call.reports.holding.iter().map(|one| (&one.id, one.number)).collect();
+        let is_unseen = |one: &mut Delivery| !known.contains(&(&one.message_id, one.number));
+        let unseen = pool.held.extract_if(.., is_unseen).collect();
+        self.end_all(unseen, End::Returned).await
+    }
+
     /// Ends the deliveries that the consumer has failed to handle, or returns.
     async fn take_back(&mut self, call: &Call) -> Result<(), Failure> {
         let (name, reports) = (&call.consumer, &call.reports);
         let is_ordered = !self.stored.declaration.shared && !call.is_receive;
-        let Some(own) = self.consumer(name) else { return Ok(()) };
+        let own = self.consumer(name);
         // A request that is repeated or late ends nothing, and says nothing about what the consumer has got since.
         let mut ended = reports.failed.iter().chain(&reports.returned);
-        let ends_any = ended.any(|receipt| own.place_of(receipt).is_some());
-        self.end_receipts(name, &reports.failed, End::Failed).await?;
+        let ends_any = own.is_some_and(|own| ended.any(|receipt| own.place_of(receipt).is_some()));
+        self.end_receipts(name, &reports.failed, End::Failed(call.delay_ms)).await?;
         self.end_receipts(name, &reports.returned, End::Returned).await?;
         let Some(own) = self.consumer(name).filter(|_| is_ordered && ends_any) else {
             return Ok(());
@@ -165,17 +205,44 @@ impl Round<'_> {
     ) -> Result<bool, Failure> {
         let id = &receipt.id;
         if let Some(delivery) = self.release(name, receipt) {
-            self.acknowledge(id, delivery.has_history())?;
-            return Ok(true);
+            return self.acknowledge_held(&delivery).await;
         }
         let mut deliveries = self.state.consumers.iter().flat_map(|consumer| &consumer.held);
         if deliveries.any(|delivery| delivery.message_id == *id) {
             return Ok(!self.is_taken_over(receipt).await?);
         }
-        // The request is repeated, or it is late and no other consumer has taken the message over.
-        if !self.progress_of(id).await?.is_handled {
+        let progress = self.progress_of(id).await?;
+        // Without guards, the round of another node can overwrite the state. The history still tells a present receipt.
+        if !has_guards(self.task)
+            && !progress.is_handled
+            && progress.history.ended == receipt.number
+        {
             self.acknowledge(id, true)?;
+            return Ok(true);
         }
+        // The receipt is outdated: the request is repeated, or late. The work of a late one may not have taken effect, because
+        // its Ack was refused. So the message stays. The guards show whether this node knows what has become of it.
+        let is_open = self.open_payload(id).await?.is_some();
+        self.rely_on(id)?;
+        self.payloads.remove(id);
+        Ok(!is_open)
+    }
+
+    /// Returns `false` if the message must come again.
+    async fn acknowledge_held(&mut self, delivery: &Delivery) -> Result<bool, Failure> {
+        let id = &delivery.message_id;
+        let is_committed = self.task.state().queues.of(self.group).committed.contains(id);
+        // A failover can lose the consumer's transaction. An acknowledgement of this round would outlive the transaction's
+        // writes, and the message would be gone without its effect.
+        if !is_committed || !self.task.shared.node.shares_store {
+            self.acknowledge(id, delivery.has_history())?;
+        } else if self.open_payload(id).await?.is_none() {
+            self.pass(id);
+        } else {
+            self.end(delivery, End::Returned).await?;
+            return Ok(false);
+        }
+        self.settled.insert(id.clone());
         Ok(true)
     }
 
@@ -208,10 +275,10 @@ impl Round<'_> {
             // A loop with a request in this round lives.
             earlier.is_receive && !is_open && earlier.seen_ns != began_ns
         };
-        self.remove(is_replaced, End::Failed).await
+        self.remove(is_replaced, End::Failed(None)).await
     }
 
-    /// Takes the messages away from consumers whose leases have ended. A consumer whose request waits here lives.
+    /// Takes the messages away from consumers whose leases have ended, or whose jobs hang. A consumer whose request waits here lives.
     pub(super) async fn end_leases(&mut self, batch: &Batch) -> Result<(), Failure> {
         let takers = batch.tickets.iter().filter(|ticket| ticket.takes);
         let present: BTreeSet<&String> = takers.map(|ticket| &ticket.call.consumer).collect();
@@ -224,12 +291,18 @@ impl Round<'_> {
         // The size of a commit is limited. The next round comes at once for the rest.
         let mut ended = 0;
         let has_ended = |consumer: &Consumer| {
-            let is_over = consumer.lease_end_ns() <= now_ns && !present.contains(&consumer.name);
-            let ends = is_over && ended < MESSAGES_MAX;
+            let is_present = present.contains(&consumer.name);
+            let is_over = consumer.lease_end_ns() <= now_ns && !is_present;
+            let ends = (is_over || consumer.hangs(now_ns, is_present)) && ended < MESSAGES_MAX;
             ended += if ends { consumer.held.len() } else { 0 };
             ends
         };
         self.remove(has_ended, End::Expired).await?;
+        let held = self.state.consumers.iter_mut().map(|consumer| &mut consumer.held);
+        let overdue = held.flat_map(|held| held.extract_if(.., |one| one.is_overdue(now_ns)));
+        let overdue: Vec<_> = overdue.take(MESSAGES_MAX.saturating_sub(ended)).collect();
+        ended += overdue.len();
+        self.end_all(overdue, End::Expired).await?;
         if ended >= MESSAGES_MAX {
             self.expect_change_at(now_ns);
         }
@@ -241,7 +314,7 @@ impl Round<'_> {
         let has_active = !self.stored.declaration.shared && self.state.consumers.len() == 1;
         self.state.consumers.retain(|consumer| {
             // Nothing tells when a loop of Receive steps ends.
-            let goes_on = !consumer.is_receive || consumer.skips_paused;
+            let goes_on = (!consumer.is_receive || consumer.skips_paused) && !consumer.is_closing;
             !consumer.held.is_empty() || has_active && goes_on && consumer.lease_ms > 0
         });
     }

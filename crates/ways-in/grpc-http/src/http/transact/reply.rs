@@ -84,6 +84,12 @@ pub(crate) struct StepResult<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     lost: Vec<&'a str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    ended: Vec<&'a str>,
+    #[serde(skip_serializing_if = "is_default")]
+    is_held_up: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    locks: Vec<LockStatus<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     groups: Vec<Group<'a>>,
     #[serde(skip_serializing_if = "is_default")]
     redriven: u32,
@@ -139,6 +145,16 @@ struct Group<'a> {
     dead_letter_topic: &'a str,
     pause_ms: u32,
     pause_max_ms: u32,
+}
+
+#[derive(Serialize, ToSchema)]
+struct LockStatus<'a> {
+    name: &'a str,
+    /// The fencing token of the holder, as a string. A free lock has none
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    lease_left_ms: u32,
+    waiters: u32,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -228,6 +244,9 @@ impl<'a> StepResult<'a> {
             messages: result.messages.iter().map(|it| Message::new(it, encoding)).collect(),
             is_pending: result.is_pending,
             lost: result.lost.iter().map(String::as_str).collect(),
+            ended: result.ended.iter().map(String::as_str).collect(),
+            is_held_up: result.is_held_up,
+            locks: result.locks.iter().map(LockStatus::new).collect(),
             groups: result.groups.iter().map(Group::new).collect(),
             redriven: result.redriven,
             cursor: &result.cursor,
@@ -282,6 +301,13 @@ impl<'a> Group<'a> {
             pause_ms: status.pause_ms,
             pause_max_ms: status.pause_max_ms,
         }
+    }
+}
+
+impl<'a> LockStatus<'a> {
+    fn new(status: &'a v1::LockStatus) -> Self {
+        let v1::LockStatus { ref name, token, lease_left_ms, waiters } = *status;
+        Self { name, token: version(token), lease_left_ms, waiters }
     }
 }
 

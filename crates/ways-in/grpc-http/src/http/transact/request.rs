@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::steps::{
-    Ack, Acquire, Cancel, Consume, Declare, Emit, Fence, Groups, Peek, Receive, Redrive, Release,
-    Scan, Watch,
+    Ack, Acquire, Cancel, Consume, Declare, Emit, Fence, Groups, Locks, Peek, Receive, Redrive,
+    Release, Scan, Watch,
 };
 use crate::error::Error;
 use crate::http::json::{Base64, counted};
@@ -176,6 +176,7 @@ enum Step {
     Watch(Watch),
     Acquire(Acquire),
     Release(Release),
+    Locks(Locks),
     Fence(Fence),
 }
 
@@ -375,7 +376,8 @@ impl Step {
             Self::Redrive(it) => step::Step::Redrive(it.into()),
             Self::Watch(it) => step::Step::Watch(it.into()),
             Self::Acquire(it) => step::Step::Acquire(it.into_message()?),
-            Self::Release(it) => step::Step::Release(it.into()),
+            Self::Release(it) => step::Step::Release(it.into_message()?),
+            Self::Locks(it) => step::Step::Locks(it.into()),
             Self::Fence(it) => step::Step::Fence(it.into_message()?),
         };
         Ok(v1::Step { step: Some(step) })

@@ -10,12 +10,12 @@ use crate::http::json::{Base64, counted};
 
 /// Declares a step whose JSON has the same members as its message. Those after the semicolon may be left out.
 macro_rules! plain_step {
-    ($name:ident { $($required:ident),*; $($member:ident: $type:tt),*; $($list:ident),* }) => {
+    ($name:ident { $($required:ident),*; $($member:ident: $type:tt $(<$inner:tt>)?),*; $($list:ident),* }) => {
         #[derive(Deserialize, ToSchema)]
         #[serde(deny_unknown_fields)]
         pub(crate) struct $name {
             $($required: String,)*
-            $(#[serde(default)] $member: $type,)*
+            $(#[serde(default)] $member: $type $(<$inner>)?,)*
             $(#[serde(default, deserialize_with = "counted")] $list: Vec<String>,)*
         }
 
@@ -32,14 +32,14 @@ plain_step!(Scan { ; prefix: String, start_after: String, end_before: String, re
 plain_step!(Receive { topic, group; limit: u32, start_after: String, wait_ms: u32; acknowledge });
 plain_step!(Declare { topic, group; deliveries_max: u32, dead_letter_topic: String, removes: bool, shared: bool,
     pause_ms: u32, pause_max_ms: u32; });
-plain_step!(Consume { topic, group, consumer; limit: u32, wait_ms: u32, lease_ms: u32, closes: bool,
-    ends_with_connection: bool; handled, failed, returned, holding });
+plain_step!(Consume { topic, group; consumer: String, limit: u32, wait_ms: u32, lease_ms: u32, closes: bool,
+    ends_with_connection: bool, held_max: u32, job_timeout_ms: u32, delay_ms: Option<u32>; handled, failed, returned, holding });
 plain_step!(Ack { topic, group, receipt; ; });
 plain_step!(Cancel { topic, message_id; ; });
-plain_step!(Groups { ; topic: String, start_after: String; });
+plain_step!(Groups { ; topic: String, start_after: String, without_group: bool; });
 plain_step!(Peek { topic, group; dead_letters: bool, limit: u32, start_after: String; });
 plain_step!(Redrive { topic, group; start_after: String; message_ids });
-plain_step!(Release { name, holder; ; });
+plain_step!(Locks { ; name: String, start_after: String; });
 
 /// It has one of `payload`, `text` and `json`.
 #[derive(Deserialize, ToSchema)]
@@ -84,6 +84,18 @@ pub(crate) struct Acquire {
     token: Option<Number>,
 }
 
+/// It has `holder`, or for a release by force `token`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Release {
+    name: String,
+    #[serde(default)]
+    holder: String,
+    token: Option<Number>,
+    #[serde(default)]
+    gives_up: bool,
+}
+
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Fence {
@@ -111,6 +123,13 @@ impl Acquire {
         let Self { name, holder, ttl_ms, wait_ms, token } = self;
         let token = token.map_or(Ok(0), Number::unsigned)?;
         Ok(v1::Acquire { name, holder, ttl_ms, wait_ms, token })
+    }
+}
+
+impl Release {
+    pub(crate) fn into_message(self) -> Result<v1::Release, Error> {
+        let Self { name, holder, token, gives_up } = self;
+        Ok(v1::Release { name, holder, token: token.map_or(Ok(0), Number::unsigned)?, gives_up })
     }
 }
 

@@ -1,0 +1,118 @@
+//! The messages of a loop that acknowledges nothing, and the calls that end single deliveries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aft_api::v1::{self, step::Step};
+use parking_lot::Mutex;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+use crate::outage::{Outage, alone, millis};
+use crate::{Client, Error, ErrorCode, Message};
+
+/// Renews the lease of the messages that a loop has handed out, until the sidecar says that each has ended.
+pub(crate) struct Pool {
+    held: Arc<Mutex<Held>>,
+    renewals: AbortHandle,
+}
+
+#[derive(Default)]
+struct Held {
+    receipts: Vec<String>,
+    /// The loop takes no further message.
+    is_closed: bool,
+}
+
+impl Pool {
+    /// `step` names the consumer and its lease.
+    pub(crate) fn new(client: Client, step: v1::Consume) -> Self {
+        let held = Arc::<Mutex<Held>>::default();
+        let renewals = tokio::spawn(renew(client, step, held.clone())).abort_handle();
+        Self { held, renewals }
+    }
+
+    pub(crate) fn receipts(&self) -> Vec<String> {
+        self.held.lock().receipts.clone()
+    }
+
+    pub(crate) fn hold(&self, receipt: String) {
+        self.held.lock().receipts.push(receipt);
+    }
+
+    pub(crate) fn forget(&self, ended: &[String]) {
+        self.held.lock().receipts.retain(|receipt| !ended.contains(receipt));
+    }
+
+    /// Lets the renewals go on without the loop.
+    pub(crate) fn close(&self) {
+        self.held.lock().is_closed = true;
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // A loop that was left may have handed out a message that no job will end.
+        if !self.held.lock().is_closed {
+            self.renewals.abort();
+        }
+    }
+}
+
+async fn renew(client: Client, mut step: v1::Consume, held: Arc<Mutex<Held>>) {
+    let period = Duration::from_millis(step.lease_ms.into()) / 3;
+    let mut outage = Outage::default();
+    sleep(period).await;
+    loop {
+        (step.holding, step.closes) = {
+            let held = held.lock();
+            (held.receipts.clone(), held.is_closed)
+        };
+        if step.holding.is_empty() && step.closes {
+            return;
+        }
+        if !step.holding.is_empty() {
+            match client.try_step(alone(Step::Consume(step.clone()))).await {
+                Ok(result) => held.lock().receipts.retain(|one| !result.ended.contains(one)),
+                Err(refusal) if refusal.may_pass() => {
+                    outage.pause("the renewal of a message's lease", &refusal, period / 2).await;
+                    continue;
+                }
+                Err(refusal) => return super::consume::log_release(&step.topic, &refusal.error),
+            }
+        }
+        outage = Outage::default();
+        sleep(period).await;
+    }
+}
+
+impl Client {
+    /// Acknowledges a message without a transaction. If another consumer has taken it over, the error has the reason
+    /// `message_lost`. It needs a sidecar of 0.5.0 or newer.
+    pub async fn ack(&self, message: &Message) -> Result<(), Error> {
+        let (receipt, step) = about(message)?;
+        let step = v1::Consume { handled: vec![receipt], ..step };
+        if self.queue_step(Step::Consume(step)).await?.lost.is_empty() {
+            return Ok(());
+        }
+        let why = "the consumer has lost the message, so the group gets it again";
+        let error = Some(v1::Failure::new(ErrorCode::PreconditionFailed, "message_lost", why));
+        Error::check(v1::TransactResponse { error, ..v1::TransactResponse::default() }).map(drop)
+    }
+
+    /// Gives a message back as failed, in any loop. It comes again after `delay`, or else after the pause of its group. It needs
+    /// a sidecar of 0.5.0 or newer.
+    pub async fn fail(&self, message: &Message, delay: Option<Duration>) -> Result<(), Error> {
+        let (receipt, step) = about(message)?;
+        let step = v1::Consume { failed: vec![receipt], delay_ms: delay.map(millis), ..step };
+        self.queue_step(Step::Consume(step)).await.map(drop)
+    }
+}
+
+/// The receipt of a message, and a step about its group.
+fn about(message: &Message) -> Result<(String, v1::Consume), Error> {
+    let why = "only a message of Consumer::consume can be acknowledged or failed";
+    let v1::Ack { topic, group, receipt } =
+        message.ack().ok_or_else(|| Error::new(ErrorCode::Invalid, why))?;
+    Ok((receipt, v1::Consume { topic, group, ..v1::Consume::default() }))
+}
