@@ -71,8 +71,12 @@ impl Driver {
     }
 
     pub fn send(&mut self, connection: u64, request: TransactRequest) -> CallId {
+        self.send_as(Caller { connection, ..Caller::default() }, request)
+    }
+
+    pub fn send_as(&mut self, caller: Caller, request: TransactRequest) -> CallId {
         self.calls += 1;
-        let (id, caller) = (CallId(self.calls), Caller { connection, ..Caller::default() });
+        let id = CallId(self.calls);
         self.door.call(self.now(), &self.node, self.elapsed, id, caller, request);
         self.serve_door();
         id
@@ -131,6 +135,14 @@ impl Driver {
     pub fn among_strangers() -> Self {
         let driver = Self::with(true, Config::default());
         let config = NodeConfig { index_is_cache: true, ..driver.node.config().clone() };
+        driver.with_node(config, 3)
+    }
+
+    /// A node without a log, on a store that checks guards by claims.
+    pub fn with_claims() -> Self {
+        let driver = Self::ephemeral();
+        let guards = aft_storage::GuardSupport::Keys;
+        let config = NodeConfig { guards, chains_commits: false, ..driver.node.config().clone() };
         driver.with_node(config, 3)
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use aft_api::v1::{self, Isolation, Lease, TransactRequest, TransactResponse, step::Step};
 
 use crate::driver::{Driver, alone, begin, commit, get, put};
+use crate::workers::ask_with;
 
 const NAME: &str = "leader";
 const TTL_MS: u32 = 30_000;
@@ -15,7 +16,11 @@ fn acquire(holder: &str, wait_ms: u32, token: u64) -> TransactRequest {
 }
 
 fn release(holder: &str) -> TransactRequest {
-    alone(Step::Release(v1::Release { name: NAME.into(), holder: holder.into(), ..Default::default() }))
+    alone(Step::Release(v1::Release {
+        name: NAME.into(),
+        holder: holder.into(),
+        ..Default::default()
+    }))
 }
 
 fn fence(token: u64) -> Step {
@@ -215,4 +220,86 @@ fn bad_requests_are_invalid() {
     for request in bad.into_iter().map(|one| alone(Step::Acquire(one))).chain(others) {
         assert_eq!(code(&driver.ask(1, request.clone())), "INVALID", "{request:?}");
     }
+}
+
+#[test]
+fn a_release_does_not_overtake_the_request_that_it_takes_back() {
+    let mut driver = Driver::new();
+    let holders = Vec::from_iter((0..20).map(|number| format!("cancelled {number}")));
+    let mut calls =
+        Vec::from_iter(holders.iter().map(|holder| driver.send(1, acquire(holder, 1, 0))));
+    calls.extend(holders.iter().map(|holder| driver.send(2, release(holder))));
+    calls.into_iter().for_each(|call| drop(driver.response(call)));
+    take(&mut driver, "next");
+}
+
+#[test]
+fn a_request_that_arrives_after_its_holder_has_given_up_takes_nothing() {
+    let mut driver = Driver::new();
+    let release = v1::Release { name: NAME.into(), holder: "a".into(), token: 0, gives_up: true };
+    driver.ask(1, alone(Step::Release(release)));
+    assert_eq!(code(&driver.ask(2, acquire("a", 5_000, 0))), "LOCK_HELD");
+    take(&mut driver, "b");
+}
+
+#[test]
+fn a_crowd_shares_its_commits_and_a_change_of_hands_wakes_one_waiter() {
+    let mut driver = Driver::new();
+    take(&mut driver, "holder");
+    let before = driver.commits;
+    let calls =
+        Vec::from_iter((0..400).map(|one| driver.send(one, acquire(&one.to_string(), 60_000, 0))));
+    pass(&mut driver, 0);
+    assert!(driver.commits - before <= 3, "{}", driver.commits - before);
+    let (commits, reads) = (driver.commits, driver.keys_read);
+    driver.ask(1, release("holder"));
+    for (number, call) in calls.into_iter().enumerate().take(10) {
+        assert_eq!(lease(&driver.response(call)), None);
+        take(&mut driver, &number.to_string());
+        assert!(driver.responses.is_empty());
+        driver.ask(1, release(&number.to_string()));
+    }
+    assert_eq!(driver.commits - commits, 21);
+    assert!(driver.keys_read - reads < 100, "{}", driver.keys_read - reads);
+}
+
+#[test]
+fn a_release_by_force_stops_only_the_holder_with_its_token() {
+    let mut driver = Driver::new();
+    let token = take(&mut driver, "a");
+    let force =
+        alone(Step::Release(v1::Release { name: NAME.into(), token, ..Default::default() }));
+    assert_eq!(code(&driver.ask(2, force.clone())), "");
+    assert_eq!(code(&driver.ask(1, fenced_write("late", token))), "LOCK_LOST");
+    assert_eq!(code(&driver.ask(1, acquire("a", 0, token))), "LOCK_LOST");
+    let next = take(&mut driver, "b");
+    driver.ask(2, force);
+    assert_eq!(code(&driver.ask(1, fenced_write("next", next))), "");
+}
+
+#[test]
+fn a_listing_shows_tokens_leases_and_waiters_and_no_foreign_name() {
+    let mut driver = Driver::new();
+    for name in (0..150).flat_map(|number| [format!("foreign {number}"), format!("own {number}")]) {
+        let step = v1::Acquire { name, holder: "a".into(), ..Default::default() };
+        driver.ask(1, alone(Step::Acquire(step)));
+    }
+    let token = take(&mut driver, "a");
+    driver.send(2, acquire("b", 60_000, 0));
+    pass(&mut driver, 10);
+    let (mut step, mut locks) = (v1::Locks::default(), Vec::new());
+    while locks.is_empty() || !step.start_after.is_empty() {
+        let page =
+            ask_with(&mut driver, &["own", NAME], Step::Locks(step.clone())).results.remove(0);
+        assert!(!format!("{page:?}").contains("foreign"));
+        locks.extend(page.locks);
+        step.start_after = page.next;
+    }
+    let v1::LockStatus { name, lease_left_ms, waiters, .. } = &locks[0];
+    assert_eq!(
+        (locks.len(), &**name, locks[0].token, lease_left_ms / 1_000, *waiters),
+        (151, NAME, token, 19, 1)
+    );
+    let foreign = v1::Locks { name: "foreign 1".into(), ..Default::default() };
+    assert_eq!(code(&ask_with(&mut driver, &["own"], Step::Locks(foreign))), "FORBIDDEN");
 }

@@ -12,3 +12,4 @@ mod queue;
 mod quotas;
 mod ranges;
 mod watch;
+mod workers;

@@ -9,21 +9,21 @@ use aft_node::Event;
 
 use crate::driver::{Driver, alone, begin, commit, get, put};
 
-const TOPIC: &str = "orders";
-const GROUP: &str = "mail";
+pub const TOPIC: &str = "orders";
+pub const GROUP: &str = "mail";
 
-fn take(driver: &mut Driver, step: Step) -> StepResult {
+pub fn take(driver: &mut Driver, step: Step) -> StepResult {
     let mut response = driver.ask(1, alone(step));
     assert_eq!(response.error, None);
     response.results.remove(0)
 }
 
-fn message(payload: &str) -> v1::Emit {
+pub fn message(payload: &str) -> v1::Emit {
     v1::Emit { topic: TOPIC.into(), payload: payload.to_owned().into(), ..Default::default() }
 }
 
 /// The first letter of a payload is its key.
-fn emit(driver: &mut Driver, payloads: &[&str]) {
+pub fn emit(driver: &mut Driver, payloads: &[&str]) {
     for payload in payloads {
         take(driver, Step::Emit(v1::Emit { key: payload[..1].into(), ..message(payload) }));
     }
@@ -35,17 +35,17 @@ fn emit_many(driver: &mut Driver, emit: &v1::Emit, count: usize) -> Vec<String> 
     response.results.into_iter().map(|result| result.message_id).collect()
 }
 
-fn declare(driver: &mut Driver, settings: v1::Declare) {
+pub fn declare(driver: &mut Driver, settings: v1::Declare) {
     let group = if settings.group.is_empty() { GROUP.into() } else { settings.group.clone() };
     take(driver, Step::Declare(v1::Declare { topic: TOPIC.into(), group, ..settings }));
 }
 
-fn shared() -> v1::Declare {
+pub fn shared() -> v1::Declare {
     v1::Declare { shared: true, ..Default::default() }
 }
 
 /// A request for one message, with a lease of 10 s.
-fn consumer(name: &str) -> v1::Consume {
+pub fn consumer(name: &str) -> v1::Consume {
     let (topic, group) = (TOPIC.into(), GROUP.into());
     v1::Consume {
         topic,
@@ -57,24 +57,24 @@ fn consumer(name: &str) -> v1::Consume {
     }
 }
 
-fn handled(name: &str, message: &QueuedMessage) -> v1::Consume {
+pub fn handled(name: &str, message: &QueuedMessage) -> v1::Consume {
     v1::Consume { handled: vec![message.receipt.clone()], ..consumer(name) }
 }
 
-fn failed(name: &str, message: &QueuedMessage) -> v1::Consume {
+pub fn failed(name: &str, message: &QueuedMessage) -> v1::Consume {
     v1::Consume { failed: vec![message.receipt.clone()], ..consumer(name) }
 }
 
-fn next(driver: &mut Driver, consume: v1::Consume) -> Option<QueuedMessage> {
+pub fn next(driver: &mut Driver, consume: v1::Consume) -> Option<QueuedMessage> {
     take(driver, Step::Consume(consume)).messages.pop()
 }
 
-fn text(message: &QueuedMessage) -> &str {
+pub fn text(message: &QueuedMessage) -> &str {
     std::str::from_utf8(&message.payload).expect("text")
 }
 
 /// Handles all messages, and closes.
-fn drain(driver: &mut Driver, name: &str) -> Vec<String> {
+pub fn drain(driver: &mut Driver, name: &str) -> Vec<String> {
     let mut texts = Vec::new();
     let mut request = consumer(name);
     loop {
@@ -88,7 +88,7 @@ fn drain(driver: &mut Driver, name: &str) -> Vec<String> {
     }
 }
 
-fn ack(message: &QueuedMessage) -> Step {
+pub fn ack(message: &QueuedMessage) -> Step {
     Step::Ack(v1::Ack {
         topic: TOPIC.into(),
         group: GROUP.into(),
@@ -96,12 +96,12 @@ fn ack(message: &QueuedMessage) -> Step {
     })
 }
 
-fn status(driver: &mut Driver) -> v1::GroupStatus {
+pub fn status(driver: &mut Driver) -> v1::GroupStatus {
     let groups = take(driver, Step::Groups(v1::Groups::default())).groups;
     groups.into_iter().find(|one| one.group == GROUP).expect("the group")
 }
 
-fn pass(driver: &mut Driver, seconds: u64) {
+pub fn pass(driver: &mut Driver, seconds: u64) {
     driver.elapsed += Duration::from_secs(seconds);
     driver.round();
 }
