@@ -227,7 +227,7 @@ pub(super) fn serve(
         retry_window: config.transactions.retry_window,
         guards: guards(config, &*store),
     };
-    let door = new_door(&node, &limits, config)?;
+    let door = new_door(&node, &limits, config, store.as_ref())?;
     let bind = if is_ephemeral { Frontend::bind_call } else { Frontend::bind };
     let frontend = bind(directory, &mut sockets, config.node_address(), limits)?;
     let peers = if let Some(channels) = channels.clone() {
@@ -416,13 +416,21 @@ fn open_history(config: &Config) -> Result<Option<HistoryWriter>, SidecarError> 
     HistoryWriter::create(path).map(Some).map_err(failed)
 }
 
-fn new_door(node: &Node, limits: &RequestLimits, config: &Config) -> Result<Door, SidecarError> {
+fn new_door(
+    node: &Node,
+    limits: &RequestLimits,
+    config: &Config,
+    store: &dyn Storage,
+) -> Result<Door, SidecarError> {
+    // By the defaults of a Redis cluster, a replica that is more than 160 s behind its master does not take over.
+    let is_cluster = config.store.kind == StorageKind::Redis && !store.profile().log_is_in_order;
     let config = aft_door::Config {
         message_bytes_max: limits.message_bytes_max,
         keys_max: limits.keys_max,
         connection_transactions_max: limits.client_txn_max,
         reads_newest: matches!(config.transactions.consistency, ConsistencyKind::Lww),
         watches_max: config.limits.watches_max,
+        partial_loss_within: Duration::from_secs(if is_cluster { 180 } else { 0 }),
         node_address: |text| aft_transport::address::normalize(text).map_err(|why| why.to_string()),
         ..aft_door::Config::default()
     };

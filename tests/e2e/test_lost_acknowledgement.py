@@ -1,0 +1,65 @@
+"""One master of a Redis cluster comes back without its last writes, while the others keep theirs."""
+
+import contextlib
+import subprocess
+
+import aft
+import pytest
+
+from daemon import until
+from ports import free_port
+from redis_server import Redis
+
+COUNT = 30
+
+
+def is_whole(masters):
+    return all("cluster_state:ok" in master.cli("CLUSTER", "INFO") for master in masters)
+
+
+@pytest.fixture
+def masters(place):
+    with contextlib.ExitStack() as stack:
+        masters = []
+        for _ in range(3):
+            masters.append(Redis(place, "--cluster-enabled", "yes", "--cluster-port", str(free_port())))
+            stack.callback(masters[-1].kill)
+        addresses = [f"127.0.0.1:{master.start().port}" for master in masters]
+        create = ["redis-cli", "--cluster", "create", *addresses, "--cluster-yes"]
+        subprocess.run(create, capture_output=True, check=True, timeout=120)
+        until(lambda: is_whole(masters), 60)
+        yield masters
+
+
+def handle_all(client):
+    for message in client.consume("orders", "billing", lease=2, wait=3):
+        with contextlib.suppress(aft.UnexpectedValue):
+            client.run(lambda txn, it=message: (txn.ack(it), txn.put(f"bill/{int(it.payload)}", b"")))
+
+
+def is_billed(client, number):
+    try:
+        return client.get(f"bill/{number}") is not None
+    except aft.TransactionAborted as error:
+        # The commit is there, and has lost this value. That is no silent loss.
+        return error.reason == "collected"
+
+
+def test_a_message_whose_transaction_is_lost_comes_again(masters, start):
+    daemon = start("--storage", "redis", "--redis-url", masters[0].url, "--redis-isolation")
+    with aft.Client(daemon.ipc) as client:
+        client.declare_group("orders", "billing", shared=True)
+        client.run(lambda txn: [txn.emit("orders", b"%d" % number) for number in range(COUNT)])
+        assert masters[1].cli("SAVE") == "OK"
+        handle_all(client)
+        masters[1].kill()
+        masters[1].start()
+        until(lambda: is_whole(masters), 60)
+
+        def has_lost_some():
+            with contextlib.suppress(aft.RetryableError):
+                return client.groups("orders")[0].backlog
+
+        until(has_lost_some, 60)
+        handle_all(client)
+        assert [number for number in range(COUNT) if not is_billed(client, number)] == []
