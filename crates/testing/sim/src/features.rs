@@ -60,6 +60,7 @@ impl Flaw {
             | Self::IgnoresDelays
             | Self::IgnoresPauses
             | Self::IgnoresAcks
+            | Self::AcceptsOutdatedReceipts
             | Self::IgnoresCancels => Some(Feature::Queue),
             _ => None,
         }

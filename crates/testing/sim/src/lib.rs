@@ -308,6 +308,8 @@ pub enum Flaw {
     IgnoresAcks,
     /// Cancelled messages stay.
     IgnoresCancels,
+    /// An outdated receipt acknowledges its message.
+    AcceptsOutdatedReceipts,
     /// A request for fresh reads gets what its node knows.
     IgnoresFresh,
     /// The reads behind a failure are not confirmed.
