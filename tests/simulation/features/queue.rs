@@ -13,6 +13,7 @@ fn consumers_share_renew_fail_and_take_over_under_faults() {
         "queue: consumer: gets a message after its pause",
         "queue: consumer: renews",
         "queue: consumer: loses a message",
+        "queue: consumer: goes on after a refusal",
         "queue: consumer: takes a message over",
         "queue: consumer: acknowledges in a transaction",
         "queue: sender: cancels",
@@ -41,6 +42,11 @@ fn the_queue_outlasts_failovers() {
 #[test]
 fn a_message_that_is_dropped_after_a_failure_is_caught() {
     assert_flaw_is_caught(Flaw::ForgetsFailures, "each group gets each message");
+}
+
+#[test]
+fn a_message_that_an_outdated_receipt_acknowledges_is_caught() {
+    assert_flaw_is_caught(Flaw::AcceptsOutdatedReceipts, "a refused receipt acknowledges nothing");
 }
 
 #[test]

@@ -78,6 +78,10 @@ pub(crate) struct Delivery {
     pub(crate) handled: Fate,
     /// The commit of a transaction with an `Ack`.
     pub(crate) acked: Fate,
+    /// Whether its `Ack` was refused as `message_lost`. The work has not taken effect, even if the consumer then reports it as handled.
+    pub(crate) is_refused: bool,
+    /// Whether the refusal has said that the consumer itself had acknowledged the message.
+    pub(crate) is_called_acknowledged: bool,
     /// It counts as confirmed only within the lease.
     pub(crate) failed: Fate,
 }
@@ -113,12 +117,5 @@ impl Group {
 
     pub(crate) fn deliveries_of(&self, message: usize) -> impl Iterator<Item = &Delivery> {
         self.deliveries.iter().filter(move |delivery| delivery.message == Some(message))
-    }
-}
-
-impl Delivery {
-    /// When the consumer first said that the message is done.
-    pub(crate) fn done(&self) -> Option<Duration> {
-        self.acked.asked().or(self.handled.asked())
     }
 }

@@ -29,6 +29,8 @@ pub(super) struct Worker {
     site: usize,
     number: usize,
     lease: Duration,
+    /// The `held_max` of a pool, which reports no message that a transaction has acknowledged. Otherwise 0.
+    held_max: u32,
     /// The messages for which no report is confirmed.
     held: Vec<Held>,
 }
@@ -47,6 +49,8 @@ enum Report {
     Handled,
     Failed,
     Returned,
+    /// A transaction of a pool has acknowledged it. The request names it as held, until the sidecar says that it has ended.
+    Committed,
 }
 
 /// Consumes, and replaces the consumer whenever it has closed or died.
@@ -76,7 +80,8 @@ impl Worker {
             record.queue.consumers
         });
         let lease = Duration::from_millis(line.rng().u64(400..3_000));
-        Self { line: line.clone(), group, site, number, lease, held: Vec::new() }
+        let held_max = if line.chance(25) { 2 } else { 0 };
+        Self { line: line.clone(), group, site, number, lease, held_max, held: Vec::new() }
     }
 
     /// Handles all messages that are left, on one node.
@@ -111,7 +116,7 @@ impl Worker {
 
     /// A request that reports on all messages, and takes none.
     fn step(&self) -> Consume {
-        let receipts = |report: Report| {
+        let receipts = |report: Report| -> Vec<String> {
             let held = self.held.iter().filter(|held| held.report == report);
             held.map(|held| held.receipt.clone()).collect()
         };
@@ -123,7 +128,8 @@ impl Worker {
             handled: receipts(Report::Handled),
             failed: receipts(Report::Failed),
             returned: receipts(Report::Returned),
-            holding: receipts(Report::Holding),
+            holding: [receipts(Report::Holding), receipts(Report::Committed)].concat(),
+            held_max: self.held_max,
             ..Consume::default()
         }
     }
@@ -162,8 +168,11 @@ impl Worker {
                 )
             });
         }
-        self.held
-            .retain(|held| held.report == Report::Holding && !result.lost.contains(&held.receipt));
+        self.held.retain(|held| {
+            let has_ended =
+                result.lost.contains(&held.receipt) || result.ended.contains(&held.receipt);
+            matches!(held.report, Report::Holding | Report::Committed) && !has_ended
+        });
         self.note_messages(result, span);
         true
     }
@@ -182,6 +191,8 @@ impl Worker {
                 is_lost: false,
                 handled: Fate::Unasked,
                 acked: Fate::Unasked,
+                is_refused: false,
+                is_called_acknowledged: false,
                 failed: Fate::Unasked,
             };
             let place = self.in_record(|group| {
@@ -208,7 +219,12 @@ impl Worker {
                     line.pause(lease_ms / 3..lease_ms / 2).await;
                     self.ask(self.step()).await;
                 }
-                15..25 => line.pause(lease_ms..lease_ms + 1_500).await,
+                15..25 => {
+                    line.pause(lease_ms..lease_ms + 1_500).await;
+                    if dice < 20 && self.in_record(|group| group.has_guards) {
+                        self.ack(next).await;
+                    }
+                }
                 25..40 => self.report(next, Report::Failed),
                 40..45 => self.report(next, Report::Returned),
                 _ => {
@@ -232,7 +248,7 @@ impl Worker {
             match report {
                 Report::Handled => delivery.handled = Fate::Asked(now),
                 Report::Failed => delivery.failed = Fate::Asked(now),
-                Report::Holding | Report::Returned => {}
+                Report::Holding | Report::Returned | Report::Committed => {}
             }
             delivery.held_until = delivery.held_until.min(now);
         });
@@ -244,13 +260,15 @@ impl Worker {
         let Consume { topic, group, .. } = self.step();
         let key = format!("effect/{group}/{place}");
         let ack = Step::Ack(Ack { topic, group, receipt: self.held[index].receipt.clone() });
+        // Without an id, the copy of a request could commit, and the request itself be refused.
+        let once = Some(v1::Once { id: key.clone(), ..v1::Once::default() });
         let put = Step::Put(v1::Put { changes: vec![v1::Change { key, ..Default::default() }] });
         let site = line.here_or_elsewhere(self.site);
         let mut request =
-            TransactRequest { begin: Some(Begin::default()), ..with_steps([ack, put]) };
+            TransactRequest { begin: Some(Begin::default()), once, ..with_steps([ack, put]) };
         if line.chance(40) {
             let begun = line.ask(site, request).await;
-            let Some(running) = begun.success() else { return self.report(index, Report::Failed) };
+            let Some(running) = begun.success() else { return self.note_refusal(index, &begun) };
             line.pause(0..u64::from(millis(self.lease)) * 2).await;
             request = TransactRequest { attempt: running.attempt.clone(), ..with_steps([]) };
         }
@@ -261,12 +279,26 @@ impl Worker {
             delivery.held_until = delivery.held_until.min(now);
         });
         request.end = Some(End::Commit(Commit::default()));
-        if line.ask(site, request).await.state() != State::Committed {
-            return self.report(index, Report::Failed);
+        let exchange = line.ask(site, request).await;
+        if exchange.state() != State::Committed {
+            return self.note_refusal(index, &exchange);
         }
         let now = line.now();
         self.in_record(|group| group.deliveries[place].acked.confirm(now));
-        self.report(index, Report::Handled);
+        self.report(index, if self.held_max == 0 { Report::Handled } else { Report::Committed });
+    }
+
+    /// After `message_lost`, a loop goes on, and so reports the message as handled. Any other error leaves the loop.
+    fn note_refusal(&mut self, index: usize, exchange: &Exchange) {
+        let failure = exchange.response().and_then(|response| response.error.as_ref());
+        let reason = failure.map(|failure| failure.reason.as_str());
+        let is_lost = reason == Some("message_lost");
+        self.in_record(|group| {
+            let delivery = &mut group.deliveries[self.held[index].place];
+            delivery.is_refused = is_lost;
+            delivery.is_called_acknowledged = reason == Some("message_acknowledged");
+        });
+        self.report(index, if is_lost { Report::Handled } else { Report::Failed });
     }
 }
 
@@ -289,6 +321,6 @@ fn note_answer(
         }
         Report::Handled => delivery.handled.confirm(span.until),
         Report::Failed if is_in_time => delivery.failed.confirm(span.until),
-        Report::Holding | Report::Failed | Report::Returned => {}
+        Report::Holding | Report::Failed | Report::Returned | Report::Committed => {}
     }
 }

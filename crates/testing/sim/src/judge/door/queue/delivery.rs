@@ -27,10 +27,23 @@ impl Judge<'_> {
         for (number, message) in self.record.queue.messages.iter().enumerate() {
             let is_committed = message.emit.confirmed().is_some_and(|emit| self.is_stored(emit));
             let is_due = message.cancel.asked().is_none() && message.due < Some(FAR);
-            let is_done = group.deliveries_of(number).any(|delivery| delivery.done().is_some());
+            let is_done = group.deliveries_of(number).any(|one| self.done(one).is_some());
             if is_committed && is_due && !is_done {
                 let what = format!("message {number} is not handled: {message:?}");
-                self.broken_in(group, "each group gets each message", what);
+                let promise = match group.deliveries_of(number).any(|one| one.is_refused) {
+                    true => "a refused receipt acknowledges nothing",
+                    false => "each group gets each message",
+                };
+                self.broken_in(group, promise, what);
+            }
+        }
+    }
+
+    /// No consumer of the run sends an `Ack` after its own report.
+    pub(super) fn refusals_name_their_cause(&mut self, group: &Group) {
+        for delivery in group.deliveries.iter().filter(|one| one.is_called_acknowledged) {
+            if !self.may_be_undone(delivery) {
+                self.broken_in(group, "a lost message is called lost", format!("{delivery:?}"));
             }
         }
     }

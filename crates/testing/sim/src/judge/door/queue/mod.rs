@@ -3,6 +3,8 @@
 mod delivery;
 mod timing;
 
+use std::time::Duration;
+
 use super::Judge;
 use crate::Counts;
 use crate::door::queue::record::{Delivery, Group, Message, Span};
@@ -20,6 +22,7 @@ impl<'a> Judge<'a> {
             if group.has_guards {
                 self.nothing_comes_back(group);
                 self.effects_are_once(group);
+                self.refusals_name_their_cause(group);
             }
             if self.circumstances.has_exact_clocks {
                 self.timing(group);
@@ -30,6 +33,19 @@ impl<'a> Judge<'a> {
     /// Whether no failover can have lost what has happened in this time.
     fn is_stored(&self, span: Span) -> bool {
         !self.may_be_lost(span.from, span.until)
+    }
+
+    /// Whether a failover may have lost the delivery or its end, before the consumer's last word on it.
+    fn may_be_undone(&self, delivery: &Delivery) -> bool {
+        let last_word = delivery.handled.confirmed().or(delivery.failed.confirmed());
+        self.may_be_lost(delivery.got.from, last_word.map_or(Duration::MAX / 2, |span| span.until))
+    }
+
+    /// When the consumer first said that the message is done. After a refusal, that counts only if a failover has made its
+    /// receipt the present one again.
+    fn done(&self, delivery: &Delivery) -> Option<Duration> {
+        let said = delivery.acked.asked().or(delivery.handled.asked());
+        said.filter(|_| !delivery.is_refused || self.may_be_undone(delivery))
     }
 
     fn message_of(&self, delivery: &Delivery) -> Option<&'a Message> {
@@ -67,6 +83,7 @@ pub(super) fn count(record: &Record, counts: &mut Counts) {
                 (!group.is_shared, "consumer: gets an ordered message"),
                 (message.is_some_and(|one| one.due.is_some()), "consumer: gets a delayed message"),
                 (delivery.is_renewed, "consumer: renews"),
+                (delivery.is_refused, "consumer: goes on after a refusal"),
                 (delivery.is_lost, "consumer: loses a message"),
                 (delivery.acked.confirmed().is_some(), "consumer: acknowledges in a transaction"),
             ]);

@@ -81,7 +81,7 @@ impl Judge<'_> {
             let is_out_of_the_way = |one: &Delivery| {
                 let is_in_batch =
                     (one.consumer, one.got.from) == (delivery.consumer, delivery.got.from);
-                is_in_batch || one.done().is_some_and(|done| done <= delivery.got.until)
+                is_in_batch || self.done(one).is_some_and(|done| done <= delivery.got.until)
             };
             if !before.any(is_out_of_the_way) {
                 let what = format!("{delivery:?} overtakes message {number}");
