@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Daily work", &["dev", "get", "put", "delete", "scan", "watch", "lock", "queue", "load"]),
     ("Serve", &["sidecar", "grpc", "child", "token", "manager", "lb", "keys"]),
-    ("Watch", &["health", "top", "explain", "txns", "log-level"]),
+    ("Watch", &["health", "top", "explain", "txns", "locks", "log-level"]),
     ("Look after a store", &["backup", "check", "export", "import", "inspect", "gc"]),
     ("Test and measure", &["cluster", "anna-server", "sim", "bench"]),
     ("Set up a shell", &["completions", "man"]),

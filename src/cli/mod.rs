@@ -21,6 +21,7 @@ mod inspect;
 mod keys;
 mod load;
 mod lock;
+mod locks;
 mod log_level;
 mod manager;
 mod manual;
@@ -90,6 +91,7 @@ enum Command {
     Scan(keys::ScanArgs),
     Watch(watch::WatchArgs),
     Lock(lock::LockArgs),
+    Locks(locks::LocksArgs),
     Queue(queue::QueueArgs),
     Load(load::LoadArgs),
     Health(Box<health::HealthArgs>),
@@ -171,6 +173,7 @@ pub fn run() -> ExitCode {
         Command::Scan(args) => keys::scan(&args),
         Command::Watch(args) => watch::run(&args),
         Command::Lock(args) => lock::run(&args),
+        Command::Locks(args) => locks::run(&args),
         Command::Queue(args) => queue::run(&args),
         Command::Load(args) => load::run(&args),
         Command::Health(args) => health::run(&args, &parsed),
