@@ -1,9 +1,16 @@
 //! `aft lock`: runs a command under a lock.
+//!
+//! This process holds the lock. A second one, the `guard`, stops the command's `family` if this one dies, stalls or loses the lock.
+
+mod family;
+mod guard;
 
 use std::ffi::OsString;
+use std::future::poll_fn;
 use std::io::{self, IsTerminal};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitCode, ExitStatus};
+use std::task::Poll;
 use std::time::Duration;
 
 use aft_client::{Error, ErrorCode, Lock, LockOptions};
@@ -14,6 +21,7 @@ use tokio::time::timeout;
 
 use super::connect::Common;
 use super::output;
+use guard::{Guard, Order};
 
 const NOT_TAKEN: u8 = 75;
 const LOST: u8 = 76;
@@ -21,7 +29,10 @@ const LOST: u8 = 76;
 /// Run a command under a lock.
 ///
 /// Waits for the lock, runs the command, and releases the lock. The command gets AFT_LOCK_NAME, and the fencing token in
-/// AFT_LOCK_TOKEN. SIGTERM, SIGINT and SIGHUP are passed on to it. If the lock is lost, it gets SIGTERM, and later SIGKILL.
+/// AFT_LOCK_TOKEN. SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2 are passed on to it.
+///
+/// The command and its children get SIGTERM, and later SIGKILL, if the lock is lost, or if this process is killed or cannot renew
+/// the lease. So do the children that the command leaves behind, before the lock is released.
 ///
 /// The exit status is that of the command, 75 if the wait has ended without the lock, or 76 if the lock was lost.
 #[derive(Args)]
@@ -37,14 +48,20 @@ pub struct LockArgs {
     /// Longest wait for the lock, such as 0s or 5m [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
-    /// Time between SIGTERM and SIGKILL after the lock is lost
+    /// Time between SIGTERM and SIGKILL. The end of the lease cuts it short
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
     kill_after: Duration,
+    /// Be the guard of the command whose processes have this mark
+    #[arg(long, hide = true, value_name = "MARK")]
+    guard: Option<String>,
     #[command(flatten)]
     common: Common,
 }
 
 pub fn run(args: &LockArgs) -> ExitCode {
+    if let Some(mark) = &args.guard {
+        return guard::run(mark, args).unwrap_or_else(|error| super::fail(&error, 1));
+    }
     args.common.run(async |client| {
         args.common.outlasting(|| client.limits()).await?;
         let mut signals = Signals::listen().map_err(internal)?;
@@ -73,9 +90,11 @@ fn internal(error: io::Error) -> Error {
     Error::new(ErrorCode::Internal, format!("the command cannot be supervised: {error}"))
 }
 
-/// Runs the command until it ends, or until the lock is lost.
+/// Runs the command, until it and its children have ended.
 async fn supervise(args: &LockArgs, lock: &Lock, signals: &mut Signals) -> io::Result<ExitCode> {
-    let mut job = match Job::start(&args.command, lock) {
+    let mut exits = unix::signal(SignalKind::child())?;
+    let mut guard = Guard::start(args, lock)?;
+    let mut job = match Job::start(&args.command, lock, guard.mark()) {
         Ok(job) => job,
         Err(error) => {
             output::print_error(format_args!("cannot run {:?}: {error}", args.command[0]));
@@ -83,27 +102,43 @@ async fn supervise(args: &LockArgs, lock: &Lock, signals: &mut Signals) -> io::R
             return Ok(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 }.into());
         }
     };
-    loop {
+    guard.tell(Order::Watch(Pid::from_child(&job.child).as_raw_pid()));
+    let mut is_signalled = false;
+    let has_lapsed = loop {
+        if lock.is_lost() {
+            guard.tell(Order::StopAll);
+        } else if let Some(status) = job.child.try_wait()? {
+            let is_cut_short = is_signalled || status.signal().is_some();
+            guard.tell(if is_cut_short { Order::StopAll } else { Order::StopLeftovers });
+        }
+        // Without a guard, the command must not go on.
+        if let Some(has_lapsed) = guard.keep().inspect_err(|_| job.signal(Signal::KILL))? {
+            break has_lapsed;
+        }
         tokio::select! {
-            biased;
-            () = lock.lost() => break,
-            status = job.ended() => return status.map(exit_code),
-            // A terminal sends its interrupt to the command, too.
-            signal = signals.next() => if job.has_group || signal != Signal::INT {
-                job.signal(signal);
-            },
+            () = lock.lost(), if !lock.is_lost() => {}
+            _ = timeout(guard.renewed_each(), exits.recv()) => {}
+            signal = signals.next() => {
+                is_signalled = true;
+                job.pass_on(signal)?;
+            }
+        }
+    };
+    let is_lost = has_lapsed || lock.is_lost();
+    if is_lost {
+        let name = &args.name;
+        output::print_error(format_args!(
+            "LOCK_LOST: the lock {name:?} is lost; the command is stopped"
+        ));
+    }
+    // The guard cannot stop a command of another user.
+    loop {
+        match job.child.try_wait()? {
+            Some(_) if is_lost => return Ok(LOST.into()),
+            Some(status) => return Ok(exit_code(status)),
+            None => drop(exits.recv().await),
         }
     }
-    let name = &args.name;
-    output::print_error(format_args!("LOCK_LOST: the lock {name:?} is lost; stopping the command"));
-    job.signal(Signal::TERM);
-    let has_ended = timeout(args.kill_after, job.ended()).await.is_ok();
-    // The children of a command that has ended must not go on either.
-    if !has_ended || job.has_group {
-        job.signal(Signal::KILL);
-    }
-    job.ended().await?;
-    Ok(LOST.into())
 }
 
 fn exit_code(status: ExitStatus) -> ExitCode {
@@ -122,28 +157,27 @@ struct Job {
     child: Child,
     /// It leads a process group, so signals reach its children. Such a group could not read from a terminal.
     has_group: bool,
-    exits: unix::Signal,
 }
 
 impl Job {
-    fn start(words: &[OsString], lock: &Lock) -> io::Result<Self> {
-        let (exits, has_group) = (unix::signal(SignalKind::child())?, !io::stdin().is_terminal());
+    fn start(words: &[OsString], lock: &Lock, mark: &str) -> io::Result<Self> {
+        let has_group = !io::stdin().is_terminal();
         let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
+        command.args(&words[1..]).env(mark, "1");
         command.env("AFT_LOCK_NAME", lock.name()).env("AFT_LOCK_TOKEN", lock.token().to_string());
         if has_group {
             command.process_group(0);
         }
-        Ok(Self { child: command.spawn()?, has_group, exits })
+        Ok(Self { child: command.spawn()?, has_group })
     }
 
-    async fn ended(&mut self) -> io::Result<ExitStatus> {
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status);
-            }
-            self.exits.recv().await;
+    fn pass_on(&mut self, signal: Signal) -> io::Result<()> {
+        // A terminal sends these two to the command, too.
+        let has_it = !self.has_group && [Signal::INT, Signal::QUIT].contains(&signal);
+        if !has_it && self.child.try_wait()?.is_none() {
+            self.signal(signal);
         }
+        Ok(())
     }
 
     fn signal(&self, signal: Signal) {
@@ -153,22 +187,24 @@ impl Job {
     }
 }
 
-/// The signals that ask this process to end.
-struct Signals([unix::Signal; 3]);
+/// The signals that would end this process, and that users send.
+struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     fn listen() -> io::Result<Self> {
-        let kinds = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()];
-        let [terminate, interrupt, hangup] = kinds.map(unix::signal);
-        Ok(Self([terminate?, interrupt?, hangup?]))
+        let all =
+            [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+        let listen = |one: Signal| Ok((one, unix::signal(SignalKind::from_raw(one.as_raw()))?));
+        all.into_iter().map(listen).collect::<io::Result<_>>().map(Self)
     }
 
     async fn next(&mut self) -> Signal {
-        let [terminate, interrupt, hangup] = &mut self.0;
-        tokio::select! {
-            _ = terminate.recv() => Signal::TERM,
-            _ = interrupt.recv() => Signal::INT,
-            _ = hangup.recv() => Signal::HUP,
-        }
+        poll_fn(|context| {
+            let mut all = self.0.iter_mut();
+            let sent =
+                all.find_map(|(signal, it)| it.poll_recv(context).is_ready().then_some(*signal));
+            sent.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 }

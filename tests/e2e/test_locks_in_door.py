@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import signal
 import subprocess
 import sys
@@ -22,6 +24,24 @@ signal.signal(signal.SIGTERM, signal.SIG_IGN if sys.argv[1:] else lambda *_: os.
 print(os.environ["AFT_LOCK_TOKEN"], flush=True)
 time.sleep(100)
 """
+#: Holds a file lock, as do its children: one in another process group, and an orphan in another session.
+FAMILY = """
+import fcntl, os, signal, sys, time
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+signal.signal(signal.SIGQUIT, lambda *_: os._exit(3))
+fcntl.flock(os.open(sys.argv[1], os.O_CREAT), fcntl.LOCK_EX)
+if not os.fork():
+    os.setpgid(0, 0)
+elif sys.argv[2] == "ends":
+    sys.exit()
+elif not os.fork():
+    os.setsid()
+    os.fork() and os._exit(0)
+    print(flush=True)
+time.sleep(100)
+"""
+#: Fails if a process has the file lock.
+ALONE = "import fcntl, sys; fcntl.flock(open(sys.argv[1]), fcntl.LOCK_EX | fcntl.LOCK_NB)"
 
 
 def acquire(holder, **fields):
@@ -150,3 +170,39 @@ def test_a_paused_leader_is_replaced_and_its_command_is_stopped(lock, lead, igno
     paused.communicate(timeout=30)
     assert paused.returncode == 76
     assert run(*lock, "--wait", "0s", "--", "true").returncode == 75
+
+
+@pytest.mark.parametrize("name", ["SIGKILL", "SIGSTOP", "SIGQUIT", "SIGUSR1", "SIGALRM"])
+def test_no_process_of_a_command_runs_beside_the_next_holder(lock, tmp_path, name):
+    file, options = str(tmp_path / "alive"), ("--ttl", "3s", "--kill-after", "200ms")
+    command = [BINARY, *lock, *options, "--", sys.executable, "-c", FAMILY, file, "stays"]
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, start_new_session=True, **pipes) as holder:
+        try:
+            holder.stdout.readline()
+            os.killpg(holder.pid, getattr(signal, name))
+            assert run(*lock, "--", sys.executable, "-c", ALONE, file).returncode == 0
+        finally:
+            holder.kill()
+
+
+def test_the_lock_outlasts_the_children_that_a_command_leaves_behind(lock, tmp_path):
+    file = str(tmp_path / "alive")
+    assert (
+        run(*lock, "--kill-after", "200ms", "--", sys.executable, "-c", FAMILY, file, "ends").returncode
+        == 0
+    )
+    assert run(*lock, "--wait", "0s", "--", sys.executable, "-c", ALONE, file).returncode == 0
+
+
+def test_an_operator_sees_a_lock_and_releases_it_by_force(lock, lead):
+    def locks(*words):
+        return run("locks", *words, *lock[1:3])
+
+    leader, token = lead("--ttl", "6s")
+    assert locks().stdout.split()[4:6] == ["leader", str(token)]
+    assert json.loads(locks("list", "leader", "--json").stdout)["token"] == str(token)
+    assert locks("release", "leader", "--token", "1").returncode == 3
+    assert locks("release", "leader").returncode == 0
+    assert leader.wait(30) == 76
+    assert (locks().stdout, locks("release", "leader").returncode) == ("no lock is in use\n", 3)
