@@ -18,6 +18,7 @@ from aft._version import VERSION as _VERSION
 TYPE_CHECKING = False
 
 if TYPE_CHECKING:
+    from aft._flows.locks import LockStatus
     from aft._flows.messages import GroupStatus, Message
     from aft._functions.decorating import transactional
     from aft._functions.defaults import use
@@ -77,6 +78,7 @@ __all__ = [
     "Lock",
     "LockHeld",
     "LockLost",
+    "LockStatus",
     "Map",
     "Message",
     "Nested",
@@ -108,6 +110,7 @@ __all__ = [
 ]
 
 _HOMES = {
+    "_flows.locks": ("LockStatus",),
     "_flows.messages": ("GroupStatus", "Message"),
     "_functions.decorating": ("transactional",),
     "_functions.defaults": ("use",),

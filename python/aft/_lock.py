@@ -12,6 +12,7 @@ from aft._flows.settings import Settings
 from aft._flows.waiting import Line, Wait, check_is_open, checked_seconds
 from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Flow
+from aft._transport.background import Waits
 from aft._transport.driver import Driver
 from aft.errors import InvalidRequest, Unsupported, quoted
 
@@ -57,27 +58,28 @@ class Lock:
         return self._holder
 
     def __enter__(self) -> Lock:
-        check_is_open(self._driver.waits)
+        waits = self._driver.waits.for_job()
+        check_is_open(waits)
         if not self._is_open.acquire(False):
             raise InvalidRequest("this lock is in use: call `lock` once for each `with` block")
         holder = Holder(self._settings, self._name, self._ttl_s)
         try:
-            self._take(holder)
+            self._take(holder, waits)
             holder.keep(self._driver.transport)
         except BaseException as error:
             self._is_open.release()
             if not isinstance(error, (GeneratorExit, Unsupported)):
-                self._end(holder.give_up(error))
+                self._end(holder, holder.give_up(error))
             raise
         self._holder = holder
         return self
 
-    def _take(self, holder: Holder) -> None:
+    def _take(self, holder: Holder, waits: Waits) -> None:
         driver, wait = self._driver, Wait(self._settings, self._wait_s)
         if driver.drive(holder.take_if_free(driver.transport, wait)):
             return
         with driver.apart(may_share=True) as own:
-            line = Line(self._settings, own.transport, driver.waits, holder.what)
+            line = Line(self._settings, own.transport, waits, holder.what)
             own.drive(holder.wait_for_turn(line, wait))
 
     def __exit__(
@@ -87,14 +89,19 @@ class Lock:
         trace: TracebackType | None,
     ) -> None:
         try:
-            self._end(self._taken().release())
+            self._end(self._taken(), self._taken().release())
         finally:
             self._is_open.release()
 
-    def _end(self, release: Flow[None]) -> None:
+    def _end(self, holder: Holder, release: Flow[None]) -> None:
         """Tell the sidecar, also if the client was closed meanwhile."""
-        if not self._driver.waits.is_closed:
-            self._driver.drive(release)
-            return
-        with self._driver.apart() as own:
-            own.drive(release)
+        try:
+            if not self._driver.waits.is_closed:
+                self._driver.drive(release)
+                return
+            with self._driver.apart() as own:
+                own.drive(release)
+        except BaseException as error:
+            if not isinstance(error, Exception):
+                holder.release_in_thread(self._driver.transport)
+            raise

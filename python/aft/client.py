@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -13,12 +14,15 @@ from typing import Any, Literal, TypeVar, overload
 from aft import _telemetry
 from aft._flows import autocommit, nesting
 from aft._flows.consumers import Loop
+from aft._flows.locks import LockStatus, lock_status
 from aft._flows.messages import (
     GroupStatus,
     Message,
     Peeker,
+    acknowledge,
     declaration,
     declare,
+    fail,
     groups,
     redrive,
     remove_group,
@@ -458,6 +462,9 @@ class Client(Runner[V]):
         poll: float | None = None,
         wait: float | None = None,
         lease: float | None = None,
+        auto_ack: bool = True,
+        held: int | None = None,
+        job_timeout: float | None = None,
     ) -> Generator[Message, None, None]:
         """Iterate over the messages that committed transactions have emitted to a topic.
 
@@ -467,7 +474,12 @@ class Client(Runner[V]):
 
         One consumer of a group is active and gets the messages in order, unless the group is shared. A
         thread renews the consumer's lease while the loop's body runs. The message of a dead consumer
-        comes again after at most ``lease`` seconds; the default is 30.
+        comes again after at most ``lease`` seconds; the default is 30. With ``job_timeout``, so does a
+        message that has not ended this number of seconds after its delivery.
+
+        With ``auto_ack=False``, the loop acknowledges nothing: `ack`, `fail` or `Transaction.ack`
+        ends each message. The loop holds up to ``held`` messages, by default 100, and then waits for
+        room. It renews them beyond its own end. After ``break``, they stay for one more lease.
 
         Each group receives all messages that commit while it exists. Without `declare_group`, a group
         exists from its first request until 7 days after its last one.
@@ -479,7 +491,7 @@ class Client(Runner[V]):
         With ``poll``, the wait has no end by default. The loop then asks a sidecar that cannot wait
         after this number of seconds.
         """
-        return self._consume(Loop(topic, group, poll, wait, lease))
+        return self._consume(Loop(topic, group, poll, wait, lease, auto_ack, held, job_timeout))
 
     def _consume(self, loop: Loop) -> Generator[Message, None, None]:
         driver, settings = self._driver, self._settings
@@ -487,13 +499,31 @@ class Client(Runner[V]):
         kind = driver.drive(loop.prepare(settings, driver.transport, driver.waits, driver.has_tasks))
         if kind is None:
             return
-        with driver.apart() as own:
+        with contextlib.ExitStack() as last, driver.apart() as own:
             consumer = kind(loop, Line(settings, own.transport, driver.waits, loop.what))
+            last.callback(consumer.free_client)
             try:
                 while (message := own.drive(consumer.take())) is not None:
                     yield message
             finally:
                 own.drive(consumer.leave())
+
+    def ack(self, message: Message) -> None:
+        """Acknowledge a message at once, without a transaction.
+
+        Raises ``UnexpectedValue`` with the reason ``message_lost`` if the group gets the message again.
+        """
+        driver = self._driver
+        driver.drive(acknowledge(self._settings, driver.transport, driver.waits, message))
+
+    def fail(self, message: Message, *, delay: float | timedelta | None = None) -> None:
+        """Give a message back as failed, in any loop. The loop goes on.
+
+        The message comes again after ``delay`` seconds, at most a day, or else after the pause of its
+        group. After its last delivery, it becomes a dead letter.
+        """
+        driver = self._driver
+        driver.drive(fail(self._settings, driver.transport, driver.waits, message, delay))
 
     def declare_group(
         self,
@@ -544,6 +574,10 @@ class Client(Runner[V]):
         """
         return Lock(self._driver, self._settings, name, ttl, wait)
 
+    def lock_status(self, name: str) -> LockStatus:
+        """Give the token, the lease and the number of waiters of a lock, and change nothing."""
+        return self._driver.drive(lock_status(self._settings, self._driver.transport, name))
+
     def info(self) -> SidecarInfo:
         """Ask the sidecar for its version, and for what it and its store can do."""
         return self._driver.drive(autocommit.info(self._settings))
@@ -555,7 +589,11 @@ class Client(Runner[V]):
         return dag.function(body, client=self)
 
     def close(self) -> None:
-        """End the client's waits, close the sockets, and remove their files."""
+        """End the client's waits, close the sockets, and remove their files.
+
+        Each loop of `consume` ends. The client keeps working for the jobs that such a loop has begun,
+        and closes after the last one. The call does not wait for that.
+        """
         self._driver.close()
 
     def __enter__(self) -> Client[V]:
@@ -567,6 +605,7 @@ class Client(Runner[V]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._driver.waits.end_uses_here()
         self.close()
 
 

@@ -9,6 +9,7 @@ import os
 import sys
 import time
 import weakref
+from collections.abc import Iterable
 
 from aft import _telemetry
 from aft._flows import retries
@@ -26,10 +27,10 @@ from aft._flows.waiting import (
 from aft._process import PerProcess, pid
 from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Flow, Poll, Request
-from aft._transport.background import Stop, Waits
+from aft._transport.background import Stop, Use, Waits
 from aft._transport.driver import Driver, Transport
 from aft._wire import v1_pb2 as v1
-from aft.errors import AftError, InvalidRequest, quoted
+from aft.errors import AftError, InvalidRequest, WrongType, quoted
 
 POLL_S = 0.25
 """How often a consumer that waits asks a sidecar that cannot wait, in seconds."""
@@ -37,13 +38,21 @@ POLL_S = 0.25
 LEASE_S = 30.0
 LEASE_BOUNDS_S = (0.1, 43_200)
 
+JOB_TIMEOUT_BOUNDS_S = (0.001, 30 * 86_400)
+
+HELD = 100
+HELD_MAX = 1000
+
+ENDED_PAUSE_S = 1.0
+"""The longest pause between two renewals after a loop's end. They tell when its last job is done."""
+
 BUSY_PAUSE_S = Poll(0.001)
 """Pause between two looks whether another thread or task has had its reply."""
 
 _leaving: PerProcess[list[tuple[str, str]]] = PerProcess(list)
 """The topics and groups of the loops that are giving their messages back."""
 
-_on_network: weakref.WeakSet[Consumer] = weakref.WeakSet()
+_unbound: weakref.WeakSet[Consumer] = weakref.WeakSet()
 """The consumers whose leases do not end with their connections."""
 
 
@@ -51,7 +60,15 @@ class Loop:
     """The checked arguments of `consume`."""
 
     def __init__(
-        self, topic: str, group: str, poll: float | None, wait: float | None, lease: float | None
+        self,
+        topic: str,
+        group: str,
+        poll: float | None,
+        wait: float | None,
+        lease: float | None,
+        auto_ack: bool,
+        held: int | None,
+        job_timeout: float | None,
     ) -> None:
         self.topic = checked_name(topic, "topic")
         self.group = checked_name(group, "group")
@@ -64,6 +81,12 @@ class Loop:
         # Released programs may say `wait=True` for a second.
         self.wait_s = checked_seconds(int(wait) if isinstance(wait, bool) else wait, "wait", 0)
         self.lease_s = None if lease is None else checked_seconds(lease, "lease", *LEASE_BOUNDS_S)
+        #: 0 for a loop that acknowledges.
+        self.held_max = _checked_held(auto_ack, held)
+        self.job_timeout_ms = 0
+        if job_timeout is not None:
+            seconds = checked_seconds(job_timeout, "job_timeout", *JOB_TIMEOUT_BOUNDS_S)
+            self.job_timeout_ms = math.ceil(seconds * 1000)
         self.what = f"the consumer of {quoted(topic)} in the group {quoted(group)}"
 
     def new_wait(self, settings: Settings) -> Wait:
@@ -90,9 +113,26 @@ class Loop:
                 yield from learn_features(settings, transport, waits, self.new_wait(settings), self.what)
             except Closed:
                 return None
+        if self.held_max or self.job_timeout_ms:
+            yield from retries.require(settings, transport, "workers")
+            return Pool if self.held_max else Consumer
         if self.lease_s is not None:
             yield from retries.require(settings, transport, "queue")
         return Consumer if "queue" in transport.features else Receiver
+
+
+def _checked_held(auto_ack: bool, held: int | None) -> int:
+    if not isinstance(auto_ack, bool):
+        raise WrongType(f"auto_ack must be True or False, not {quoted(auto_ack)}")
+    if held is None:
+        return 0 if auto_ack else HELD
+    if isinstance(held, bool) or not isinstance(held, int):
+        raise WrongType(f"held must be an int, not {quoted(held)}")
+    if auto_ack:
+        raise InvalidRequest("held needs auto_ack=False: a loop that acknowledges holds one message")
+    if not 1 <= held <= HELD_MAX:
+        raise InvalidRequest(f"held is {held}, and must be from 1 to {HELD_MAX}")
+    return held
 
 
 class Consumer:
@@ -108,9 +148,13 @@ class Consumer:
         self._held = ""
         #: The receipts of the handled messages that the sidecar has not confirmed.
         self._handled: list[str] = []
+        self._use = Use(self)
+        line.waits.uses[self._use] = None
         self._begin_in_this_process()
-        if not (line.transport.is_local or line.transport.is_in_memory):
-            _on_network.add(self)
+        # Only the socket `call` stays open for as long as the loop runs. A pool's jobs outlive the loop.
+        self._is_bound = line.transport.is_local and not loop.held_max
+        if not (self._is_bound or line.transport.is_in_memory):
+            _unbound.add(self)
 
     def _begin_in_this_process(self) -> None:
         self._pid = pid()
@@ -119,51 +163,72 @@ class Consumer:
         self._is_renewing = False
 
     def _step(self) -> v1.Step:
-        loop, lease_ms = self._loop, math.ceil(self._lease_s * 1000)
-        return v1.Step(
-            consume=v1.Consume(
-                topic=loop.topic, group=loop.group, consumer=self._name, lease_ms=lease_ms
-            )
-        )
+        loop = self._loop
+        consume = v1.Consume(topic=loop.topic, group=loop.group, consumer=self._name)
+        consume.lease_ms = math.ceil(self._lease_s * 1000)
+        consume.held_max, consume.job_timeout_ms = loop.held_max, loop.job_timeout_ms
+        return v1.Step(consume=consume)
+
+    def _holding(self) -> list[str]:
+        return [held] if (held := self._held) else []
+
+    def _hold(self, receipt: str) -> None:
+        self._held = receipt
+
+    def _end_body(self) -> None:
+        if self._held:
+            self._handled, self._held = [self._held], ""
+
+    def _note_ended(self, receipts: Iterable[str]) -> None:
+        """Do nothing: the sidecar names ended deliveries only to a pool."""
+
+    def forget(self, receipt: str, is_confirmed: bool) -> None:
+        """Do not acknowledge a message that the program ends itself, even if its request fails."""
+        if self._held == receipt:
+            self._held = ""
 
     def take(self) -> Flow[Message | None]:
         """Acknowledge the last message, and give the next one. ``None`` ends the loop."""
         loop, line = self._loop, self._line
         if self._pid != pid():
             self._begin_in_this_process()
-        if self._held:
-            self._handled, self._held = [self._held], ""
+        self._use.note_worker()
+        self._end_body()
         wait, step = loop.new_wait(line.settings), self._step()
-        # Only the socket `call` stays open for as long as the loop runs.
-        step.consume.limit, step.consume.ends_with_connection = 1, line.transport.is_local
+        step.consume.limit, step.consume.ends_with_connection = 1, self._is_bound
         while True:
-            step.consume.handled[:] = self._handled
+            step.consume.handled[:], step.consume.holding[:] = self._handled, self._holding()
             try:
                 result = yield from line.ask(step, wait)
             except Closed:
                 return None
             self._handled = []
-            if result.lost:
+            self._note_ended(result.ended)
+            if result.lost and not loop.held_max:
                 _telemetry.logger().warning("%s has lost a message, which comes again", loop.what)
             if result.messages:
-                self._held = result.messages[0].receipt
+                self._hold(result.messages[0].receipt)
                 self._stop = self._stop or self._renewing.repeat(self._renew, self._lease_s / 3)
                 return message_of(loop.topic, loop.group, result.messages[0])
-            if not result.is_pending:
+            if result.is_held_up and not loop.wait_s:
+                yield from line.idle(Wait(line.settings, math.inf))
+            elif not result.is_pending:
                 if not wait.left_s:
                     return None
                 yield from line.idle(wait)
 
-    def _renew(self) -> Flow[float | None]:
-        if self._line.waits.is_closed:
+    def _renew(self, closes: bool = False) -> Flow[float | None]:
+        if self._use not in self._line.waits.uses:
             # Otherwise a loop that never goes on would hold its message until the process ends.
             return None
         settings, step = self._line.settings, self._step()
         self._is_renewing = True
         try:
-            if held := self._held:
-                step.consume.holding.append(held)
-                yield from retries.ask(Request(steps=[step]), min(settings.deadline_s, self._lease_s))
+            if holding := self._holding():
+                step.consume.holding[:], step.consume.closes = holding, closes
+                within_s = min(settings.deadline_s, self._lease_s)
+                reply = yield from retries.ask(Request(steps=[step]), within_s)
+                self._note_ended(reply.results[0].ended)
         except AftError as error:
             _telemetry.logger().info("%s cannot renew its lease: %s", self._loop.what, error.message)
             if is_passing(error):
@@ -177,9 +242,13 @@ class Consumer:
         # A forked process drops its copy of the loop, and the parent goes on.
         if self._pid != pid() or sys.is_finalizing():
             return
-        step, names = self._step(), (self._loop.topic, self._loop.group)
-        step.consume.closes, step.consume.handled[:] = True, self._handled
-        step.consume.failed[:], self._held = filter(None, [self._held]), ""
+        step = self._step()
+        step.consume.handled[:] = self._handled
+        step.consume.failed[:], self._held = self._holding(), ""
+        yield from self._close(step)
+
+    def _close(self, step: v1.Step) -> Flow[None]:
+        step.consume.closes, names = True, (self._loop.topic, self._loop.group)
         if self._stop is not None:
             self._stop()
         _leaving.get().append(names)
@@ -188,12 +257,21 @@ class Consumer:
             until = time.monotonic() + LAST_WORD_S
             while self._is_renewing and time.monotonic() < until:
                 yield BUSY_PAUSE_S
-            yield from self._line.say_last(step)
+            if reply := (yield from self._line.say_last(step)):
+                self._note_ended(reply.results[0].ended)
         except AftError as error:
             _telemetry.logger().info("%s ends with its lease: %s", self._loop.what, error.message)
         finally:
             _leaving.get().remove(names)
-            self._renewing.close()
+
+    def free_client(self) -> None:
+        """Let a closed client end, unless jobs still run. The loop's own connections are closed."""
+        if self._use.kept is None and self._pid == pid() and not sys.is_finalizing():
+            self._finish()
+
+    def _finish(self) -> None:
+        self._renewing.close()
+        self._line.waits.end_use(self._use)
 
     def leave_at_exit(self) -> None:
         """Give back the message of a loop that is still open, so that it does not wait for the lease."""
@@ -201,9 +279,80 @@ class Consumer:
             Driver(self._line.transport).drive(self.leave())
 
 
+class Pool(Consumer):
+    """Acknowledges nothing, and renews its messages until the sidecar says that each has ended."""
+
+    def _begin_in_this_process(self) -> None:
+        super()._begin_in_this_process()
+        self._receipts: dict[str, None] = {}
+        #: Whether the loop itself has ended, and the program has not left it.
+        self._has_ended = False
+
+    def _holding(self) -> list[str]:
+        return list(self._receipts.copy())
+
+    def _hold(self, receipt: str) -> None:
+        self._receipts[receipt] = None
+
+    def _note_ended(self, receipts: Iterable[str]) -> None:
+        for receipt in receipts:
+            self._receipts.pop(receipt, None)
+
+    def forget(self, receipt: str, is_confirmed: bool) -> None:
+        """Wait for the confirmation: the sidecar sends a held message again if no request names it."""
+        if is_confirmed:
+            self._note_ended([receipt])
+            if self._use.kept is not None and not self._receipts:
+                self._finish()
+
+    def take(self) -> Flow[Message | None]:
+        """Give the next message, as soon as there is room for it. ``None`` ends the loop."""
+        try:
+            message = yield from super().take()
+        except AftError:
+            self._has_ended = True
+            raise
+        self._has_ended = message is None
+        return message
+
+    def leave(self) -> Flow[None]:
+        """End the loop. The messages stay with their jobs."""
+        if self._pid != pid() or sys.is_finalizing():
+            return
+        step = self._step()
+        step.consume.holding[:] = self._holding()
+        try:
+            yield from self._close(step)
+        finally:
+            # A loop that was left may have given out a message that no job will end. Its lease runs out.
+            if self._receipts and (self._has_ended or self._line.waits.is_closed):
+                self._use.kept = self
+                self._stop = self._renewing.repeat(self._renew_rest, self._ended_pause_s())
+
+    def _ended_pause_s(self) -> float:
+        return min(self._lease_s / 3, ENDED_PAUSE_S)
+
+    def _renew_rest(self) -> Flow[float | None]:
+        pause_s = yield from self._renew(closes=True)
+        if pause_s is not None and self._receipts:
+            return min(pause_s, self._ended_pause_s())
+        self._finish()
+        return None
+
+    def leave_at_exit(self) -> None:
+        """Give back the messages that no job has ended, so that they do not wait for the lease."""
+        if self._pid != pid() or not self._receipts or self._use not in self._line.waits.uses:
+            return
+        step = self._step()
+        step.consume.failed[:], step.consume.closes = self._holding(), True
+        self._receipts.clear()
+        with contextlib.suppress(AftError):
+            Driver(self._renewing).drive(retries.ask(Request(steps=[step]), LAST_WORD_S))
+
+
 @atexit.register
 def _leave_all() -> None:
-    for consumer in list(_on_network):
+    for consumer in list(_unbound):
         consumer.leave_at_exit()
 
 
@@ -215,10 +364,16 @@ class Receiver:
         self._line = line
         self._receive = v1.Receive(topic=loop.topic, group=loop.group, limit=1)
         self._held: list[str] = []
+        self._use = Use(self)
+        line.waits.uses[self._use] = None
+
+    def forget(self, receipt: str, is_confirmed: bool) -> None:
+        """Do nothing: the messages of this loop have no receipts."""
 
     def take(self) -> Flow[Message | None]:
         """Do what `Consumer.take` does."""
         line, receive = self._line, self._receive
+        self._use.note_worker()
         wait = self._loop.new_wait(line.settings)
         receive.acknowledge[:] = self._held
         while True:
@@ -243,3 +398,7 @@ class Receiver:
             self._receive.limit = 0
             with contextlib.suppress(AftError):
                 yield from self._line.say_last(v1.Step(receive=self._receive))
+
+    def free_client(self) -> None:
+        """Let a closed client end."""
+        self._line.waits.end_use(self._use)

@@ -2,22 +2,55 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
+from dataclasses import dataclass
 
 from aft import _telemetry
-from aft._flows import retries
+from aft._flows import autocommit, retries
 from aft._flows.settings import Settings
 from aft._flows.waiting import LAST_WORD_S, Closed, Line, Wait, is_passing
 from aft._process import pid
+from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Flow, Request
-from aft._transport.background import Stop
-from aft._transport.driver import Transport
+from aft._transport.background import Stop, repeat_in_thread
+from aft._transport.driver import Driver, Transport
 from aft._wire import v1_pb2 as v1
 from aft.errors import AftError, InvalidRequest, LockHeld, LockLost, quoted
 
 TTL_S = (0.1, 86_400)
 """The shortest and the longest lease, in seconds."""
+
+
+@dataclass(frozen=True)
+class LockStatus:
+    """A lock as the store has it now."""
+
+    name: str
+
+    token: int | None
+    """The fencing token of the holder; ``None`` if the lock is free."""
+
+    lease: float
+    """In how many seconds the holder's lease ends, unless it is renewed. 0 if the lock is free."""
+
+    waiters: int
+    """The number of those who wait for the lock."""
+
+    @property
+    def held(self) -> bool:
+        """Whether the lock has a holder."""
+        return self.token is not None
+
+
+def lock_status(settings: Settings, transport: Transport, name: str) -> Flow[LockStatus]:
+    """Look at a lock."""
+    request = Request(steps=[v1.Step(locks=v1.Locks(name=checked_name(name, "name")))])
+    yield from retries.require(settings, transport, "workers")
+    reply = yield from autocommit.read(settings, transport, request.SerializeToString(), False)
+    told = reply.results[0].locks[0]
+    return LockStatus(told.name, told.token or None, told.lease_left_ms / 1000, told.waiters)
 
 
 class Holder:
@@ -137,9 +170,9 @@ class Holder:
         self._is_lost, self._is_released = self.is_lost, True
         if self._stop is not None:
             self._stop()
-        request = Request(
-            steps=[v1.Step(release=v1.Release(name=self.name, holder=self._acquire.holder))]
-        )
+        # Without a token, a request for the lock may still be on its way.
+        release = v1.Release(name=self.name, holder=self._acquire.holder, gives_up=not self.token)
+        request = Request(steps=[v1.Step(release=release)])
         within_s = settings.deadline_s if self.token else LAST_WORD_S
         until = min(self._valid_until, settings.clock() + settings.restart_deadline_s)
         while True:
@@ -152,6 +185,18 @@ class Holder:
                     self._log_unreleased(error)
                     return
             yield retries.poll_pause_s(settings.draw())
+
+    def release_in_thread(self, transport: Transport) -> None:
+        """Finish a release that was interrupted. anyio cancels a task at each ``await``."""
+        driver = Driver(transport.another())
+
+        def release() -> None:
+            with contextlib.closing(driver):
+                driver.drive(self.release())
+
+        # Python starts no thread while it exits.
+        with contextlib.suppress(RuntimeError):
+            repeat_in_thread(release, 0)
 
     def _log_unreleased(self, error: AftError) -> None:
         if self.token:

@@ -12,7 +12,9 @@ from aft._flows.settings import Settings
 from aft._flows.waiting import checked_seconds
 from aft._protocol.arguments import checked_name, checked_time
 from aft._protocol.flow import Flow, Request
+from aft._protocol.replies import error_of, refusal
 from aft._protocol.sidecar import Sidecar
+from aft._transport.background import Waits
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Value, encoded
 from aft.errors import InvalidRequest, Unsupported, WrongType, quoted
@@ -44,7 +46,7 @@ class Message:
     group: str = field(default="", compare=False)
 
     receipt: str = field(default="", compare=False, repr=False)
-    """Names this delivery for `Transaction.ack`."""
+    """Names this delivery for `Transaction.ack`, `Client.ack` and `Client.fail`."""
 
 
 @dataclass(frozen=True)
@@ -100,15 +102,55 @@ def emit_step(
     return v1.Step(emit=emit)
 
 
-def ack_step(message: Message) -> v1.Step:
-    """Check the argument of an acknowledgement."""
+def _check_delivered(message: Message, call: str) -> None:
     if not isinstance(message, Message):
-        raise WrongType(f"ack takes a message of consume, not {quoted(message)}")
+        raise WrongType(f"{call} takes a message of consume, not {quoted(message)}")
     if not message.receipt:
         raise Unsupported(
-            "ack needs a message that consume has received from a sidecar of 0.4.0 or newer"
+            f"{call} needs a message that consume has received from a sidecar of 0.4.0 or newer"
         )
+
+
+def ack_step(message: Message) -> v1.Step:
+    """Check the argument of an acknowledgement."""
+    _check_delivered(message, "ack")
     return v1.Step(ack=v1.Ack(topic=message.topic, group=message.group, receipt=message.receipt))
+
+
+def acknowledge(settings: Settings, sidecar: Sidecar, waits: Waits, message: Message) -> Flow[None]:
+    """Acknowledge a message without a transaction."""
+    _check_delivered(message, "ack")
+    if (yield from _end(settings, sidecar, waits, message, v1.Consume(handled=[message.receipt]))).lost:
+        why = f"the consumer has lost the message {message.id}, so the group gets it again"
+        raise error_of(refusal("PRECONDITION_FAILED", "message_lost", why), None)
+
+
+def fail(
+    settings: Settings, sidecar: Sidecar, waits: Waits, message: Message, delay: float | timedelta | None
+) -> Flow[None]:
+    """Give a message back."""
+    _check_delivered(message, "fail")
+    report = v1.Consume(failed=[message.receipt])
+    if isinstance(delay, timedelta):
+        delay = delay.total_seconds()
+    if delay is not None:
+        report.delay_ms = math.ceil(checked_seconds(delay, "delay", 0, PAUSE_S[1]) * 1000)
+    yield from _end(settings, sidecar, waits, message, report)
+
+
+def _end(
+    settings: Settings, sidecar: Sidecar, waits: Waits, message: Message, report: v1.Consume
+) -> Flow[v1.StepResult]:
+    """Send a report that ends a delivery, and tell the loop that holds the message."""
+    yield from retries.require(settings, sidecar, "workers")
+    report.topic, report.group = message.topic, message.group
+    # Two topics or groups never share a receipt.
+    for loop in waits.loops():
+        loop.forget(message.receipt, is_confirmed=False)
+    result = yield from _page(settings, sidecar, v1.Step(consume=report))
+    for loop in waits.loops():
+        loop.forget(message.receipt, is_confirmed=True)
+    return result
 
 
 def cancel_step(topic: str, message_id: str) -> v1.Step:

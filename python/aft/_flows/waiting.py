@@ -89,6 +89,10 @@ class Line:
             try:
                 reply = yield from self._send(step, wait.request_ms)
             except AftError as error:
+                if error.reason == "contended":
+                    # No outage: other consumers of the group were faster, and the store works.
+                    yield retries.poll_pause_s(settings.draw())
+                    continue
                 is_first, now_s = restart_until is None, settings.clock()
                 if restart_until is None or wait_until is None:
                     restart_until, wait_until = now_s + settings.restart_deadline_s, now_s + wait.left_s
@@ -128,19 +132,19 @@ class Line:
                     self.transport.interrupt()
                 raise
 
-    def say_last(self, step: v1.Step) -> Flow[None]:
+    def say_last(self, step: v1.Step) -> Flow[Reply | None]:
         """Take the step that ends a loop or a watch, also for a closed client."""
         # At its very end, Python drops open loops, and can neither import nor start a thread.
         if sys.is_finalizing():
-            return
+            return None
         request = Request(steps=[step])
         try:
-            yield from retries.ask(request, LAST_WORD_S)
+            return (yield from retries.ask(request, LAST_WORD_S))
         except (SidecarUnavailable, ValueError):
             if not self.waits.is_closed:
                 raise
             # The interruption of the last wait may have hit this request.
-            yield from retries.ask(request, LAST_WORD_S)
+            return (yield from retries.ask(request, LAST_WORD_S))
 
     def idle(self, wait: Wait) -> Flow[None]:
         """Pause after a reply without news. Only the fake needs that: its requests do not wait."""

@@ -63,6 +63,7 @@ _PEEK = "look"
 _FEATURES = {
     **dict.fromkeys(("consume", "groups", "peek", "redrive", "ack", "cancel"), "queue"),
     **dict.fromkeys(("acquire", "release", "fence"), "locks"),
+    "locks": "workers",
     "watch": "watch",
 }
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 import threading
+import weakref
 from collections.abc import Callable, Iterator
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 from aft import _telemetry
 from aft._process import pid
@@ -35,6 +37,37 @@ def repeat_in_thread(step: Step, first_pause_s: float) -> Stop:
     return stopped.set
 
 
+def _present_worker() -> tuple[int, int]:
+    """Name the thread and the task that run this code."""
+    task = None
+    # Most blocking programs never import asyncio.
+    if (asyncio := sys.modules.get("asyncio")) is not None:
+        with contextlib.suppress(RuntimeError, AttributeError):
+            task = asyncio.current_task()
+    return threading.get_ident(), id(task)
+
+
+class Holding(Protocol):
+    """A loop that holds messages."""
+
+    def forget(self, receipt: str, is_confirmed: bool) -> None:
+        """Learn that the program ends a delivery: before the request, and after its success."""
+
+
+class Use:
+    """Keeps a closed client working, for a loop whose jobs still run."""
+
+    def __init__(self, loop: Holding) -> None:
+        self.loop = weakref.ref(loop)
+        #: The loop, if its jobs outlive its iterator.
+        self.kept: Holding | None = None
+        self.note_worker()
+
+    def note_worker(self) -> None:
+        """Note who runs the loop."""
+        self.worker = pid(), *_present_worker()
+
+
 class Waits:
     """The long waits of a client, which end when it closes. No lock: a signal handler may close it."""
 
@@ -42,6 +75,40 @@ class Waits:
         self.is_closed = False
         #: What interrupts each wait, with the process that waits.
         self._interrupts: dict[Stop, int] = {}
+        self.uses: dict[Use, None] = {}
+        #: What closes the client's transport, while that waits for the uses.
+        self._closings: list[Stop] = []
+
+    def _own_uses(self) -> list[Use]:
+        return [use for use in self.uses.copy() if use.worker[0] == pid() and use.loop() is not None]
+
+    def loops(self) -> list[Holding]:
+        """List the loops of this process."""
+        return [loop for use in self._own_uses() if (loop := use.loop()) is not None]
+
+    def end_use(self, use: Use) -> None:
+        """Note that a loop no longer needs the client."""
+        self.uses.pop(use, None)
+        self._close_if_unused()
+
+    def end_uses_here(self) -> None:
+        """Give up the loops of this thread or task. It leaves the client's block, so it runs no job."""
+        here = pid(), *_present_worker()
+        for use in [one for one in self._own_uses() if one.worker == here]:
+            self.uses.pop(use, None)
+
+    def for_job(self) -> Waits:
+        """Give the waits for a lock. Closing the client does not end those of a running job."""
+        here = pid(), *_present_worker()
+        is_job = any(self.is_closed or use.worker == here for use in self._own_uses())
+        return Waits() if is_job else self
+
+    def _close_if_unused(self) -> None:
+        if self._closings and not self._own_uses():
+            # Another thread may have been faster.
+            with contextlib.suppress(IndexError):
+                closing = self._closings.pop()
+                closing()
 
     @contextlib.contextmanager
     def interrupted_by(self, interrupt: Stop) -> Iterator[None]:
@@ -52,13 +119,15 @@ class Waits:
         finally:
             self._interrupts.pop(interrupt, None)
 
-    def close(self) -> None:
-        """End the waits of this process."""
+    def close(self, closing: Stop) -> None:
+        """End the waits of this process. Call ``closing`` as soon as no loop needs the client."""
         self.is_closed = True
+        self._closings[:] = [closing]
         if self._interrupt_all():
             # Python starts no thread while it exits.
             with contextlib.suppress(RuntimeError):
                 repeat_in_thread(self._interrupt_again, INTERRUPT_PAUSE_S)
+        self._close_if_unused()
 
     def _interrupt_all(self) -> bool:
         own = [interrupt for interrupt, owner in self._interrupts.copy().items() if owner == pid()]

@@ -148,9 +148,8 @@ class Driver:
             own.close()
 
     def close(self) -> None:
-        """End the waits, and close the transport."""
-        self.waits.close()
-        self._own_transport.close()
+        """End the waits, and close the transport when no loop needs it."""
+        self.waits.close(self._own_transport.close)
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ from aft._flows.settings import Settings
 from aft._flows.waiting import Line, Wait, check_is_open, checked_seconds
 from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Flow
+from aft._transport.background import Waits
 from aft.aio._transports import AsyncDriver
 from aft.errors import InvalidRequest, Unsupported, quoted
 
@@ -56,27 +57,28 @@ class AsyncLock:
         return self._holder
 
     async def __aenter__(self) -> AsyncLock:
-        check_is_open(self._driver.waits)
+        waits = self._driver.waits.for_job()
+        check_is_open(waits)
         if not self._is_open.acquire(False):
             raise InvalidRequest("this lock is in use: call `lock` once for each `with` block")
         holder = Holder(self._settings, self._name, self._ttl_s)
         try:
-            await self._take(holder)
+            await self._take(holder, waits)
             holder.keep(self._driver.transport)
         except BaseException as error:
             self._is_open.release()
             if not isinstance(error, (GeneratorExit, Unsupported)):
-                await self._end(holder.give_up(error))
+                await self._end(holder, holder.give_up(error))
             raise
         self._holder = holder
         return self
 
-    async def _take(self, holder: Holder) -> None:
+    async def _take(self, holder: Holder, waits: Waits) -> None:
         driver, wait = self._driver, Wait(self._settings, self._wait_s)
         if await driver.drive(holder.take_if_free(driver.transport, wait)):
             return
         with driver.apart(may_share=True) as own:
-            line = Line(self._settings, own.transport, driver.waits, holder.what)
+            line = Line(self._settings, own.transport, waits, holder.what)
             await own.drive(holder.wait_for_turn(line, wait))
 
     async def __aexit__(
@@ -86,14 +88,19 @@ class AsyncLock:
         trace: TracebackType | None,
     ) -> None:
         try:
-            await self._end(self._taken().release())
+            await self._end(self._taken(), self._taken().release())
         finally:
             self._is_open.release()
 
-    async def _end(self, release: Flow[None]) -> None:
+    async def _end(self, holder: Holder, release: Flow[None]) -> None:
         """Tell the sidecar, also if the client was closed meanwhile."""
-        if not self._driver.waits.is_closed:
-            await self._driver.drive(release)
-            return
-        with self._driver.apart() as own:
-            await own.drive(release)
+        try:
+            if not self._driver.waits.is_closed:
+                await self._driver.drive(release)
+                return
+            with self._driver.apart() as own:
+                await own.drive(release)
+        except BaseException as error:
+            if not isinstance(error, Exception):
+                holder.release_in_thread(self._driver.transport)
+            raise

@@ -202,8 +202,11 @@ class AsyncDriver:
             own.close()
 
     def close(self) -> None:
+        """End the waits, and close the connections when no loop needs them."""
+        self.waits.close(self._close_connections)
+
+    def _close_connections(self) -> None:
         """Accept no more requests. Requests in progress are answered, then their sockets are closed."""
-        self.waits.close()
         self._is_closed = True
         for channels in self._channels.existing() or ():
             channels.close()

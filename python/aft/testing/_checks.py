@@ -12,7 +12,7 @@ from aft.ids import created_ms
 from aft.policy import Level
 from aft.testing import _limits as limits
 
-FEATURES = frozenset(("confirm", "fresh", "locks", "queue", "ranges", "remember", "watch"))
+FEATURES = frozenset(("confirm", "fresh", "locks", "queue", "ranges", "remember", "watch", "workers"))
 
 LOCK_NAME_BYTES_MAX = 512
 MESSAGE_KEY_BYTES_MAX = 128
@@ -101,6 +101,8 @@ def _check_step(step: v1.Step, told: v1.LimitsResponse) -> None:
     if step.declare.shared:
         _check_guards("a shared group", told)
     check_amount("the key has {} bytes", len(step.emit.key.encode()), MESSAGE_KEY_BYTES_MAX, "key")
+    if kind == "locks":
+        _check_guards("a lock", told)
     if kind == "acquire":
         _check_guards("a lock", told)
         size = len(step.acquire.name.encode())

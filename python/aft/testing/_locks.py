@@ -59,6 +59,14 @@ class Locks:
             lock.holder, lock.ends_ms = "", 0
         return v1.StepResult()
 
+    def status(self, name: str) -> v1.StepResult:
+        """Show a lock."""
+        lock, now_ms = self._locks.get(name, _Lock()), self._cluster.now_ms()
+        status = v1.LockStatus(name=name, waiters=sum(ends >= now_ms for ends in lock.waiters.values()))
+        if lock.ends_ms > now_ms:
+            status.token, status.lease_left_ms = lock.token, lock.ends_ms - now_ms
+        return v1.StepResult(locks=[status])
+
     def check(self, name: str, token: int, attempt: str = "") -> None:
         """Refuse a token whose lock was released, or has had a later holder. This ends the attempt."""
         lock = self._locks[name]

@@ -116,7 +116,10 @@ class _Served:
 
     def _serve_alone(self) -> None:
         step, outbox = self._request.steps[0], self._node.outbox
-        if step.HasField("consume"):
+        if step.HasField("consume") and not step.consume.consumer:
+            with self._part("put", ""):
+                self.reply.results.append(outbox.end_deliveries(step.consume))
+        elif step.HasField("consume"):
             # A test plans and counts the requests for messages, and no renewals.
             with self._part("scan", "") if step.consume.limit else contextlib.nullcontext():
                 self.reply.results.append(outbox.consume(step.consume))
@@ -140,6 +143,9 @@ class _Served:
             # A test plans and counts the requests of its own calls, and no renewals.
             with contextlib.nullcontext() if step.acquire.token else self._part("put", ""):
                 self.reply.results.append(self._node.locks.acquire(step.acquire))
+        elif step.HasField("locks"):
+            with self._part("get", ""):
+                self.reply.results.append(self._node.locks.status(step.locks.name))
         elif step.HasField("release"):
             with self._part("put", ""):
                 self.reply.results.append(self._node.locks.release(step.release))
@@ -273,6 +279,7 @@ class _Served:
             case "ack":
                 with self._work("put"):
                     if self._node.outbox.acknowledged_by(step.ack) is None:
+                        self._node.outbox.check_unacknowledged(step.ack.receipt)
                         raise Refusal("PRECONDITION_FAILED", "message_lost", _MESSAGE_LOST)
                     self._node.outbox.acks.setdefault(self._attempt, []).append(step.ack)
             case "emit":

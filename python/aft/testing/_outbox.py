@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import itertools
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
 
 from aft._protocol.arguments import RESERVED
@@ -46,6 +46,8 @@ class _Delivery:
     #: Messages of one lane come in order, one at a time.
     lane: str = ""
     paused_until_ms: int = 0
+    #: When the delivery ends in spite of renewals. 0 for never.
+    ends_ms: int = 0
 
 
 @dataclass
@@ -60,6 +62,8 @@ class _Group:
     holders: dict[str, str] = field(default_factory=dict)
     #: The end of each consumer's lease. Unless the group is shared, the first consumer is active.
     leases: dict[str, int] = field(default_factory=dict)
+    #: The consumers that acknowledge nothing, each with whether its loop has ended.
+    pools: dict[str, bool] = field(default_factory=dict)
 
     def wants(self, message: _Message) -> bool:
         return message.id not in self.acknowledged and message.only_for in ("", self.settings.group)
@@ -89,6 +93,8 @@ class Outbox:
         self._cancelled: dict[str, set[str]] = collections.defaultdict(set)
         #: The acknowledgements that wait for the commit of an attempt.
         self.acks: dict[str, list[v1.Ack]] = {}
+        #: The receipts that their own consumers have acknowledged and let go.
+        self._settled: set[str] = set()
 
     def _new_id(self) -> str:
         return f"{time.time_ns():020d}-{next(self._numbers):06d}"
@@ -133,8 +139,10 @@ class Outbox:
         del self._messages[topic][message.id]
 
     def due_times_ms(self) -> list[int]:
-        """List when the messages are due."""
-        return [message.due_ms for topic in self._groups for message in self._stored(topic).values()]
+        """List when the messages are due, and when their jobs time out."""
+        groups = [group for named in self._groups.values() for group in named.values()]
+        ends = [group.deliveries[held].ends_ms for group in groups for held in group.holders]
+        return ends + [one.due_ms for topic in self._groups for one in self._stored(topic).values()]
 
     def declare(self, declare: v1.Declare) -> None:
         """Create, change or remove a group."""
@@ -158,37 +166,89 @@ class Outbox:
         new = _Group(v1.Declare(topic=consume.topic, group=consume.group))
         group = self._groups[consume.topic].setdefault(consume.group, new)
         group.last_request_ms = now_ms = self._cluster.now_ms()
-        group.leases[consume.consumer] = now_ms + consume.lease_ms
+        # A renewal does not bring back a consumer that has lost its place.
+        if consume.limit or consume.consumer in group.leases:
+            group.leases[consume.consumer] = now_ms + consume.lease_ms
+        if consume.held_max:
+            group.pools[consume.consumer] = consume.closes
         result = v1.StepResult()
-        reported = self._take_report(group, consume, result)
+        reported = self._take_report(group, consume, result) + self._sweep_pools(group)
         if consume.limit:
             self._end_leases(group, now_ms)
             self._deliver(group, consume, result)
-        # A look at all messages for each delivery would make a long loop slow.
-        stored, groups = self._stored(consume.topic), self._living(consume.topic)
-        for message_id in reported if result.messages else list(stored):
-            if message_id in stored and not any(one.wants(stored[message_id]) for one in groups):
-                self._remove(consume.topic, stored[message_id])
+        result.ended[:] = [one for one in consume.holding if not self._holds(group, consume, one)]
+        self._remove_handled(consume.topic, reported if result.messages else None)
         return result
+
+    def end_deliveries(self, consume: v1.Consume) -> v1.StepResult:
+        """Take a report that names no consumer."""
+        result = v1.StepResult()
+        if (group := self._groups[consume.topic].get(consume.group)) is not None:
+            self._remove_handled(consume.topic, self._take_report(group, consume, result))
+        for receipt in consume.failed:
+            self.check_unacknowledged(receipt)
+        return result
+
+    def check_unacknowledged(self, receipt: str) -> None:
+        """Refuse a receipt that its own consumer has acknowledged."""
+        if receipt in self._settled:
+            why = (
+                "the consumer has acknowledged the message already, so the message does not come again. "
+                "A loop acknowledges a message when it asks for the next one: for a pool or a batch, "
+                "turn auto_ack off"
+            )
+            raise Refusal("INVALID", "message_acknowledged", why)
+
+    def _remove_handled(self, topic: str, ids: list[str] | None) -> None:
+        """Remove those of some messages, or of all, that no group wants."""
+        # A look at all messages for each delivery would make a long loop slow.
+        stored, groups = self._stored(topic), self._living(topic)
+        for message_id in list(stored) if ids is None else ids:
+            if message_id in stored and not any(one.wants(stored[message_id]) for one in groups):
+                self._remove(topic, stored[message_id])
+
+    def _holds(self, group: _Group, consume: v1.Consume, receipt: str) -> bool:
+        """Whether a receipt is the present one, and of the request's consumer if it names one."""
+        holder = group.holders.get(_id_in(receipt))
+        is_last = group.deliveries[_id_in(receipt)].receipt == receipt
+        return holder is not None and is_last and consume.consumer in ("", holder)
 
     def _take_report(self, group: _Group, consume: v1.Consume, result: v1.StepResult) -> list[str]:
         """Note what a consumer has done with its messages. Gives their ids."""
         for receipt in consume.handled:
-            if (message := self._delivered(group, receipt)) is not None:
-                group.acknowledged.add(message.id)
-            elif group.deliveries[_id_in(receipt)].receipt != receipt:
+            if self._holds(group, consume, receipt):
+                del group.holders[_id_in(receipt)]
+                group.acknowledged.add(_id_in(receipt))
+                self._settled.add(receipt)
+            elif self._unhandled_with(group, _id_in(receipt)) is not None:
                 result.lost.append(receipt)
         for receipt in consume.failed:
-            if (message := self._delivered(group, receipt)) is not None:
-                self._fail(group, message, pauses=True)
-        for receipt in (*consume.handled, *consume.failed):
-            if group.deliveries[_id_in(receipt)].receipt == receipt:
-                group.holders.pop(_id_in(receipt), None)
+            if self._holds(group, consume, receipt):
+                del group.holders[_id_in(receipt)]
+                if (message := self._unhandled_with(group, _id_in(receipt))) is not None:
+                    delay_ms = consume.delay_ms if consume.HasField("delay_ms") else None
+                    self._fail(group, message, delay_ms)
         if consume.closes:
-            del group.leases[consume.consumer]
-            for message in self._take_from(group, consume.consumer):
+            kept = {_id_in(receipt) for receipt in consume.holding}
+            for message in self._take_from(group, consume.consumer, kept):
                 group.deliveries[message.id].count -= 1
+            if consume.consumer not in group.holders.values():
+                group.leases.pop(consume.consumer, None)
         return [_id_in(receipt) for receipt in (*consume.handled, *consume.failed)]
+
+    def _sweep_pools(self, group: _Group) -> list[str]:
+        """Take the handled and the cancelled messages from the pools. Gives their ids."""
+        held = [one for one, holder in group.holders.items() if holder in group.pools]
+        done = [one for one in held if self._unhandled_with(group, one) is None]
+        for message_id in done:
+            del group.holders[message_id]
+            if message_id in group.acknowledged:
+                self._settled.add(group.deliveries[message_id].receipt)
+        for pool, has_ended in list(group.pools.items()):
+            if has_ended and pool not in group.holders.values():
+                del group.pools[pool]
+                group.leases.pop(pool, None)
+        return done
 
     def _unhandled(self, group: _Group) -> Iterator[_Message]:
         return filter(group.wants, self._stored(group.settings.topic).values())
@@ -206,19 +266,25 @@ class Outbox:
         held = [message_id for message_id, holder in group.holders.items() if holder == consumer]
         return [message for one in held if (message := self._unhandled_with(group, one))]
 
-    def _take_from(self, group: _Group, consumer: str) -> list[_Message]:
-        """End all holds of a consumer. Gives the messages that it has not handled."""
-        messages = self._held_by(group, consumer)
-        group.holders = {one: holder for one, holder in group.holders.items() if holder != consumer}
+    def _take_from(self, group: _Group, consumer: str, kept: Container[str] = ()) -> list[_Message]:
+        """End the holds of a consumer. Gives the messages that it has not handled."""
+        messages = [message for message in self._held_by(group, consumer) if message.id not in kept]
+        group.holders = {one: by for one, by in group.holders.items() if by != consumer or one in kept}
         return messages
 
     def _end_leases(self, group: _Group, now_ms: int) -> None:
+        for held in [one for one in group.holders if 0 < group.deliveries[one].ends_ms <= now_ms]:
+            consumer = group.holders.pop(held)
+            if (message := self._unhandled_with(group, held)) is not None:
+                self._fail(group, message, 0)
+            if consumer not in group.holders.values():
+                group.leases.pop(consumer, None)
         for consumer in [one for one, ends_ms in group.leases.items() if ends_ms <= now_ms]:
             del group.leases[consumer]
             for message in self._take_from(group, consumer):
-                self._fail(group, message, pauses=False)
+                self._fail(group, message, 0)
 
-    def _fail(self, group: _Group, message: _Message, pauses: bool) -> None:
+    def _fail(self, group: _Group, message: _Message, pause_ms: int | None) -> None:
         """End a delivery without an acknowledgement. After the last one, make a dead letter."""
         settings, delivery, now_ms = group.settings, group.deliveries[message.id], self._cluster.now_ms()
         if 0 < settings.deliveries_max <= delivery.count:
@@ -229,30 +295,44 @@ class Outbox:
             dead.failed_deliveries = delivery.count
             self._add(settings.dead_letter_topic, dead)
             group.acknowledged.add(message.id)
-        elif pauses:
+        elif pause_ms is not None:
+            delivery.paused_until_ms = now_ms + pause_ms
+        else:
             first_ms = settings.pause_ms or PAUSE_MS
             longest_ms = settings.pause_max_ms or max(PAUSE_MAX_MS, first_ms)
             delivery.paused_until_ms = now_ms + min(first_ms << (delivery.count - 1), longest_ms)
 
     def _deliver(self, group: _Group, consume: v1.Consume, result: v1.StepResult) -> None:
         # A consumer that asks while it holds a message has lost the reply.
-        for message in self._held_by(group, consume.consumer):
-            result.messages.append(_shown(message, group.deliveries[message.id]))
-            return
+        held = self._held_by(group, consume.consumer)
+        for message in held:
+            if group.deliveries[message.id].receipt not in consume.holding:
+                result.messages.append(_shown(message, group.deliveries[message.id]))
+                return
+        # A job of this very consumer may have timed out.
+        group.leases.setdefault(consume.consumer, self._cluster.now_ms() + consume.lease_ms)
         if not group.settings.shared and next(iter(group.leases)) != consume.consumer:
             return
         now_ms = self._cluster.now_ms()
-        blocked = {group.deliveries[message_id].lane for message_id in group.holders}
+        blocked = {group.deliveries[one].lane for one in group.holders if group.settings.shared}
+        own_lanes = {group.deliveries[message.id].lane for message in held}
         pauses_ms = []
         for message in self._unhandled(group):
             lane = (message.key or message.id) if group.settings.shared else ""
             delivery = group.deliveries[message.id]
-            if message.due_ms > now_ms or lane in blocked:
+            if message.due_ms > now_ms or message.id in group.holders:
+                continue
+            if lane in blocked:
+                result.is_held_up |= bool(lane) and lane in own_lanes
                 continue
             blocked.add(lane)
             if delivery.paused_until_ms > now_ms:
                 pauses_ms.append(delivery.paused_until_ms - now_ms)
-            elif message.id not in group.holders:
+            elif 0 < consume.held_max <= len(held):
+                result.is_held_up = True
+                return
+            else:
+                delivery.ends_ms = now_ms + consume.job_timeout_ms if consume.job_timeout_ms else 0
                 group.holders[message.id], delivery.lane = consume.consumer, lane
                 delivery.count += 1
                 delivery.receipt = f"{message.id}~{next(self._numbers)}"
