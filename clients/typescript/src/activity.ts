@@ -19,6 +19,10 @@ export class Activity {
   isClosed = false;
   /** The user's code works on something that this activity holds. Closing the client does not take that away. */
   isBusy = false;
+  /** A running job may need it, so closing the client waits for the jobs. */
+  isLock = false;
+  /** Tells a loop that the program ends a delivery: before the request, and after its success. */
+  onReport?: (receipt: string, report: { isConfirmed: boolean; hasFailed: boolean }) => void;
   readonly #stop = new AbortController();
   readonly #onSignal = (): void => this.#stop.abort(this.options.signal?.reason);
   #ended?: Promise<void>;

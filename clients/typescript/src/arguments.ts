@@ -22,7 +22,8 @@ export const OPTIONS = {
   range: RANGE,
   declare: [...CALL, "deliveriesMax", "deadLetterTopic", "shared", "pauseMs", "pauseMaxMs"],
   receive: [...CALL, "limit", "waitMs"],
-  messages: [...CALL, "limit", "waitMs", "leaseMs"],
+  messages: [...CALL, "limit", "waitMs", "leaseMs", "autoAck", "held", "jobTimeoutMs"],
+  fail: [...CALL, "delayMs"],
   groups: [...CALL, "topic"],
   peek: [...CALL, "deadLetters"],
   redrive: [...CALL, "ids"],
@@ -40,7 +41,7 @@ export const kindOf = (value: unknown): string => Object.prototype.toString.call
 const KINDS: Record<string, string[]> = {
   address: ["String", "URL"], fresh: ["Boolean"], keepTtl: ["Boolean"], expiresAt: ["Date"], keys: ["Array", "Set"],
   reverse: ["Boolean"], shared: ["Boolean"], at: ["Date"], program: ["String"], flags: ["Array"], key: ["String"],
-  topic: ["String"], deadLetters: ["Boolean"], ids: ["Array", "Set"],
+  topic: ["String"], deadLetters: ["Boolean"], ids: ["Array", "Set"], autoAck: ["Boolean"],
 };
 
 /** Returns the options of `call`, if it obeys all of them. */

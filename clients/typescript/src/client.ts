@@ -4,7 +4,7 @@ import { OPTIONS, checkDoesWork, checkNoMore, checkOptions, kindOf, listOfKeys }
 import { Attempt } from "./attempt.js";
 import { invalid } from "./errors.js";
 import { type GroupStatus, type GroupsOptions, listGroups } from "./groups.js";
-import { Lock, type LockOptions } from "./lock.js";
+import { Lock, type LockOptions, type LockStatus, lockStatus } from "./lock.js";
 import type { Reply, Step } from "./messages.js";
 import type {
   CallOptions,
@@ -16,7 +16,8 @@ import type {
   RunOptions,
 } from "./options.js";
 import { type ScanOptions, type Value, addStep, deleteStep, isolationOf, onceOf, putStep } from "./options.js";
-import { Consumer } from "./outbox.js";
+import { Consumer, type Delivery, type FailOptions } from "./outbox.js";
+import { endDelivery } from "./pool.js";
 import { type Found, type Result, resultOf } from "./results.js";
 import { type Work, run, runLast, runStep } from "./run.js";
 import { Call, Sidecar, ifRetryable } from "./sidecar.js";
@@ -128,6 +129,18 @@ export class Client {
     return new Consumer(this.#sidecar, topic, group);
   }
 
+  /** Acknowledges a message at once. If the group gets the message again, the error has the reason `message_lost`. */
+  async ack(message: Delivery, options: CallOptions = {}): Promise<void> {
+    checkNoMore("ack", arguments, 2);
+    await endDelivery(this.#sidecar, message, false, checkOptions("ack", options, OPTIONS.call));
+  }
+
+  /** Gives a message back as failed, in any loop. The loop goes on. */
+  async fail(message: Delivery, options: FailOptions = {}): Promise<void> {
+    checkNoMore("fail", arguments, 2);
+    await endDelivery(this.#sidecar, message, true, checkOptions("fail", options, OPTIONS.fail));
+  }
+
   /** Lists the groups of all topics, or of one, with their backlogs. */
   async groups(options: GroupsOptions = {}): Promise<GroupStatus[]> {
     checkNoMore("groups", arguments, 1);
@@ -156,9 +169,15 @@ export class Client {
     return Lock.take(this.#sidecar, name, checkOptions("lock", options, OPTIONS.lock));
   }
 
+  /** Gives the token, the lease and the number of waiters of a lock, and changes nothing. */
+  async lockStatus(name: string, options: CallOptions = {}): Promise<LockStatus> {
+    checkNoMore("lockStatus", arguments, 2);
+    return lockStatus(this.#sidecar, name, checkOptions("lockStatus", options, OPTIONS.call));
+  }
+
   /**
    * Ends all loops over messages and all watches, releases all locks, and closes the connection. It also ends the sidecar of
-   * `start`. A loop whose body runs keeps its message and the connection until the body ends, and the promise does not wait
+   * `start`. A job that runs keeps its message, the locks and the connection until it ends, and the promise does not wait
    * for that. The promise never rejects. A further call connects again.
    */
   close(): Promise<void> {

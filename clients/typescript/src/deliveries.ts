@@ -2,14 +2,14 @@
 
 import { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
 import { Activity, waitUntil } from "./activity.js";
-import { AftError, InvalidRequestError, warn } from "./errors.js";
+import { AftError, InvalidRequestError, invalid, warn } from "./errors.js";
 import { randomId } from "./ids.js";
 import type { Step, StepResult } from "./messages.js";
 import { whole } from "./options.js";
 import type { Delivery, GroupName, MessagesOptions } from "./outbox.js";
 import type { Sidecar } from "./sidecar.js";
 
-const LEASE_MS = 30_000;
+export const LEASE_MS = 30_000;
 /** How long the next request waits for a renewal that is under way, in milliseconds. */
 const RENEWAL_WITHIN_MS = 1000;
 
@@ -22,10 +22,14 @@ export class Deliveries {
   readonly #limit: number;
   readonly #waitMs: number;
   readonly #leaseMs: number;
+  readonly #jobTimeoutMs?: number;
   /** The messages that are taken and not handled. The loop's body has the first one. */
   #held: Delivery[] = [];
   /** The receipts that the next request reports, until a reply has confirmed them. */
   #handled: string[] = [];
+  #returned: string[] = [];
+  /** How the program itself has ended the message of the body. */
+  #report?: { hasFailed: boolean };
   #renewal?: { done: Promise<void>; stop: AbortController };
   /** Whether the sidecar may know this consumer. */
   #mayBeKnown = true;
@@ -38,8 +42,13 @@ export class Deliveries {
     this.#limit = whole("limit", options.limit, 1) ?? 1;
     this.#waitMs = whole("waitMs", options.waitMs, 0, Infinity) ?? Infinity;
     this.#leaseMs = whole("leaseMs", options.leaseMs, 1) ?? LEASE_MS;
+    this.#jobTimeoutMs = whole("jobTimeoutMs", options.jobTimeoutMs, 1);
+    if (options.held !== undefined) throw invalid("held", "held needs autoAck: false");
     this.#name = `a consumer of ${group.topic} in the group ${group.group}`;
     this.#activity = new Activity(sidecar, this.#name, options, () => this.#leave());
+    this.#activity.onReport = (receipt, report) => {
+      if (this.#activity.isBusy && receipt === this.#held[0]?.receipt) this.#report = report;
+    };
   }
 
   async *run(): AsyncGenerator<Delivery, void> {
@@ -47,7 +56,7 @@ export class Deliveries {
       try {
         yield* this.#withLease();
       } catch (error) {
-        if (!isOldSidecar(error) || this.options.leaseMs !== undefined) throw error;
+        if (!isOldSidecar(error) || (this.options.leaseMs ?? this.#jobTimeoutMs) !== undefined) throw error;
         yield* this.#withoutLease();
       }
     } catch (error) {
@@ -66,12 +75,20 @@ export class Deliveries {
         // The body may change its message.
         yield { ...message };
         this.#activity.isBusy = false;
-        this.#handled.push(this.#held.shift()!.receipt);
+        this.#endBody();
         await this.#finishRenewal();
       }
     } finally {
       clearInterval(timer);
     }
+  }
+
+  #endBody(): void {
+    const { receipt } = this.#held.shift()!;
+    if (!this.#report) this.#handled.push(receipt);
+    // The rest of a batch must not overtake a failed message.
+    if (this.#report?.hasFailed) this.#returned = this.#held.splice(0).map((one) => one.receipt);
+    this.#report = undefined;
   }
 
   /** Reports the last message, and gives the next one. `undefined` if none has come in time. */
@@ -94,7 +111,7 @@ export class Deliveries {
     if (this.#handled.some((receipt) => lost.includes(receipt))) {
       warn(`${this.#name} has handled a message after the end of its lease, so the group may get the message again`);
     }
-    this.#handled = [];
+    [this.#handled, this.#returned] = [[], []];
     this.#held = this.#held.filter(({ receipt }) => !lost.includes(receipt));
     for (const { id = "", payload = Buffer.of(), key, deliveries = 0, receipt = "" } of messages) {
       this.#held.push({ ...this.group, id, payload, key, deliveries, receipt });
@@ -106,7 +123,9 @@ export class Deliveries {
       ...this.group,
       consumer: this.#consumer,
       leaseMs: this.#leaseMs,
+      jobTimeoutMs: this.#jobTimeoutMs,
       handled: this.#handled,
+      returned: this.#returned,
       holding: this.#held.map(({ receipt }) => receipt),
       endsWithConnection: this.sidecar.transport.keepsConnection,
     };

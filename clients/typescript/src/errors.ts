@@ -120,7 +120,8 @@ export function tooOld(address: string): AftError {
 
 /** @internal The reply that stands for a request which an older sidecar would misread. */
 export function unsupported(feature: string): Reply {
-  const detail = `the sidecar is older than 0.4.0, and lacks the feature "${feature}": upgrade the sidecar first`;
+  const release = feature === "workers" ? "0.5.0" : "0.4.0";
+  const detail = `the sidecar is older than ${release}, and lacks the feature "${feature}": upgrade the sidecar first`;
   return { error: { code: "UNSUPPORTED", reason: "old_sidecar", detail } };
 }
 

@@ -5,11 +5,19 @@ export { Client, type JoinOptions, type StepOptions } from "./client.js";
 export { AbortedError, AccessError, AftError, AlreadyCommittedError, ConflictError, type ErrorCode, IdReusedError,
   InvalidRequestError, LockHeldError, LockLostError, OutcomeUnknownError, UnavailableError } from "./errors.js";
 export type { GroupStatus, GroupsOptions, PeekOptions, QueuedMessage, RedriveOptions } from "./groups.js";
-export type { Lock, LockOptions } from "./lock.js";
+export type { Lock, LockOptions, LockStatus } from "./lock.js";
 // prettier-ignore
 export type { CallOptions, ClientOptions, EmitOptions, Fence, Isolation, Lifetime, OnceOptions, ReadOptions, RunOptions,
   ScanOptions, Value } from "./options.js";
-export type { Consumer, Delivery, GroupOptions, Message, MessagesOptions, ReceiveOptions } from "./outbox.js";
+export type {
+  Consumer,
+  Delivery,
+  FailOptions,
+  GroupOptions,
+  Message,
+  MessagesOptions,
+  ReceiveOptions,
+} from "./outbox.js";
 export type { Result } from "./results.js";
 export type { Work } from "./run.js";
 export { type StartOptions, start } from "./start.js";

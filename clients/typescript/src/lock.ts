@@ -2,7 +2,7 @@
 
 import { clearTimeout, setTimeout } from "node:timers";
 import { Activity, waitUntil } from "./activity.js";
-import { type AftError, InvalidRequestError, LockHeldError, LockLostError, warn } from "./errors.js";
+import { type AftError, InvalidRequestError, LockHeldError, LockLostError, invalid, warn } from "./errors.js";
 import { randomId } from "./ids.js";
 import type { Lease, Step } from "./messages.js";
 import { type CallOptions, whole } from "./options.js";
@@ -16,6 +16,25 @@ export interface LockOptions extends Omit<CallOptions, "after"> {
   ttlMs?: number;
   /** How long to wait for the lock, in milliseconds. Then the error is a `LockHeldError`. The default is for ever. */
   waitMs?: number;
+}
+
+/** A lock as the store has it now. */
+export interface LockStatus {
+  name: string;
+  /** The fencing token of the holder. `undefined` if the lock is free. */
+  token: bigint | undefined;
+  /** In how many milliseconds the holder's lease ends, unless it is renewed. 0 if the lock is free. */
+  leaseMs: number;
+  /** The number of those who wait for the lock. */
+  waiters: number;
+}
+
+/** @internal */
+export async function lockStatus(sidecar: Sidecar, name: string, options: CallOptions): Promise<LockStatus> {
+  if (!name) throw invalid("lock", "the name of the lock is empty");
+  const { locks = [] } = await sidecar.take({ locks: { name } }, options);
+  const { token, leaseLeftMs = 0, waiters = 0 } = locks[0] ?? {};
+  return { name, token, leaseMs: leaseLeftMs, waiters };
 }
 
 /** A lock that this process holds. The client renews its lease until `release`, and that keeps no process alive. */
@@ -41,6 +60,7 @@ export class Lock {
     this.#sidecar = sidecar;
     this.#acquire = { name, holder: randomId(), ttlMs: whole("ttlMs", options.ttlMs, 1) };
     this.#activity = new Activity(sidecar, `the lock ${name}`, options, () => this.#leave());
+    this.#activity.isLock = true;
   }
 
   /** @internal */
@@ -156,6 +176,8 @@ export class Lock {
     this.#stopRenewing();
     const { name, holder } = this.#acquire;
     const consequence = this.#token ? "the lock ends with its lease" : undefined;
-    if (this.#mayHavePlace) await this.#activity.takeLast({ release: { name, holder } }, consequence);
+    // Without a token, a request for the lock may still be on its way.
+    const release = { name, holder, givesUp: !this.#token };
+    if (this.#mayHavePlace) await this.#activity.takeLast({ release }, consequence);
   }
 }

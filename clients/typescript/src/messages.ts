@@ -19,7 +19,8 @@ const Step = {
     removes: [5, "bool"], shared: [6, "bool"], pauseMs: [7, "uint"], pauseMaxMs: [8, "uint"] }],
   consume: [9, { topic: [1, "string"], group: [2, "string"], consumer: [3, "string"], limit: [4, "uint"], waitMs: [5, "uint"],
     leaseMs: [6, "uint"], handled: [7, "string", "repeated"], failed: [8, "string", "repeated"],
-    holding: [10, "string", "repeated"], closes: [11, "bool"], endsWithConnection: [12, "bool"] }],
+    holding: [10, "string", "repeated"], closes: [11, "bool"], endsWithConnection: [12, "bool"],
+    returned: [9, "string", "repeated"], heldMax: [13, "uint"], jobTimeoutMs: [14, "uint"], delayMs: [15, "uint"] }],
   groups: [10, { topic: [1, "string"], startAfter: [2, "string"] }],
   peek: [11, { topic: [1, "string"], group: [2, "string"], deadLetters: [3, "bool"], startAfter: [5, "string"] }],
   redrive: [12, { topic: [1, "string"], group: [2, "string"], messageIds: [3, "string", "repeated"], startAfter: [4, "string"] }],
@@ -28,7 +29,8 @@ const Step = {
   watch: [15, { keys: [1, "string", "repeated"], prefix: [2, "string"], cursor: [3, "string"], waitMs: [4, "uint"],
     stops: [6, "bool"] }],
   acquire: [17, { name: [1, "string"], holder: [2, "string"], ttlMs: [3, "uint"], waitMs: [4, "uint"], token: [5, "uint64"] }],
-  release: [18, { name: [1, "string"], holder: [2, "string"] }],
+  release: [18, { name: [1, "string"], holder: [2, "string"], givesUp: [4, "bool"] }],
+  locks: [20, { name: [1, "string"] }],
   fence: [19, { name: [1, "string"], token: [2, "uint64"] }],
 } as const;
 const StoredResult = { format: [1, "uint"], value: [2, "bytes"], isOptional: [3, "bool"] } as const;
@@ -46,7 +48,8 @@ const StepResult = {
   entries: [1, Entry, "repeated"], next: [2, "string"], total: [3, "string"], messageId: [4, "string"],
   messages: [5, QueuedMessage, "repeated"], isPending: [6, "bool"], lost: [7, "string", "repeated"],
   groups: [8, GroupStatus, "repeated"], redriven: [9, "uint"], cursor: [10, "string"], resets: [11, "bool"],
-  isComplete: [12, "bool"], lease: [15, Lease],
+  isComplete: [12, "bool"], lease: [15, Lease], ended: [13, "string", "repeated"], isHeldUp: [14, "bool"],
+  locks: [16, { name: [1, "string"], token: [2, "uint64"], leaseLeftMs: [3, "uint"], waiters: [4, "uint"] }, "repeated"],
 } as const;
 
 // prettier-ignore

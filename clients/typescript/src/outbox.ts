@@ -4,6 +4,7 @@ import { OPTIONS, checkOptions } from "./arguments.js";
 import { Deliveries } from "./deliveries.js";
 import { type PeekOptions, type QueuedMessage, type RedriveOptions, peek, redrive } from "./groups.js";
 import { type CallOptions, whole } from "./options.js";
+import { Pool } from "./pool.js";
 import type { Sidecar } from "./sidecar.js";
 
 export interface Message {
@@ -23,7 +24,7 @@ export interface Delivery extends Message, GroupName {
   key: string | undefined;
   /** How often the group has got the message, including this time. 0 with a sidecar before 0.4.0. */
   deliveries: number;
-  /** Names this delivery in `Transaction.ack`. */
+  /** Names this delivery in `Transaction.ack`, `Client.ack` and `Client.fail`. */
   receipt: string;
 }
 
@@ -46,6 +47,20 @@ export interface MessagesOptions extends CallOptions {
   leaseMs?: number;
   /** The most messages that the loop takes and holds at once, up to 1,000. The default is 1. */
   limit?: number;
+  /**
+   * With `false`, the loop acknowledges nothing: `Client.ack`, `Client.fail` or `Transaction.ack` ends each message. The loop
+   * renews its messages beyond its own end. After `break`, they stay for one more lease.
+   */
+  autoAck?: boolean;
+  /** The most messages that a loop without `autoAck` holds, up to 1,000. Then it waits for room. The default is 100. */
+  held?: number;
+  /** A message comes again if it has not ended this number of milliseconds after its delivery. By default, never. */
+  jobTimeoutMs?: number;
+}
+
+export interface FailOptions extends CallOptions {
+  /** The message comes again after this number of milliseconds, up to a day. The default is the pause of its group. */
+  delayMs?: number;
 }
 
 export interface ReceiveOptions extends CallOptions {
@@ -110,7 +125,8 @@ export class Consumer {
    * next one. If the body leaves the loop, its message has failed, and comes again after a pause.
    */
   async *messages(options: MessagesOptions = {}): AsyncGenerator<Delivery, void> {
-    yield* new Deliveries(this.#sidecar, this.#name, checkOptions("messages", options, OPTIONS.messages)).run();
+    const Loop = checkOptions("messages", options, OPTIONS.messages).autoAck === false ? Pool : Deliveries;
+    yield* new Loop(this.#sidecar, this.#name, options).run();
   }
 
   /** Shows the messages that the group has not handled, delayed ones last, or its dead letters. This changes nothing. */

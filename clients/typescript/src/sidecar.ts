@@ -34,7 +34,8 @@ export const ifRepeatable = (error: unknown): unknown =>
 
 /** The feature without which a sidecar would misread a step. */
 function featureOf(step: Step): string | undefined {
-  const { scan, emit, declare } = step;
+  const { scan, emit, declare, consume } = step;
+  if (step.locks || consume?.heldMax || consume?.jobTimeoutMs || (consume && !consume.consumer)) return "workers";
   if (scan?.endBefore || scan?.reverse) return "ranges";
   if (emit?.key || emit?.delayMs || emit?.atMs) return "queue";
   if (declare?.shared || declare?.pauseMs || declare?.pauseMaxMs) return "queue";
@@ -157,13 +158,17 @@ export class Sidecar {
 
   async close(): Promise<void> {
     if (this.activities.size === 0) return this.transport.close?.();
-    await Promise.all([...this.activities].map((activity) => activity.close()));
+    const all = [...this.activities];
+    const hasJob = all.some(({ isBusy }) => isBusy);
+    await Promise.all(all.filter(({ isLock }) => !(isLock && hasJob)).map((activity) => activity.close()));
   }
 
   /** Takes note of an activity's end. The last activity of a closed client closes the connection. */
   async forget(activity: Activity): Promise<void> {
     this.activities.delete(activity);
-    if (activity.isClosed && this.activities.size === 0) await this.transport.close?.();
+    // The locks that have waited for the last job close now.
+    if (activity.isClosed && [...this.activities].every(({ isLock, isClosed }) => isLock && !isClosed))
+      await this.close();
   }
 
   /** The field `fresh` of a call's first request. */

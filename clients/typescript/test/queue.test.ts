@@ -195,3 +195,67 @@ test("peek follows its pages, and wrong options are refused", async (context) =>
   for (const call of calls) await assert.rejects(call(), InvalidRequestError, String(call));
   assert.equal(new Set((await all(mail(client).peek())).map(({ id }) => id)).size, 150);
 });
+
+onBoth("an acknowledgement after that of the loop is an error of its own", async (client) => {
+  await emit(client, "a");
+  const [message] = await all(mail(client).messages({ waitMs: 0 }));
+  const refusal = { code: "INVALID", reason: "message_acknowledged" };
+  await assert.rejects(
+    client.run((transaction) => transaction.ack(message!)),
+    refusal,
+  );
+  await assert.rejects(client.fail(message!), refusal);
+});
+
+onBoth("a pool holds a limited number of messages, and ends them in any way", async (client) => {
+  await mail(client).declare({ shared: true });
+  await emit(client, "abcd");
+  const loop = mail(client).messages({ autoAck: false, held: 2, waitMs: 0 });
+  const next = async () => (await loop.next()).value!;
+  const [a, b, third] = [await next(), await next(), next()];
+  assert.equal((await client.groups())[0]?.held, 2);
+  await client.run((transaction) => transaction.ack(a));
+  const c = await third;
+  await client.fail(b, { delayMs: 0 });
+  const again = await next();
+  assert.deepEqual([String(again.payload), again.deliveries], ["b", 2]);
+  await assert.rejects(client.ack(b), { reason: "message_lost" });
+  await Promise.all([client.ack(again), client.ack(c)]);
+  const d = await next();
+  assert.equal((await loop.next()).done, true);
+  await client.ack(d);
+  assert.deepEqual(await all(mail(client).peek()), []);
+});
+
+onBoth("a loop goes on after a failed message, and keeps the order", async (client) => {
+  for (const limit of [1, 3]) {
+    await emit(client, "abc");
+    const seen = [];
+    for await (const message of mail(client).messages({ limit, waitMs: 0 })) {
+      seen.push(`${message.payload}${message.deliveries}`);
+      if (seen.length === 1) await client.fail(message, { delayMs: 20 });
+    }
+    assert.deepEqual(seen, ["a1", "a2", "b1", "c1"]);
+  }
+});
+
+onBoth("a job that hangs loses its message", async (client) => {
+  await emit(client, "a");
+  const hung = mail(client).messages({ jobTimeoutMs: 100, leaseMs: HOUR_MS });
+  await hung.next();
+  const other = mail(client).messages({ waitMs: 60_000 });
+  assert.equal((await other.next()).value?.deliveries, 2);
+  await Promise.all([hung.return(), other.return()]);
+});
+
+onBoth("a job keeps its lock when its client is closed", async (client, sidecar) => {
+  const other = new Client(sidecar.directory);
+  await emit(client, "a");
+  for await (const message of mail(client).messages()) {
+    const lock = await client.lock("leader");
+    await client.close();
+    assert.equal((await other.lockStatus("leader")).token, lock.token);
+    await client.run((transaction) => transaction.ack(message), { lock });
+  }
+  assert.deepEqual(await other.lockStatus("leader"), { name: "leader", token: undefined, leaseMs: 0, waiters: 0 });
+});
