@@ -86,6 +86,13 @@ groups:
         annotations:
           summary: "The group {{ $labels.group }} has given up messages of the topic {{ $labels.topic }}."
           runbook: Read them with aft queue show --dead-letters, repair the consumer, and send them again with aft queue redrive.
+      - alert: AftQueueWithoutGroup
+        expr: max by (job, topic) (aft_queue_ungrouped_messages) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The topic {{ $labels.topic }} has messages and no group."
+          runbook: Look for a typing error in the topic's name, or start its consumer. The store keeps the messages until a group handles them.
       - alert: AftFilesExhausted
         expr: process_open_fds / process_max_fds > 0.8 and on (instance) aft_build_info
         for: 5m

@@ -122,6 +122,7 @@ CASES = {
         'aft_queue_oldest_message_seconds{instance="a",topic="t",group="g"}': ("20x30", "0+60x30"),
         'aft_queue_oldest_message_seconds{instance="b",topic="t",group="g"}': ("20x30", "0+60x30"),
     },
+    "AftQueueWithoutGroup": {'aft_queue_ungrouped_messages{topic="t"}': ("0x30", "1x30")},
     "AftQueueDeadLetters": {'aft_queue_dead_letters{topic="t",group="g"}': ("0x30", "1x30")},
     "AftFilesExhausted": {
         "aft_build_info": ("1x30", "1x30"),
