@@ -168,3 +168,28 @@ def test_garbage_leaves_although_each_sidecar_is_frozen_after_its_call(kind, sto
     finally:
         for sidecar in sidecars:
             sidecar.resume()
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_consumer_that_was_away_acknowledges_no_message_that_has_left(kind, stores, start):
+    store = store_options(kind, stores)
+    away = start(*store, "--port-offset", free_offset(), *BRIEF, name="away")
+    late, other = aft.Client(away.ipc), aft.Client(start(*store, "--ephemeral", *BRIEF).ipc)
+    other.declare_group("orders", "billing")
+    other.run(lambda txn: txn.emit("orders", b"17"))
+
+    def bill(client, message, name):
+        client.run(lambda txn: (txn.ack(message), txn.put(f"invoice/{name}", b"billed")) and None)
+
+    loop = late.consume("orders", "billing", lease=1, wait=30)
+    message = next(loop)
+    away.pause()
+    taking_over = other.consume("orders", "billing", wait=30)
+    bill(other, next(taking_over), "second")
+    taking_over.close()
+    handled_ns = time.time_ns() + 3 * 10**9
+    until(lambda: other.get("idle") is None and command("retention", *store)["keys_before_ns"] > handled_ns, 60)
+    away.resume()
+    with pytest.raises(aft.AftError):
+        bill(late, message, "first")
+    assert list(other.scan("invoice/")) == ["invoice/second"]

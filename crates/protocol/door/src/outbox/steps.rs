@@ -160,12 +160,10 @@ impl Ack {
                 false => self.receipt.refusal(task, group).await?,
             });
         }
-        if ids::is_delayed(id) {
-            // A cancellation writes only the message.
-            let (txn, guarded) = (txn.clone(), [message].into());
-            let demands = Demands { guarded, ..Demands::default() };
-            task.consult(move |_, node| drop(node.demand(&txn, demands))).await;
-        }
+        // A cancellation writes only the message. And once a handled message has left the store, the other two keys are missing again.
+        let (txn, guarded) = (txn.clone(), [message].into());
+        let demands = Demands { guarded, ..Demands::default() };
+        task.consult(move |_, node| drop(node.demand(&txn, demands))).await;
         Ok([(acknowledgement, Bytes::new().into()), (history, NewValue::DELETION)])
     }
 
