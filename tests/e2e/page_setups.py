@@ -128,7 +128,7 @@ def _dags(terminal: Terminal) -> Iterator[None]:
 @_page("README.md")
 def _readme(terminal: Terminal) -> Iterator[None]:
     yield
-    terminal.python("assert client.get_many(['alice', 'bob']) == {'alice': b'90', 'bob': b'110'}")
+    terminal.python("assert client.get('invoices') == b'1'")
     assert terminal.succeed("aft get bob").split() == ["5"]
 
 
