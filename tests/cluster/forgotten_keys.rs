@@ -273,6 +273,7 @@ fn with_missed_deletion(config: NodeConfig, written: &[(&str, &str)], miss: Miss
         }
         Miss::Outage | Miss::OutageAfterGossip => {
             cluster.pass_following_at(LONG, &[0]);
+            cluster.sweep();
             cluster.pass_following(Duration::from_secs(1));
         }
     }

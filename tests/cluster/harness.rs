@@ -12,7 +12,7 @@ use aft_node::{
 };
 use aft_storage::horizon::{Horizon, HorizonKeeper};
 use aft_storage::memory::MemoryStore;
-use aft_storage::{ClockReading, LogPosition, Storage, Usage};
+use aft_storage::{ClockReading, LogPosition, Share, Storage, Usage};
 use bytes::Bytes;
 use futures_util::FutureExt;
 
@@ -298,6 +298,21 @@ impl Cluster {
         let reading = ClockReading { wall_ns: self.wall_ns(), slack: Duration::ZERO };
         let look = self.keepers[number].look(&*self.store, Some(reading), self.elapsed);
         look.now_or_never().expect("memory is at once").expect("a record")
+    }
+
+    /// Sweeps the whole store, as `aft gc` does with the default times.
+    pub fn sweep(&mut self) {
+        let config = NodeConfig { shares_store: true, ..NodeConfig::default() };
+        let now_ns = self.wall_ns();
+        let reading = ClockReading { wall_ns: now_ns, slack: Duration::ZERO };
+        let mut keeper = HorizonKeeper::of_command(config.retention());
+        let look = keeper.look(&*self.store, Some(reading), self.elapsed).now_or_never();
+        let horizon = look.expect("memory is at once").expect("a record").expect("a look");
+        let ended_before = config.superseded_before(now_ns);
+        let sweep = config.sweep(now_ns, Some(now_ns), ended_before, Share::ALL, &horizon);
+        for _ in 0..2 {
+            self.store.sweep(&sweep).now_or_never().expect("memory is at once").expect("a sweep");
+        }
     }
 
     /// Sends a node the list of members.

@@ -62,6 +62,7 @@ fn a_deletion_stays_for_the_longest_lifetime_of_any_node() {
     cluster.kill(1);
     delete(&mut cluster, "k");
     cluster.pass_following(LONG);
+    cluster.sweep();
     assert_eq!(cluster.usage().keys, 1);
 }
 
@@ -77,9 +78,10 @@ fn a_node_that_the_horizon_has_passed_serves_no_deleted_key() {
     lowered.now_or_never().unwrap().unwrap();
     delete(&mut cluster, "session");
     cluster.pass_following_at(LONG, &[0]);
+    cluster.sweep();
     assert_eq!(cluster.usage().keys, 0);
 
-    cluster.pass_following(Duration::from_secs(2));
+    cluster.pass_following(Duration::from_secs(1));
     assert_eq!(cluster.read(1, "session"), None);
 }
 
