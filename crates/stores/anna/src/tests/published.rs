@@ -30,7 +30,9 @@ async fn each_form_is_recognised_with_each_setting() {
         let writer = open_for(&kv, "127.0.0.1", written_as).await;
         let reader = open_for(&kv, "127.0.0.2", read_as).await;
         for (timestamp, value) in (10..).zip(values.clone().map(Bytes::from)) {
-            publish(&writer, &batch("w", timestamp, &[("k", value.clone())])).await;
+            let one = batch(&format!("w{timestamp}"), timestamp, &[("k", value.clone())]);
+            writer.commit(one.clone()).await.unwrap();
+            publish(&writer, &one).await;
             assert_eq!(plain(&reader, "k").await, (value, true), "{written_as:?}, {read_as:?}");
         }
     }
