@@ -1,4 +1,4 @@
-"""A watcher of an ephemeral sidecar holds the state of one moment, whatever commits during its read."""
+"""A watcher of an ephemeral sidecar holds the state of one moment, also while others commit."""
 
 from __future__ import annotations
 

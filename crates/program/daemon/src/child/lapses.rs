@@ -60,7 +60,7 @@ pub(super) async fn end_when_refused(loaded: Loaded, health: Arc<SidecarHealth>)
     health.worker.send(Command::Drain(DRAIN_MAX));
 }
 
-/// Whether requests wait, although the store has not answered a check-in of late.
+/// Whether requests wait, although the store has not answered a check-in within [`SILENCE_MAX`].
 async fn is_stalled(health: &SidecarHealth) -> bool {
     health.store.health.answer_age() > SILENCE_MAX
         && health.worker.status().await.is_some_and(|(_, sockets)| sockets.requests_waiting > 0)
