@@ -1,7 +1,7 @@
 //! Runs the simulator with many seeds. `canaries` checks that its judge finds faults.
 //!
-//! `AFT_SIM_SEEDS` sets the number of seeds. To examine a failed seed, run `aft sim --seed S --trace` with
-//! the options that the test's name says.
+//! `AFT_SIM_SEEDS` sets the number of seeds, but not for the canaries. To examine a failed seed, run
+//! `aft sim --seed S --trace` with the options that the test's name says.
 
 mod cache;
 mod canaries;
@@ -16,9 +16,12 @@ const CANARY_SEEDS: u64 = 150;
 /// The same number for a fault that shows in only one or two seeds of a hundred.
 const RARE_CANARY_SEEDS: u64 = 600;
 
+/// Number of seeds without `AFT_SIM_SEEDS`. `scripts/test --all` runs a share of them.
+const ALL_SEEDS: u64 = 500;
+
 fn seeds() -> u64 {
     let set = std::env::var("AFT_SIM_SEEDS").ok().and_then(|text| text.parse().ok());
-    set.unwrap_or(500)
+    set.unwrap_or(ALL_SEEDS)
 }
 
 fn on(store: StoreKind) -> Options {
@@ -37,26 +40,57 @@ fn cluster(seed: u64, dag: bool) -> Options {
 
 /// Runs seeds. No promise may be broken, and nodes must crash often enough.
 fn unbroken(seeds: u64, options: impl Fn(u64) -> Options) -> Report {
-    let total = unbroken_in_any_weather(seeds, options);
-    assert!(total.crashes as u64 > seeds / 2, "{total:?}");
-    total
+    unbroken_and(seeds, options, |_, _| true)
+}
+
+/// The same, and `holds` must be true of the total and the number of seeds.
+fn unbroken_and(
+    seeds: u64,
+    options: impl Fn(u64) -> Options,
+    holds: impl Fn(&Report, u64) -> bool,
+) -> Report {
+    let with_crashes = |total: &Report, seeds| total.crashes as u64 > seeds / 2;
+    unbroken_until(seeds, options, |total, seeds| with_crashes(total, seeds) && holds(total, seeds))
 }
 
 fn unbroken_in_any_weather(seeds: u64, options: impl Fn(u64) -> Options) -> Report {
+    unbroken_until(seeds, options, |_, _| true)
+}
+
+/// Runs seeds, with or without crashes. No promise may be broken, and `holds` must be true of the total and the number of seeds.
+///
+/// The total of a few seeds can miss a rate by chance. Further seeds then follow, up to the number of a run with all seeds.
+fn unbroken_until(
+    wanted: u64,
+    options: impl Fn(u64) -> Options,
+    holds: impl Fn(&Report, u64) -> bool,
+) -> Report {
+    let most = wanted.max(1) * ALL_SEEDS / seeds().clamp(1, ALL_SEEDS);
     let mut total = Report::default();
-    for seed in 0..seeds {
+    for seed in 0..most {
         let report = aft_sim::run(seed, &options(seed));
         assert_eq!(report.violations, [], "seed {seed}, {:?}", options(seed));
         total.add(&report);
+        let done = seed + 1;
+        if done >= wanted && has_usual_rates(&total, done, &options(0)) && holds(&total, done) {
+            return total;
+        }
     }
+    assert!(has_usual_rates(&total, most, &options(0)), "unusual rates in {most} seeds: {total:?}");
+    panic!("the condition of the test does not hold for {most} seeds: {total:?}");
+}
+
+fn has_usual_rates(total: &Report, seeds: u64, options: &Options) -> bool {
     // A simulation without commits and reads proves nothing.
-    assert!(total.commits as u64 > 5 * seeds, "{total:?}");
-    assert!(total.reads as u64 > 50 * seeds, "{total:?}");
+    let is_busy = total.commits as u64 > 5 * seeds && total.reads as u64 > 50 * seeds;
     // Fewer than one read in a thousand may find that garbage was deleted too early. A version that a failover
     // has lost is gone as well, so runs that all have such failovers get a wider bound.
-    let reads_for_each = if options(0).failovers { 100 } else { 1_000 };
-    assert!(total.gone * reads_for_each < total.reads as u64, "{total:?}");
-    total
+    let reads_for_each = if options.failovers { 100 } else { 1_000 };
+    is_busy && total.gone * reads_for_each < total.reads as u64
+}
+
+fn has_spread_commits(total: &Report, seeds: u64) -> bool {
+    total.spread_commits as u64 > seeds
 }
 
 #[test]
@@ -81,15 +115,15 @@ fn no_promise_is_broken_on_an_embedded_store_with_a_simulated_disk() {
 
 #[test]
 fn no_promise_is_broken_in_a_cluster() {
-    let total = unbroken(seeds() / 3, |seed| cluster(seed, false));
-    assert!(total.messages as u64 > 50 * seeds() / 3, "{total:?}");
-    assert!(total.freezes as u64 > seeds() / 60, "{total:?}");
+    let talks_and_freezes = |total: &Report, seeds: u64| {
+        total.messages as u64 > 50 * seeds && total.freezes as u64 > seeds / 20
+    };
+    unbroken_and(seeds() / 3, |seed| cluster(seed, false), talks_and_freezes);
 }
 
 #[test]
 fn no_promise_is_broken_by_transactions_over_several_nodes() {
-    let total = unbroken(seeds() / 3, |seed| cluster(seed, true));
-    assert!(total.spread_commits as u64 > seeds() / 3, "{total:?}");
+    unbroken_and(seeds() / 3, |seed| cluster(seed, true), has_spread_commits);
 }
 
 /// In a fair run, no version is deleted that a running transaction may need. Fewer than one read in a
@@ -97,24 +131,26 @@ fn no_promise_is_broken_by_transactions_over_several_nodes() {
 #[test]
 fn nothing_that_is_needed_is_deleted_in_fair_runs() {
     let options = |seed| Options { fair: true, ..cluster(seed, true) };
-    let total = unbroken_in_any_weather(seeds() / 10, options);
+    let rarely_refuses = |total: &Report, _| total.refused * 1_000 < total.reads;
+    let total = unbroken_until(seeds() / 10, options, rarely_refuses);
     assert_eq!((total.crashes, total.gone), (0, 0));
-    assert!(total.refused * 1_000 < total.reads, "{total:?}");
 }
 
 #[test]
 fn no_promise_is_broken_in_a_cluster_on_a_simulated_anna() {
     let options = |seed| Options { store: StoreKind::Anna, ..cluster(seed % 3, true) };
-    let total = unbroken(seeds() / 20, options);
-    assert!(total.spread_commits as u64 > seeds() / 20, "{total:?}");
+    unbroken_and(seeds() / 20, options, has_spread_commits);
 }
 
 #[test]
 fn no_promise_is_broken_on_simulated_object_stores() {
     for store in [StoreKind::S3, StoreKind::DynamoDb] {
         unbroken(seeds() / 10, |_| on(store));
-        let total = unbroken(seeds() / 20, |seed| Options { store, ..cluster(seed % 3, true) });
-        assert!(total.spread_commits as u64 > seeds() / 20, "{total:?}");
+        unbroken_and(
+            seeds() / 20,
+            |seed| Options { store, ..cluster(seed % 3, true) },
+            has_spread_commits,
+        );
     }
 }
 
@@ -122,18 +158,23 @@ fn no_promise_is_broken_on_simulated_object_stores() {
 fn no_promise_is_broken_on_a_simulated_postgres() {
     let store = StoreKind::Postgres;
     unbroken(seeds() / 10, |_| on(store));
-    let total = unbroken(seeds() / 20, |seed| Options { store, ..cluster(seed % 3, true) });
-    assert!(total.spread_commits as u64 > seeds() / 20, "{total:?}");
+    unbroken_and(
+        seeds() / 20,
+        |seed| Options { store, ..cluster(seed % 3, true) },
+        has_spread_commits,
+    );
 }
 
 #[test]
 fn no_promise_is_broken_by_failovers_that_lose_commits() {
     for store in [StoreKind::Redis, StoreKind::RedisCluster, StoreKind::Postgres] {
         let options = |seed| Options { store, failovers: true, ..cluster(seed % 2, true) };
-        let total = unbroken_in_any_weather(seeds() / 20, options);
-        assert!(total.counts.of("store: loses a commit") > 0, "{store:?}");
-        let skips_log = total.counts.of("event: log is skipped") > 0;
-        assert_eq!(skips_log, store != StoreKind::RedisCluster, "{store:?}");
+        let skips_log = |total: &Report| total.counts.of("event: log is skipped") > 0;
+        let can_skip_log = store != StoreKind::RedisCluster;
+        let total = unbroken_until(seeds() / 20, options, |total, _| {
+            total.counts.of("store: loses a commit") > 0 && (skips_log(total) || !can_skip_log)
+        });
+        assert_eq!(skips_log(&total), can_skip_log, "{store:?}");
     }
 }
 
@@ -189,66 +230,53 @@ fn a_commit_that_is_logged_after_its_key_was_forgotten_blocks_no_read() {
 #[test]
 fn no_promise_is_broken_in_a_cluster_on_a_simulated_redis() {
     let options = |seed| Options { store: StoreKind::Redis, ..cluster(seed % 3, true) };
-    let total = unbroken(seeds() / 10, options);
-    assert!(total.spread_commits as u64 > seeds() / 10, "{total:?}");
+    unbroken_and(seeds() / 10, options, has_spread_commits);
 }
 
 #[test]
 fn no_promise_is_broken_on_a_simulated_redis_cluster() {
-    let total = unbroken(seeds() / 10, |seed| Options {
-        store: StoreKind::RedisCluster,
-        ..cluster(seed % 3, true)
-    });
-    for kind in ["client: commits serializable", "result: conflict", "answer: listed"] {
-        assert!(total.counts.of(kind) > 0, "never happened: {kind}");
-    }
+    let options = |seed| Options { store: StoreKind::RedisCluster, ..cluster(seed % 3, true) };
+    let kinds = ["client: commits serializable", "result: conflict", "answer: listed"];
+    let has_all_kinds = |total: &Report, _| kinds.iter().all(|kind| total.counts.of(kind) > 0);
+    unbroken_and(seeds() / 10, options, has_all_kinds);
 }
 
 /// What never happens in the simulator is not tested. Each floor is about a third of the measured count.
 #[test]
 fn every_kind_of_fault_event_effect_and_answer_happens() {
-    let alone = counts_of(&Options::default());
-    assert_floors(&alone, LONE_NODE);
-    assert_floors(&alone, REREADS);
-    let cluster = counts_of(&Options { nodes: 4, dag: true, ..Options::default() });
-    assert_floors(&cluster, LONE_NODE_AND_CLUSTER);
-    assert_floors(&cluster, CLUSTER);
-    assert_floors(&cluster, REREADS);
-    assert_floors(&cluster, BRANCHES);
-    assert_floors(&counts_of(&on(StoreKind::Embedded)), EMBEDDED);
+    assert_happen(&Options::default(), &[LONE_NODE, REREADS]);
+    let cluster = Options { nodes: 4, dag: true, ..Options::default() };
+    assert_happen(&cluster, &[LONE_NODE_AND_CLUSTER, CLUSTER, REREADS, BRANCHES]);
+    assert_happen(&on(StoreKind::Embedded), &[EMBEDDED]);
 }
 
 #[test]
 fn every_fault_of_anna_happens() {
-    assert_floors(&counts_of(&Options { nodes: 3, dag: true, ..on_anna() }), ANNA);
+    assert_happen(&Options { nodes: 3, dag: true, ..on_anna() }, &[ANNA]);
 }
 
 #[test]
 fn every_fault_of_the_object_stores_happens() {
-    for (store, name) in [(StoreKind::S3, "s3"), (StoreKind::DynamoDb, "dynamodb")] {
-        let counts = counts_of(&Options { nodes: 3, dag: true, ..on(store) });
+    for (store, name, claims) in
+        [(StoreKind::S3, "s3", &[][..]), (StoreKind::DynamoDb, "dynamodb", CLAIMS)]
+    {
         let of_calls = FAULTS_OF_CALLS.iter().map(|fault| format!("{name}: {fault}"));
-        let kinds = of_calls.chain(FAULTS_OF_LOGS_AND_STARTS.iter().map(ToString::to_string));
-        let missing: Vec<_> = kinds.filter(|kind| counts.of(kind) == 0).collect();
-        assert!(missing.is_empty(), "never happened on {name}: {missing:?}");
-        assert_floors(&counts, &[("answer: listed", 350)]);
-        if store == StoreKind::DynamoDb {
-            assert_floors(&counts, CLAIMS);
-        }
+        let kinds: Vec<_> =
+            of_calls.chain(FAULTS_OF_LOGS_AND_STARTS.iter().map(ToString::to_string)).collect();
+        let floors = [&once_each(&kinds)[..], &[("answer: listed", 350)], claims];
+        assert_happen(&Options { nodes: 3, dag: true, ..on(store) }, &floors);
     }
 }
 
 #[test]
 fn every_fault_of_redis_and_postgres_happens() {
-    for (store, name) in [(StoreKind::Redis, "redis"), (StoreKind::Postgres, "postgres")] {
-        let counts = counts_of(&Options { nodes: 3, dag: true, ..on(store) });
-        let kinds = ["fails before", "fails after", "lands later", "refuses", "never answers"];
-        let missing: Vec<_> =
-            kinds.iter().filter(|kind| counts.of(&format!("{name}: {kind}")) == 0).collect();
-        assert!(missing.is_empty(), "never happened on {name}: {missing:?}");
-        if store == StoreKind::Redis {
-            assert_floors(&counts, RESTRICTIONS_OF_REDIS);
-        }
+    for (store, name, restrictions) in
+        [(StoreKind::Redis, "redis", RESTRICTIONS_OF_REDIS), (StoreKind::Postgres, "postgres", &[])]
+    {
+        let kinds = ["fails before", "fails after", "lands later", "refuses", "never answers"]
+            .map(|fault| format!("{name}: {fault}"));
+        let options = Options { nodes: 3, dag: true, ..on(store) };
+        assert_happen(&options, &[&once_each(&kinds), restrictions]);
     }
 }
 
@@ -270,19 +298,28 @@ const FAULTS_OF_LOGS_AND_STARTS: &[&str] = &[
     "node: crashes during its start",
 ];
 
-/// Number of seeds for the counts. Some kinds happen in one of 50 seeds. The floors are for 100 seeds.
+/// Each count must reach its floor within this number of seeds. Some kinds happen in one of 50 seeds.
 const COUNTED_SEEDS: u64 = 100;
 
-fn counts_of(options: &Options) -> Counts {
-    let mut counts = Counts::default();
-    (0..COUNTED_SEEDS)
-        .for_each(|seed| counts.add(&aft_sim::run_without_doors(seed, options).counts));
-    counts
+fn once_each(kinds: &[String]) -> Vec<(&str, u64)> {
+    kinds.iter().map(|kind| (kind.as_str(), 1)).collect()
 }
 
-fn assert_floors(counts: &Counts, floors: &[(&str, u64)]) {
-    let is_low = |(kind, floor): &&(&str, u64)| counts.of(kind) * 100 < floor * COUNTED_SEEDS;
-    let low: Vec<_> = floors.iter().filter(is_low).collect();
+fn assert_happen(options: &Options, floors: &[&[(&str, u64)]]) {
+    assert_floors_are_reached(0, floors, |seed| aft_sim::run_without_doors(seed, options).counts);
+}
+
+/// Runs at least `wanted` seeds, and further ones until each count has reached its floor. Counts only grow.
+fn assert_floors_are_reached(wanted: u64, floors: &[&[(&str, u64)]], run: impl Fn(u64) -> Counts) {
+    let mut counts = Counts::default();
+    let mut low = floors.concat();
+    for seed in 0..COUNTED_SEEDS {
+        counts.add(&run(seed));
+        low.retain(|(kind, floor)| counts.of(kind) < *floor);
+        if low.is_empty() && seed + 1 >= wanted {
+            return;
+        }
+    }
     let seen: Vec<_> = low.iter().map(|(kind, _)| counts.of(kind)).collect();
     assert!(low.is_empty(), "below their floors: {low:?}, seen: {seen:?}");
 }
@@ -476,7 +513,7 @@ const EMBEDDED: &[(&str, u64)] = &[
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..10 {
+    for seed in 0..(seeds() / 50).clamp(2, 10) {
         let stores = [on_anna(), on(StoreKind::Redis), on(StoreKind::Embedded)];
         for options in [Options::default(), cluster(seed, true)].into_iter().chain(stores) {
             let [one, other] = [(); 2].map(|()| aft_sim::run(seed, &options));

@@ -2,13 +2,15 @@
 
 use aft_sim::{Options, StoreKind};
 
-use super::{on, seeds, unbroken_in_any_weather};
+use super::{ALL_SEEDS, on, seeds, unbroken_in_any_weather};
 
 #[test]
 fn a_tiny_index_refuses_reads_as_rarely_as_a_full_one() {
+    // A read of an older version is rare, so this test runs no smaller share of the seeds.
+    let seeds = seeds().max(ALL_SEEDS) / 40;
     let mut older_versions = 0;
     for store in [StoreKind::Embedded, StoreKind::Postgres, StoreKind::Redis] {
-        let total = unbroken_in_any_weather(seeds() / 40, |_| Options { fair: true, ..on(store) });
+        let total = unbroken_in_any_weather(seeds, |_| Options { fair: true, ..on(store) });
         assert!(total.counts.of("ask: follow log") > 0, "{store:?}");
         older_versions += total.counts.of("result: older version");
         assert_eq!(total.gone, 0, "{store:?}");

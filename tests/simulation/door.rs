@@ -1,30 +1,26 @@
 //! The runs with doors: all that they are to show happens, and their judge finds faults.
 
-use aft_sim::{Counts, Flaw, Options, StoreKind};
+use aft_sim::{Flaw, Options, StoreKind};
 
-use super::{COUNTED_SEEDS, assert_caught, assert_floors};
+use super::{assert_caught, assert_floors_are_reached, seeds};
 
 fn cluster(flaw: Option<Flaw>) -> Options {
     Options { nodes: 3, flaw, ..Options::default() }
 }
 
-fn counts_of(options: &Options) -> Counts {
-    let mut counts = Counts::default();
-    for seed in 0..COUNTED_SEEDS {
+fn assert_happen(options: &Options, floors: &[&[(&str, u64)]]) {
+    assert_floors_are_reached(seeds() / 5, floors, |seed| {
         let report = aft_sim::run(seed, &Options { doors: true, ..options.clone() });
         assert_eq!(report.violations, [], "seed {seed}, {options:?}");
-        counts.add(&report.counts);
-    }
-    counts
+        report.counts
+    });
 }
 
 /// Each floor is about a third of the measured count.
 #[test]
 fn every_feature_of_the_door_meets_every_kind_of_fault() {
-    assert_floors(&counts_of(&Options::default()), ANY_NODE);
-    let cluster = counts_of(&cluster(None));
-    assert_floors(&cluster, ANY_NODE);
-    assert_floors(&cluster, CLUSTER);
+    assert_happen(&Options::default(), &[ANY_NODE]);
+    assert_happen(&cluster(None), &[ANY_NODE, CLUSTER]);
 }
 
 const ANY_NODE: &[(&str, u64)] = &[
