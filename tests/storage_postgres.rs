@@ -467,6 +467,21 @@ async fn a_commit_without_its_standby_is_not_acknowledged() {
     assert_committed(&store, &batches).await;
 }
 
+/// A node that reads the log from its beginning has no position that would tell the former server.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_during_the_reload_is_noticed() {
+    let mut server = PostgresServer::start(&[]);
+    let (store, start) = (open_at(&server.url()).await, LogPosition::default());
+    for failovers in 0..2 {
+        if failovers > 0 {
+            server.kill();
+            assert!(server.run());
+        }
+        until(async || store.commits_since(&start, LogScope::All).await.is_ok()).await;
+        assert_eq!(store.failovers(), failovers);
+    }
+}
+
 /// The promoted standby lacks the last commits, and gives their numbers to others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_that_loses_commits_is_followed() {

@@ -1,6 +1,7 @@
 //! What collection and sweeps delete on real Redis servers, also after a server has lost writes.
 
 use crate::common::redis::RedisServer;
+use crate::common::redis_faults::{Fate, FaultyRedis, Rule};
 use crate::storage_redis::{
     answered, assert_committed, batch, commit, log_of, open, options, sweep,
 };
@@ -30,6 +31,28 @@ async fn a_repetition_in_a_cluster_brings_no_collected_value_back() {
     assert_eq!(repeated, Outcome::Committed(old.commit.clone()));
     let wanted = [(old.commit.keys[0].key.clone(), old.commit.version.clone())];
     assert_eq!(answered(async || store.versions(&wanted).await).await, [None]);
+}
+
+/// The connection breaks between the check of the newer version and the deletion of the older one. The next connection could
+/// lead to a server that lacks the newer version.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_is_not_repeated_on_the_next_server() {
+    let server = RedisServer::start(&[]);
+    let proxy = FaultyRedis::start(server.port).await;
+    let store = open(options(&proxy.url())).await;
+    let batches = [batch("old", 1, 1), batch("new", 1, 2)];
+    for batch in &batches {
+        commit(&store, batch).await;
+    }
+    let garbage = superseded(&batches[0], &batches[1]);
+
+    proxy.set(&[Rule { kind: "script", fate: Fate::CutBefore, times: 1 }]);
+    assert!(store.collect(&garbage).await.is_err());
+    assert_eq!(proxy.left(), 0, "the deletion was sent");
+    assert_committed(&store, &batches).await;
+
+    answered(async || store.collect(&garbage).await).await;
+    assert_eq!(log_of(&store).await, std::slice::from_ref(&batches[1].commit));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! Following the commit log in Redis.
 
 use crate::common::redis::RedisServer;
-use crate::storage_redis::{any_server, batch, commit, open, options, random};
+use crate::storage_redis::{answered, any_server, batch, commit, open, options, random};
 use aft_storage::{LogPosition, LogScope, Storage};
 use aft_store_redis::RedisOptions;
 
@@ -22,6 +22,19 @@ async fn a_follower_misses_nothing_after_the_server_lost_recent_commits() {
     }
     let page = store.commits_since(&page.next, LogScope::All).await.expect("a page");
     assert_eq!(page.commits.len(), 7, "the follower reads the reused numbers again");
+}
+
+/// A node that reads the log from its beginning has no position that would tell the former server.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_during_the_reload_is_noticed() {
+    let mut server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    for failovers in 0..3 {
+        answered(async || store.commits_since(&LogPosition::default(), LogScope::All).await).await;
+        assert_eq!(store.failovers(), failovers);
+        server.kill();
+        assert!(server.run());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
