@@ -130,7 +130,8 @@ def test_top_and_scrapes_share_one_count(daemon: Daemon, door: Door) -> None:
         return ages[-1] < ages[-2]
 
     until(counts_again, 60)
-    counts = daemon.counter("aft_transact_requests_total") - 2
+    # A count asks for the groups, and for the topics without one.
+    counts = (daemon.counter("aft_transact_requests_total") - 2) / 2
     assert 2 <= counts <= 1 + (time.monotonic() - began) / PAUSE_MIN_S
 
 
