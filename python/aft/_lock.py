@@ -7,9 +7,9 @@ import math
 import threading
 from types import TracebackType
 
-from aft._flows.locks import TTL_S, Holder
+from aft._flows.locks import LOCAL_REQUEST_WAIT_S, TTL_S, Holder
 from aft._flows.settings import Settings
-from aft._flows.waiting import Line, Wait, check_is_open, checked_seconds
+from aft._flows.waiting import REQUEST_WAIT_S, Line, Wait, check_is_open, checked_seconds
 from aft._protocol.arguments import checked_name
 from aft._protocol.flow import Flow
 from aft._transport.background import Waits
@@ -75,7 +75,10 @@ class Lock:
         return self
 
     def _take(self, holder: Holder, waits: Waits) -> None:
-        driver, wait = self._driver, Wait(self._settings, self._wait_s)
+        driver = self._driver
+        # Over the network, only a missing reply shows that the sidecar is gone.
+        is_local = driver.transport.is_local and not driver.transport.is_in_memory
+        wait = Wait(self._settings, self._wait_s, LOCAL_REQUEST_WAIT_S if is_local else REQUEST_WAIT_S)
         if driver.drive(holder.take_if_free(driver.transport, wait)):
             return
         with driver.apart(may_share=True) as own:

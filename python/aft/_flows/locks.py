@@ -22,6 +22,9 @@ from aft.errors import AftError, InvalidRequest, LockHeld, LockLost, quoted
 TTL_S = (0.1, 86_400)
 """The shortest and the longest lease, in seconds."""
 
+LOCAL_REQUEST_WAIT_S = 30.0
+"""How long a request waits in a local sidecar, in seconds. Each request changes the lock's record."""
+
 
 @dataclass(frozen=True)
 class LockStatus:
