@@ -39,6 +39,13 @@ def wait_until_gone(client, store, keys):
     until(lambda: client.get("idle") is None and stored_keys(store) == keys, 60)
 
 
+def answers(client):
+    """A sidecar refuses the requests that may have waited during its pause."""
+    with contextlib.suppress(aft.StoreUnavailable):
+        return client.get("idle") is None
+    return False
+
+
 @pytest.mark.parametrize("kind", STORES)
 def test_the_longest_window_holds_until_an_operator_lowers_it(kind, stores, start):
     store = store_options(kind, stores)
@@ -48,7 +55,7 @@ def test_the_longest_window_holds_until_an_operator_lowers_it(kind, stores, star
         for payment in ("first", "second"):
             client.run(lambda txn: txn.increment("paid", 100) and None, id=payment)
     assert service.terminate() == 0
-    script = start(*served, *SCRIPT)
+    script = start(*served, *SCRIPT, "--log", "info")
     script.wait_for_log("the store keeps")
     assert script.terminate() == 0
     assert command("retention", *store)["retry_window_s"] == 7 * 86_400
@@ -79,6 +86,7 @@ def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, store
             other.delete("session")
             wait_until_gone(other, store, 0)
         paused.resume()
+        until(lambda: answers(reader))
         assert reader.get("session", fresh=True) is None
         assert next(states) == {"session": None}
 
@@ -190,6 +198,7 @@ def test_a_consumer_that_was_away_acknowledges_no_message_that_has_left(kind, st
     handled_ns = time.time_ns() + 3 * 10**9
     until(lambda: other.get("idle") is None and command("retention", *store)["keys_before_ns"] > handled_ns, 60)
     away.resume()
-    with pytest.raises(aft.AftError):
+    until(lambda: answers(late))
+    with pytest.raises(aft.UnexpectedValue):
         bill(late, message, "first")
     assert list(other.scan("invoice/")) == ["invoice/second"]
