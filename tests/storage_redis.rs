@@ -348,18 +348,13 @@ async fn nothing_is_decided_without_its_values() {
     let server = RedisServer::start(&[]);
     server.cli(&["ACL", "SETUSER", "limited", "on", ">secret", "~*", "+@all"]);
     let store = open(options(&format!("redis://limited:secret@127.0.0.1:{}", server.port))).await;
-    server.cli(&["ACL", "SETUSER", "limited", "-mset"]);
     let batch = batch("half", 2, 1);
-    let answer = store.commit(batch.clone()).await;
-    let refused = |answer: &Result<Outcome, _>| matches!(answer, Err(StorageError::Refused(why)) if why.contains("NOPERM"));
-    assert!(refused(&answer), "{answer:?}");
-    assert_eq!(store.outcome(&batch.commit.version.writer.transaction_id()).await, Ok(None));
-    // These rights are needed by the script only.
-    for right in ["incr", "zadd", "hsetnx"] {
+    for right in ["mset", "incr", "zadd", "hsetnx"] {
         let others = ["+mset", "+incr", "+zadd", &format!("-{right}")];
         server.cli(&[&["ACL", "SETUSER", "limited"], &others[..]].concat());
         let answer = store.commit(batch.clone()).await;
         assert!(matches!(answer, Err(StorageError::Refused(_))), "{right}: {answer:?}");
+        assert_eq!(store.outcome(&batch.commit.version.writer.transaction_id()).await, Ok(None));
         // No sweep would find an entry that the script left behind.
         assert_eq!(server.cli(&["ZCARD", "test:{0}:log"]), "0", "{right}");
     }

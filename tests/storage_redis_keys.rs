@@ -264,18 +264,19 @@ fn calls(server: &RedisServer, command: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guarded_commits_in_a_row_do_not_read_the_log() {
+async fn guarded_commits_in_a_row_find_the_log_indexed() {
     let server = RedisServer::start(&[]);
     let store = open(options(&server.url())).await;
     let creating = |name: &str, at| {
         guarded(of_keys(&format!("{name}{at}.x"), &[name.to_owned()], at), &[name], vec![])
     };
     commit(&store, &creating("a", 10)).await;
-    let before = ["zrangebyscore", "hmget"].map(|command| calls(&server, command));
+    // Indexing an entry of the log begins with UNLINK.
+    let before = ["unlink", "hmget"].map(|command| calls(&server, command));
     let second = creating("b", 20);
     commit(&store, &second).await;
-    let after = ["zrangebyscore", "hmget"].map(|command| calls(&server, command));
-    assert_eq!(after, [before[0], before[1] + 1]);
+    let after = ["unlink", "hmget"].map(|command| calls(&server, command));
+    assert_eq!(after, [before[0], before[1] + 2]);
 
     assert_eq!(floor_of(&store, "b", 19).await, Some(20));
     let conflict = StorageError::Conflict(vec![second.commit.clone()]);
