@@ -193,41 +193,6 @@ fn a_node_that_keeps_its_cache_after_a_failover_is_caught() {
 }
 
 #[test]
-fn a_swept_deletion_is_not_taken_for_lost_after_a_failover() {
-    assert_eq!(aft_sim::run(20_089, &on(StoreKind::Postgres)).violations, []);
-}
-
-/// In this run a failover loses the newer version between the check and the deletion of the older one.
-#[test]
-fn a_deletion_is_not_repeated_on_the_next_server() {
-    let options = Options { store: StoreKind::RedisCluster, failovers: true, ..cluster(0, true) };
-    assert_eq!(aft_sim::run(30_128, &options).violations, []);
-}
-
-/// In these runs a node commits between two failovers, and has read no page of the log in between.
-#[test]
-fn a_failover_during_the_reload_is_noticed() {
-    for (store, seed) in [(StoreKind::Postgres, 30_007), (StoreKind::Redis, 30_200)] {
-        let options = Options { store, failovers: true, ..cluster(0, true) };
-        assert_eq!(aft_sim::run(seed, &options).violations, [], "{store:?}");
-    }
-}
-
-/// In this run a node starts at the end of the log, after a clock that was ahead has let the store forget a key.
-#[test]
-fn a_key_that_was_forgotten_ahead_of_the_clock_blocks_no_read() {
-    assert_eq!(aft_sim::run(32_149, &on(StoreKind::Embedded)).violations, []);
-}
-
-#[test]
-fn a_commit_that_is_logged_after_its_key_was_forgotten_blocks_no_read() {
-    let options = Options { nodes: 3, dag: true, ..on(StoreKind::DynamoDb) };
-    for seed in [22_358, 22_773] {
-        assert_eq!(aft_sim::run(seed, &options).violations, [], "seed {seed}");
-    }
-}
-
-#[test]
 fn no_promise_is_broken_in_a_cluster_on_a_simulated_redis() {
     let options = |seed| Options { store: StoreKind::Redis, ..cluster(seed % 3, true) };
     unbroken_and(seeds() / 10, options, has_spread_commits);

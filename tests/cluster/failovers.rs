@@ -189,6 +189,29 @@ fn no_guarded_commit_rests_on_a_lost_deletion() {
     assert_eq!(decided(&cluster.commit_at(1, &txn, Isolation::UpdateAtomic)), Some(false));
 }
 
+/// The nodes still have the older value in memory, and the new server has no trace of the deletion.
+#[test]
+fn a_swept_deletion_is_not_taken_for_lost_after_a_failover() {
+    let mut cluster = with_a_and_b();
+    assert_eq!([0, 1].map(|node| cluster.read(node, "b")), [some("1"), some("1")]);
+    end_b(&mut cluster, NewValue::DELETION, Duration::from_secs(1));
+    let (before, never) = (Timestamp(cluster.wall_ns()), Timestamp(0));
+    cluster.sleep(LONG);
+    cluster.store.sweep_now(&Sweep {
+        superseded_before: before,
+        ended_before: before,
+        outcomes_before: before,
+        late_before: before,
+        orphans_before: never,
+        share: Share::ALL,
+        entries_max: 100,
+    });
+    assert_eq!(cluster.usage().keys, 1, "b has left the store");
+    cluster.fail_over_after(|_| {});
+    cluster.pass_following(SOON);
+    assert_eq!([0, 1].map(|node| cluster.read(node, "b")), [None, None]);
+}
+
 /// The store has forgotten one of two deleted keys. The transaction has read both deletions.
 #[test]
 fn a_deletion_that_the_store_has_forgotten_is_no_lost_version() {

@@ -166,17 +166,3 @@ fn handled_messages_that_stay_are_caught() {
 fn a_failing_message_that_never_becomes_a_dead_letter_is_caught() {
     assert_flaw_is_caught(Flaw::LosesDeliveries, "a group comes to an end");
 }
-
-/// In this run a node tidies the outbox while the store's answer to its own commit of a message is lost.
-#[test]
-fn a_message_that_only_seems_missing_is_not_deleted() {
-    let options = Options { store: StoreKind::Postgres, dag: true, doors: true, ..cluster(None) };
-    assert_eq!(aft_sim::run(10_782, &options).violations, []);
-}
-
-/// In this run a node forwards a commit with a result, and then does not answer the node that commits.
-#[test]
-fn a_forwarded_commit_keeps_its_result() {
-    let options = Options { store: StoreKind::S3, dag: true, doors: true, ..cluster(None) };
-    assert_eq!(aft_sim::run(11_478, &options).violations, []);
-}

@@ -9,8 +9,8 @@ use aft_api::v1::{self, Isolation, TransactRequest, TransactResponse, step::Step
 use aft_core::ReadAtomic;
 use aft_door::{CallId, Caller, Config, Door, Output};
 use aft_node::{
-    ClientReply, Effect, Event, Node, NodeConfig, Now, OpId, Refusal, RequestId, StoreRequest,
-    store_requests,
+    ClientReply, Effect, Event, Node, NodeConfig, Now, OpId, PeerMessage, Refusal, RequestId,
+    StoreRequest, store_requests,
 };
 use aft_storage::Storage;
 use aft_storage::memory::MemoryStore;
@@ -19,13 +19,15 @@ use futures_util::FutureExt;
 pub struct Driver {
     node: Node,
     door: Door,
-    store: Arc<dyn Storage>,
+    pub store: Arc<dyn Storage>,
     pub elapsed: Duration,
     /// How far the wall clock was set ahead.
     pub ahead: Duration,
     calls: u64,
     effects: Vec<Effect>,
     pub in_flight: Vec<(OpId, StoreRequest)>,
+    /// The messages to other nodes.
+    pub sent: Vec<PeerMessage>,
     pub responses: BTreeMap<CallId, TransactResponse>,
     /// The commits that the node has sent, and the keys that the door has read or listed.
     pub commits: usize,
@@ -59,6 +61,7 @@ impl Driver {
             calls,
             effects,
             in_flight,
+            sent: Vec::new(),
             responses,
             commits: 0,
             keys_read: 0,
@@ -140,6 +143,19 @@ impl Driver {
         driver.with_node(self.node.config().clone(), 5)
     }
 
+    /// Two nodes that know each other. The test carries their messages.
+    pub fn peers() -> [Self; 2] {
+        let (first, addresses) = (Self::with(true, Config::default()), ["10.0.0.1", "10.0.0.2"]);
+        [0, 1].map(|number| {
+            let (address, node_tag) = (addresses[number].into(), number as u64);
+            let config =
+                NodeConfig { address, node_tag, has_peers: true, ..first.node.config().clone() };
+            let mut peer = first.beside().with_node(config, 7 + 2 * node_tag);
+            peer.event(Event::Members(addresses.map(Into::into).into()));
+            peer
+        })
+    }
+
     fn with_node(self, config: NodeConfig, seed: u64) -> Self {
         let node = Node::new(config, Box::new(ReadAtomic), seed);
         Self { door: Door::new(Config::default(), &node, seed + 1), node, ..self }
@@ -212,6 +228,7 @@ impl Driver {
                     self.commits += usize::from(matches!(request, StoreRequest::Commit(_)));
                     self.in_flight.push((op, request));
                 }
+                Effect::Send { message, .. } => self.sent.push(message),
                 _ => {}
             }
         }

@@ -11,4 +11,5 @@ mod outbox;
 mod queue;
 mod quotas;
 mod ranges;
+mod rare_orders;
 mod watch;
