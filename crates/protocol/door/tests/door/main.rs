@@ -11,5 +11,6 @@ mod outbox;
 mod queue;
 mod quotas;
 mod ranges;
+mod rare_orders;
 mod watch;
 mod workers;
