@@ -49,9 +49,11 @@ pub(super) struct Directory {
     identity: Identity,
     id: Uuid,
     /// The engine's directory. `None` while the store is being created, or if the directory is missing.
-    db: Option<File>,
+    db: Option<HeldFile>,
     /// The file of the ack watermark, if the store had one when it was opened.
-    watermark: Option<File>,
+    watermark: Option<HeldFile>,
+    /// When the file `format` was last changed before the store was opened.
+    format_changed: Option<(i64, i64)>,
     lock: Lock,
 }
 
@@ -65,6 +67,24 @@ pub(super) struct ReadLock {
 
 /// The identity of a file or directory: its device and its inode.
 type Identity = (u64, u64);
+
+/// An open file with its identity. The handle keeps its inode from being reused.
+#[derive(Debug)]
+struct HeldFile {
+    file: File,
+    identity: Identity,
+}
+
+impl HeldFile {
+    fn open(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
+        Ok(Self { identity: identity(&file.metadata()?), file })
+    }
+}
+
+fn last_change(path: &Path) -> Option<(i64, i64)> {
+    fs::metadata(path).ok().map(|found| (found.ctime(), found.ctime_nsec()))
+}
 
 fn identity(found: &Metadata) -> Identity {
     (found.dev(), found.ino())
@@ -146,19 +166,25 @@ impl Directory {
         }
         let identity = lock.identity().map_err(at(root))?;
         created(root)?;
-        Self { root: root.to_owned(), identity, id, db: None, watermark: None, lock }.hold_files()
+        Self::without_files(root, identity, id, lock).hold_files()
     }
 
-    /// Opens the files by which a replaced store is recognized. The handles keep their inodes from being reused.
+    fn without_files(root: &Path, identity: Identity, id: Uuid, lock: Lock) -> Self {
+        let (db, watermark, format_changed) = Default::default();
+        Self { root: root.to_owned(), identity, id, db, watermark, format_changed, lock }
+    }
+
+    /// Opens the files by which a replaced store is recognized.
     fn hold_files(self) -> Result<Self, OpenError> {
-        let open = |path: PathBuf| match File::open(&path) {
+        let open = |path: PathBuf| match HeldFile::open(&path) {
             // The checks of the store's files say what a missing one means.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             opened => opened.map(Some).map_err(at(&path)),
         };
         let db = open(self.db())?;
         let watermark = open(self.root.join(ACKNOWLEDGED))?;
-        Ok(Self { db, watermark, ..self })
+        let format_changed = last_change(&self.root.join("format"));
+        Ok(Self { db, watermark, format_changed, ..self })
     }
 
     /// The path of this directory.
@@ -174,7 +200,10 @@ impl Directory {
     /// A path to the engine's directory that stays valid while the store is open. A backup may be restored in its place,
     /// and must not get the files of this engine.
     pub fn held_db(&self) -> PathBuf {
-        self.db.as_ref().and_then(held).unwrap_or_else(|| self.held_root().join("db"))
+        self.db
+            .as_ref()
+            .and_then(|db| held(&db.file))
+            .unwrap_or_else(|| self.held_root().join("db"))
     }
 
     /// A path to this directory that stays valid while the store is open, even if the directory is renamed.
@@ -186,20 +215,22 @@ impl Directory {
     /// Whether the store is still at the path where it was opened.
     pub fn is_in_place(&self) -> bool {
         let is_same = |found: Metadata| identity(&found) == self.identity;
-        fs::metadata(&self.root).is_ok_and(is_same) && self.db().exists() && !self.is_replaced()
+        let is_own_db = |found: Metadata| !is_other(self.db.as_ref(), &found);
+        fs::metadata(&self.root).is_ok_and(is_same)
+            && fs::metadata(self.db()).is_ok_and(is_own_db)
+            && !self.is_overwritten()
     }
 
-    /// Whether another store has been copied into the directory, as by a restore.
-    fn is_replaced(&self) -> bool {
-        let is_other = |own: &Option<File>, path: PathBuf| {
-            let own = own.as_ref().and_then(|file| file.metadata().ok());
-            own.zip(fs::metadata(path).ok())
-                .is_some_and(|(own, found)| identity(&own) != identity(&found))
-        };
-        // `cp` over the old files keeps their inodes, and `rsync` keeps those of the directories.
-        is_other(&self.db, self.db())
-            || is_other(&self.watermark, self.root.join(ACKNOWLEDGED))
-            || matches!(read_format(&self.root), Ok(Some((_, id))) if id != self.id)
+    /// Whether the files of another store have been copied into the folders of this one, as by a restore. Each batch asks.
+    fn is_overwritten(&self) -> bool {
+        // `rsync` replaces each file.
+        let watermark = fs::metadata(self.root.join(ACKNOWLEDGED));
+        if watermark.is_ok_and(|found| is_other(self.watermark.as_ref(), &found)) {
+            return true;
+        }
+        // `cp` over the old files keeps their inodes.
+        last_change(&self.root.join("format")) != self.format_changed
+            && matches!(read_format(&self.root), Ok(Some((_, id))) if id != self.id)
     }
 
     /// The random id of this store. It marks the batches of this store in the journal.
@@ -305,8 +336,7 @@ fn create(
     sync(root)?;
     let id = random_id().map_err(at(root))?;
     let identity = lock.identity().map_err(at(root))?;
-    let directory =
-        Directory { root: root.to_owned(), identity, id, db: None, watermark: None, lock };
+    let directory = Directory::without_files(root, identity, id, lock);
     let db = directory.db();
     match fs::remove_dir_all(&db) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(&db)(error)),
@@ -315,6 +345,10 @@ fn create(
     write_format(root, id)?;
     created(root)?;
     directory.hold_files()
+}
+
+fn is_other(own: Option<&HeldFile>, found: &Metadata) -> bool {
+    own.is_some_and(|own| own.identity != identity(found))
 }
 
 /// A path to an open file or directory. `None` without /proc.
