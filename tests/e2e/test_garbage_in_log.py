@@ -16,7 +16,7 @@ __all__ = ["store"]
 
 COLLECTS_SOON = (
     *("--txn-timeout", "1s", "--txn-lifetime", "1s", "--clock-bound", "1s"),
-    *("--collect-each", "20ms", "--index-keys-max", "0"),
+    *("--retry-window", "10s", "--collect-each", "20ms", "--index-keys-max", "0"),
 )
 
 
@@ -49,6 +49,8 @@ def test_what_is_replaced_or_has_ended_leaves_after_a_kill(start, swept):
         client.delete_many([f"item/{item}" for item in range(2, 700)])
         client.put("item/0", b"last")
     writer.kill()
+    if swept:
+        assert run("retention", "--set", *swept, *COLLECTS_SOON).returncode == 0
 
     nodes = [start(*swept, *COLLECTS_SOON)]
     if swept:
@@ -62,7 +64,7 @@ def test_what_is_replaced_or_has_ended_leaves_after_a_kill(start, swept):
 
 
 def test_old_outcomes_leave(start, swept):
-    daemon = start(*swept, *COLLECTS_SOON, "--retry-window", "10s")
+    daemon = start(*swept, *COLLECTS_SOON)
     with aft.Client(daemon.ipc) as client:
         for number in range(50):
             client.put("counter", b"%d" % number)
