@@ -21,9 +21,9 @@ use aft_store_open::{StorageKind, StoreAddress};
 /// Largest file that is read. A file with all options has about 20 KB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Options that `-h` shows; `--help` shows all.
-const COMMON: [&str; 12] = [
-    "ipc-dir", "ip", "admin", "grpc", "http", "store", "storage", "data-dir", "peer", "manager",
-    "log", "config",
+const COMMON: [&str; 11] = [
+    "ipc-dir", "ip", "admin", "grpc", "http", "storage", "data-dir", "peer", "manager", "log",
+    "config",
 ];
 /// Headings of the configuration options. Other headings belong to the commands.
 const GROUPS: &[&str] = &[

@@ -60,7 +60,7 @@ pub(super) struct Losses {
 /// What has become of the commit of a published value.
 enum Fate {
     /// A log has the commit.
-    Logged(FoundEntry),
+    Logged(Box<FoundEntry>),
     /// A newer commit has written the key.
     Superseded,
     Lost,
@@ -246,7 +246,8 @@ impl<K: KeyValue> AnnaStore<K> {
         match self.fate(key, newer).await? {
             Fate::Superseded => self.head(key).await,
             Fate::Lost => self.stand_in(key, newer).map(Some),
-            Fate::Logged(FoundEntry { entry, source }) => {
+            Fate::Logged(found) => {
+                let FoundEntry { entry, source } = *found;
                 match read::resolve(&self.proposer, &entry, Some(&source)).await? {
                     Resolved::Committed(commit, _) if commit.written(key).is_some() => {
                         Ok(Some(commit))
@@ -302,12 +303,12 @@ impl<K: KeyValue> AnnaStore<K> {
         if let Some(found) =
             self.with_outcome(key, at, catalog.entries_nearby(kv, at).await?).await?
         {
-            return Ok(Fate::Logged(found));
+            return Ok(Fate::Logged(Box::new(found)));
         }
         if let Some(found) =
             self.with_outcome(key, at, catalog.entries_anywhere(kv, at).await?).await?
         {
-            return Ok(Fate::Logged(found));
+            return Ok(Fate::Logged(Box::new(found)));
         }
         // A commit leaves the logs only after a newer version has been written down as the latest one, or has been published.
         let head = latest_versions::get(kv, key).await?;

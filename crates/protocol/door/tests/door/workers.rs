@@ -15,7 +15,7 @@ use crate::queue::{
 };
 
 fn refusal(driver: &mut Driver, step: Step) -> String {
-    driver.ask(1, alone(step)).error.unwrap().reason
+    driver.ask(1, alone(step)).error.expect("a refusal").reason
 }
 
 fn pool(held: &[&QueuedMessage]) -> v1::Consume {

@@ -29,7 +29,7 @@ const MAINTAINED_EACH: Duration = Duration::from_secs(1);
 /// What the tasks report to the world.
 pub(super) enum Message {
     /// The store is open and its log was read, so the node can serve.
-    Opened(OpenStore),
+    Opened(Box<OpenStore>),
     /// The store could not be opened, or its log could not be read.
     Failed(StorageError),
     /// An event for the node.
@@ -104,7 +104,7 @@ impl Driver {
         keeper: HorizonKeeper,
     ) {
         let opened = self.try_to_open(&*service, incarnation, keeper).await;
-        self.send(opened.map_or_else(Message::Failed, Message::Opened));
+        self.send(opened.map(Box::new).map_or_else(Message::Failed, Message::Opened));
     }
 
     async fn try_to_open(

@@ -186,7 +186,7 @@ impl World<'_> {
                 if let (Some(node), Some(ended)) = (&mut self.sites[site].node, last_sweep) {
                     node.note_last_sweep(now, ended);
                 }
-                self.with_process(site, |process| process.serve(opened));
+                self.with_process(site, |process| process.serve(*opened));
             }
             Message::Failed(error) => self.could_not_open(site, &error),
             Message::Closed => self.crash(site),
