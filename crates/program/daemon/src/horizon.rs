@@ -1,5 +1,7 @@
 //! The sidecar's looks at the store's [horizon](aft_storage::horizon).
 
+use std::time::Duration;
+
 use aft_node::Node;
 use aft_ops::logging::LogOnChange;
 use aft_storage::horizon::{Horizon, HorizonKeeper, Retention};
@@ -7,12 +9,17 @@ use aft_storage::{ClockReading, Storage, StorageError, clock};
 
 use super::worker::{Command, Handle};
 
+/// A scan that is this much later than usual follows an absence. No deletion leaves a store in such a short time.
+const ABSENCE_MIN: Duration = Duration::from_secs(3);
+
 /// Reads and raises the horizon when that is due, and tells the node.
 pub(super) struct HorizonLooks {
     keeper: HorizonKeeper,
     own: Retention,
     /// The stored times that the log has named last.
     logged: Retention,
+    /// The store's clock at the last log scan.
+    scanned_ns: Option<u64>,
     error_log: LogOnChange<StorageError>,
 }
 
@@ -20,7 +27,13 @@ impl HorizonLooks {
     pub(super) fn new(node: &Node) -> Self {
         let own = node.config().retention();
         let error_log = LogOnChange::new("cannot read the store's times for garbage collection");
-        Self { keeper: HorizonKeeper::of_sidecar(own), own, logged: own, error_log }
+        Self {
+            keeper: HorizonKeeper::of_sidecar(own),
+            own,
+            logged: own,
+            scanned_ns: None,
+            error_log,
+        }
     }
 
     /// The look before the node reads the log and serves. After a failure, the first log scan looks again.
@@ -28,6 +41,15 @@ impl HorizonLooks {
         let reading = if store.profile().is_shared { store.clock().await } else { None };
         if let Some(horizon) = self.look(store, reading).await.flatten() {
             node.start_at_horizon(horizon);
+        }
+    }
+
+    /// Makes a look due after an absence. An operator may have lowered the times, so any absence can outlast a deletion.
+    pub(super) fn note_scan(&mut self, reading: Option<ClockReading>, usual_pause: Duration) {
+        let Some(ClockReading { wall_ns, .. }) = reading else { return };
+        let since = self.scanned_ns.replace(wall_ns).map(|last| last.abs_diff(wall_ns));
+        if since.is_some_and(|since| Duration::from_nanos(since) > usual_pause + ABSENCE_MIN) {
+            self.keeper = HorizonKeeper::of_sidecar(self.own);
         }
     }
 
