@@ -312,6 +312,7 @@ def test_what_was_kept_is_collected_at_rest(
     assert "--node" in refused.stderr
     assert inspect(daemon)["usage"]["superseded"] == 400
     daemon.terminate()
+    assert run("retention", "--set", "--data-dir", str(daemon.data), *AT_ONCE).returncode == 0
     assert at_rest(daemon.data)["superseded"] == 400
     halves = [collect(daemon.data, "--share", share) for share in ("1/2", "2/2")]
     assert all(0 < half["versions"] < 400 for half in halves)

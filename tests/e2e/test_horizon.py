@@ -187,7 +187,7 @@ def test_a_consumer_that_was_away_acknowledges_no_message_that_has_left(kind, st
     other.run(lambda txn: txn.emit("orders", b"17"))
 
     def bill(client, message, name):
-        client.run(lambda txn: (txn.ack(message), txn.put(f"invoice/{name}", b"billed")) and None)
+        client.run(lambda txn: [txn.ack(message), txn.put(f"invoice/{name}", b"billed")])
 
     loop = late.consume("orders", "billing", lease=1, wait=30)
     message = next(loop)
@@ -196,7 +196,7 @@ def test_a_consumer_that_was_away_acknowledges_no_message_that_has_left(kind, st
     bill(other, next(taking_over), "second")
     taking_over.close()
     handled_ns = time.time_ns() + 3 * 10**9
-    until(lambda: other.get("idle") is None and command("retention", *store)["keys_before_ns"] > handled_ns, 60)
+    until(lambda: answers(other) and command("retention", *store)["keys_before_ns"] > handled_ns, 60)
     away.resume()
     until(lambda: answers(late))
     with pytest.raises(aft.UnexpectedValue):

@@ -61,5 +61,10 @@ def test_a_message_whose_transaction_is_lost_comes_again(masters, start):
                 return client.groups("orders")[0].backlog
 
         until(has_lost_some, 60)
-        handle_all(client)
+
+        def has_handled_all():
+            handle_all(client)
+            return not client.groups("orders")[0].backlog
+
+        until(has_handled_all, 120)
         assert [number for number in range(COUNT) if not is_billed(client, number)] == []

@@ -45,7 +45,8 @@ def metrics_after_work(daemon: Daemon) -> str:
         raw.abort(raw.start().id)
     with aft.Client(daemon.ipc, deadline=60) as client:
         client.declare_group('a "topic"\n', "a \\group")
-    for name in ("aft_store_reachable", "aft_queue_backlog_messages"):
+        client.run(lambda txn: txn.emit("without a group", b""))
+    for name in ("aft_store_reachable", "aft_queue_backlog_messages", "aft_queue_ungrouped_messages"):
         until(lambda: name in daemon.admin("/metrics"), 60)  # noqa: B023
     return daemon.admin("/metrics")
 

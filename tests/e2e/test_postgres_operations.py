@@ -211,4 +211,5 @@ def test_guarded_commits_read_few_floors_beside_a_long_transaction(
         assert report.stdout.readline() == "1\n"
         early, late = pages_after(range(1, 500)), pages_after(range(500, 3000))
     assert 0 < late <= early + 4
-    assert server.sql("SELECT count(*) FROM aft.floors") == "1"
+    # The keys from the byte FD on are records of the store.
+    assert server.sql("SELECT count(*) FROM aft.floors WHERE key < '\\xfd'") == "1"

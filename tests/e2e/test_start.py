@@ -293,7 +293,7 @@ def test_errors_say_what_to_do(stores: Stores) -> None:
 def test_short_lived_children_collect_the_garbage(stores: Stores) -> None:
     url = stores.url("postgres")
     flags = ["--txn-lifetime=0.5s", "--txn-timeout=0.5s", "--clock-bound=0.5s", "--retry-window=5s"]
-    with aft.start(url, flags=["--collect-garbage=false"]) as client:
+    with aft.start(url, flags=[*flags, "--collect-garbage=false"]) as client:
         for number in range(20):
             client.put_many({"kept": b"%d" % number, "deleted": b""})
         client.delete("deleted")
