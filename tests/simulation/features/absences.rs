@@ -37,8 +37,8 @@ fn a_node_that_misses_a_deletion_is_caught() {
 }
 
 #[test]
-fn a_late_commit_that_brings_a_key_back_is_caught() {
-    assert_flaw_is_caught(Flaw::TakesLateCommits, "commits are seen everywhere");
+fn a_store_that_takes_a_commit_from_below_its_horizon_is_caught() {
+    assert_flaw_is_caught(Flaw::TakesLateCommits, "answers agree");
 }
 
 #[test]
