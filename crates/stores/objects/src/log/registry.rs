@@ -50,11 +50,30 @@ pub(crate) struct Registry {
     incarnation: u64,
     written: AtomicU64,
     /// Time at which the last confirmed registration of this process's own log was sent.
-    sent: Mutex<Option<Duration>>,
+    sent: Mutex<Option<Sent>>,
     /// Lock for the registration of this process's own log.
     turn: tokio::sync::Mutex<()>,
     /// For each log, its registration, and the time from which that counts as unchanged. `None` before the first listing.
     seen: Mutex<Option<BTreeMap<String, (Tag, Duration)>>>,
+}
+
+/// When a registration was sent. A pause of the machine may show on only one of these clocks.
+#[derive(Debug, Clone, Copy)]
+struct Sent {
+    since_boot: Duration,
+    wall_ns: u64,
+    /// By the service's clock, if that is known.
+    service_ns: Option<u64>,
+}
+
+impl Sent {
+    /// The longest time that any of the clocks shows since `earlier`.
+    fn since(self, earlier: Self) -> Duration {
+        let by_service = self.service_ns.zip(earlier.service_ns);
+        let by_service = by_service.map_or(0, |(now, then)| now.saturating_sub(then));
+        let passed_ns = self.wall_ns.saturating_sub(earlier.wall_ns).max(by_service);
+        self.since_boot.saturating_sub(earlier.since_boot).max(Duration::from_nanos(passed_ns))
+    }
 }
 
 /// A registered log.
@@ -79,18 +98,18 @@ impl Registry {
         objects: &ObjectClient,
         log: &LogWriter,
     ) -> Result<(), StorageError> {
-        if self.is_needless(objects) || self.is_sent_within(TERM) {
+        if self.is_needless(objects) || self.is_sent_within(objects, TERM) {
             return Ok(());
         }
         let _turn = self.turn.lock().await;
-        if self.is_sent_within(TERM) { Ok(()) } else { self.register(objects, log).await }
+        if self.is_sent_within(objects, TERM) { Ok(()) } else { self.register(objects, log).await }
     }
 
     /// Registers the log again if a segment was written since, so that the last registration of a busy time follows its
     /// last segment.
     pub async fn renew(&self, objects: &ObjectClient, log: &LogWriter) -> Result<(), StorageError> {
-        let is_older = self.sent.lock().is_some_and(|sent| sent <= log.written_at());
-        if self.is_needless(objects) || !is_older || self.is_sent_within(TERM / 2) {
+        let is_older = self.sent.lock().is_some_and(|sent| sent.since_boot <= log.written_at());
+        if self.is_needless(objects) || !is_older || self.is_sent_within(objects, TERM / 2) {
             return Ok(());
         }
         let _turn = self.turn.lock().await;
@@ -101,13 +120,18 @@ impl Registry {
         objects.profile().log_listing == LogListing::Together
     }
 
-    fn is_sent_within(&self, time: Duration) -> bool {
+    fn now(&self, objects: &ObjectClient) -> Sent {
+        let service_ns = objects.clock().map(|reading| reading.wall_ns);
+        Sent { since_boot: self.runtime.since_boot(), wall_ns: self.runtime.wall_ns(), service_ns }
+    }
+
+    fn is_sent_within(&self, objects: &ObjectClient, time: Duration) -> bool {
         let sent = *self.sent.lock();
-        sent.is_some_and(|sent| self.runtime.since_boot().saturating_sub(sent) < time)
+        sent.is_some_and(|sent| self.now(objects).since(sent) < time)
     }
 
     async fn register(&self, objects: &ObjectClient, log: &LogWriter) -> Result<(), StorageError> {
-        let sent = self.runtime.since_boot();
+        let sent = self.now(objects);
         self.write(objects, &log.name, log.low_water_mark()).await?;
         *self.sent.lock() = Some(sent);
         Ok(())
