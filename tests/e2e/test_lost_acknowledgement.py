@@ -34,15 +34,17 @@ def masters(place):
 def handle_all(client):
     for message in client.consume("orders", "billing", lease=2, wait=3):
         with contextlib.suppress(aft.UnexpectedValue):
-            client.run(lambda txn, it=message: (txn.ack(it), txn.put(f"bill/{int(it.payload)}", b"")))
+            client.run(lambda txn, it=message: (txn.ack(it), txn.put(f"bill/{int(it.payload):02}", b"")))
 
 
-def is_billed(client, number):
-    try:
-        return client.get(f"bill/{number}") is not None
-    except aft.TransactionAborted as error:
-        # The commit is there, and has lost this value. That is no silent loss.
-        return error.reason == "collected"
+def stored_outcomes(masters):
+    """All outcomes in the cluster. That of a commit has the names of its keys."""
+    found = b""
+    for master in masters:
+        commands = "".join(f"HVALS {name}\n" for name in master.cli("KEYS", "*outcomes").split())
+        command = ["redis-cli", "-p", str(master.port)]
+        found += subprocess.run(command, input=commands.encode(), capture_output=True, check=True).stdout
+    return found
 
 
 def test_a_message_whose_transaction_is_lost_comes_again(masters, start):
@@ -67,4 +69,5 @@ def test_a_message_whose_transaction_is_lost_comes_again(masters, start):
             return not client.groups("orders")[0].backlog
 
         until(has_handled_all, 120)
-        assert [number for number in range(COUNT) if not is_billed(client, number)] == []
+        outcomes = stored_outcomes(masters)
+        assert [number for number in range(COUNT) if b"bill/%02d" % number not in outcomes] == []
