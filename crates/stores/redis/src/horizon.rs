@@ -20,9 +20,10 @@ impl RedisStore {
     /// Leaves out the versions whose keys have left a cluster. A node that has missed the deletion knows such a version from a
     /// commit that stays for other keys. As a latest version, it would make each read of the key fail.
     pub(super) async fn without_forgotten(&self, versions: Pending) -> Result<Pending> {
-        let keys_before = self.horizon.lock().keys_before;
+        // After a pause, the marks that this process has read are old.
+        let old_before = self.horizon.lock().commits_before_at(self.options.runtime.wall_ns());
         let (old, mut kept): (Pending, Pending) =
-            versions.into_iter().partition(|(_, version)| version.timestamp < keys_before);
+            versions.into_iter().partition(|(_, version)| version.timestamp < old_before);
         if self.only_partition().is_some() || old.is_empty() {
             kept.extend(old);
         } else {
