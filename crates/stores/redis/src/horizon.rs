@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 
-use super::latest_versions::Pending;
 use super::{Command, Partition, RedisStore, Result, Script, names};
 use aft_storage::horizon::Horizon;
 
@@ -15,21 +14,6 @@ impl RedisStore {
         let stored = self.server.ask::<Option<Bytes>>(read).await?.unwrap_or_default();
         *self.horizon.lock() = Horizon::decode(&stored).unwrap_or_default();
         Ok(stored)
-    }
-
-    /// Leaves out the versions whose keys have left a cluster. A node that has missed the deletion knows such a version from a
-    /// commit that stays for other keys. As a latest version, it would make each read of the key fail.
-    pub(super) async fn without_forgotten(&self, versions: Pending) -> Result<Pending> {
-        // After a pause, the marks that this process has read are old.
-        let old_before = self.horizon.lock().commits_before_at(self.options.runtime.wall_ns());
-        let (old, mut kept): (Pending, Pending) =
-            versions.into_iter().partition(|(_, version)| version.timestamp < old_before);
-        if self.only_partition().is_some() || old.is_empty() {
-            kept.extend(old);
-        } else {
-            kept.extend(self.split(old).await?.0);
-        }
-        Ok(kept)
     }
 
     /// Returns whether the stored record was `old`.

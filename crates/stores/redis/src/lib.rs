@@ -443,8 +443,7 @@ impl Storage for RedisStore {
     async fn set_latest_versions(&self, newest: &[(Key, Arc<Commit>)]) -> Result<(), StorageError> {
         // The node evicts keys, so it may ask for their older versions.
         self.keeps_versions.store(true, Ordering::Relaxed);
-        let newest = self.without_forgotten(versions_of(newest)).await?;
-        Ok(self.raise(&newest).await.map(drop)?)
+        Ok(self.raise(&versions_of(newest)).await.map(drop)?)
     }
 
     async fn collect(&self, garbage: &Garbage) -> Result<(), StorageError> {
