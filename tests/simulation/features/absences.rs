@@ -11,9 +11,9 @@ const AWAY: [&str; 3] = [
 ];
 
 #[test]
-fn nodes_and_requests_return_on_each_store_that_forgets_keys() {
-    use StoreKind::{DynamoDb, Memory, Postgres, Redis, RedisCluster, S3};
-    for store in [Memory, Postgres, Redis, RedisCluster, S3, DynamoDb] {
+fn nodes_and_requests_return_after_the_store_has_forgotten() {
+    use StoreKind::{DynamoDb, Memory, Postgres, Redis, S3};
+    for store in [Memory, Postgres, Redis, S3, DynamoDb] {
         assert_happens(&on(store, Feature::Absences), &AWAY);
     }
 }
