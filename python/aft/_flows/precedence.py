@@ -26,13 +26,14 @@ class Vertex:
 
     def reaches(self, others: set[Vertex]) -> bool:
         """Whether this vertex precedes one of the others, also through further vertices."""
-        seen, waiting = {self}, [self]
+        seen: set[Vertex] = {self}
+        waiting: list[Vertex] = [self]
         while waiting:
             found = waiting.pop().successors - seen
             if not found.isdisjoint(others):
                 return True
             seen |= found
-            waiting += found
+            waiting.extend(found)
         return False
 
 

@@ -147,7 +147,7 @@ impl Transactions {
         let Some(created) = base.created_ns() else { return false };
         // The clock was set back after this id was made. This incarnation may have forgotten outcomes from before that.
         let is_ahead = created > turn.now.wall_ns.saturating_add(self.replication.clock_bound_ns());
-        // The store's mark holds whatever this node's clock shows, and whichever window the node has asked for since.
+        // The store's mark holds also if this node's clock is wrong, or if the node has asked for a longer window since.
         let forgotten_before =
             self.config.forgotten_before.max(self.replication.horizon().ids_before);
         if created < forgotten_before.0
