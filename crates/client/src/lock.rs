@@ -68,7 +68,7 @@ struct Lease {
 
 impl Client {
     /// Takes a lock, after all who have asked for it earlier. If the wait ends first, the error is
-    /// [`ErrorCode::LockHeld`](crate::ErrorCode::LockHeld).
+    /// [`ErrorCode::LockHeld`].
     ///
     /// After the sidecar's first reply, the wait outlasts a restart of the sidecar or of its store.
     pub async fn lock(
