@@ -12,7 +12,7 @@ const LOOK_EACH_MIN: Duration = Duration::from_millis(200);
 /// How often a change is tried again because other processes change the record at the same time.
 const TRIES: u32 = 8;
 
-/// Reads the horizon when that is due, and raises it. See the [module documentation](self).
+/// Reads the horizon when that is due, and raises it. See the [module documentation](crate::horizon).
 #[derive(Debug, Clone)]
 pub struct HorizonKeeper {
     own: Retention,
