@@ -15,13 +15,13 @@ PYTHON = Path(__file__).parents[1]
 CRATES = PYTHON.parent / "crates"
 
 CONSTANTS = {
-    "KEY_BYTES_MAX": ("protocol/core", "KEY_BYTES_MAX"),
+    "KEY_BYTES_MAX": ("core", "KEY_BYTES_MAX"),
     "TXN_KEYS_MAX": ("protocol/node", "TXN_KEYS_MAX"),
     "GUARDS_MAX": ("protocol/node", "GUARDS_MAX"),
     "SCOPE_BYTES_MAX": ("protocol/door", "SCOPE_BYTES_MAX"),
     "DIGITS_MAX": ("protocol/door", "DIGITS_MAX"),
     "RESULT_BYTES_MAX": ("protocol/door", "RESULT_BYTES_MAX"),
-    "TOPIC_BYTES_MAX": ("protocol/door/src/outbox", "BYTES_MAX"),
+    "TOPIC_BYTES_MAX": ("protocol/door/src/queue", "BYTES_MAX"),
 }
 """For each limit, the folder and the name of its constant."""
 

@@ -36,13 +36,13 @@ const ANY_NODE: &[(&str, u64)] = &[
     ("door: commit: under a successor", 4),
     ("door: node: crashes", 130),
     ("door: node: ends after it was drained", 5),
-    ("door: outbox: a dead letter arrives", 25),
-    ("door: outbox: a group is removed", 11),
-    ("door: outbox: a group receives", 300),
-    ("door: outbox: a message ends a wait", 60),
-    ("door: outbox: an emit is aborted", 55),
-    ("door: outbox: an undeclared group receives", 30),
-    ("door: outbox: is empty in the end", 22),
+    ("door: messages: a dead letter arrives", 25),
+    ("door: messages: a group is removed", 11),
+    ("door: messages: a group receives", 300),
+    ("door: messages: a message ends a wait", 60),
+    ("door: messages: an emit is aborted", 55),
+    ("door: messages: an undeclared group receives", 30),
+    ("door: messages: is empty in the end", 22),
     ("door: outcome: aborted", 180),
     ("door: outcome: committed", 55),
     ("door: read: is confirmed", 10),
@@ -82,7 +82,7 @@ fn the_door_breaks_no_promise_on_any_store() {
     for store in [Embedded, Anna, Postgres, S3, DynamoDb, Redis, RedisCluster] {
         let nodes = if store == Embedded { 1 } else { 2 };
         let mut missing =
-            vec!["door: commit: under a handed-out id", "door: outbox: a group receives"];
+            vec!["door: commit: under a handed-out id", "door: messages: a group receives"];
         // A run with many faults has few commits, so further seeds follow until each kind has happened.
         for seed in 1..50 {
             let report =

@@ -80,7 +80,7 @@ export class Transaction {
 
   /** Adds a message that is due later, and returns its id for `cancel`. This takes a round trip. */
   emit(topic: string, payload: Value, options: EmitOptions & ({ delayMs: number } | { at: Date })): Promise<string>;
-  /** Adds a message to a topic of the outbox. The message exists if and only if the transaction commits. */
+  /** Adds a message to a topic of the queue. The message exists if and only if the transaction commits. */
   emit(topic: string, payload: Value, options?: EmitOptions): Promise<void>;
   async emit(topic: string, payload: Value, options: EmitOptions = {}): Promise<string | void> {
     this.#attempt.checked(() => checkNoMore("emit", arguments, 3));

@@ -30,7 +30,7 @@
 //! - `run` tries work until it has taken effect, and `retries` says when. `confirmation` judges an error of the work.
 //! - `transaction`: [`Transaction`]. `buffer` holds its writes until its next request, and `callbacks` what follows its commit.
 //! - `requests`: single requests. `values` and `range` have the types of keys and values.
-//! - `emit`, `outbox`, `consume`, `pool` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
+//! - `emit`, `messages`, `consume`, `pool` and `groups` are the queue. `watch` follows keys. `lock` takes locks, and `lease` knows their end.
 //!   `outage` keeps the loops of all three going. `features` says which requests need a newer sidecar.
 //! - `exchange`: what all requests share. `session` has the commits that later transactions must see, and `owned` keeps
 //!   the transaction ids of different owners apart.
@@ -55,9 +55,9 @@ pub mod grpc;
 mod http;
 mod lease;
 mod lock;
+mod messages;
 mod once;
 mod outage;
-mod outbox;
 mod owned;
 mod pool;
 mod port;
@@ -92,8 +92,8 @@ pub use errors::{Error, RunError};
 use exchange::Learned;
 pub use groups::GroupOptions;
 pub use lock::{Lock, LockOptions};
+pub use messages::{Consumer, DeadLetters, Message};
 pub use once::{Done, NoValue, Once, Options};
-pub use outbox::{Consumer, DeadLetters, Message};
 pub use range::Range;
 pub use requests::{Outcome, Started};
 use session::Session;

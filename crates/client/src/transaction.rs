@@ -250,7 +250,7 @@ impl Transaction {
         Err(error)
     }
 
-    /// Adds a message to a topic of the outbox. The message exists if and only if the transaction commits.
+    /// Adds a message to a topic of the queue. The message exists if and only if the transaction commits.
     pub async fn emit(&self, topic: &str, payload: impl Into<Bytes>) -> Result<(), Error> {
         self.write(Step::Emit(v1::Emit {
             topic: topic.to_owned(),

@@ -5,7 +5,7 @@ mod codes;
 mod failure;
 pub mod ids;
 mod owner;
-pub mod reserved;
+pub use aft_core::reserved;
 mod trace_parent;
 
 pub use codes::ErrorCode;

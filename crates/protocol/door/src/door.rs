@@ -17,8 +17,8 @@ use crate::config::WAITING_BYTES_MAX;
 use crate::contest::Contest;
 use crate::failure::refused;
 use crate::log_scans::LogScans;
-use crate::outbox::{self, Queues};
 use crate::plan::{End, Once, Plan, Target, level_of};
+use crate::queue::{self, Queues};
 use crate::task::{DOOR_BIT, Question, Shared, State, Task, TaskId};
 use crate::transaction::{self, Done};
 use crate::turns::{Turn, Turns};
@@ -349,7 +349,7 @@ impl Door {
                 drop(state);
                 let task = self.new_task(now.elapsed);
                 self.spawn(task.id, None, async move {
-                    outbox::run(task, job).await;
+                    queue::run(task, job).await;
                     Done::default()
                 });
             }

@@ -2,7 +2,7 @@
 //!
 //! [`Door`] turns a [`TransactRequest`](aft_api::v1::TransactRequest) into events of the node, and the node's answers into
 //! the reply. It owns validation, limits, rights and owners, the successors of ids, stored results, checks, counters, content
-//! types and the outbox. The daemon and the simulator drive it in the same way:
+//! types and the queue. The daemon and the simulator drive it in the same way:
 //!
 //! 1. Hand each request to [`Door::call`], or to [`Door::single_step`] if it is one of the older kinds.
 //! 2. Show each event to [`Door::before`] on its way to the node, and each effect to [`Door::after`].
@@ -21,7 +21,7 @@
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
 //! - `locks` has locks, their waiters and their fences.
 //! - `confirmation` checks the reads behind a failure. `advice` says when to try again.
-//! - `outbox` has topics and groups. `watch` reports the changes of keys.
+//! - `queue` has topics and groups. `watch` reports the changes of keys.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod advice;
@@ -41,8 +41,8 @@ mod locks;
 mod log_scans;
 mod losses;
 mod once;
-mod outbox;
 mod plan;
+mod queue;
 mod remembered;
 mod steps;
 mod task;

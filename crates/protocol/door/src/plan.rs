@@ -11,7 +11,7 @@ use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
-use crate::{Caller, locks, once, outbox, tokens, watch};
+use crate::{Caller, locks, once, queue, tokens, watch};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
@@ -59,7 +59,7 @@ pub(crate) enum Target {
         keep_open: bool,
     },
     LateResult(StoredResult),
-    Outbox(outbox::Request),
+    Queue(queue::Request),
     Lock(locks::Request),
     Watch(watch::Request),
 }
@@ -280,9 +280,9 @@ fn target(
             false => malformed("a watch is no part of a transaction"),
         };
     }
-    if let Some(asked) = outbox::Request::take(&mut request.steps, caller, shared.node.guards)? {
+    if let Some(asked) = queue::Request::take(&mut request.steps, caller, shared.node.guards)? {
         return match is_alone && request.end.is_none() && once.id.is_none() {
-            true => Ok(Target::Outbox(asked)),
+            true => Ok(Target::Queue(asked)),
             false => malformed(
                 "consume, receive, declare, groups, peek and redrive are no parts of a transaction",
             ),

@@ -11,7 +11,7 @@ use crate::counter::Amount;
 use crate::failure::{invalid, too_large};
 use crate::locks::Fence;
 use crate::task::{Shared, Task};
-use crate::{Caller, content_types, lifetime, outbox};
+use crate::{Caller, content_types, lifetime, queue};
 use aft_api::v1::step::Step as Sent;
 use aft_api::v1::{self, Entry, Failure, StepResult};
 use aft_api::{Owner, reserved};
@@ -42,7 +42,7 @@ pub(crate) enum Step {
         amount: Amount,
         change: Change,
     },
-    Outbox(outbox::Step),
+    Queue(queue::Step),
 }
 
 pub(crate) struct Scan {
@@ -65,7 +65,7 @@ impl Step {
     /// Whether the node can do these steps as one event without an attempt.
     pub(crate) fn need_no_attempt(steps: &[Self]) -> bool {
         let is_blind = |step: &Self| match step {
-            Self::Outbox(step) => step.is_blind(),
+            Self::Queue(step) => step.is_blind(),
             _ => matches!(step, Self::Put(_)) && !step.keeps_lifetime(),
         };
         matches!(steps, [Self::Get { .. } | Self::Scan(_)]) || steps.iter().all(is_blind)
@@ -77,7 +77,7 @@ impl Step {
     }
 
     pub(crate) fn writes(&self) -> bool {
-        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Outbox(_))
+        matches!(self, Self::Put(_) | Self::Add { .. } | Self::Queue(_))
     }
 
     /// Whether this step shows stored values to the client.
@@ -116,7 +116,7 @@ impl Step {
     /// The lowest level at which the commit guards all keys that the steps rely on.
     pub(crate) fn isolation_of(steps: &[Self]) -> Isolation {
         let mut guarded: BTreeSet<_> = steps.iter().filter_map(Self::guarded_key).collect();
-        let acknowledges = |step: &Self| matches!(step, Self::Outbox(step) if !step.is_blind());
+        let acknowledges = |step: &Self| matches!(step, Self::Queue(step) if !step.is_blind());
         if guarded.is_empty() && !steps.iter().any(acknowledges) {
             return Isolation::ReadAtomic;
         }
@@ -135,7 +135,7 @@ impl Step {
             Self::Fence(fence) => ("work under the lock", Some(fence.name())),
             Self::Check(check) => ("a conditional write of", Some(check.key.as_str())),
             Self::Add { change, .. } => ("an increment of", Some(change.key.as_str())),
-            Self::Outbox(step) => {
+            Self::Queue(step) => {
                 let (what, about) = step.summary();
                 return format!("{what} {:?}", abbreviated(&about));
             }
@@ -215,12 +215,10 @@ impl<'a> Steps<'a> {
             }
             Some(Sent::Emit(emit)) => {
                 let emit = v1::Emit { payload: self.detached(emit.payload), ..emit };
-                Step::Outbox(outbox::Step::emit(emit, self.caller)?)
+                Step::Queue(queue::Step::emit(emit, self.caller)?)
             }
-            Some(Sent::Cancel(cancel)) => Step::Outbox(outbox::Step::cancel(&cancel, self.caller)?),
-            Some(Sent::Ack(ack)) => {
-                Step::Outbox(outbox::Step::ack(&ack, self.caller, self.guards)?)
-            }
+            Some(Sent::Cancel(cancel)) => Step::Queue(queue::Step::cancel(&cancel, self.caller)?),
+            Some(Sent::Ack(ack)) => Step::Queue(queue::Step::ack(&ack, self.caller, self.guards)?),
             _ => {
                 return Err(invalid(
                     "step",
@@ -398,7 +396,7 @@ impl<'a> Work<'a> {
                         Some(&read),
                     );
                 }
-                Step::Outbox(step) => {
+                Step::Queue(step) => {
                     result = Box::pin(step.take(self.task, self.txn, &mut self.writes)).await?;
                 }
             }

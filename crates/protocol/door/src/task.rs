@@ -13,7 +13,7 @@ use crate::failure::{mismatch, refused};
 use crate::locks::Waiters;
 use crate::log_scans::LogScans;
 use crate::losses::Losses;
-use crate::outbox::Queues;
+use crate::queue::Queues;
 use crate::turns::Turns;
 use crate::watch::Watches;
 use crate::{Caller, Config};

@@ -13,7 +13,7 @@ use crate::plan::{Commit, End, Once, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
-use crate::{checks, locks, once, outbox, remembered, tokens, watch};
+use crate::{checks, locks, once, queue, remembered, tokens, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State, TransactResponse};
 use aft_core::{AttemptId, Key, TransactionId};
@@ -65,7 +65,7 @@ pub(crate) async fn run(task: Task, plan: Plan, contest: Contest) -> Done {
     }
     // An earlier copy of the request may be what has handled the message.
     if let Err(lost) = &result
-        && outbox::refuses_receipt(lost)
+        && queue::refuses_receipt(lost)
         && plan.is_whole()
     {
         result = Box::pin(request.lose_lock(lost.clone())).await;
@@ -130,8 +130,8 @@ impl Request<'_> {
             Target::LateResult(result) => {
                 Box::pin(once::store_late(&self.task, &plan.once, result)).await
             }
-            Target::Outbox(asked) => {
-                self.reply.results.push(Box::pin(outbox::serve(&mut self.task, asked)).await?);
+            Target::Queue(asked) => {
+                self.reply.results.push(Box::pin(queue::serve(&mut self.task, asked)).await?);
                 Ok(())
             }
         }

@@ -87,7 +87,7 @@ pub struct Options {
     /// Let half of the clients run transactions whose functions are spread over the nodes
     #[arg(long)]
     pub dag: bool,
-    /// Run only the clients of batched requests, stored results, counters and the outbox. Otherwise every fifth seed runs
+    /// Run only the clients of batched requests, stored results, counters and the queue. Otherwise every fifth seed runs
     /// them, too
     #[arg(long)]
     pub doors: bool,
@@ -288,7 +288,7 @@ pub enum Flaw {
     UnguardedSteps,
     /// An increment takes effect although the one that it follows does not.
     LooseChains,
-    /// A message of the outbox is written at once, outside of its transaction.
+    /// A message of the queue is written at once, outside of its transaction.
     EmitsBeforeCommit,
     /// The door finds only the first group of a topic.
     OverlooksGroups,

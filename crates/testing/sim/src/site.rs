@@ -220,7 +220,7 @@ impl World<'_> {
         let profile = store.map_or_else(|| self.store.profile(), |store| store.profile());
         self.sites[number].guards = !matches!(profile.guards, GuardSupport::Nothing(_));
         self.sites[number].is_tight = tight;
-        // The outbox lists keys. If the store cannot do that, the node must know all keys.
+        // The queue lists keys. If the store cannot do that, the node must know all keys.
         let may_evict = self.workload == Workload::Node || profile.lists_keys;
         let hoards = self.options.flaw == Some(Flaw::Hoarding);
         let config = NodeConfig {

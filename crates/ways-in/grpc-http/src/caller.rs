@@ -144,10 +144,10 @@ impl Caller {
 
     /// Fields of the request count more than headers.
     fn add_headers(&self, request: &mut TransactRequest) {
-        let is_of_outbox = |step: &aft_api::v1::Step| {
+        let is_of_queue = |step: &aft_api::v1::Step| {
             matches!(step.step, Some(Step::Receive(_) | Step::Declare(_)))
         };
-        let has_steps = request.steps.first().is_some_and(|step| !is_of_outbox(step));
+        let has_steps = request.steps.first().is_some_and(|step| !is_of_queue(step));
         if has_steps || request.begin.is_some() {
             request.after.extend(self.after.iter().cloned());
             if request.branch == 0 {

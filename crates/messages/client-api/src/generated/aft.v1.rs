@@ -529,7 +529,7 @@ pub struct Add {
     #[prost(bool, tag = "5")]
     pub keep_ttl: bool,
 }
-/// Adds a message to a topic of the outbox. The message exists if and only if the transaction commits. `key`, `delay_ms` and
+/// Adds a message to a topic of the queue. The message exists if and only if the transaction commits. `key`, `delay_ms` and
 /// `at_ms` need the feature `queue`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Emit {
@@ -630,7 +630,7 @@ pub struct Consume {
     #[prost(uint32, optional, tag = "15")]
     pub delay_ms: ::core::option::Option<u32>,
 }
-/// A message of the outbox.
+/// A message of the queue.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuedMessage {
     /// The same text in each delivery.

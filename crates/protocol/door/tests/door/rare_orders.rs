@@ -60,7 +60,7 @@ fn follow_log(driver: &mut Driver) {
     }
 }
 
-/// The node tidies the outbox while the store's answer to its own commit of a message is on its way. A consumer has got the
+/// The node tidies the queue while the store's answer to its own commit of a message is on its way. A consumer has got the
 /// message from another node.
 #[test]
 fn a_message_that_only_seems_missing_is_not_deleted() {

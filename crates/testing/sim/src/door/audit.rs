@@ -46,9 +46,9 @@ impl Audit {
         }
         for _ in 0..ROUNDS {
             let are_done = self.consume().await;
-            let left = self.list_outbox().await;
+            let left = self.list_queue().await;
             let is_empty = left.as_ref().is_some_and(Vec::is_empty);
-            self.line.record(|record| record.outbox_left = left);
+            self.line.record(|record| record.queue_left = left);
             if is_empty || !are_done || !self.expects_commits {
                 break;
             }
@@ -131,7 +131,7 @@ impl Audit {
     }
 
     /// The keys of messages and acknowledgements that would stay for ever.
-    async fn list_outbox(&self) -> Option<Vec<Entry>> {
+    async fn list_queue(&self) -> Option<Vec<Entry>> {
         let mut left = Vec::new();
         for prefix in [MESSAGES, ACKNOWLEDGED] {
             let mut scan = Scan { prefix: prefix.to_owned(), values: true, ..Scan::default() };

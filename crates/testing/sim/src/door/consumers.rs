@@ -1,4 +1,4 @@
-//! Clients that consume the outbox, one for each group. They change their node between any two requests.
+//! Clients that consume the queue, one for each group. They change their node between any two requests.
 
 use std::time::Duration;
 

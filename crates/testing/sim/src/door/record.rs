@@ -43,7 +43,7 @@ pub(crate) struct Record {
     pub(crate) concurrent_steps: usize,
     pub(crate) groups: Vec<Group>,
     /// The messages and acknowledgements that are stored in the end. `None` if they could not be listed.
-    pub(crate) outbox_left: Option<Vec<Entry>>,
+    pub(crate) queue_left: Option<Vec<Entry>>,
     /// Whether a group was refused in the end because neither the store nor the node can list keys.
     pub(crate) is_unlisted: bool,
 }

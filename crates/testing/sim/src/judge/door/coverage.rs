@@ -31,9 +31,9 @@ pub(crate) fn count(record: &Record, counts: &mut Counts) {
     (0..record.concurrent_steps).for_each(|_| note((true, "step: beside others of its attempt")));
     for group in &record.groups {
         group.receives.iter().flat_map(|exchange| of_receive(group, exchange)).for_each(&mut note);
-        note((group.kind == GroupKind::Leaving && group.is_done, "outbox: a group is removed"));
+        note((group.kind == GroupKind::Leaving && group.is_done, "messages: a group is removed"));
     }
-    note((record.outbox_left.as_ref().is_some_and(Vec::is_empty), "outbox: is empty in the end"));
+    note((record.queue_left.as_ref().is_some_and(Vec::is_empty), "messages: is empty in the end"));
 }
 
 fn of_exchange(record: &Record, one: &Try, exchange: &Exchange) -> Vec<(bool, &'static str)> {
@@ -86,7 +86,7 @@ fn of_exchange(record: &Record, one: &Try, exchange: &Exchange) -> Vec<(bool, &'
         (exchange.code().is_some() && exchange.state() == State::Running, "step: fails alone"),
         (
             one.change == Change::Emit && exchange.state() == State::Aborted,
-            "outbox: an emit is aborted",
+            "messages: an emit is aborted",
         ),
     ]
 }
@@ -96,12 +96,12 @@ fn of_receive(group: &Group, exchange: &Exchange) -> [(bool, &'static str); 4] {
     let waits = exchange.steps().any(|step| matches!(step, Step::Receive(one) if one.wait_ms > 0));
     let took_ms = exchange.reply.as_ref().map_or(0, |reply| (reply.at - exchange.sent).as_millis());
     [
-        (has_message, "outbox: a group receives"),
+        (has_message, "messages: a group receives"),
         (
             has_message && group.kind == GroupKind::Undeclared,
-            "outbox: an undeclared group receives",
+            "messages: an undeclared group receives",
         ),
-        (has_message && group.kind == GroupKind::Burying, "outbox: a dead letter arrives"),
-        (has_message && waits && took_ms > 50, "outbox: a message ends a wait"),
+        (has_message && group.kind == GroupKind::Burying, "messages: a dead letter arrives"),
+        (has_message && waits && took_ms > 50, "messages: a message ends a wait"),
     ]
 }

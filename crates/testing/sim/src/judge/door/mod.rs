@@ -5,8 +5,8 @@ mod checks;
 mod counters;
 mod coverage;
 mod locks;
+mod messages;
 mod once;
-mod outbox;
 mod queue;
 mod watch;
 
@@ -105,7 +105,7 @@ impl<'a> Judge<'a> {
             self.all_was_read();
             self.counter();
             self.checks();
-            self.outbox();
+            self.messages();
         }
     }
 

@@ -1,4 +1,4 @@
-//! The outbox: messages that transactions emit, and the groups that consume them as queues.
+//! The queue: messages that transactions emit, and the groups that consume them as queues.
 //!
 //! Everything is a key, so a message exists if and only if its transaction has committed:
 //!

@@ -11,7 +11,7 @@ pub const ACKNOWLEDGED: &str = "_aft.acknowledged/";
 pub const GROUPS: &str = "_aft.groups/";
 /// The state of locks. It lies below [`GROUPS`], where no topic has a dot, so it takes no key away from users.
 pub const LOCKS: &str = "_aft.groups/.locks/";
-/// The messages of the outbox.
+/// The messages of the queue.
 pub const MESSAGES: &str = "_aft.messages/";
 /// What the work under a transaction id was, and what it returned.
 pub const RESULTS: &str = "_aft.results/";

@@ -18,6 +18,7 @@ mod lower_bounds;
 mod ordered_keys;
 pub mod range;
 pub mod reads;
+pub mod reserved;
 pub mod timers;
 
 pub use buffer::{Write, WriteBuffer};

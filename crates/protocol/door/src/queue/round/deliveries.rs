@@ -7,10 +7,10 @@ use bytes::Bytes;
 use super::messages::End;
 use super::{Batch, Reply, Round};
 use crate::config::PAGE_BYTES;
-use crate::outbox::group::Receipt;
-use crate::outbox::request::Call;
-use crate::outbox::window::Order;
-use crate::outbox::{MESSAGES_MAX, NS_PER_MS, ids};
+use crate::queue::group::Receipt;
+use crate::queue::request::Call;
+use crate::queue::window::Order;
+use crate::queue::{MESSAGES_MAX, NS_PER_MS, ids};
 use crate::records::{Consumer, Delivery};
 use aft_api::v1::{Failure, QueuedMessage};
 

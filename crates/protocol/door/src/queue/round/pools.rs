@@ -1,10 +1,10 @@
 //! Serves pools: consumers that hold several messages, and do not report those that transactions acknowledge.
 
 use super::Round;
-use crate::outbox::change::has_guards;
-use crate::outbox::group::Receipt;
-use crate::outbox::request::Call;
-use crate::outbox::{MESSAGES_MAX, ids};
+use crate::queue::change::has_guards;
+use crate::queue::group::Receipt;
+use crate::queue::request::Call;
+use crate::queue::{MESSAGES_MAX, ids};
 use aft_api::v1::Failure;
 
 /// The most payloads that a sweep has in memory.

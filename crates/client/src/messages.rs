@@ -9,7 +9,7 @@ use crate::exchange::last_result;
 use crate::outage::alone;
 use crate::{Client, Error};
 
-/// A message of the outbox.
+/// A message of the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Message {

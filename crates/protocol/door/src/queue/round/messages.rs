@@ -4,9 +4,9 @@ use bytes::Bytes;
 
 use super::Round;
 use crate::failure::mismatch;
-use crate::outbox::group::message_key;
-use crate::outbox::ids::{self, Tags};
-use crate::outbox::{partial_loss, value_of};
+use crate::queue::group::message_key;
+use crate::queue::ids::{self, Tags};
+use crate::queue::{partial_loss, value_of};
 use crate::records::{Delivery, History};
 use aft_api::v1::Failure;
 use aft_node::NewValue;

@@ -1,4 +1,4 @@
-//! Judges the outbox. The payload of a message is the number of the try that has emitted it.
+//! Judges the queue. The payload of a message is the number of the try that has emitted it.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ impl Judge<'_> {
         }
     }
 
-    pub(super) fn outbox(&mut self) {
+    pub(super) fn messages(&mut self) {
         let groups = &self.record.groups;
         let must_end = self.circumstances.expects_commits && !self.record.is_unlisted;
         let burying = groups.iter().find(|group| group.kind == GroupKind::Burying);
@@ -69,7 +69,7 @@ impl Judge<'_> {
                 self.broken("a group comes to an end", format!("group {place}: {last:?}"));
             }
         }
-        let left = self.record.outbox_left.iter().flatten().map(|entry| &entry.key);
+        let left = self.record.queue_left.iter().flatten().map(|entry| &entry.key);
         let left: Vec<_> = left.collect();
         if must_end && !left.is_empty() && groups.iter().all(|group| group.is_done) {
             self.broken("handled messages are deleted", format!("{left:?} stay"));
@@ -93,7 +93,7 @@ impl Judge<'_> {
 
     /// Checks that a group has received a message, or still can.
     fn delivery(&mut self, number: usize, place: usize, dead: &BTreeSet<usize>) {
-        let (groups, left) = (&self.record.groups, self.record.outbox_left.as_ref());
+        let (groups, left) = (&self.record.groups, self.record.queue_left.as_ref());
         let group = &groups[place];
         let is_failing = group.kind == GroupKind::Failing;
         let is_concerned = |one: &&Group| is_failing && one.kind == GroupKind::Burying;

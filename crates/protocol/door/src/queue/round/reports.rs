@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::messages::End;
 use super::{Batch, Reply, Round, Ticket};
-use crate::outbox::change::has_guards;
-use crate::outbox::group::{Receipt, is_far_ahead};
-use crate::outbox::registry::Departure;
-use crate::outbox::request::Call;
-use crate::outbox::{MESSAGES_MAX, NS_PER_MS};
+use crate::queue::change::has_guards;
+use crate::queue::group::{Receipt, is_far_ahead};
+use crate::queue::registry::Departure;
+use crate::queue::request::Call;
+use crate::queue::{MESSAGES_MAX, NS_PER_MS};
 use crate::records::{Consumer, Delivery, History};
 use aft_api::v1::Failure;
 

@@ -14,7 +14,7 @@ use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::{Lifetime, NewValue, ReadValue, ValueSource};
 
-/// Reads keys of the outbox. A read of a lost value fails until its key is written again, which would stop the group for good. So
+/// Reads keys of the queue. A read of a lost value fails until its key is written again, which would stop the group for good. So
 /// this writes the keys again whose values a group can do without.
 pub(super) async fn read(task: &Task, keys: Vec<Key>) -> Result<Vec<ReadValue>, Failure> {
     if task.shared.config.partial_loss_within.is_zero() {

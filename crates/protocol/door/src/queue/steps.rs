@@ -1,4 +1,4 @@
-//! The steps of the outbox that are parts of transactions: emit, cancel and ack.
+//! The steps of the queue that are parts of transactions: emit, cancel and ack.
 
 use bytes::Bytes;
 
