@@ -13,6 +13,8 @@ use aft_core::{Outcome, TransactionId};
 
 /// Maximum number of remembered ids. Ids with an unconfirmed commit are kept beyond this limit.
 const REMEMBERED_MAX: usize = 50_000;
+/// Maximum memory of the remembered commits with their keys, in bytes.
+const COMMIT_BYTES_MAX: usize = 8 << 20;
 
 /// What this process knows about the outcome of a transaction id.
 #[derive(Debug, Clone)]
@@ -21,6 +23,8 @@ pub(super) enum KnownOutcome {
     Decided(Outcome),
     /// This process has sent a commit that may or may not become the outcome.
     Sent,
+    /// The id has an outcome, which only the store has. A repeated commit takes the same way as after [`Sent`](Self::Sent).
+    Stored,
 }
 
 /// The locks of the transaction ids in use, and the known outcomes.
@@ -34,6 +38,39 @@ pub(super) struct Ids {
 struct Memory {
     ids: HashMap<TransactionId, KnownOutcome>,
     order: VecDeque<TransactionId>,
+    /// The ids that were noted with a write set, oldest first, each with the bytes of its commit.
+    commits: VecDeque<(TransactionId, usize)>,
+    /// The sum of the bytes in `commits`.
+    commit_bytes: usize,
+}
+
+impl KnownOutcome {
+    /// The memory of a commit that has a write set, in bytes.
+    fn commit_bytes(&self) -> Option<usize> {
+        match self {
+            Self::Decided(Outcome::Committed(commit)) if !commit.keys.is_empty() => {
+                Some(commit.memory_bytes())
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Memory {
+    /// Counts a commit, and drops the oldest commits if they take too much memory. Their ids stay.
+    fn count_commit(&mut self, id: &TransactionId, bytes: usize) {
+        self.commits.push_back((id.clone(), bytes));
+        self.commit_bytes += bytes;
+        while self.commit_bytes > COMMIT_BYTES_MAX {
+            let Some((oldest, bytes)) = self.commits.pop_front() else { break };
+            self.commit_bytes -= bytes;
+            if let Some(known) = self.ids.get_mut(&oldest)
+                && known.commit_bytes().is_some()
+            {
+                *known = KnownOutcome::Stored;
+            }
+        }
+    }
 }
 
 /// The lock of one transaction id. Within this process, only the holder of the guard may decide the id.
@@ -71,8 +108,12 @@ impl Ids {
     /// Remembers what is known about the outcome of an id.
     pub(super) fn note(&self, id: &TransactionId, known: KnownOutcome) {
         let memory = &mut *self.known.lock();
+        let commit_bytes = known.commit_bytes();
         if memory.ids.insert(id.clone(), known).is_none() {
             memory.order.push_back(id.clone());
+        }
+        if let Some(bytes) = commit_bytes {
+            memory.count_commit(id, bytes);
         }
         // Ids with an unconfirmed commit must stay, so the loop examines each id at most once.
         for _ in 0..memory.order.len().saturating_sub(REMEMBERED_MAX) {
@@ -96,5 +137,32 @@ impl Drop for IdGuard<'_> {
         if turns.get(&self.id).is_some_and(|mutex| Arc::strong_count(mutex) == 1) {
             turns.remove(&self.id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aft_core::{AttemptId, Commit, Key, Timestamp, Version, WrittenKey};
+
+    use super::*;
+
+    #[test]
+    fn remembered_commits_keep_within_their_bytes() {
+        let ids = Ids::default();
+        let key = Key::parse(&"k".repeat(8000)).unwrap();
+        let mut noted = Vec::new();
+        for number in 0..2000 {
+            let writer = AttemptId::parse(&format!("id-{number}")).unwrap();
+            let id = writer.transaction_id();
+            let version = Version { timestamp: Timestamp(1), writer };
+            let commit = Commit::new(version, vec![WrittenKey::new(key.clone(), false)], "".into());
+            ids.note(&id, KnownOutcome::Decided(Outcome::Committed(Arc::new(commit))));
+            noted.push(id);
+        }
+        let bytes: usize = noted.iter().filter_map(|id| ids.known(id)?.commit_bytes()).sum();
+        assert!(bytes <= COMMIT_BYTES_MAX);
+        assert!(matches!(ids.known(&noted[0]), Some(KnownOutcome::Stored)));
+        assert!(matches!(ids.known(&noted[1999]), Some(KnownOutcome::Decided(_))));
+        assert!(!ids.anything_sent());
     }
 }

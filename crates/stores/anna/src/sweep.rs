@@ -23,6 +23,8 @@ use aft_wire::{Grave, LogEntry, LogState};
 
 /// Maximum number of keys whose versions are remembered. The sweep handles other keys in a later pass.
 const KEYS_MAX: usize = 100_000;
+/// Maximum length of these keys together, in bytes.
+const KEYS_BYTES_MAX: usize = 8 << 20;
 
 /// The progress of the current pass.
 #[derive(Debug, Default)]
@@ -31,6 +33,8 @@ pub(super) struct SweepCursor {
     next: u64,
     /// Versions seen in the current pass, for each key with a superseded version.
     seen: HashMap<Key, Seen>,
+    /// Length of the keys in `seen` together, in bytes.
+    seen_bytes: usize,
     /// Versions seen in the previous pass, for each key with a superseded version.
     before: HashMap<Key, Seen>,
 }
@@ -48,8 +52,11 @@ impl SweepCursor {
     /// Remembers a version and the latest version `head` that supersedes it. Returns whether the version is garbage.
     /// Versions with a timestamp before `old` are old enough to supersede others.
     fn is_garbage(&mut self, key: &Key, version: &Version, head: Version, old: Timestamp) -> bool {
-        if self.seen.len() >= KEYS_MAX && !self.seen.contains_key(key) {
-            return head.timestamp < old;
+        if !self.seen.contains_key(key) {
+            if self.seen.len() >= KEYS_MAX || self.seen_bytes >= KEYS_BYTES_MAX {
+                return head.timestamp < old;
+            }
+            self.seen_bytes += key.as_str().len();
         }
         let seen = self.seen.entry(key.clone());
         let seen = seen.or_insert_with(|| self.before.get(key).cloned().unwrap_or_default());
@@ -94,7 +101,8 @@ impl<K: KeyValue> AnnaStore<K> {
         }
         {
             let sweep_cursor = &mut *self.sweep_cursor.lock();
-            (sweep_cursor.next, sweep_cursor.before) = (0, std::mem::take(&mut sweep_cursor.seen));
+            let before = std::mem::take(&mut sweep_cursor.seen);
+            *sweep_cursor = SweepCursor { before, ..SweepCursor::default() };
         }
         // If the write of a reduced bucket has failed, its entries are dead in memory, and no deletion comes back to them.
         self.log.flush_all(&*self.kv).await?;

@@ -76,7 +76,7 @@ impl Engine {
         swept.versions += collected.versions;
         swept.records += collected.records;
         for (_, commit) in &over {
-            commit.keys.iter().for_each(|w| self.latest_versions.forget(&w.key, commit));
+            commit.keys.iter().for_each(|w| self.latest_versions.forget(&w.key, &commit.version));
         }
         // This also removes the entries of commits whose collection stopped halfway.
         let writer = |commit: &Commit| commit.version.writer.clone();

@@ -1,5 +1,8 @@
 //! What stays of a key after a sweep has deleted it: its latest version in the memory of other processes, and the stored latest
 //! version if a node had evicted the key. Both name a version without a value, which a look-up ignores. So both may go.
+//!
+//! The next sweep may be a day away. If too many keys end until then, the oldest ones are stored as latest versions, as if the
+//! node had evicted them. Memory cannot just drop them: a look-up would find an older value.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -8,16 +11,21 @@ use std::time::Duration;
 
 use crate::Engine;
 use crate::client::together;
-use crate::names;
+use crate::latest_versions::Ending;
+use crate::names::{self, KeyHash};
 use crate::outcomes::OUTCOMES_AT_ONCE;
 use crate::service::{LogListing, Tag};
-use aft_core::{Commit, Timestamp};
+use aft_core::Timestamp;
 use aft_storage::{StorageError, Sweep, codec};
 
 /// Pause after a look at an ended key that the store still had.
 const PAUSE: Duration = Duration::from_secs(3);
 /// Most ended keys that one round of maintenance examines.
 const KEYS_AT_ONCE: usize = 10_000;
+/// Most ended keys that stay in memory. A key of any length takes about 250 bytes, so these take about 60 MiB.
+pub(crate) const ENDED_KEYS_MAX: usize = 250_000;
+/// Time after which a round of maintenance stores no further ended keys.
+const STORING_TIME: Duration = Duration::from_secs(1);
 
 /// The state of the search for leftovers.
 #[derive(Debug, Default)]
@@ -52,18 +60,56 @@ impl Engine {
     /// Examines the next ended keys in memory. Returns whether any was dropped.
     async fn drop_next_swept(&self, count: usize) -> Result<bool, StorageError> {
         let now = Timestamp(self.runtime.wall_ns());
-        let mut ended = self.latest_versions.next_ended(now, count);
-        let id = |commit: &Commit| commit.version.writer.transaction_id();
-        let ids: BTreeSet<_> = ended.iter().map(|(_, commit)| id(commit)).collect();
-        if ids.is_empty() {
-            return Ok(false);
+        let ended = self.latest_versions.next_ended(now, count);
+        let examined = ended.len();
+        Ok(self.drop_collected(ended).await?.len() < examined)
+    }
+
+    /// Moves the keys that have ended first from memory to the store, until only `kept` ended keys are left.
+    pub async fn store_ended_beyond(&self, kept: usize) -> Result<(), StorageError> {
+        let until = self.runtime.since_boot() + STORING_TIME;
+        while self.runtime.since_boot() < until {
+            let now = Timestamp(self.runtime.wall_ns());
+            let excess = self.latest_versions.ended_beyond(kept, now, OUTCOMES_AT_ONCE);
+            if excess.is_empty() {
+                break;
+            }
+            let unswept = self.drop_collected(excess).await?;
+            let stored =
+                unswept.iter().map(|(hash, ending)| self.store_ending(hash, &ending.version));
+            together(stored.collect::<Vec<_>>()).await?;
         }
+        Ok(())
+    }
+
+    /// Drops those of these keys from memory whose value was collected. Returns the others.
+    async fn drop_collected(
+        &self,
+        ended: Vec<(KeyHash, Ending)>,
+    ) -> Result<Vec<(KeyHash, Ending)>, StorageError> {
+        if ended.is_empty() {
+            return Ok(ended);
+        }
+        let ids: BTreeSet<_> =
+            ended.iter().map(|(_, ending)| ending.version.writer.transaction_id()).collect();
         let outcomes = self.find_outcomes(ids.into_iter().collect()).await?;
-        ended.retain(|(key, commit)| {
-            self.is_collected(key, &commit.version, outcomes.get(&id(commit)))
-        });
-        ended.iter().for_each(|(key, commit)| self.latest_versions.forget(key, commit));
-        Ok(!ended.is_empty())
+        let mut others = Vec::new();
+        for (hash, ending) in ended {
+            let is_collected = match outcomes.get(&ending.version.writer.transaction_id()) {
+                Some(Ok((found, _))) => {
+                    !found.commits(&ending.version)
+                        || found.positions().all(|at| at != ending.position)
+                }
+                // A damaged outcome proves nothing, and a missing one may be lost.
+                Some(Err(_)) | None => false,
+            };
+            if is_collected {
+                self.latest_versions.forget_ending(&hash, &ending.version);
+            } else {
+                others.push((hash, ending));
+            }
+        }
+        Ok(others)
     }
 
     /// Deletes those of these stored latest versions whose value is gone.

@@ -107,7 +107,7 @@ use crate::format::FormatCheck;
 pub use crate::format::FormatSource;
 use crate::lanes::{Lane, Work};
 use crate::latest_versions::LatestVersions;
-use crate::leftovers::Leftovers;
+use crate::leftovers::{ENDED_KEYS_MAX, Leftovers};
 use crate::log::compaction::Compactions;
 use crate::log::registry::Registry;
 use crate::log::repair::DamagedSegments;
@@ -498,7 +498,8 @@ impl Engine {
         self.log.drop_lost(&self.objects).await?;
         self.claims.forget_late(|timestamp| self.late.refuses(timestamp));
         self.compact_own_log().await?;
-        self.drop_swept_keys().await
+        self.drop_swept_keys().await?;
+        self.store_ended_beyond(ENDED_KEYS_MAX).await
     }
 }
 

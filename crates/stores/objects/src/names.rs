@@ -77,20 +77,30 @@ pub(crate) fn out_of_line_version(name: &str) -> Option<Version> {
     Some(Version { timestamp: Timestamp(timestamp), writer: AttemptId::parse(attempt).ok()? })
 }
 
+/// The SHA-256 of a key, which stands for the key in names.
+pub(crate) type KeyHash = [u8; 32];
+
+pub(crate) fn key_hash(key: &Key) -> KeyHash {
+    Sha256::digest(key.as_str().as_bytes()).into()
+}
+
 pub(crate) fn latest_version(key: &Key) -> String {
-    of_key(LATEST_VERSIONS, key)
+    latest_version_of_hash(&key_hash(key))
+}
+
+pub(crate) fn latest_version_of_hash(hash: &KeyHash) -> String {
+    of_hash(LATEST_VERSIONS, hash)
 }
 
 pub(crate) fn claims(key: &Key) -> String {
-    of_key(CLAIMS, key)
+    of_hash(CLAIMS, &key_hash(key))
 }
 
 pub(crate) fn deletion_mark(key: &Key) -> String {
-    of_key(DELETION_MARKS, key)
+    of_hash(DELETION_MARKS, &key_hash(key))
 }
 
-fn of_key(prefix: &str, key: &Key) -> String {
-    let hash = Sha256::digest(key.as_str().as_bytes());
+fn of_hash(prefix: &str, hash: &KeyHash) -> String {
     hash.iter().fold(prefix.to_owned(), |name, byte| format!("{name}{byte:02x}"))
 }
 

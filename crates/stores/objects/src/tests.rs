@@ -1,4 +1,4 @@
-//! Damaged objects under several processes.
+//! Damaged objects under several processes, and the memory of ended keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -328,4 +328,79 @@ async fn the_open_entry_of_a_collected_commit_leaves_the_log() {
         while !store.sweep(&sweep_long_after()).await.unwrap().end {}
         assert_eq!(store.usage().await.unwrap().log_entries, 0);
     }
+}
+
+/// A commit of one key, whose value ends at `expires`.
+fn write_until(key: &Key, name: &str, timestamp: u64, expires: Timestamp) -> CommitBatch {
+    let batch = write(name, timestamp);
+    let written = WrittenKey { expires, ..WrittenKey::new(key.clone(), false) };
+    let commit = Arc::new(Commit::new(batch.commit.version.clone(), vec![written], "".into()));
+    CommitBatch { commit, ..batch }
+}
+
+fn ended_in_memory(store: &ObjectStore) -> usize {
+    store.engine.latest_versions.ended_beyond(0, Timestamp(1000), usize::MAX).len()
+}
+
+#[tokio::test]
+async fn memory_keeps_no_commit_of_a_version_that_ends() {
+    for profile in [OBJECTS, TABLE] {
+        let service = Arc::new(MemoryService::new(profile, 1000));
+        let store = ObjectStore::new(service.clone(), Arc::new(TokioRuntime), 1, "node");
+        let (value, deletion) = (write("value", 1), deletion());
+        for batch in [&value, &deletion] {
+            store.commit(batch.clone()).await.unwrap();
+        }
+        store.maintain().await.unwrap();
+        assert_eq!(Arc::strong_count(&value.commit), 1);
+        assert_eq!(Arc::strong_count(&deletion.commit), 1);
+        assert!(service.names(names::LATEST_VERSIONS).is_empty(), "few keys cost no write");
+        assert_eq!(store.latest_versions(&[key()]).await, Ok(vec![Some(deletion.commit)]));
+    }
+}
+
+/// Each key was evicted with an older value, which must not come back.
+#[tokio::test]
+async fn ended_keys_beyond_the_limit_move_to_the_store() {
+    for profile in [OBJECTS, TABLE] {
+        let service = Arc::new(MemoryService::new(profile, 1000));
+        let open = |incarnation| {
+            ObjectStore::new(service.clone(), Arc::new(TokioRuntime), incarnation, "node")
+        };
+        let store = open(1);
+        let keys: Vec<_> = (0..5).map(|n| Key::parse(&format!("k{n}")).unwrap()).collect();
+        let mut latest = Vec::new();
+        for key in &keys {
+            let old = write_until(key, &format!("old-{key}"), 1, Timestamp::NEVER);
+            store.commit(old.clone()).await.unwrap();
+            store.set_latest_versions(&[(key.clone(), old.commit)]).await.unwrap();
+            let expired = write_until(key, &format!("expired-{key}"), 2, Timestamp(3));
+            store.commit(expired.clone()).await.unwrap();
+            latest.push(Some(expired.commit));
+        }
+        let living = write_until(&key(), "living", 2, Timestamp(u64::MAX / 4));
+        store.commit(living).await.unwrap();
+        assert_eq!(ended_in_memory(&store), 5);
+
+        store.engine.store_ended_beyond(2).await.unwrap();
+        assert_eq!(ended_in_memory(&store), 2, "a value that has not expired does not count");
+        assert_eq!(store.latest_versions(&keys).await, Ok(latest));
+
+        let sweeper = open(2);
+        while !sweeper.sweep(&sweep_long_after()).await.unwrap().end {}
+        store.maintain().await.unwrap();
+        assert_eq!(ended_in_memory(&store), 0);
+        assert_eq!(store.latest_versions(&keys).await, Ok(vec![None; 5]));
+    }
+}
+
+#[tokio::test]
+async fn the_logs_have_an_ending_version_whose_outcome_is_damaged() {
+    let service = Arc::new(MemoryService::new(OBJECTS, 1000));
+    let store = ObjectStore::new(service.clone(), Arc::new(TokioRuntime), 1, "node");
+    let deletion = deletion();
+    store.commit(deletion.clone()).await.unwrap();
+    let outcome = names::outcome(&deletion.commit.version.writer.transaction_id());
+    service.damage(&outcome, Bytes::from_static(b"\xff\xff"));
+    assert_eq!(store.latest_versions(&[key()]).await, Ok(vec![Some(deletion.commit)]));
 }

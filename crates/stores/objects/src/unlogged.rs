@@ -9,7 +9,7 @@ use crate::Engine;
 use crate::names;
 use crate::outcome_record::{OutcomeRecord, ValueLocation};
 use crate::service::Tag;
-use aft_core::{Commit, Key, Timestamp, Version};
+use aft_core::{Commit, Key, Version};
 use aft_storage::{StorageError, Superseded};
 
 impl Engine {
@@ -38,8 +38,8 @@ impl Engine {
         let keys: Vec<_> = commit.keys.iter().map(|written| written.key.clone()).collect();
         let named = self.newest_named(&keys).await?;
         let ended = keys.into_iter().zip(named).filter_map(|(key, latest)| {
-            let latest = latest.filter(|latest| latest.version > commit.version)?;
-            (latest.written(&key)?.expires != Timestamp::NEVER).then_some(key)
+            let latest = latest.filter(|latest| *latest.version() > commit.version)?;
+            latest.ends(&key).then_some(key)
         });
         Ok(ended.collect())
     }
@@ -66,7 +66,7 @@ impl Engine {
         let mut newer = Vec::new();
         for key in keys() {
             if let Some(object) = objects.remove(&names::latest_version(key))
-                && let Some((stored, _)) = self.decode_latest_version(key, object).await?
+                && let Some((stored, _)) = self.decode_latest_version(Some(key), object).await?
                 && stored.version > commit.version
             {
                 newer.push((key.clone(), stored.version.clone()));
