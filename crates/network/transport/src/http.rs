@@ -1,12 +1,10 @@
 //! An HTTP server for untrusted clients, with limits on connections and times.
 //!
-//! A client must send a request soon after it has connected. If there are too many connections, a new connection
-//! replaces one that has been idle for `IDLE_AT_LEAST`. So a client that sends its request at once gets a response,
-//! however many connections others hold open.
+//! A client must send a request soon after it has connected. [`crate::accept_loop`] accepts the connections.
 
 use std::collections::VecDeque;
+use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +21,10 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
+
+pub use crate::accept_loop::Serving;
+use crate::accept_loop::{IDLE_AT_LEAST, Server, accept_all};
 
 /// The most open connections.
 const CONNECTIONS_MAX: usize = 64;
@@ -41,13 +42,12 @@ pub const INSPECT_PATH: &str = "/inspect";
 pub const EVENTS_PATH: &str = "/events";
 /// The longest head of a request, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// How long the server waits before it accepts again, after the system had no descriptor for a new connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// A connection cannot be replaced until it has been idle for this long. Its client may be about to send a request, or
-/// a response may still be on its way.
-const IDLE_AT_LEAST: Duration = Duration::from_millis(50);
-/// How often a new connection checks whether an idle one can be replaced.
-const ROOM_PAUSE: Duration = Duration::from_millis(5);
+
+/// One port with its routes.
+struct Port {
+    router: Router,
+    connections: Mutex<VecDeque<Connection>>,
+}
 
 struct Connection {
     task: AbortHandle,
@@ -77,32 +77,24 @@ impl Connection {
     }
 }
 
-/// A server that runs until the runtime ends. Each crate that awaits an `async fn` compiles its body again, here with all
-/// of hyper's server. A box is compiled once.
-pub type Serving = Pin<Box<dyn Future<Output = ()> + Send>>;
-
 /// Accepts and serves connections until the runtime ends. Each request has its sender as `ConnectInfo<SocketAddr>`.
 pub fn serve(listener: TcpListener, router: Router) -> Serving {
-    Box::pin(accept_all(listener, router))
+    accept_all(listener, Arc::new(Port { router, connections: Mutex::default() }))
 }
 
-async fn accept_all(listener: TcpListener, router: Router) {
-    let mut connections = VecDeque::new();
-    loop {
-        let (stream, sender) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::debug!(%error, "cannot accept an HTTP connection");
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        while !has_room(&mut connections) {
-            sleep(ROOM_PAUSE).await;
-        }
+impl Server for Port {
+    fn make_room(&self) -> bool {
+        has_room(&mut self.connections.lock())
+    }
+
+    fn start(self: Arc<Self>, stream: TcpStream, sender: SocketAddr) {
         let usage = Usage::new(0, Instant::now());
-        let task = tokio::spawn(serve_one(stream, sender, router.clone(), usage.clone()));
-        connections.push_back(Connection { task: task.abort_handle(), usage });
+        let task = tokio::spawn(serve_one(stream, sender, self.router.clone(), usage.clone()));
+        self.connections.lock().push_back(Connection { task: task.abort_handle(), usage });
+    }
+
+    fn log_failure(&self, error: &io::Error) {
+        tracing::debug!(%error, "cannot accept an HTTP connection");
     }
 }
 

@@ -23,6 +23,7 @@
 //! [`Client`], [`UnixClient`] and [`Responder`] are the other side of the sockets, for benchmarks and tests.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod accept_loop;
 pub mod address;
 mod client;
 mod deferred;

@@ -5,21 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aft_api::ErrorCode;
+use aft_transport::accept_loop::IDLE_AT_LEAST;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::error::Error;
 use crate::replies::{Replies, SMALL_BYTES, Share};
 
-/// A connection cannot be replaced until it has been idle for this long. Its client may be about to send a request, or
-/// a response may still be on its way.
-const IDLE_AT_LEAST: Duration = Duration::from_millis(50);
-/// No request is silent for as long as this. Its connection can then be replaced, too.
+/// No request is silent for as long as this. Its connection can then be replaced, as an idle one can.
 const REQUEST_MAX: Duration = Duration::from_secs(80);
-/// How often a new connection checks whether an idle one can be replaced.
-const ROOM_PAUSE: Duration = Duration::from_millis(5);
 /// A connection ends if its client has sent nothing of an incomplete request, and read nothing of a response, for this
 /// long.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
@@ -110,15 +106,8 @@ impl Connections {
         })
     }
 
-    /// Waits until there is room for one more connection. Closes the connection that has been idle longest, if
-    /// necessary.
-    pub(crate) async fn make_room(&self) {
-        while !self.has_room() {
-            sleep(ROOM_PAUSE).await;
-        }
-    }
-
-    fn has_room(&self) -> bool {
+    /// Whether there is room for one more connection. Closes the connection that has been idle longest, if necessary.
+    pub(crate) fn has_room(&self) -> bool {
         let mut open = self.open.lock();
         if open.len() >= self.connections_max {
             open.retain(|connection| !connection.task.is_finished());

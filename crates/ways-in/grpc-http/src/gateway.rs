@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aft_door::Service;
+use aft_transport::accept_loop::accept_all;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -91,7 +92,7 @@ impl Gateway {
             let is_loopback = listener.local_addr()?.ip().is_loopback();
             let (shared, door, connections) = (shared.clone(), door.clone(), connections.clone());
             let port = Port::new(shared, door, connections, protocol, router, is_loopback);
-            tasks.spawn(Arc::new(port).serve(listener));
+            tasks.spawn(accept_all(listener, Arc::new(port)));
         }
         tasks.spawn(connections.guard());
         if shared.tls.is_some() || shared.tokens.is_some() {

@@ -1,13 +1,15 @@
-//! Accepts connections, and serves their requests.
+//! Serves the connections that [`aft_transport::accept_loop`] accepts, and their requests.
 //!
-//! If a port has too many connections, a new connection replaces the one that has been idle longest. So a client that
-//! sends its request at once gets a response, however many connections others hold open.
+//! If there are too many connections, a new connection replaces the one that has been idle longest.
 
 use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use aft_api::ErrorCode;
+use aft_transport::accept_loop::Server;
 use axum::Router;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -18,8 +20,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tower::Service;
 
@@ -49,8 +51,6 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// A silent HTTP/2 client is asked for a sign of life after this time, and must reply within the second time.
 const PING_AFTER: Duration = Duration::from_secs(30);
 const PONG_WITHIN: Duration = Duration::from_secs(20);
-/// How long the server waits before it accepts again, after the system had no descriptor for a new connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a port speaks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -89,6 +89,22 @@ pub(crate) struct Port {
     connections: Arc<Connections>,
 }
 
+impl Server for Port {
+    fn make_room(&self) -> bool {
+        self.connections.has_room()
+    }
+
+    fn start(self: Arc<Self>, stream: TcpStream, _sender: SocketAddr) {
+        let usage = Usage::new(&self.connections);
+        let task = tokio::spawn(self.clone().serve_one(stream, usage.clone()));
+        self.connections.add(task.abort_handle(), usage);
+    }
+
+    fn log_failure(&self, error: &io::Error) {
+        tracing::debug!(%error, "cannot accept a network connection");
+    }
+}
+
 impl Port {
     pub(crate) fn new(
         shared: Arc<Shared>,
@@ -120,24 +136,6 @@ impl Port {
             router: router.with_state(()),
             http,
             connections,
-        }
-    }
-
-    /// Accepts and serves connections until the task is aborted.
-    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
-        loop {
-            let stream = match listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    tracing::debug!(%error, "cannot accept a network connection");
-                    sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
-            self.connections.make_room().await;
-            let usage = Usage::new(&self.connections);
-            let task = tokio::spawn(self.clone().serve_one(stream, usage.clone()));
-            self.connections.add(task.abort_handle(), usage);
         }
     }
 
