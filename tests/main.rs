@@ -22,7 +22,6 @@ mod manager;
 mod memory;
 mod parsers;
 mod simulation;
-mod simulation_forgetting;
 mod storage_anna;
 #[cfg(any(feature = "dynamodb", feature = "s3"))]
 mod storage_cloud;
@@ -38,21 +37,5 @@ mod storage_postgres;
 mod storage_postgres_model;
 #[cfg(feature = "redis")]
 mod storage_redis;
-#[cfg(feature = "redis")]
-mod storage_redis_claims;
-#[cfg(feature = "redis")]
-mod storage_redis_faults;
-#[cfg(feature = "redis")]
-mod storage_redis_garbage;
-#[cfg(feature = "redis")]
-mod storage_redis_horizon;
-#[cfg(feature = "redis")]
-mod storage_redis_keys;
-#[cfg(feature = "redis")]
-mod storage_redis_log;
-#[cfg(feature = "redis")]
-mod storage_redis_model;
-#[cfg(feature = "redis")]
-mod storage_redis_rights;
 #[cfg(feature = "s3")]
 mod storage_s3;

@@ -234,6 +234,20 @@ fn work_that_grows_faster_than_what_is_asked_is_caught() {
     assert_flaw_is_caught(Flaw::Toilsome, "work per event is bounded");
 }
 
+#[test]
+fn inexact_guards_are_caught_within_100_seeds() {
+    for store in [StoreKind::Memory, StoreKind::Redis, StoreKind::Postgres] {
+        let options = Options { nodes: 2, flaw: Some(Flaw::InexactGuards), ..on(store) };
+        assert_caught_within(100, "guarded commits rest on what survives", &options);
+    }
+}
+
+#[test]
+fn a_node_that_keeps_its_cache_after_a_failover_is_caught() {
+    let options = Options { flaw: Some(Flaw::KeepsHistory), ..Options::default() };
+    assert_caught("nodes agree after a failover", &options);
+}
+
 fn assert_flaw_is_caught(flaw: Flaw, promise: &str) {
     let options = Options { nodes: 4, dag: true, flaw: Some(flaw), ..Options::default() };
     assert_caught(promise, &options);

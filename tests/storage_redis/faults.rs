@@ -9,12 +9,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::garbage::superseded;
+use super::{answered, assert_committed, batch, commit, log_of, open, options, sweep, until};
 use crate::common::redis::RedisServer;
 use crate::common::redis_faults::{Fate, FaultyRedis, Rule};
-use crate::storage_redis::{
-    answered, assert_committed, batch, commit, log_of, open, options, sweep, until,
-};
-use crate::storage_redis_garbage::superseded;
 use aft_core::{Commit, KeyRange, Outcome, Timestamp, TransactionId};
 use aft_storage::{
     CommitBatch, Garbage, KeyPage, LogPosition, LogScope, Share, Storage, StorageError, Superseded,

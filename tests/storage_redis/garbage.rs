@@ -1,15 +1,13 @@
 //! What collection and sweeps delete on real Redis servers, also after a server has lost writes.
 
+use super::{answered, assert_committed, batch, commit, log_of, open, options, sweep};
 use crate::common::redis::RedisServer;
 use crate::common::redis_faults::{Fate, FaultyRedis, Rule};
-use crate::storage_redis::{
-    answered, assert_committed, batch, commit, log_of, open, options, sweep,
-};
-use aft_core::Outcome;
-use aft_storage::{CommitBatch, Garbage, Storage, Superseded};
+use aft_core::{IdSource, Outcome, Timestamp};
+use aft_storage::{CommitBatch, Garbage, Share, Storage, StorageError, Superseded, Sweep};
 use aft_store_redis::RedisOptions;
 
-pub(crate) fn superseded(old: &CommitBatch, new: &CommitBatch) -> Garbage {
+pub(super) fn superseded(old: &CommitBatch, new: &CommitBatch) -> Garbage {
     let key = new.commit.keys[0].key.clone();
     let (commit, keys) = (old.commit.clone(), vec![key.clone()]);
     let deletes_record = old.commit.keys.len() == 1;
@@ -247,4 +245,62 @@ async fn the_record_goes_with_the_last_value() {
         store.collect(&Garbage { superseded, newest }).await.expect("collecting");
         assert_eq!(log_of(&store).await.len(), records_left);
     }
+}
+
+/// One process sends the late commit, and another process forgets the outcome of its id.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_does_not_come_after_another_process_has_forgotten_its_abort() {
+    let server = RedisServer::start(&[]);
+    let (sends, sweeps) = (open(options(&server.url())).await, open(options(&server.url())).await);
+    let made = 170_000_000_000_000_000;
+    for keys in [0, 1] {
+        let made = made + keys * 2_000_000_000;
+        let writer = IdSource::new(keys).first_attempt(made);
+        let late = batch(writer.as_str(), keys as usize, made + 1);
+        assert_eq!(sweeps.settle_aborted(&writer.transaction_id()).await, Ok(Outcome::Aborted));
+        let all = Sweep {
+            superseded_before: Timestamp(made),
+            ended_before: Timestamp(0),
+            // The id is old, but its outcome was recorded just now.
+            outcomes_before: Timestamp(i64::MAX as u64),
+            late_before: Timestamp(made + 1_000_000_000),
+            orphans_before: Timestamp(made),
+            share: Share::ALL,
+            entries_max: 1000,
+        };
+        assert_eq!(sweeps.sweep(&all).await.expect("a sweep").outcomes, 1);
+        let answer = sends.commit(late).await;
+        assert!(matches!(answer, Err(StorageError::Forgotten(_))), "{answer:?}");
+        // The forgotten outcome may as well have been a commit.
+        let answer = sends.settle_aborted(&writer.transaction_id()).await;
+        assert!(matches!(answer, Err(StorageError::Forgotten(_))), "{answer:?}");
+        assert_eq!(sends.outcome(&writer.transaction_id()).await, Ok(None));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_newest_versions_are_noted_soon_or_by_a_sweep() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let (old, new) = (batch("old", 2, 5), batch("new", 2, 6));
+    let keys: Vec<_> = new.commit.keys.iter().map(|written| written.key.clone()).collect();
+    for batch in [&new, &old] {
+        commit(&store, batch).await;
+    }
+    store.maintain().await.expect("housekeeping");
+    let heads = store.latest_versions(&keys).await.expect("heads");
+    assert_eq!(heads, [Some(new.commit.clone()), Some(new.commit.clone())]);
+
+    let (newer, newest) = (batch("newer", 2, 7), batch("newest", 2, 8));
+    for batch in [&newest, &newer] {
+        commit(&store, batch).await;
+    }
+    // The process dies.
+    drop(store);
+    let next = open(options(&server.url())).await;
+    let swept = [sweep(&next).await, sweep(&next).await];
+    assert_eq!(swept[0].versions + swept[1].versions, 6, "{swept:?}");
+    let heads = next.latest_versions(&keys).await.expect("heads");
+    assert_eq!(heads, [Some(newest.commit.clone()), Some(newest.commit.clone())]);
+    assert_committed(&next, &[newest]).await;
 }

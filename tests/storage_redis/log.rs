@@ -1,7 +1,7 @@
 //! Following the commit log in Redis.
 
+use super::{answered, any_server, batch, commit, open, options, random};
 use crate::common::redis::RedisServer;
-use crate::storage_redis::{answered, any_server, batch, commit, open, options, random};
 use aft_storage::{LogPosition, LogScope, Storage};
 use aft_store_redis::RedisOptions;
 

@@ -2,8 +2,7 @@
 
 use aft_sim::{Flaw, Options, StoreKind};
 
-/// Number of seeds within which the judge must find a canary's fault.
-const CANARY_SEEDS: u64 = 150;
+use super::CANARY_SEEDS;
 
 /// Anna is missing here, because deletions never leave it.
 #[test]

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::{batch, commit, open, options, random};
 use crate::common::redis::{RedisCluster, RedisServer};
-use crate::storage_redis::{batch, commit, open, options, random};
 use aft_core::{Commit, KeyRange, Timestamp, WrittenKey};
 use aft_storage::{
     CommitBatch, GuardSupport, Guards, LogPosition, LogScope, Share, Storage, StorageError, Sweep,

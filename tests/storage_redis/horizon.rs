@@ -4,9 +4,9 @@ use aft_core::Outcome;
 use aft_node::NodeConfig;
 use aft_storage::{clock, conformance, horizon};
 
+use super::{open, options};
 use crate::common::commits::small;
 use crate::common::redis::RedisServer;
-use crate::storage_redis::{open, options};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_horizon_conforms() {

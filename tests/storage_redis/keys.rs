@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::{batch, commit, open, options, random};
 use crate::common::redis::RedisServer;
-use crate::storage_redis::{batch, commit, open, options, random};
 use aft_core::{AttemptId, Commit, Key, KeyRange, Timestamp, Version, WrittenKey};
 use aft_storage::{
     CommitBatch, Garbage, Guards, KeyPage, Share, Storage, StorageError, Superseded, Sweep, Swept,

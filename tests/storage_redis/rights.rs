@@ -1,12 +1,12 @@
 //! Checks that the backend needs all the rights that docs/stores/redis.md lists, and no others.
 
+use super::{open, options, random, sweep};
 use crate::common::redis::RedisServer;
-use crate::storage_redis::{open, options, random, sweep};
 use aft_core::KeyRange;
 use aft_storage::{Storage, StorageError, conformance};
 use aft_store_redis::{OpenError, RedisOptions, RedisStore};
 
-const DOCS: &str = include_str!("../docs/stores/redis.md");
+const DOCS: &str = include_str!("../../docs/stores/redis.md");
 
 /// The words after `ACL SETUSER aft` in the docs.
 fn documented() -> Vec<String> {
