@@ -83,6 +83,13 @@ async fn the_horizon_conforms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_ready_lists_conform() {
+    let ((url, _server), run) = (any_server(), random());
+    let options = ConnectOptions { schema: format!("ready_{run}"), ..connect_options(&url) };
+    conformance::run_ready_lists(open_with(&options).await.expect("the store opens"), run).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_collector_conforms() {
     let ((url, _server), run) = (any_server(), random());
     let options = ConnectOptions { schema: format!("collects_{run}"), ..connect_options(&url) };

@@ -8,6 +8,13 @@ use aft_storage::{Storage, conformance};
 use aft_store_redis::RedisOptions;
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_ready_lists_conform() {
+    let ((url, _server), run) = (any_server(), random());
+    let options = RedisOptions { prefix: format!("ready-{run}:"), ..options(&url) };
+    conformance::run_ready_lists(open(options).await, run).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn conforms() {
     let (url, _server) = any_server();
     let run = random();

@@ -75,6 +75,10 @@ fn command(kind: u8, [a, b, c, d]: [u8; 4]) -> Option<Vec<String>> {
     Some(words.iter().map(|word| (*word).to_owned()).collect())
 }
 
+fn owned(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
 /// The keys and the arguments of a script call.
 fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
     let (outcomes, log, sequence, late, heads) = ("outcomes", "log", "sequence", "late", "heads");
@@ -86,15 +90,21 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
     let (keys, args): (&[&str], &[&str]) = match script {
         Script::Commit => (
             &[outcomes, log, sequence, late, "floors", &version],
-            &[&f, &v, &time, "1000", &w, "1"],
+            &[&f, &v, &time, "1000", "hints:", "7 1", &w, "1"],
         ),
         Script::Guarded => (
             &[outcomes, log, sequence, late, "floors", heads, "keys", "indexed", "key", &version]
                 [..9 + usize::from(c % 2)],
             if c < 128 {
-                &[&f, &v, &time, "1000", "2", "3", "", &w, "1", "0", exact, &f, &g, read, "0"]
+                &[
+                    &f, &v, &time, "1000", "2", "3", "", &w, "1", "0", exact, &f, &g, read, "", "",
+                    "0",
+                ]
             } else {
-                &[&f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "0", "-", "+", &g, "", "0"]
+                &[
+                    &f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "0", "-", "+", &g, "",
+                    "", "", "0",
+                ]
             },
         ),
         Script::Claim => (
@@ -112,10 +122,31 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         ),
         Script::WriteValue => (&[version.as_str()], &[&v, if c < 128 { "0" } else { "9" }]),
         Script::LatestVersions => {
-            (&[heads, outcomes, "key"][..1 + usize::from(d % 3)], &[&f, &v, &f, &g, &w, &g])
+            let counter = ["", "0", "1"][usize::from(c % 3)];
+            let keys: &[&str] = match counter {
+                "" => &[heads, outcomes, "key"],
+                _ => &[heads, sequence, "keys"][..2 + usize::from(d % 2)],
+            };
+            return (owned(keys), owned(&[counter, &f, &v, &f, &g, &w, &g]));
         }
         Script::Replace => (&[heads], &[&f, &v, &w]),
-        Script::ForgetKeys => (&[heads, "keys"], &[&f, &v, &g, &w]),
+        Script::ForgetKeys if c < 128 => (&[heads, sequence], &[&f, &v, &g, &w]),
+        Script::ForgetKeys => (&[heads, "keys", "floors"], &[&f, &v, &g, &w]),
+        Script::Pick => (
+            &[outcomes, log, heads, "keys", "indexed", "key", sequence, "ready:"],
+            &[
+                "2",
+                &f,
+                "t",
+                "g",
+                ["take", "inspect", "drop"][usize::from(c % 3)],
+                exact,
+                "9",
+                "2",
+                "99",
+                "0",
+            ],
+        ),
         Script::List if a % 2 == 0 => (
             &[outcomes, log, heads, "keys", "indexed", "key"],
             &["2", "-", &format!("[{f}"), "3", "ZRANGEBYLEX"],
@@ -137,7 +168,6 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
             &[&(a % 3).to_string(), "12", &f, &g],
         ),
     };
-    let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
     (owned(keys), owned(args))
 }
 

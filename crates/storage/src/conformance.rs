@@ -29,6 +29,7 @@ mod guards;
 mod horizon;
 mod listing;
 mod reads;
+mod ready;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,6 +103,11 @@ pub async fn run_collector(store: Arc<dyn Storage>, run: u64) {
 /// Runs the checks of the [horizon](crate::horizon), on a new store that no other program uses.
 pub async fn run_horizon(store: Arc<dyn Storage>, run: u64) {
     horizon::run(&StoreUnderTest { store, run }).await;
+}
+
+/// Runs the checks of the [ready lists](crate::ready).
+pub async fn run_ready_lists(store: Arc<dyn Storage>, run: u64) {
+    ready::run(&StoreUnderTest { store, run }).await;
 }
 
 /// Runs the checks for a store that several processes use at the same time. Each element of `stores` is the store as

@@ -37,6 +37,7 @@ pub mod conformance;
 pub mod format_watch;
 mod garbage;
 mod guard;
+pub mod hints;
 pub mod histories;
 pub mod horizon;
 pub mod late;
@@ -50,6 +51,7 @@ pub mod outcome_object;
 pub mod position;
 mod profile;
 pub mod range_set;
+pub mod ready;
 pub mod remains;
 pub mod runtime;
 pub mod server_clock;
@@ -324,6 +326,18 @@ pub trait Storage: Send + Sync + 'static {
     /// date. Only a store whose look-ups cover every acknowledged commit may support this.
     async fn check_in(&self) -> Result<ClockReading, StorageError> {
         Err(StorageError::Unsuitable("this store serves no ephemeral sidecar".into()))
+    }
+
+    /// Takes messages from the [ready list](ready) of a group. A shared store whose [index is a cache](Profile::index_is_cache) must
+    /// support this; [`LocalLists`](ready::LocalLists) does it for any such store.
+    async fn pick(&self, _pick: &ready::Pick) -> Result<ready::Picked, StorageError> {
+        Err(StorageError::Unsuitable("this store keeps no ready lists".into()))
+    }
+
+    /// Subscribes to the [`hints`] of other processes. Returns when each later commit sends one. After
+    /// [`StorageError::Unsuitable`], no hint can arrive, and the caller polls.
+    async fn subscribe(&self, _reach: hints::Reach) -> Result<hints::Hints, StorageError> {
+        Err(StorageError::Unsuitable("this store sends no hints".into()))
     }
 
     /// Tells the store that a transaction id is in use. The store may look up in advance what it needs for the id's

@@ -19,6 +19,7 @@ use super::{
     Sweep, Swept, Usage, codec, late, position, remains, sizes,
 };
 use crate::horizon::Horizon;
+use crate::ready::{LocalLists, Pick, Picked};
 use aft_core::{Commit, Key, Outcome, Timestamp, TransactionId, Version};
 use late::LateCommitFence;
 
@@ -41,6 +42,7 @@ pub struct MemoryStore {
     state: Mutex<State>,
     has_plain_keys: bool,
     is_shared: bool,
+    ready_lists: LocalLists,
 }
 
 #[derive(Debug, Default)]
@@ -462,6 +464,10 @@ impl Storage for MemoryStore {
 
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         self.commit_now(batch)
+    }
+
+    async fn pick(&self, pick: &Pick) -> Result<Picked, StorageError> {
+        self.ready_lists.pick(self, pick).await
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {

@@ -34,6 +34,27 @@ fn each_store_delivers_all_messages() {
 }
 
 #[test]
+fn consumers_on_ephemeral_and_permanent_nodes_need_no_hint() {
+    let kinds = [
+        "queue: consumer: gets a shared message",
+        "queue: consumer: takes a message over",
+        "queue: consumer: is woken",
+        "queue: ephemeral: is frozen",
+        "queue: store: a hint comes",
+        "queue: store: a hint is late",
+        "queue: store: a hint is lost",
+    ];
+    for store in [StoreKind::Postgres, StoreKind::Redis] {
+        assert_happens(&Options { ephemeral: true, ..on(store, Feature::Queue) }, &kinds);
+    }
+}
+
+#[test]
+fn a_lost_wake_up_is_caught() {
+    assert_flaw_is_caught(Flaw::LosesWakeUps, "a message wakes a waiting consumer");
+}
+
+#[test]
 fn the_queue_outlasts_failovers() {
     let options = Options { failovers: true, ..on(StoreKind::Memory, Feature::Queue) };
     assert_happens(&options, &["queue: store: loses a commit", "queue: group: is drained"]);

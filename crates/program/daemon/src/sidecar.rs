@@ -49,6 +49,9 @@ const CLIENT_SHARE: usize = 10;
 /// One client may always have this number of running transactions, even if it is more than the client's share.
 const CLIENT_TXN_MIN: usize = 1_000;
 
+/// An ephemeral sidecar uses one connection to PostgreSQL, and up to this number while requests stand in line.
+const EPHEMERAL_CONNECTIONS_MAX: usize = 8;
+
 /// How long the sidecar waits at the start for a commit log that cannot be read.
 const LOG_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Pause between two reads of a commit log that cannot be read.
@@ -175,10 +178,11 @@ pub(super) fn serve(
     let clock = Clock::start();
     // A history needs all commits, and a node that collects nothing looks nothing up.
     let may_skip = config.garbage.collect_garbage && history.is_none();
-    let follows_no_log = node.config().follows_no_log();
+    let mode = node.config().mode();
+    let has_hints = node.config().has_ready_lists();
     let mut horizon = crate::horizon::HorizonLooks::new(&node);
     let loading = signals.unless_terminated(async {
-        if follows_no_log {
+        if !mode.hears_of_commits() {
             let newest = NewestOwnCommit::new(None);
             return Ok(LoadedLog { commits: 0, position: LogPosition::default(), newest });
         }
@@ -297,7 +301,10 @@ pub(super) fn serve(
     if let Some(child) = child {
         child.start_tasks(&runtime, &loaded, &health, endpoints);
     }
-    if follows_no_log {
+    if has_hints {
+        store_runtime.spawn(crate::hints::run(store.clone(), handle.clone()));
+    }
+    if mode.checks_in() {
         runtime.spawn(check_ins::run(
             monitored.clone(),
             handle.clone(),
@@ -351,7 +358,7 @@ pub(super) async fn open_store(
         return stores::open(&config.store_config(), background).await;
     }
     if !loaded.is_given("postgres-connections") {
-        config.store.postgres.connections = 1;
+        config.store.postgres.connections = EPHEMERAL_CONNECTIONS_MAX;
     }
     stores::open_ephemeral(&config.store_config(), background).await
 }

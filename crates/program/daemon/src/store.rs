@@ -17,7 +17,7 @@ use super::counters;
 use super::upkeep::Upkeep;
 use aft_core::TransactionId;
 use aft_node::store_requests;
-use aft_node::{Event, OpId, StoreRequest, StoreResult};
+use aft_node::{Errand, Event, OpId, StoreRequest, StoreResult};
 use aft_ops::logging::LogOnChange;
 use aft_ops::panics;
 use aft_ops::store_health::{self, CallTotals, MonitoredStore};
@@ -27,7 +27,7 @@ use aft_storage::{StorageError, clock};
 type Question = Pin<Box<dyn Future<Output = (OpId, StoreResult, usize, Duration)> + Send>>;
 
 /// The kinds of calls, for metrics. [`kind_of`] gives positions in this list.
-const KINDS: [&str; 14] = [
+const KINDS: [&str; 16] = [
     "commit",
     "settle_aborted",
     "outcome",
@@ -42,6 +42,8 @@ const KINDS: [&str; 14] = [
     "publish",
     "older_versions",
     "follow_log",
+    "pick",
+    "log_for_watches",
 ];
 
 /// The kinds of calls for which no client waits, so that only the log can tell of a failure.
@@ -68,6 +70,8 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::Publish { .. } => 11,
         StoreRequest::OlderVersions(_) => 12,
         StoreRequest::FollowLog(..) => 13,
+        StoreRequest::Errand(Errand::Pick(_)) => 14,
+        StoreRequest::Errand(_) => 15,
     }
 }
 

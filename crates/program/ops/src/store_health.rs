@@ -150,6 +150,7 @@ impl StoreHealth {
             }
             StoreResult::Latest(result) => self.count_error(result),
             StoreResult::LatestVersions(result) => self.count_error(result),
+            StoreResult::Errand(result) => self.count_error(result),
             StoreResult::Done(result) | StoreResult::Published(result) => self.count_error(result),
             StoreResult::OlderVersions(result) => self.count_error(result),
             StoreResult::Swept(result) => self.count_error(result),

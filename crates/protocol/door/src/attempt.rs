@@ -188,7 +188,7 @@ impl Task {
     /// After the answer "aborted", only an attempt that begins later may take effect. No probe finds the attempts of an ephemeral
     /// node. So on a store that may have such nodes, the question aborts the successor in use.
     async fn place_to_settle(&self, id: &str) -> Result<usize, Failure> {
-        if !(self.shared.node.shares_store && self.shared.node.index_is_cache) {
+        if !(self.shared.node.shares_store && self.shared.node.mode().store_answers_alone()) {
             return Ok(0);
         }
         let mut tried = id.to_owned();

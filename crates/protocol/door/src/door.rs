@@ -28,6 +28,7 @@ use aft_api::v1::{Failure, TransactRequest, TransactResponse};
 use aft_core::timers::Timers;
 use aft_core::{AttemptId, Map, TransactionId};
 use aft_node::{Branch, ClientReply, Effect, Event, Node, Now, Refusal, RequestId};
+use aft_storage::hints::{Hint, Reach};
 
 /// Identifies a request until its response. The driver chooses the number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -136,6 +137,7 @@ impl Door {
             queues: Queues::new(seed),
             watches: Default::default(),
             log_scans: LogScans::default(),
+            hints: Default::default(),
         };
         Self {
             tasks: Map::with_hasher(hasher.clone()),
@@ -282,6 +284,11 @@ impl Door {
         match event {
             Event::LogScanStarted => state().log_scan_started(node),
             Event::LogScanFinished => state().log_scan_finished(),
+            Event::CommitsInLog(commits) if !commits.is_empty() => {
+                let mut state = state();
+                let now = state.now.elapsed;
+                state.hints.note_foreign_commit(now);
+            }
             Event::Drain => {
                 let mut state = state();
                 state.is_draining = true;
@@ -305,6 +312,21 @@ impl Door {
     /// Notes that a connection has closed. Its waiting consumers take no message, and leases that depend on it end.
     pub fn closed(&mut self, connection: u64) {
         self.shared.state.lock().connection_closed(connection);
+    }
+
+    /// The hints to which the driver should subscribe at this time, as [`Now::elapsed`].
+    pub fn wanted_hints(&self, now: Duration) -> Option<Reach> {
+        self.shared.state.lock().wanted_hints(now, &self.shared.node)
+    }
+
+    /// Notes that a subscription has begun, or with `None` that it has ended.
+    pub fn hints_arrive(&mut self, reach: Option<Reach>) {
+        self.shared.state.lock().hints_arrive(reach);
+    }
+
+    /// Wakes those whom a hint of the store concerns.
+    pub fn hinted(&mut self, hint: &Hint) {
+        self.shared.state.lock().hinted(hint);
     }
 
     /// Whether the reply to a request of the node belongs to the door. The driver keeps its own ids below 2^62.
@@ -344,6 +366,13 @@ impl Door {
                 self.poll(task);
             } else if let Some(task) = state.watches.next_to_wake(now.elapsed) {
                 state.ready.push_back(task);
+            } else if state.watches.tail.take_need_of_task() {
+                drop(state);
+                let task = self.new_task(now.elapsed);
+                self.spawn(task.id, None, async move {
+                    watch::follow_tail(task).await;
+                    Done::default()
+                });
             } else {
                 let job = state.queues.next_job()?;
                 drop(state);

@@ -8,13 +8,14 @@
 //! 2. Show each event to [`Door::before`] on its way to the node, and each effect to [`Door::after`].
 //! 3. Hand the replies that the door [owns](Door::owns) to [`Door::answered`].
 //! 4. After all of these, and at [`Door::next_deadline`], carry out what [`Door::next`] returns until it returns nothing.
+//! 5. If the store has hints, subscribe to [those that the door wants](Door::wanted_hints), and hand them to [`Door::hinted`].
 //!
 //! # Layout
 //!
 //! Each request is an `async` function that the door polls itself. It waits only for the node, for the driver's clock, and for
 //! other requests, so a run of the simulator repeats exactly.
 //!
-//! - `door` faces the driver. `task`, `turns` and `log_scans` are what a request can wait for.
+//! - `door` faces the driver. `task`, `turns`, `log_scans` and `hints` are what a request can wait for.
 //! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
@@ -36,6 +37,7 @@ mod contest;
 mod counter;
 mod door;
 mod failure;
+mod hints;
 mod lifetimes;
 mod locks;
 mod log_scans;

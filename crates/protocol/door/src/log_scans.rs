@@ -4,8 +4,7 @@
 //! A scan leaves out the node's own commits. The store's answer to one of them may be late, while a retry on another node has
 //! learned of the commit already. So a scan counts only when the commits that were in flight at its beginning have ended.
 //!
-//! A node that [follows no log](aft_node::NodeConfig::follows_no_log) asks the store for each read. So nothing waits for a scan
-//! there, and a request that waits for commits of other nodes looks again at intervals.
+//! A node that [follows no log](aft_node::Mode::NoLog) asks the store for each read. So nothing waits for a scan there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,8 +15,6 @@ use aft_api::v1::Failure;
 use aft_core::AttemptId;
 use aft_node::Node;
 
-/// Pause between two looks of a waiting request, on a node that follows no log.
-const POLL_EACH: Duration = Duration::from_millis(250);
 /// A log scan that lasts for this time counts as stuck.
 pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(2);
 
@@ -79,24 +76,9 @@ impl State {
 }
 
 impl Task {
-    /// Like [`wait`](Self::wait), for news that a commit of another node may bring. A node that follows no log hears of no such
-    /// commit. There, the wait also ends with `true` when it is time to look again.
-    pub(crate) async fn wait_for_news(
-        &self,
-        until: Duration,
-        has_news: impl Fn(&State) -> bool,
-    ) -> bool {
-        let look_at = self.now().elapsed + POLL_EACH;
-        if self.shared.node.follows_no_log() && look_at < until {
-            self.wait(look_at, has_news).await;
-            return true;
-        }
-        self.wait(until, has_news).await
-    }
-
     /// Waits for the end of a log scan that has not started yet. Returns whether it came in time.
     pub(crate) async fn read_log(&self, within: Duration) -> bool {
-        if self.shared.node.follows_no_log() {
+        if self.shared.node.mode().looks_up_each_read() {
             return true;
         }
         let next = self.state().log_scans.started + 1;
@@ -114,7 +96,7 @@ impl Task {
     /// Waits until the node knows all commits that have been acknowledged so far, on any node.
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
         // Only this node writes to a store that is not shared, and a node without a log asks the store anyway.
-        if !self.shared.node.shares_store || self.shared.node.follows_no_log() {
+        if !self.shared.node.shares_store || self.shared.node.mode().looks_up_each_read() {
             return Ok(());
         }
         self.state().log_scans.is_urgent = true;

@@ -10,6 +10,7 @@ use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::failure::{mismatch, refused};
+use crate::hints::Hints;
 use crate::locks::Waiters;
 use crate::log_scans::LogScans;
 use crate::losses::Losses;
@@ -21,7 +22,8 @@ use aft_api::v1::Failure;
 use aft_core::timers::Timers;
 use aft_core::{AttemptId, Key, Map};
 use aft_node::{
-    Branch, ClientReply, Event, NewValue, Node, NodeConfig, Now, ReadValue, RequestId, SessionToken,
+    Branch, ClientReply, Errand, Event, NewValue, Node, NodeConfig, Now, ReadValue, Report,
+    RequestId, SessionToken,
 };
 
 /// The ids of the door's requests to the node have this bit. The lower bits are the number of the task. The node has
@@ -64,6 +66,7 @@ pub(crate) struct State {
     pub(crate) queues: Queues,
     pub(crate) watches: Watches,
     pub(crate) log_scans: LogScans,
+    pub(crate) hints: Hints,
 }
 
 /// A function that a task runs on the node between two events.
@@ -154,6 +157,14 @@ impl Task {
         let consultation = move |now, node: &mut Node| *slot.lock() = Some(question(now, node));
         self.state().consultations.push_back((self.id, Box::new(consultation)));
         poll_fn(|_| answer.lock().take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    /// Asks the store something that needs no transaction. `is_idle`: the task only polls.
+    pub(crate) async fn errand(&self, errand: Errand, is_idle: bool) -> Result<Report, Failure> {
+        match self.ask(|request_id| Event::Errand { request_id, errand, is_idle }).await? {
+            ClientReply::Report(report) => Ok(*report),
+            other => Err(failure_in(other)),
+        }
     }
 
     /// Reads keys, in an attempt or as a transaction of their own. There is one value for each key.

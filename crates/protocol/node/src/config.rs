@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::event::Now;
+use super::mode::Mode;
 use super::peer::Origin;
 use aft_core::Timestamp;
 use aft_storage::horizon::{Horizon, Retention, before};
@@ -66,7 +67,7 @@ pub struct NodeConfig {
     /// Whether other processes may commit to the same store. If so, the driver must follow the store's log.
     pub shares_store: bool,
     /// Whether the node may be frozen, copied or killed at any moment. It has no peers, and hands no transaction over. On a
-    /// shared store, it also [follows no log](Self::follows_no_log).
+    /// shared store, it also [follows no log](Mode::NoLog).
     pub is_ephemeral: bool,
     /// How long this node relies on an answer of the store that a key has no value.
     pub absent_ttl: Duration,
@@ -116,10 +117,19 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Whether the node hears of no commits of other processes, and asks the store for each read. The driver answers each wish
-    /// for a log scan with a [check-in](aft_storage::Storage::check_in): a scan that brings no commits.
-    pub fn follows_no_log(&self) -> bool {
-        self.is_ephemeral && self.shares_store
+    /// How the node knows the commits of its store.
+    pub fn mode(&self) -> Mode {
+        match (self.is_ephemeral && self.shares_store, self.index_is_cache) {
+            (true, _) => Mode::NoLog,
+            (false, true) => Mode::IndexAsCache,
+            (false, false) => Mode::FullIndex,
+        }
+    }
+
+    /// Whether the store [hands out the messages](aft_storage::ready) of a group. All nodes of such a store must agree on that,
+    /// because it also decides which keys say who holds a message.
+    pub fn has_ready_lists(&self) -> bool {
+        self.shares_store && self.mode().store_answers_alone()
     }
 
     /// Whether deleted keys leave the store. In a store with plain keys, an older foreign value would return.

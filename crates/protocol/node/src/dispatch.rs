@@ -1,6 +1,7 @@
 //! Passes each event, message, timer and result to the part of the node that handles it.
 
 use super::balancing::Balancing;
+use super::errands::Errands;
 use super::event::{Event, OpId, StoreResult};
 use super::new_history::HeldRequests;
 use super::peer::PeerMessage;
@@ -19,6 +20,7 @@ pub(super) struct Parts {
     pub(super) reads: Reads,
     pub(super) garbage: GarbageCollector,
     pub(super) departed: Departed,
+    pub(super) errands: Errands,
     pub(super) balancing: Balancing,
     pub(super) held: HeldRequests,
 }
@@ -32,6 +34,7 @@ impl Parts {
             + reads.store_ops.len()
             + garbage.store_ops.len()
             + self.departed.store_ops.len()
+            + self.errands.store_ops.len()
             + doubts.len()
     }
 
@@ -52,12 +55,12 @@ impl Parts {
     /// Handles one event, and the timers that are due.
     pub(super) fn handle(&mut self, turn: &mut Turn<'_>, event: Event) {
         let Self { transactions, reads, garbage, .. } = self;
-        let follows_no_log = transactions.follows_no_log();
+        let mode = transactions.mode();
         if transactions.replication.pass_time(turn.now) {
             garbage.sweep_soon(turn.now.elapsed);
         }
         transactions.replication.gossip.start(turn);
-        if follows_no_log {
+        if mode.looks_up_each_read() {
             transactions.limit_index(reads.store_ops.len() > 0);
         }
         garbage.start(turn);
@@ -67,7 +70,7 @@ impl Parts {
         self.expire(turn);
         let Self { transactions, garbage, .. } = self;
         transactions.end_precedences(turn);
-        if !follows_no_log {
+        if !mode.looks_up_each_read() {
             garbage.make_room(turn, &mut transactions.replication);
         }
         garbage.grace_periods.answer_due(turn, &transactions.attempts.running.epochs);
@@ -120,7 +123,7 @@ impl Parts {
                 transactions.log_scan_finished(turn);
                 garbage.grace_periods.log_scan_finished(&mut transactions.attempts.running.epochs);
                 self.release_held(turn);
-                if self.transactions.follows_no_log() {
+                if self.transactions.mode().checks_in() {
                     self.garbage.follow_log(turn, &mut self.transactions.replication);
                 }
             }
@@ -162,6 +165,11 @@ impl Parts {
             Event::Abort { request_id, txn } => transactions.abort(turn, request_id, &txn),
             Event::Continue { request_id, txn, upstream } => {
                 transactions.continue_from(turn, request_id, &txn, upstream);
+            }
+            Event::Errand { request_id, errand, is_idle } => {
+                // No errand waits for a check-in. The reads that follow it do, so both share a round trip.
+                replication.expect_reads(turn.now, is_idle);
+                self.errands.send(turn, transactions.request_timeout(), request_id, errand);
             }
             Event::Merge { request_id, values } => reads.merge(turn, request_id, values),
         }
@@ -217,6 +225,8 @@ impl Parts {
             reads.stored(turn, transactions, op, result);
         } else if garbage.store_ops.has(op) {
             garbage.stored(turn, &mut transactions.replication, op, result);
+        } else if self.errands.store_ops.has(op) {
+            self.errands.stored(turn, op, result);
         } else if self.departed.store_ops.has(op) {
             self.departed.stored(turn, transactions, op, result);
         } else if transactions.replication.doubts.has(op) {
@@ -253,11 +263,13 @@ impl Parts {
             Timer::Again(op) => {
                 reads.store_ops.send_again(turn, op);
                 garbage.store_ops.send_again(turn, op);
+                self.errands.store_ops.send_again(turn, op);
                 transactions.replication.doubts.send_again(turn, op);
             }
             Timer::Deadline(op) if reads.store_ops.has(op) => {
                 reads.give_up(turn, &mut transactions.replication, op);
             }
+            Timer::Deadline(op) if self.errands.store_ops.has(op) => self.errands.give_up(turn, op),
             Timer::Deadline(op) => transactions.give_up(turn, op),
             Timer::Attempt(id) => {
                 transactions.attempts.look_after(turn, &id);

@@ -82,6 +82,8 @@ pub enum StoreRequest {
     FollowLog(Sweep, Timestamp),
     /// Publish the values of a commit under their plain keys.
     Publish(CommitBatch),
+    /// Answer a question of the door.
+    Errand(crate::Errand),
 }
 
 /// How an attempt ended on this node.
@@ -141,6 +143,8 @@ pub enum ClientReply {
     },
     /// Answer to a continue, and to a request for precedence: the attempt may go on on this node.
     Continued,
+    /// Answer to an errand.
+    Report(Box<crate::Report>),
     /// Answer to a get, scan, put, merge or continue: the request was not carried out, for this reason.
     Refused(Refusal),
 }

@@ -202,6 +202,15 @@ pub enum Event {
         /// Key, lattice type and serialized lattice of each value. The results are returned in the same order.
         values: Vec<(Key, LatticeType, Bytes)>,
     },
+    /// The door asks the store something that needs no transaction.
+    Errand {
+        /// Id of this request.
+        request_id: RequestId,
+        /// The question.
+        errand: crate::Errand,
+        /// The door only polls, and expects no read to follow.
+        is_idle: bool,
+    },
     /// The driver found these commits of other processes in the store's log.
     CommitsInLog(Vec<Arc<Commit>>),
     /// The present reading of the store's clock.
@@ -274,6 +283,8 @@ pub enum StoreResult {
     Swept(Result<Swept, StorageError>),
     /// Result of [`StoreRequest::Publish`](super::StoreRequest::Publish).
     Published(Result<(), StorageError>),
+    /// Result of [`StoreRequest::Errand`](super::StoreRequest::Errand).
+    Errand(Result<crate::Report, StorageError>),
 }
 
 impl StoreResult {
@@ -290,6 +301,7 @@ impl StoreResult {
             Self::OlderVersions(result) => result.as_ref().err(),
             Self::Done(result) | Self::Published(result) => result.as_ref().err(),
             Self::Swept(result) => result.as_ref().err(),
+            Self::Errand(result) => result.as_ref().err(),
             Self::Merged(_) => None,
         }
     }

@@ -28,8 +28,10 @@ mod config;
 mod details;
 mod dispatch;
 mod effect;
+mod errands;
 mod event;
 mod leak_check;
+mod mode;
 mod new_history;
 mod peer;
 mod questions;
@@ -70,7 +72,9 @@ pub use attempts::{Branch, JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, TX
 pub use config::NodeConfig;
 pub use details::{KnownVersion, RunningTransaction};
 pub use effect::{AttemptEnd, ClientReply, Effect, ReadValue, StoreRequest, ValueSource};
+pub use errands::{Errand, Report};
 pub use event::{Demands, Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
+pub use mode::Mode;
 pub use peer::{
     Address, BufferedReadReply, BufferedReadRequest, Finished, ForwardReply, ForwardRequest,
     GatherReply, GatherRequest, GossipBatch, GraceReply, GraceRequest, Holder, Hop, LoadReply,
@@ -121,6 +125,7 @@ impl Node {
                 reads,
                 garbage,
                 departed,
+                errands: errands::Errands::new(hasher),
                 balancing,
                 held: Default::default(),
             },

@@ -60,12 +60,12 @@ impl Parts {
         turn: &mut Turn<'_>,
         event: Event,
     ) -> Option<Event> {
-        let follows_no_log = self.transactions.follows_no_log();
-        let may_wait = follows_no_log || self.is_behind(turn) || !self.held.is_empty();
+        let checks_in = self.transactions.mode().checks_in();
+        let may_wait = checks_in || self.is_behind(turn) || !self.held.is_empty();
         if !may_wait || !self.needs_index(&event) {
             return Some(event);
         }
-        if follows_no_log {
+        if checks_in {
             self.transactions.replication.renew_check_in(turn.now);
         }
         if !self.is_behind(turn) && self.held.is_empty() {
@@ -86,7 +86,7 @@ impl Parts {
     fn needs_index(&self, event: &Event) -> bool {
         match event {
             // The check-in may find a new history, which would abort the new attempt.
-            Event::Start { .. } => self.transactions.follows_no_log(),
+            Event::Start { .. } => self.transactions.mode().checks_in(),
             Event::Get { txn: None, .. }
             | Event::Scan { txn: None, .. }
             | Event::Put { txn: None, .. } => true,
@@ -106,7 +106,7 @@ impl Parts {
         if self.held.is_empty() {
             return;
         }
-        if self.transactions.follows_no_log() {
+        if self.transactions.mode().checks_in() {
             self.transactions.replication.renew_check_in(turn.now);
         }
         if self.is_behind(turn) {
@@ -129,7 +129,7 @@ impl Parts {
     /// Answers the waiting requests whose time is over.
     pub(super) fn refuse_overdue(&mut self, turn: &mut Turn<'_>) {
         let (now, timeout) = (turn.now.elapsed, self.transactions.request_timeout());
-        let cause = if self.transactions.follows_no_log() { unanswered } else { reloading };
+        let cause = if self.transactions.mode().checks_in() { unanswered } else { reloading };
         self.held.retain(|held| {
             let is_overdue = now >= held.asked_at + timeout;
             if is_overdue {

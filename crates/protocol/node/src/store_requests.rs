@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use crate::{StoreRequest, StoreResult};
+use crate::{Errand, StoreRequest, StoreResult};
 use aft_storage::{Storage, StorageError, horizon};
 
 /// Sends a request to the store and waits for the result.
@@ -48,6 +48,7 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
             StoreResult::Swept(store.follow_log(&sweep, now).await)
         }
         StoreRequest::Publish(batch) => StoreResult::Published(store.publish_commit(&batch).await),
+        StoreRequest::Errand(errand) => StoreResult::Errand(errand.run(&*store).await),
     }
 }
 
@@ -69,6 +70,7 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::LatestVersions(_)
             | StoreRequest::ReadLatest(..)
             | StoreRequest::OlderVersions(_)
+            | StoreRequest::Errand(Errand::LogEnd | Errand::Log(_))
     )
 }
 
@@ -94,5 +96,6 @@ pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
         }
         StoreRequest::Sweep(_) | StoreRequest::FollowLog(..) => StoreResult::Swept(Err(error())),
         StoreRequest::Publish { .. } => StoreResult::Published(Err(error())),
+        StoreRequest::Errand(_) => StoreResult::Errand(Err(error())),
     }
 }

@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
+use aft_storage::hints::Reach;
 use aft_storage::horizon::Horizon;
+use aft_storage::ready::{Pick, Picked};
 
 use crate::log::{LogMark, LogRow};
 use crate::names::{StoredVersion, TextRange};
@@ -25,6 +28,11 @@ pub trait Server: Debug + Send + Sync + 'static {
     /// If the statement was not sent within `send_within`, the call fails with [`Failure::NotDone`]. The time for the
     /// answer has no limit here.
     async fn run(&self, call: Call, send_within: Duration) -> Result<Reply, Failure>;
+
+    /// The texts of the hints that later commits send. After [`Failure::Unsuitable`], none can arrive.
+    async fn subscribe(&self, _reach: Reach) -> Result<BoxStream<'static, String>, Failure> {
+        Err(Failure::Unsuitable("this server sends no notifications".to_owned()))
+    }
 }
 
 /// One statement. Each may be repeated: a repetition returns the same answer, or one that is as good.
@@ -150,6 +158,10 @@ pub enum Call {
         /// Most floors of keys, and most floors of ranges, that are examined.
         floors_max: i64,
     },
+    /// Takes messages from a ready list. The answer is [`Reply::Picked`], or [`Reply::NoLists`].
+    Pick(Arc<Pick>),
+    /// Sends a hint that concerns nobody, to find out whether hints arrive. The answer is [`Reply::Done`].
+    Probe(Reach),
     /// Counts the contents. The answer is [`Reply::Usage`].
     Usage,
     /// Reads the server's clock and state. The answer is [`Reply::Status`].
@@ -320,6 +332,10 @@ pub enum Reply {
     Forgotten(u64),
     /// Where the next part of the floors begins. `None` if the part was the last one.
     Floors(Option<(Bytes, i64)>),
+    /// The answer of a ready list.
+    Picked(Picked),
+    /// The store lacks the tables of the ready lists.
+    NoLists,
     /// Number of entries of each kind.
     Usage(Usage),
     /// The server's clock and state.
@@ -343,6 +359,8 @@ pub struct Status {
     pub history: u64,
     /// The log has numbers that this server has not given yet, because the tables were copied from another server.
     pub is_log_copied: bool,
+    /// Some process wants a hint of each commit.
+    pub has_followers: bool,
 }
 
 /// Why a call has no answer. The text is the server's message, or that of the client.

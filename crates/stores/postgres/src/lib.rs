@@ -16,6 +16,7 @@
 //!   sidecars before 0.4.0 call the function `forget_keys`.
 //! - **Guards.** The first guarded commit of a store sets a mark. From then on, each commit locks its keys in the function
 //!   `check_guards`, and compares its timestamp with the floors of these keys. Without the mark, no commit does that.
+//! - **Ready lists** are the tables and functions of `ready.sql`.
 //!
 //! # Layout
 //!
@@ -39,8 +40,10 @@ use aft_core::{
 };
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
 use aft_storage::format_watch::FormatWatch;
+use aft_storage::hints::{Hints, Reach};
 use aft_storage::histories::Histories;
 use aft_storage::horizon::Horizon;
+use aft_storage::ready::{Pick, Picked};
 use aft_storage::runtime::Runtime;
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogEnd, LogPage, LogPosition,
@@ -62,6 +65,7 @@ pub mod log;
 mod lookups;
 pub mod model;
 pub mod names;
+mod ready;
 mod repeat;
 mod standbys;
 mod sweep;
@@ -108,6 +112,7 @@ pub struct PostgresStore {
     walk: tokio::sync::Mutex<sweep::Walk>,
     collector: Collector,
     histories: Histories,
+    local_lists: ready::Fallback,
 }
 
 impl PostgresStore {
@@ -129,6 +134,7 @@ impl PostgresStore {
             walk: tokio::sync::Mutex::default(),
             collector: Collector::default(),
             histories: Histories::default(),
+            local_lists: ready::Fallback::default(),
         }
     }
 
@@ -407,6 +413,14 @@ impl Storage for PostgresStore {
 
     async fn check_in(&self) -> Result<ClockReading, StorageError> {
         self.read_status().await
+    }
+
+    async fn pick(&self, pick: &Pick) -> Result<Picked, StorageError> {
+        self.pick_from_list(pick).await
+    }
+
+    async fn subscribe(&self, reach: Reach) -> Result<Hints, StorageError> {
+        self.listen(reach).await
     }
 
     async fn watch_format(&self) -> Result<(), StorageError> {

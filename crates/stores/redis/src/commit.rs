@@ -152,10 +152,11 @@ impl RedisStore {
         let call = self.server.call(script, &keys).arg(id.as_str()).arg(record);
         let micros = (self.options.runtime.wall_ns() / 1000).min(FIRST_MAX);
         let call = call.arg(names::time(commit.version.timestamp)).number(micros);
-        match checks {
+        let call = match checks {
             Some(checks) => checks.arguments(call, commit),
             None => call,
-        }
+        };
+        self.with_hint(call, commit)
     }
 
     /// Deletes the large values of a commit that was refused, or whose id has another outcome. If that fails, a sweep deletes them.

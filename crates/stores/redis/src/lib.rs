@@ -39,10 +39,12 @@ use aft_storage::LatestVersion;
 use aft_storage::claims::Claimant;
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
 use aft_storage::format_watch::FormatWatch;
+use aft_storage::hints::{Hints, Reach};
 use aft_storage::histories::Histories;
 use aft_storage::horizon::Horizon;
 use aft_storage::log_failure::LogReadFailure;
 use aft_storage::original::Newest;
+use aft_storage::ready::{Pick, Picked};
 use aft_storage::runtime::{Runtime, within};
 use aft_storage::{
     ClockReading, CommitBatch, Garbage, KeyPage, LogEnd, LogPage, LogPosition, LogScope,
@@ -63,6 +65,7 @@ mod fault_log;
 mod garbage;
 mod guard;
 mod guarded;
+mod hints;
 mod horizon;
 mod info;
 mod latest_versions;
@@ -75,6 +78,7 @@ mod open;
 mod original;
 mod outcomes;
 mod permissions;
+mod ready;
 mod repair;
 mod scan;
 mod scripts;
@@ -398,6 +402,14 @@ impl Storage for RedisStore {
 
     async fn check_in(&self) -> Result<ClockReading, StorageError> {
         self.read_status().await
+    }
+
+    async fn pick(&self, pick: &Pick) -> Result<Picked, StorageError> {
+        Ok(self.pick_from_list(pick).await?)
+    }
+
+    async fn subscribe(&self, reach: Reach) -> Result<Hints, StorageError> {
+        self.listen(reach).await
     }
 
     async fn watch_format(&self) -> Result<(), StorageError> {

@@ -19,6 +19,7 @@
 //! | `<prefix>{<tag>}:collected` | string | no later version (20 digits) has superseded a version that was deleted. Only on one server |
 //! | `<prefix>{<tag>}:collector` | hash | the field `state` has a `CollectorState`. Only on one server |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
+//! | `<prefix>{<tag>}:ready:…` | | the ready lists, see `lua/pick.lua`. Only on one server, when a group has had a consumer |
 //! | `<prefix>{<tag>}:claims` | hash | for each user key, its `KeyClaims`. Only in a cluster with isolation levels |
 //!
 //! A single server has one partition. In a cluster, the tags spread the partitions evenly over the slots, so
@@ -51,6 +52,8 @@ pub(super) struct Partition {
     pub collector: String,
     pub floors: String,
     pub claims: String,
+    /// The common beginning of the keys of the ready lists.
+    pub ready: String,
 }
 
 /// All keys under one prefix.
@@ -80,6 +83,7 @@ impl Names {
                 collector: name("collector"),
                 floors: name("floors"),
                 claims: name("claims"),
+                ready: name("ready:"),
             }
         });
         Self { prefix: prefix.to_owned(), partitions: partitions.collect() }

@@ -44,11 +44,13 @@ pub enum Script {
     Horizon,
     /// Writes a value in a cluster.
     WriteValue,
+    /// Takes messages from a ready list.
+    Pick,
 }
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Commit,
         Self::Guarded,
         Self::Claim,
@@ -68,6 +70,7 @@ impl Script {
         Self::Discard,
         Self::Horizon,
         Self::WriteValue,
+        Self::Pick,
     ];
 
     /// The script in Lua. Functions that several scripts use are in front of it.
@@ -91,6 +94,7 @@ impl Script {
                 include_str!("lua/floors.lua"),
                 include_str!("lua/names.lua"),
                 include_str!("lua/index.lua"),
+                include_str!("lua/ended.lua"),
                 include_str!("lua/range.lua"),
                 include_str!("lua/guarded.lua")
             ),
@@ -133,6 +137,15 @@ impl Script {
             Self::RemoveVersions => include_str!("lua/remove_versions.lua"),
             Self::Horizon => include_str!("lua/horizon.lua"),
             Self::WriteValue => include_str!("lua/write_value.lua"),
+            Self::Pick => concat!(
+                include_str!("lua/raise.lua"),
+                include_str!("lua/names.lua"),
+                include_str!("lua/record.lua"),
+                include_str!("lua/index.lua"),
+                include_str!("lua/ended.lua"),
+                include_str!("lua/ready_list.lua"),
+                include_str!("lua/pick.lua")
+            ),
             Self::Discard => include_str!("lua/discard.lua"),
             Self::Latest => concat!(
                 include_str!("lua/raise.lua"),

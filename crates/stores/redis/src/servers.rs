@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::stream::BoxStream;
 
-use super::{Command, OpenError, Reply, Result};
+use super::{Command, Fault, FaultKind, OpenError, Reply, Result};
 
 /// Whether the servers form a cluster, as the servers themselves report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,11 @@ pub trait Servers: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Connects to the cluster, or for [`Topology::One`] to the first server that answers. The server may belong to a
     /// cluster.
     async fn connect(&self, to: Target) -> Result<Arc<dyn Connection>>;
+
+    /// Subscribes to a channel of a single server, on a connection of its own. The messages end with that connection.
+    async fn subscribe(&self, _channel: &str) -> Result<BoxStream<'static, String>> {
+        Err(Fault::new(FaultKind::Refused, "ERR unknown command 'SUBSCRIBE'"))
+    }
 
     /// Returns when connections that were made before may lead to a server that is not the master any more, although it answers.
     async fn master_moves(&self) {

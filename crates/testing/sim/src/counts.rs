@@ -68,6 +68,7 @@ pub(super) fn of_event(event: &Event) -> &'static str {
         Event::Abort { .. } => "event: abort",
         Event::Continue { .. } => "event: continue",
         Event::Favour { .. } => "event: favour",
+        Event::Errand { .. } => "event: errand",
         Event::Merge { .. } => "event: merge",
         Event::CommitsInLog(_) => "event: learned",
         Event::StoreHorizon(_) => "event: the store's horizon",
@@ -137,6 +138,8 @@ fn of_result(result: &StoreResult) -> &'static str {
         StoreResult::Done(Ok(())) => "result: done",
         StoreResult::Swept(Ok(_)) => "result: swept",
         StoreResult::Merged(_) => "result: merged",
+        StoreResult::Errand(Ok(_)) => "result: report",
+        StoreResult::Errand(Err(_)) => "result: no report",
         StoreResult::Published(Ok(())) => "result: published",
         StoreResult::Outcome(Err(_)) => "result: outcome not told",
         StoreResult::Versions(Err(_)) => "result: versions not told",
@@ -185,6 +188,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         StoreRequest::Collect(_) => "ask: collect versions",
         StoreRequest::Sweep(_) => "ask: sweep",
         StoreRequest::FollowLog(..) => "ask: follow log",
+        StoreRequest::Errand(_) => "ask: errand",
         StoreRequest::Publish { .. } => "ask: publish",
     }
 }
@@ -199,6 +203,7 @@ pub(super) fn of_answer(answer: &ClientReply) -> &'static str {
         ClientReply::Values(_) => "answer: values",
         ClientReply::Written(_) | ClientReply::Autocommitted { .. } => "answer: written",
         ClientReply::Listed { .. } => "answer: listed",
+        ClientReply::Report(_) => "answer: report",
         ClientReply::Continued => "answer: continued",
         ClientReply::Refused(why) => why.label(),
     }

@@ -66,6 +66,7 @@ impl Flaw {
             | Self::IgnoresPauses
             | Self::IgnoresAcks
             | Self::AcceptsOutdatedReceipts
+            | Self::LosesWakeUps
             | Self::IgnoresCancels => Some(Feature::Queue),
             _ => None,
         }

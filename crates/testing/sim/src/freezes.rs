@@ -48,7 +48,8 @@ impl World<'_> {
         let (SimEvent::Arrive { site, .. }
         | SimEvent::Answered { site, .. }
         | SimEvent::Follow { site, .. }
-        | SimEvent::Door(DoorEvent::Call { site, .. })) = &sim_event
+        | SimEvent::Door(DoorEvent::Call { site, .. } | DoorEvent::Tidings { site, .. })) =
+            &sim_event
         else {
             return Some(sim_event);
         };

@@ -322,6 +322,8 @@ pub enum Flaw {
     IgnoresCancels,
     /// An outdated receipt acknowledges its message.
     AcceptsOutdatedReceipts,
+    /// A commit wakes no waiting consumer.
+    LosesWakeUps,
     /// A request for fresh reads gets what its node knows.
     IgnoresFresh,
     /// The reads behind a failure are not confirmed.

@@ -665,6 +665,7 @@ fn ticket_of(event: &Event) -> Option<RequestId> {
         | Event::Abort { request_id, .. }
         | Event::Continue { request_id, .. }
         | Event::Favour { request_id, .. }
+        | Event::Errand { request_id, .. }
         | Event::Merge { request_id, .. } => Some(*request_id),
         Event::CommitsInLog(_)
         | Event::StoreClock { .. }

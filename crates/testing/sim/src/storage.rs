@@ -187,8 +187,10 @@ impl World<'_> {
             StoreRequest::LatestVersions(keys) => {
                 StoreResult::LatestVersions(self.latest_versions(&keys))
             }
-            StoreRequest::ReadLatest(..) | StoreRequest::FollowLog(..) => {
-                unreachable!("the profile of the store in memory offers neither")
+            StoreRequest::ReadLatest(..)
+            | StoreRequest::FollowLog(..)
+            | StoreRequest::Errand(_) => {
+                unreachable!("the profile of the store in memory offers none of these")
             }
             StoreRequest::OlderVersions(wanted) => {
                 StoreResult::OlderVersions(Ok(self.store.older_versions_now(&wanted)))
@@ -282,6 +284,7 @@ impl World<'_> {
                 *newest = version.max(newest).clone();
             }
             self.landed_ids.insert(version.writer.transaction_id());
+            self.send_hints(&landed.commit);
             self.history.landed.push(landed);
         }
     }

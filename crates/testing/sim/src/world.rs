@@ -500,7 +500,7 @@ pub(super) fn digest(answer: &ClientReply) -> u64 {
         ClientReply::Undecided { why, .. } | ClientReply::Refused(why) => {
             why.label().hash(&mut hasher)
         }
-        ClientReply::Continued => {}
+        ClientReply::Continued | ClientReply::Report(_) => {}
     }
     hasher.finish()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crossbeam::channel::Sender;
 use crossbeam::queue::SegQueue;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::calls::{FromNetwork, NetworkCall};
 use crate::counters::SocketStatus;
@@ -21,6 +21,7 @@ use aft_door::{Caller, Service};
 use aft_node::{Address, Node, Refusal, Status};
 use aft_ops::clock::Clock;
 use aft_storage::ClockReading;
+use aft_storage::hints::{Hint, Reach};
 use aft_storage::horizon::Horizon;
 use aft_transport::Wake;
 
@@ -49,6 +50,10 @@ pub(crate) enum Command {
     Learned(Vec<Arc<Commit>>),
     /// The scan has reached the end of the log.
     LogScanFinished,
+    /// A subscription to the store's hints has begun, or has ended.
+    HintsArrive(Option<Reach>),
+    /// A hint of the store.
+    Hint(Hint),
     /// The other nodes of the cluster. The list replaces the one before.
     Members(Vec<Address>),
     /// Programs that receive all commits but are not nodes: the manager.
@@ -65,6 +70,7 @@ pub(crate) struct Handle {
     pub(super) wake: Arc<Wake>,
     pub(super) log_scan_wish: Arc<Notify>,
     pub(super) urgent_log_scan: Arc<Notify>,
+    pub(super) hint_wishes: watch::Receiver<Option<Reach>>,
     pub(super) requests: Arc<AtomicU64>,
     pub(super) clock: Clock,
     pub(crate) upkeep: Upkeep,
@@ -183,6 +189,11 @@ impl Handle {
     /// Returns when a client waits for a fresh read, so that the next scan of the log should begin at once.
     pub(crate) async fn log_scan_urgent(&self) {
         self.urgent_log_scan.notified().await;
+    }
+
+    /// The hints that the door wants.
+    pub(crate) fn hint_wishes(&self) -> watch::Receiver<Option<Reach>> {
+        self.hint_wishes.clone()
     }
 
     /// The status of the node and of the sockets. `None` if the worker has ended.

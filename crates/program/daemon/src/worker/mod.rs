@@ -4,6 +4,7 @@
 //! of the store, and the messages of each socket. The worker sleeps only when no work is left.
 
 mod calls;
+mod commands;
 mod handle;
 
 use std::collections::VecDeque;
@@ -14,12 +15,11 @@ use std::time::Duration;
 
 use crossbeam::queue::SegQueue;
 use tokio::runtime::Runtime;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::counters::SocketStatus;
 use super::history::HistoryWriter;
 use super::observer::Observer;
-use super::sampler::{Observation, TRANSACTIONS_SHOWN};
 use super::store::StoreDriver;
 use super::work::{self, WorkBudget};
 use aft_cluster::peer::{BadMessage, BadMessageLog, PeerSockets};
@@ -30,13 +30,12 @@ use aft_ops::clock::Clock;
 use aft_ops::panics;
 use aft_ops::store_health::MonitoredStore;
 use aft_ops::traces::Tracer;
+use aft_storage::hints::Reach;
 use aft_transport::{Sockets, TransportError, UNIX_SOCKET_INDEX, Wake};
 use aft_unix_zeromq::{Frontend, Incoming, RequestKind, SocketFiles};
 use calls::Calls;
 pub(crate) use handle::{Command, Handle};
 
-/// The node gets commits from the store's log in events of about this number of keys.
-const LEARNED_KEYS_AT_ONCE: usize = 1_024;
 /// How long one source of work is served while others wait. Work that has begun is completed.
 const SHARE_MAX: Duration = Duration::from_millis(50);
 /// The longest sleep. The worker notices that the process was stopped if a sleep takes much longer than this.
@@ -78,6 +77,9 @@ pub(super) struct Worker {
     wake: Arc<Wake>,
     log_scan_wish: Arc<Notify>,
     urgent_log_scan: Arc<Notify>,
+    hint_wishes: watch::Sender<Option<Reach>>,
+    /// The last of these wishes.
+    wanted_hints: Option<Reach>,
     /// Number of the requests of clients since the start.
     requests: Arc<AtomicU64>,
     effects: Vec<Effect>,
@@ -133,6 +135,8 @@ impl Worker {
             wake,
             log_scan_wish: Arc::default(),
             urgent_log_scan: Arc::default(),
+            hint_wishes: watch::Sender::new(None),
+            wanted_hints: None,
             requests: Arc::default(),
             effects: Vec::new(),
             drain_until: None,
@@ -160,6 +164,7 @@ impl Worker {
             wake: self.wake.clone(),
             log_scan_wish: self.log_scan_wish.clone(),
             urgent_log_scan: self.urgent_log_scan.clone(),
+            hint_wishes: self.hint_wishes.subscribe(),
             requests: self.requests.clone(),
             upkeep: self.store.upkeep.clone(),
         }
@@ -205,12 +210,7 @@ impl Worker {
             || !self.learned.is_empty()
             || !self.commands.is_empty()
             || self.calls.has_network_calls();
-        if self.node.take_log_scan_wish() {
-            self.log_scan_wish.notify_one();
-        }
-        if self.door.take_urgent_log_scan() {
-            self.urgent_log_scan.notify_one();
-        }
+        self.pass_wishes_on();
         Some(if is_busy || self.is_done() { Duration::ZERO } else { self.sleep_for() })
     }
 
@@ -379,98 +379,6 @@ impl Worker {
             self.handle_event(self.clock.now(), event);
         }
         any
-    }
-
-    /// Gives the node some of the commits from the store's log.
-    fn serve_learned(&mut self) {
-        let mut some = Vec::new();
-        let mut keys = 0;
-        while keys < LEARNED_KEYS_AT_ONCE {
-            let Some(commit) = self.learned.pop_front() else { break };
-            keys += 1 + commit.keys.len();
-            some.push(commit);
-        }
-        self.handle_event(self.clock.now(), Event::CommitsInLog(some));
-    }
-
-    fn serve_commands(&mut self) {
-        if self.learned.is_empty() && self.commands.is_empty() {
-            return;
-        }
-        self.begin_share();
-        while self.has_share() {
-            if !self.learned.is_empty() {
-                self.serve_learned();
-                continue;
-            }
-            let Some(command) = self.commands.pop() else { break };
-            self.work.add(work::MESSAGE);
-            match command {
-                Command::Status(answer) => {
-                    // The node computes the ages in its status from the time of its last event.
-                    self.handle_event(self.clock.now(), Event::Tick);
-                    self.restore_sockets();
-                    self.serve_closed_connections();
-                    let _ = answer.send((self.node.status(), self.socket_status()));
-                }
-                Command::Learned(commits) => {
-                    if let Some(history) = &mut self.history {
-                        commits.iter().for_each(|commit| history.load(commit));
-                    }
-                    self.learned.extend(commits);
-                }
-                Command::StoreClock(reading) => {
-                    self.handle_event(self.clock.now(), Event::StoreClock(reading));
-                }
-                Command::StoreHorizon(horizon) => {
-                    self.handle_event(self.clock.now(), Event::StoreHorizon(horizon));
-                }
-                Command::LogDamaged => self.handle_event(self.clock.now(), Event::LogDamaged),
-                Command::StoreFailedOver { skips_log } => {
-                    self.handle_event(self.clock.now(), Event::StoreFailedOver);
-                    if skips_log {
-                        self.handle_event(self.clock.now(), Event::LogSkipped);
-                    }
-                }
-                Command::LogScanStarted(_waits) => {
-                    self.handle_event(self.clock.now(), Event::LogScanStarted);
-                }
-                Command::LogScanFinished => {
-                    self.handle_event(self.clock.now(), Event::LogScanFinished)
-                }
-                Command::Members(members) => {
-                    self.peers.iter_mut().for_each(|peers| peers.set_members(&members));
-                    self.handle_event(self.clock.now(), Event::Members(members));
-                }
-                Command::Listeners(listeners) => {
-                    self.handle_event(self.clock.now(), Event::Listeners(listeners));
-                }
-                Command::Observe(answer) => drop(answer.send(self.observe())),
-                Command::Ask(question) => {
-                    self.handle_event(self.clock.now(), Event::Tick);
-                    question(&self.node);
-                }
-                Command::Drain(within) => {
-                    let now = self.clock.now();
-                    self.drain_until = Some(now.elapsed + within);
-                    self.handle_event(now, Event::Drain);
-                }
-            }
-        }
-    }
-
-    fn observe(&mut self) -> Observation {
-        let now = self.clock.now();
-        self.handle_event(now, Event::Tick);
-        let activity = self.observer.take_activity(now.elapsed);
-        Observation {
-            node: self.node.status(),
-            sockets: self.socket_status(),
-            period: now.elapsed.saturating_sub(activity.since),
-            activity,
-            transactions: self.node.oldest_transactions(TRANSACTIONS_SHOWN),
-            calls: self.store.totals,
-        }
     }
 
     fn tick(&mut self) {

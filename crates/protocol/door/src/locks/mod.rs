@@ -46,7 +46,7 @@ const NAME_BYTES_MAX: usize = 512;
 const TTL_MS: RangeInclusive<u32> = 100..=86_400_000;
 const DEFAULT_TTL_MS: u32 = 30_000;
 /// The folder of the keys that fenced transactions guard.
-const FENCE: &str = "fence/";
+const FENCE: &str = aft_storage::hints::FENCES;
 const RECORD: &str = "record/";
 
 /// A request about locks that is valid and allowed.

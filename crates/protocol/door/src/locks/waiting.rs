@@ -18,6 +18,10 @@ use crate::task::{Shared, State, Task, TaskId};
 use aft_api::reserved::LOCKS;
 use aft_core::Commit;
 use aft_node::{AttemptEnd, Event, PeerMessage};
+use aft_storage::hints::{Hint, Subject};
+
+/// The first waiter loses its place if it does not ask for a free lock within 2 s. So it must find one in time without a hint.
+const RARE_LOOK: Duration = Duration::from_secs(1);
 
 /// The requests about locks that wait on this node.
 #[derive(Default)]
@@ -101,6 +105,18 @@ impl State {
         }
     }
 
+    /// Returns whether the hint concerns a waiter.
+    pub(crate) fn wake_hinted_waiters(&mut self, hint: &Hint) -> bool {
+        let mut has_woken = false;
+        for (fence, sleepers) in &mut self.lock_waiters.sleepers {
+            if hint.concerns(Subject::lock(fence)) {
+                sleepers.note_news(&mut self.ready);
+                has_woken = true;
+            }
+        }
+        has_woken
+    }
+
     fn wake_lock_waiters(&mut self) {
         for sleepers in self.lock_waiters.sleepers.values_mut() {
             sleepers.news += 1;
@@ -138,7 +154,7 @@ pub(super) async fn wait(task: &mut Task, ask: &Ask, until: Duration) {
         task.restart_deadline();
         let next_look = look_for_all(task, ask).await.map_or(until, |at| at.min(until));
         let has_news = |state: &State| is_over(state) || state.lock_waiters.news(fence) != news;
-        task.wait_for_news(next_look, has_news).await;
+        task.wait_for_news(next_look, RARE_LOOK, has_news).await;
     }
     task.state().end_sleep(fence, [id]);
 }

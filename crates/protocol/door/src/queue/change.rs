@@ -2,10 +2,11 @@
 //!
 //! The door reads and decides outside of an attempt, so a look that changes nothing costs no transaction.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::partial_loss;
 use crate::attempt::{Attempt, Found, Verdict};
 use crate::contest::Contest;
 use crate::failure::{mismatch, refused};
@@ -13,13 +14,15 @@ use crate::plan::{Commit, Plan};
 use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::v1::{self, Failure, TransactRequest};
-use aft_core::Key;
-use aft_node::{Isolation, NewValue, Refusal};
+use aft_core::{AttemptId, Key};
+use aft_node::{Demands, Isolation, NewValue, ReadValue, Refusal};
 use aft_storage::GuardSupport;
 
 /// How often a change is tried after conflicts, and after other aborts.
 const CONFLICTS_MAX: usize = 32;
 const ABORTS_MAX: usize = 3;
+/// A try keeps no larger value in memory.
+const KEPT_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default)]
 pub(super) struct Change {
@@ -50,8 +53,10 @@ pub(super) fn has_guards(task: &Task) -> bool {
 #[derive(Default)]
 pub(super) struct Tries {
     contest: Contest,
-    /// An attempt with precedence, which has begun before the reads.
+    /// An attempt that has begun before the reads: it has precedence, or it keeps the reads.
     attempt: Option<Attempt>,
+    /// What that attempt has [read](Self::read). `None` for a large value, which is not kept here.
+    reads: BTreeMap<Key, Option<ReadValue>>,
     conflicts: usize,
     aborts: usize,
 }
@@ -69,6 +74,58 @@ impl Tries {
         task.refresh().await
     }
 
+    /// Reads keys for the decision. A node that looks up each read does so in the attempt of the commit, and asks for no key twice.
+    pub(super) async fn read(
+        &mut self,
+        task: &Task,
+        keys: Vec<Key>,
+    ) -> Result<Vec<ReadValue>, Failure> {
+        if keys.is_empty() || !task.shared.node.mode().looks_up_each_read() {
+            return partial_loss::read(task, keys).await;
+        }
+        let attempt = match self.attempt.take() {
+            Some(attempt) => attempt,
+            None => begin(task).await?,
+        };
+        let txn = self.attempt.insert(attempt).stored.clone();
+        self.read_in(task, &txn, keys).await
+    }
+
+    async fn read_in(
+        &mut self,
+        task: &Task,
+        txn: &AttemptId,
+        keys: Vec<Key>,
+    ) -> Result<Vec<ReadValue>, Failure> {
+        let kept = |key: &Key| self.reads.get(key).cloned().flatten();
+        let unknown: BTreeSet<_> = keys.iter().filter(|key| kept(key).is_none()).cloned().collect();
+        let mut found = BTreeMap::new();
+        if !unknown.is_empty() {
+            let reads = task.get(Some(txn), unknown.iter().cloned().collect()).await?;
+            found.extend(unknown.into_iter().zip(reads));
+        }
+        let values: Option<Vec<_>> =
+            keys.iter().map(|key| found.get(key).cloned().or_else(|| kept(key))).collect();
+        let is_small = |read: &ReadValue| {
+            read.value.as_ref().is_none_or(|value| value.len() <= KEPT_BYTES_MAX)
+        };
+        self.reads.extend(found.into_iter().map(|(key, read)| (key, Some(read).filter(is_small))));
+        values.ok_or_else(mismatch)
+    }
+
+    /// Forgets the reads so far, so that the next ones are up to date.
+    pub(super) async fn forget_reads(&mut self, task: &Task) {
+        let has_read = !std::mem::take(&mut self.reads).is_empty();
+        let Some(unused) = self.attempt.take() else { return };
+        let txn = unused.stored.clone();
+        // A commit without writes needs no store, and does not count as an abort.
+        if has_read && task.consult(move |_, node| node.runs(&txn)).await {
+            drop(task.commit(&unused, &Commit::default(), Isolation::ReadAtomic).await);
+        } else if !has_read {
+            drop(task.abort(&unused).await);
+        }
+    }
+
     pub(super) async fn commit(&mut self, task: &Task, change: Change) -> Result<(), Failure> {
         if !has_guards(task) || change.guards.is_empty() {
             return task.put(None, change.writes.into_iter().collect()).await.map(drop);
@@ -77,17 +134,19 @@ impl Tries {
             Some(attempt) => attempt,
             None => begin(task).await?,
         };
-        let staged = stage(task, &attempt, change).await;
+        // An attempt that has kept the reads of a decision has read more than the decision rests on. It names its guards.
+        let isolation =
+            if self.reads.is_empty() { Isolation::Serializable } else { Isolation::ReadAtomic };
+        let staged = self.stage(task, &attempt, change).await;
+        self.reads.clear();
         if self.contest.retry.is_some() {
             self.contest.before_commit(task, &serializable(task)?, &attempt).await;
         }
         let failure = match staged {
-            Ok(()) => {
-                match task.commit(&attempt, &Commit::default(), Isolation::Serializable).await? {
-                    Verdict::Committed(_) => return Ok(()),
-                    Verdict::Aborted(failure) => failure,
-                }
-            }
+            Ok(()) => match task.commit(&attempt, &Commit::default(), isolation).await? {
+                Verdict::Committed(_) => return Ok(()),
+                Verdict::Aborted(failure) => failure,
+            },
             Err(failure) => {
                 let _ = task.abort(&attempt).await;
                 failure
@@ -97,15 +156,37 @@ impl Tries {
         Err(failure)
     }
 
+    /// Reads the guarded keys in the attempt, and hands the writes to it.
+    async fn stage(
+        &mut self,
+        task: &Task,
+        attempt: &Attempt,
+        change: Change,
+    ) -> Result<(), Failure> {
+        let txn = attempt.stored.clone();
+        let names_guards = !self.reads.is_empty();
+        let reads = self.read_in(task, &txn, change.guards.keys().cloned().collect()).await?;
+        let mut guards = change.guards.iter().zip(reads);
+        if let Some(((key, _), _)) = guards.find(|((_, expected), read)| read.value != **expected) {
+            return Err(refused(&Refusal::Conflict(key.clone())));
+        }
+        if names_guards {
+            // The commit would look up each written key that it does not guard.
+            let written = change.writes.keys().filter(|key| self.reads.contains_key(*key));
+            let guarded = change.guards.keys().chain(written).cloned().collect();
+            let (txn, demands) = (txn.clone(), Demands { guarded, ..Demands::default() });
+            task.consult(move |_, node| drop(node.demand(&txn, demands))).await;
+        }
+        task.put(Some(&txn), change.writes.into_iter().collect()).await.map(drop)
+    }
+
     /// Ends a try. `Ok(None)` asks for another one.
     pub(super) async fn end<T>(
         &mut self,
         task: &Task,
         result: Result<T, Failure>,
     ) -> Result<Option<T>, Failure> {
-        if let Some(unused) = self.attempt.take() {
-            let _ = task.abort(&unused).await;
-        }
+        self.forget_reads(task).await;
         let failure = match result {
             Ok(done) => return Ok(Some(done)),
             Err(failure) => failure,
@@ -131,17 +212,6 @@ async fn begin(task: &Task) -> Result<Attempt, Failure> {
 fn serializable(task: &Task) -> Result<Plan, Failure> {
     let isolation = v1::Isolation::Serializable.into();
     Plan::of(TransactRequest { isolation, ..Default::default() }, &task.caller, &task.shared)
-}
-
-/// Reads the guarded keys in the attempt, and hands the writes to it.
-async fn stage(task: &Task, attempt: &Attempt, change: Change) -> Result<(), Failure> {
-    let txn = Some(&attempt.stored);
-    let reads = task.get(txn, change.guards.keys().cloned().collect()).await?;
-    let mut guards = change.guards.into_iter().zip(reads);
-    if let Some(((key, _), _)) = guards.find(|((_, expected), read)| read.value != *expected) {
-        return Err(refused(&Refusal::Conflict(key)));
-    }
-    task.put(txn, change.writes.into_iter().collect()).await.map(drop)
 }
 
 /// Repeating a request about a group does no harm, so an unknown outcome is a reason to try again.

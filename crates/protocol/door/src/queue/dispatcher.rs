@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::MESSAGES_MAX;
 use super::change::{Tries, unconfirmed};
 use super::group::Group;
-use super::reader::Reader;
+use super::idle::{Idle, RARE_LOOK};
 use super::registry::{Binding, Departure, Queue, Waiting};
 use super::request::{Call, LOOP};
-use super::round::{self, Batch, Outcome, Reply, Ticket};
+use super::round::{self, Batch, Finder, Outcome, Reply, Ticket};
 use crate::failure::refused;
 use crate::log_scans::STUCK_AFTER;
 use crate::task::{State, Task};
@@ -38,22 +38,25 @@ pub(super) async fn ask(task: &Task, group: &Group, call: &Call) -> Result<StepR
 
 /// Runs rounds until no request waits.
 pub(super) async fn run(mut task: Task, group: Group) {
-    let mut reader = {
+    let mut finder = {
         let mut state = task.state();
         let queue = state.queues.of(&group);
         queue.dispatcher = Some(task.id);
-        queue.reader.take().unwrap_or_default()
+        queue.finder.take().unwrap_or_default()
     };
     loop {
         let Some(batch) = next_batch(task.state().queues.of(&group)) else { break };
         task.restart_deadline();
-        let outcome = serve(&task, &group, &mut reader, &batch).await;
+        let outcome = serve(&task, &group, &mut finder, &batch).await;
         let has_looked = outcome.is_ok() && batch.has_taker();
         let next_round = match outcome {
             Ok(outcome) => task.state().settle(&group, &batch, outcome),
             Err(failure) => task.state().fail(&group, &batch, &failure),
         };
-        if has_looked && second_pass(&mut task, &group, &mut reader).await {
+        task.restart_deadline();
+        if task.shared.node.has_ready_lists() {
+            finder.picks.end_batch(&task, &group).await;
+        } else if has_looked && second_pass(&task, &group, &mut finder).await {
             continue;
         }
         if let Some(until) = next_round {
@@ -62,16 +65,21 @@ pub(super) async fn run(mut task: Task, group: Group) {
     }
     let mut state = task.state();
     let queue = state.queues.of(&group);
-    queue.reader = Some(reader);
+    queue.finder = Some(finder);
     queue.dispatcher = None;
     queue.is_served = false;
 }
 
 /// Waits for a reason for the next round. A store that is away is one: the consumers must learn of that.
 async fn wait(task: &Task, group: &Group, until: Duration) {
+    let has_news = |state: &State| state.queues.has_news(group);
+    if !task.shared.node.mode().hears_of_commits() {
+        task.wait_for_news(until, RARE_LOOK, has_news).await;
+        return;
+    }
     loop {
         let look_at = until.min(task.now().elapsed + STUCK_AFTER);
-        let has_news = task.wait_for_news(look_at, |state| state.queues.has_news(group)).await;
+        let has_news = task.wait_for_news(look_at, RARE_LOOK, has_news).await;
         if has_news || look_at == until || task.state().is_log_stuck() {
             return;
         }
@@ -95,31 +103,41 @@ fn next_batch(queue: &mut Queue) -> Option<Batch> {
         tickets.push(Ticket { task: *task, call: waiting.call.clone(), is_new, takes });
     }
     let departures = std::mem::take(&mut queue.departures);
-    (!tickets.is_empty() || !departures.is_empty()).then_some(Batch { tickets, departures })
+    if tickets.is_empty() && departures.is_empty() {
+        return None;
+    }
+    Some(Batch { tickets, departures, is_stirred: std::mem::take(&mut queue.is_stirred) })
 }
 
 async fn serve(
     task: &Task,
     group: &Group,
-    reader: &mut Reader,
+    finder: &mut Finder,
     batch: &Batch,
 ) -> Result<Outcome, Failure> {
+    if let Some(idle) = &mut finder.idle
+        && !task.state().is_log_stuck()
+        && let Some(outcome) = idle.serve(task, group, &mut finder.picks, batch).await
+    {
+        return Ok(outcome);
+    }
+    let earlier = finder.idle.take();
     let mut tries = Tries::default();
     loop {
-        let outcome = round::run(task, group, reader, batch, &mut tries).await;
+        let outcome = round::run(task, group, finder, batch, &mut tries).await;
         if let Some(outcome) = tries.end(task, outcome).await? {
+            finder.idle = Idle::after(task, batch, &outcome, earlier);
             return Ok(outcome);
         }
     }
 }
 
 /// Returns whether the pass has found a message.
-async fn second_pass(task: &mut Task, group: &Group, reader: &mut Reader) -> bool {
+async fn second_pass(task: &Task, group: &Group, finder: &mut Finder) -> bool {
     if task.state().is_draining {
         return false;
     }
-    task.restart_deadline();
-    reader.second_pass(task, group).await.unwrap_or_else(|failure| {
+    finder.reader.second_pass(task, group).await.unwrap_or_else(|failure| {
         tracing::debug!(group = group.name, "no look at old messages: {}", failure.detail);
         false
     })
@@ -129,7 +147,11 @@ impl State {
     /// Answers the requests that need not wait. Returns when the others need the next round at the latest.
     fn settle(&mut self, group: &Group, batch: &Batch, outcome: Outcome) -> Option<Duration> {
         let queue = self.queues.of(group);
-        queue.bound.retain(|name, _| outcome.consumers.contains(name));
+        queue.bound.retain(|name, binding| {
+            // The round knows nothing of a consumer whose record it has not looked for.
+            let is_unknown = outcome.looked_for.as_ref().is_some_and(|names| !names.contains(name));
+            outcome.consumers.contains(name) || is_unknown && !binding.is_receive
+        });
         queue.has_pool = outcome.has_pool;
         let mut next_round = None;
         for (ticket, reply) in batch.tickets.iter().zip(outcome.replies) {

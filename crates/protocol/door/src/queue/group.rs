@@ -15,14 +15,14 @@ use aft_api::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
 use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_core::key::KEY_BYTES_MAX;
+use aft_storage::ready::HISTORY;
+
+pub(super) use aft_storage::ready::{DELAYED, STATES};
 
 /// For so long, messages wait for a group that was not declared and does not consume.
 pub(super) const GROUP_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
-/// These follow the topic in the keys of delayed messages, and of declarations.
-pub(super) const DELAYED: &str = ".delayed";
+/// Follows the topic in the keys of declarations.
 pub(super) const DECLARED: &str = ".declared";
-/// The folder of the groups' states, below [`GROUPS`].
-pub(super) const STATES: &str = ".state/";
 /// The folder of the groups' lost receipts, below [`GROUPS`].
 const LOST: &str = ".lost/";
 
@@ -77,8 +77,9 @@ impl Group {
         key(&[GROUPS, STATES, &self.topic, "/", &self.name])
     }
 
-    pub(super) fn lost_key(&self) -> Result<Key, Failure> {
-        key(&[GROUPS, LOST, &self.topic, "/", &self.name])
+    /// The prefix of the parts of the lost receipts.
+    pub(super) fn lost_prefix(&self) -> String {
+        [GROUPS, LOST, &self.topic, "/", &self.name, "/"].concat()
     }
 
     pub(super) fn acknowledgement_key(&self, id: &str) -> Result<Key, Failure> {
@@ -86,7 +87,7 @@ impl Group {
     }
 
     pub(super) fn history_key(&self, id: &str) -> Result<Key, Failure> {
-        key(&[ACKNOWLEDGED, &self.topic, folder_of(id), "/", id, "/", &self.name, ".deliveries"])
+        key(&[ACKNOWLEDGED, &self.topic, folder_of(id), "/", id, "/", &self.name, HISTORY])
     }
 
     /// Whether a message of the topic is for this group.

@@ -15,9 +15,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::NS_PER_MS;
 use crate::task::Task;
+use aft_storage::ready::tag;
 
 const TIME_DIGITS: usize = 20;
-const RANDOM_DIGITS: usize = 8;
 
 /// What a new id says.
 #[derive(Default)]
@@ -55,15 +55,6 @@ pub(super) async fn new_id(task: &Task, tags: &Tags<'_>) -> String {
     let id: String = std::iter::once(start).chain(more.into_iter().flatten()).collect();
     let separator = if id.contains('~') { '~' } else { '-' };
     format!("{id}{separator}{:08x}", state.random.u32(..))
-}
-
-fn tag(id: &str, name: char) -> Option<&str> {
-    let (tags, random) = id.rsplit_once('~')?;
-    // Release 0.3.0 names a dead letter by appending the group to the id. The tags of that id do not hold for the dead letter.
-    if random.len() != RANDOM_DIGITS {
-        return None;
-    }
-    tags.split('~').skip(1).find_map(|tag| tag.strip_prefix(name))
 }
 
 pub(super) fn due_ns(id: &str) -> u64 {

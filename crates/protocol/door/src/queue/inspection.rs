@@ -152,13 +152,19 @@ impl<'a> View<'a> {
         let declaration = declared.value.as_ref().map(|value| record_in(Some(value)));
         // An operator may look at the queue just because a clock is wrong.
         let now_ns = time(task).await.unwrap_or_else(|_| task.now().wall_ns);
-        Ok(Self { task, group, declaration, state: record_in(state.value.as_ref()), now_ns })
+        let mut state: GroupState = record_in(state.value.as_ref());
+        state.consumers.extend(group.holders(task).await?);
+        // A floor from a clock that was ahead must not hide messages.
+        state.floor_ns = state.floor_ns.min(task.shared.node.superseded_before(now_ns).0);
+        // Rounds keep no position if the store has a ready list, which knows the exact one.
+        if let Some(head_ns) = group.head_ns(task).await {
+            (state.floor_ns, state.head_ns) = (head_ns, head_ns);
+        }
+        Ok(Self { task, group, declaration, state, now_ns })
     }
 
     fn walk(&self, folder: &'static str, after: &str, up_to: Option<String>) -> Walk {
-        let floor_ns =
-            self.state.floor_ns.min(self.task.shared.node.superseded_before(self.now_ns).0);
-        let after = Some(position(floor_ns).max(after.to_owned()));
+        let after = Some(position(self.state.floor_ns).max(after.to_owned()));
         Walk { folder, after, up_to, handled_pages: 0 }
     }
 

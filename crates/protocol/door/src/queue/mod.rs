@@ -8,7 +8,9 @@
 //! | `_aft.groups/TOPIC/GROUP` | none; the group exists while the key does |
 //! | `_aft.groups/TOPIC.declared/GROUP` | the [`Declaration`](crate::records::Declaration) |
 //! | `_aft.groups/.state/TOPIC/GROUP` | the [`GroupState`](crate::records::GroupState): consumers, and the messages that they hold |
-//! | `_aft.groups/.lost/TOPIC/GROUP` | the [`LostReceipts`](crate::records::LostReceipts) |
+//! | `_aft.groups/.state/TOPIC/GROUP/c/NAME` | a [`Consumer`](crate::records::Consumer) with a [record of its own](holds) |
+//! | `_aft.groups/.state/TOPIC/GROUP/m/ID`, `…/k/LANE` | a hold: the name of such a consumer |
+//! | `_aft.groups/.lost/TOPIC/GROUP/NUMBER` | a part of the [`LostReceipts`](crate::records::LostReceipts) |
 //! | `_aft.acknowledged/TOPIC/ID/GROUP` | none; the group has handled the message |
 //! | `_aft.acknowledged/TOPIC/ID/GROUP.deliveries` | the [`History`](crate::records::History) of a message that has come back |
 //!
@@ -18,7 +20,8 @@
 //! - `request` checks the steps of consumers and operators. `steps` has those of transactions.
 //! - The requests of consumers wait in the `registry`. One `dispatcher` for each group serves all of them in a `round`, which
 //!   ends in one guarded `change`.
-//! - The `reader` finds unhandled messages, and keeps them in its `window`.
+//! - The round chooses among the messages in a `window`. They are `picks` from the store's ready list, if the store has one, and
+//!   `idle` then spares rounds. Otherwise the `reader` finds them.
 //! - `removal` deletes the messages that all groups have handled. `partial_loss` has what a Redis cluster needs beyond that.
 //! - `receipts` tells why a receipt is outdated.
 //! - `inspection`, `topics` and `dead_letters` serve operators.
@@ -27,9 +30,12 @@ mod change;
 mod dead_letters;
 mod dispatcher;
 mod group;
+mod holds;
+mod idle;
 mod ids;
 mod inspection;
 mod partial_loss;
+mod picks;
 mod reader;
 mod receipts;
 mod registry;
@@ -87,8 +93,7 @@ pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResu
             task.state().queues.untidy.walk(&group.topic);
         }
         Request::Remove(group) => {
-            let keys =
-                [group.key()?, group.declaration_key()?, group.state_key()?, group.lost_key()?];
+            let keys = [group.key()?, group.declaration_key()?, group.state_key()?];
             task.put(None, keys.map(|key| (key, NewValue::DELETION)).into()).await?;
             removal::forget_group(task, group).await?;
         }

@@ -1,4 +1,4 @@
-//! Finds the messages that a group has not handled, at a cost that does not grow with the handled and the delayed ones.
+//! Finds the messages that a group has not handled, on a store without ready lists, at a cost that does not grow with the handled and the delayed ones.
 //!
 //! The reader lists each of the topic's two folders once, from the group's floor on. A transaction may commit a message behind
 //! the reader's position. The node's news name such a message. A slow second pass finds what both have missed.
@@ -20,10 +20,8 @@ const WINDOW_MAX: usize = 65_536;
 const PAGE: usize = 256;
 /// One listing looks so far ahead for the next delayed message.
 const LOOK_AHEAD_NS: u64 = 60_000 * NS_PER_MS;
-/// The pause between two pages of the second pass. A node that follows no log has the same pause between two long listings.
+/// The pause between two pages of the second pass.
 const SECOND_PASS_PAUSE: Duration = Duration::from_secs(10);
-/// Between those listings, such a node lists the messages of this time again.
-const LOOK_BACK_NS: u64 = 2_000 * NS_PER_MS;
 /// A higher floor is worth a commit of its own if it rises by this time, and the reader has passed [`MESSAGES_MAX`] messages.
 const FLOOR_STEP_NS: u64 = 60_000 * NS_PER_MS;
 
@@ -43,8 +41,6 @@ pub(super) struct Reader {
     scanned_epoch: u64,
     /// When the second pass goes on. `None` before its first page.
     second_pass_at: Option<Duration>,
-    /// When a node that follows no log may list from the floor again.
-    relist_at: Duration,
 }
 
 /// How far one folder is listed.
@@ -75,6 +71,7 @@ impl Reader {
         self.take_arrivals(task, group, now_ns);
         // A floor from a clock that was ahead must not hide new messages.
         let floor_ns = floor_ns.min(task.shared.node.superseded_before(now_ns).0);
+        // Other nodes have handled all messages below a floor that has risen.
         if floor_ns > std::mem::replace(&mut self.floor_ns, floor_ns) {
             self.plain.advance(position(floor_ns));
             self.delayed.advance(position(floor_ns));
@@ -91,10 +88,7 @@ impl Reader {
             return;
         }
         self.delayed.is_at_end &= now_ns < self.next_due_ns;
-        // Its own messages must not overtake those of other nodes, which only a listing shows.
-        if task.shared.node.follows_no_log() {
-            return;
-        }
+        // The messages for which the list of arrivals had no room are found by a listing from the earliest of them.
         if let Some(time_ns) = dropped_from_ns {
             self.plain.rewind(time_ns);
             self.delayed.rewind(time_ns);
@@ -105,11 +99,13 @@ impl Reader {
     fn arrive(&mut self, id: &str, now_ns: u64) {
         let (due_ns, is_delayed) = (ids::due_ns(id), ids::is_delayed(id));
         let cursor = if is_delayed { &mut self.delayed } else { &mut self.plain };
+        // A message that is not due stays out of the window. The listing at its due time must begin before it.
         if is_delayed && due_ns > now_ns {
             self.next_due_ns = self.next_due_ns.min(due_ns);
             cursor.after = position(due_ns).min(std::mem::take(&mut cursor.after));
             return;
         }
+        // No listing would find a message behind the cursor, so such a message gets all the room that the window has.
         let is_late = id <= cursor.after.as_str();
         let room = if is_late { WINDOW_MAX } else { MESSAGES_MAX };
         if self.window.len() >= room {
@@ -118,6 +114,7 @@ impl Reader {
                 false => cursor.is_at_end = false,
             }
         } else if is_late || cursor.is_at_end {
+            // Otherwise unlisted messages lie before this one, and the listing brings it in its turn.
             cursor.advance(id.to_owned());
             self.window.insert(id);
         }
@@ -140,6 +137,7 @@ impl Reader {
         group: &Group,
         now_ns: u64,
     ) -> Result<(), Failure> {
+        // The folder that is further behind comes first, because no message beyond the horizon may be delivered.
         if !self.delayed.is_at_end && self.horizon() == Some(&self.delayed.after) {
             self.read_delayed(task, group, now_ns).await?;
         } else {
@@ -148,7 +146,7 @@ impl Reader {
             let last = page.next.iter().chain(&page.open).chain(&page.handled).max();
             last.into_iter().for_each(|last| self.plain.advance(last.clone()));
             self.plain.is_at_end = page.next.is_none();
-            self.plain.is_in_handled = !self.take_page(task, &page);
+            self.plain.is_in_handled = !self.take_page(&page);
         }
         self.take_arrivals(task, group, now_ns);
         Ok(())
@@ -176,17 +174,14 @@ impl Reader {
             }
         }
         page.open.retain(|id| *id < due);
-        let has_news = self.take_page(task, &page);
+        let has_news = self.take_page(&page);
         self.delayed.is_in_handled = !has_news && !self.delayed.is_at_end;
         Ok(())
     }
 
     /// Returns whether the page had a message that the window lacked.
-    fn take_page(&mut self, task: &Task, page: &Page) -> bool {
+    fn take_page(&mut self, page: &Page) -> bool {
         let new = page.open.iter().filter(|id| self.window.insert(id)).count();
-        if new == 0 && page.next.is_some() {
-            self.relist_at = task.now().elapsed + SECOND_PASS_PAUSE;
-        }
         page.handled.iter().for_each(|id| self.pass(id));
         new > 0
     }
@@ -196,19 +191,6 @@ impl Reader {
         self.window.remove(id);
         self.passed += 1;
         self.last_passed_ns = self.last_passed_ns.max(ids::due_ns(id));
-    }
-
-    /// Goes back, on a node that hears of no commits: to the floor if that is cheap or overdue, and otherwise a short way.
-    pub(super) fn look_back(&mut self, task: &Task) {
-        let relists = task.now().elapsed >= self.relist_at;
-        for cursor in [&mut self.plain, &mut self.delayed] {
-            if relists {
-                cursor.rewind(self.floor_ns);
-            } else if cursor.is_at_end {
-                let time_ns = ids::due_ns(&cursor.after).saturating_sub(LOOK_BACK_NS);
-                cursor.rewind(time_ns.max(self.floor_ns));
-            }
-        }
     }
 
     pub(super) fn has_begun_second_pass(&self) -> bool {
@@ -240,10 +222,7 @@ impl Reader {
 
     /// Whether the node knows all messages that had committed when it first saw this one.
     pub(super) fn knows_all_before(&self, task: &Task, id: &str) -> bool {
-        let node = &task.shared.node;
-        !node.shares_store
-            || node.follows_no_log()
-            || self.window.came_before(id, self.scanned_epoch)
+        !task.shared.node.shares_store || self.window.came_before(id, self.scanned_epoch)
     }
 
     pub(super) async fn scan_log(
@@ -268,6 +247,7 @@ impl Reader {
     pub(super) fn note_position(&self, task: &Task, state: &mut GroupState, now_ns: u64) -> bool {
         let unhandled = self.window.first().map(String::as_str).into_iter().chain(self.horizon());
         state.head_ns = unhandled.map(ids::due_ns).fold(now_ns, u64::min);
+        // A running transaction may still commit a message below the head, but none below the age of all transactions.
         let floor_ns = state.head_ns.min(task.shared.node.superseded_before(now_ns).0);
         let before_ns = std::mem::replace(&mut state.floor_ns, floor_ns);
         let saves_work = self.passed >= MESSAGES_MAX && before_ns < self.last_passed_ns;

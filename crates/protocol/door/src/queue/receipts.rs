@@ -4,23 +4,27 @@
 //! leaves no key that could tell the two apart, so the group notes the rare kind: its lost receipts. A receipt that the group has
 //! forgotten counts as acknowledged, which is the error that hides no loss.
 
+use std::collections::BTreeMap;
+
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::change::Change;
+use super::change::{Change, Tries};
 use super::group::{GROUP_LIFETIME, Group, Receipt, message_key};
-use super::{partial_loss, record_in, value_of};
+use super::{key, partial_loss, record_in, value_of};
 use crate::failure::{invalid, mismatch};
 use crate::records::{GroupState, LostReceipts};
 use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_core::abbreviated;
+use aft_core::{Key, abbreviated};
 use aft_node::{Lifetime, NewValue};
 
 const MESSAGE_LOST: &str = "message_lost";
 const MESSAGE_ACKNOWLEDGED: &str = "message_acknowledged";
-/// The most lost receipts that a group remembers.
-const LOST_MAX: usize = 2_048;
+/// A group keeps its lost receipts in so many keys, so that workers that fail at the same time rarely meet.
+const PARTS: u32 = 64;
+/// The most lost receipts in one of them.
+const PART_MAX: usize = 64;
 
 /// Whether a failure says that a receipt is outdated.
 pub(crate) fn refuses_receipt(failure: &Failure) -> bool {
@@ -30,6 +34,10 @@ pub(crate) fn refuses_receipt(failure: &Failure) -> bool {
 impl Receipt {
     fn digest(&self) -> u32 {
         (xxh3_64(format!("{}.{}", self.number, self.id).as_bytes()) >> 32) as u32
+    }
+
+    fn lost_key(&self, group: &Group) -> Result<Key, Failure> {
+        key(&[&group.lost_prefix(), &(self.digest() % PARTS).to_string()])
     }
 
     /// The failure of an Ack with this outdated receipt.
@@ -49,18 +57,21 @@ pub(super) async fn note_lost(
     group: &Group,
     receipts: &[Receipt],
     change: &mut Change,
+    tries: &mut Tries,
 ) -> Result<(), Failure> {
-    if receipts.is_empty() {
-        return Ok(());
+    let mut parts: BTreeMap<Key, Vec<u32>> = BTreeMap::new();
+    for receipt in receipts {
+        parts.entry(receipt.lost_key(group)?).or_default().push(receipt.digest());
     }
-    let stored =
-        partial_loss::read(task, vec![group.lost_key()?]).await?.pop().and_then(|read| read.value);
-    let mut lost: LostReceipts = record_in(stored.as_ref());
-    lost.digests.extend(receipts.iter().map(Receipt::digest));
-    lost.digests.drain(..lost.digests.len().saturating_sub(LOST_MAX));
-    change.guard(group.lost_key()?, stored);
-    let lifetime = Lifetime::For(GROUP_LIFETIME);
-    change.write(group.lost_key()?, NewValue { value: value_of(&lost), lifetime });
+    let reads = tries.read(task, parts.keys().cloned().collect()).await?;
+    for ((key, digests), stored) in parts.into_iter().zip(reads) {
+        let mut lost: LostReceipts = record_in(stored.value.as_ref());
+        lost.digests.extend(digests);
+        lost.digests.drain(..lost.digests.len().saturating_sub(PART_MAX));
+        change.guard(key.clone(), stored.value);
+        let lifetime = Lifetime::For(GROUP_LIFETIME);
+        change.write(key, NewValue { value: value_of(&lost), lifetime });
+    }
     Ok(())
 }
 
@@ -90,17 +101,23 @@ pub(super) async fn check_unacknowledged(
 
 async fn is_acknowledged(task: &Task, group: &Group, receipt: &Receipt) -> Result<bool, Failure> {
     let id = &receipt.id;
-    let of_group = [group.state_key()?, group.lost_key()?];
+    // One round moves a receipt from its holder to the lost ones. So the holder is read first, and no receipt is missed in both.
+    let holder = group.holder_of(task, id).await?;
+    let of_group = [group.state_key()?, group.declaration_key()?, receipt.lost_key(group)?];
     let of_message = [group.acknowledgement_key(id)?, message_key(&group.topic, id)?];
-    let reads = partial_loss::read(task, [of_group, of_message].concat()).await?;
-    let [state, lost, acknowledgement, message] = &reads[..] else { return Err(mismatch()) };
+    let reads = partial_loss::read(task, [&of_group[..], &of_message].concat()).await?;
+    let [state, declared, lost, acknowledgement, message] = &reads[..] else {
+        return Err(mismatch());
+    };
     let is_open = acknowledgement.value.is_none() && message.value.is_some();
     // A group that was removed has lost all its deliveries.
-    if is_open || state.value.is_none() {
+    let is_removed = state.value.is_none() && declared.value.is_none();
+    if is_open || is_removed {
         return Ok(false);
     }
     let state: GroupState = record_in(state.value.as_ref());
-    let is_held = state.consumers.iter().any(|consumer| consumer.place_of(receipt).is_some());
+    let mut consumers = state.consumers.iter().chain(&holder);
+    let is_held = consumers.any(|consumer| consumer.place_of(receipt).is_some());
     let lost: LostReceipts = record_in(lost.value.as_ref());
     Ok(!is_held && !lost.digests.contains(&receipt.digest()))
 }

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use super::group::{DECLARED, DELAYED, Group, Receipt, STATES};
 use super::ids;
-use super::reader::Reader;
 use super::removal::Untidy;
 use super::request::Call;
+use super::round::Finder;
 use crate::task::{State, TaskId};
 use aft_api::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
 use aft_api::v1::{Failure, StepResult};
 use aft_core::{Commit, Timestamp};
-use aft_node::News;
+use aft_node::{News, NodeConfig};
+use aft_storage::hints::{Hint, Subject};
 
 /// The most new messages that a group remembers by id between two rounds.
 const ARRIVALS_MAX: usize = 1_024;
@@ -53,11 +54,13 @@ pub(super) struct Queue {
     pub(super) bound: BTreeMap<String, Binding>,
     /// Whether another round may have another result.
     pub(super) has_news: bool,
+    /// Whether the reason is a commit or a hint, and not only a request.
+    pub(super) is_stirred: bool,
     /// Whether a dispatcher runs or is about to.
     pub(super) is_served: bool,
     pub(super) dispatcher: Option<TaskId>,
-    /// The dispatcher has the reader while it runs.
-    pub(super) reader: Option<Box<Reader>>,
+    /// The dispatcher has the finder while it runs.
+    pub(super) finder: Option<Box<Finder>>,
     /// The messages that transactions have acknowledged, until a round takes them from their consumers.
     pub(super) committed: BTreeSet<String>,
     /// Whether the last round has seen a pool, whose room and keys an acknowledgement frees.
@@ -114,6 +117,11 @@ impl Arrivals {
 }
 
 impl Queue {
+    fn stir(&mut self, ready: &mut VecDeque<TaskId>) {
+        self.is_stirred = true;
+        self.wake(ready);
+    }
+
     fn wake(&mut self, ready: &mut VecDeque<TaskId>) {
         if !std::mem::replace(&mut self.has_news, true) {
             ready.extend(self.dispatcher);
@@ -258,14 +266,38 @@ impl State {
     }
 
     /// Tells the groups of new messages, and of changes by other nodes.
-    pub(crate) fn note_for_queues(&mut self, news: &News, own_address: &str) {
+    pub(crate) fn note_for_queues(&mut self, news: &News, node: &NodeConfig) {
         if news.has_gap {
             self.queues.groups.values_mut().for_each(|queue| queue.arrivals.has_gap = true);
             return self.wake_consumers();
         }
-        if self.queues.wants_news() {
-            news.commits.iter().for_each(|commit| self.note_commit(commit, own_address));
+        if !self.queues.wants_news() {
+            return;
         }
+        for commit in &news.commits {
+            self.note_commit(commit, &node.address);
+            // The round of another node need not write the group's state if the store has ready lists.
+            if node.has_ready_lists() && commit.replica != node.address {
+                self.wake_hinted_consumers(&Hint::of(commit));
+            }
+        }
+    }
+
+    /// Returns whether the hint concerns a consumer that waits.
+    pub(crate) fn wake_hinted_consumers(&mut self, hint: &Hint) -> bool {
+        let mut has_woken = false;
+        for (Group { topic, name, .. }, queue) in
+            self.queues.groups.iter_mut().filter(|_| hint.has_work())
+        {
+            let is_concerned = hint.concerns(Subject::topic(topic))
+                || hint.concerns(Subject::group(topic, name))
+                || queue.has_pool && hint.concerns(Subject::pools(topic, name));
+            if is_concerned {
+                queue.stir(&mut self.ready);
+                has_woken |= !queue.waiting.is_empty();
+            }
+        }
+        has_woken
     }
 
     fn note_commit(&mut self, commit: &Commit, own_address: &str) {
@@ -294,7 +326,7 @@ impl State {
         let topic = folder.strip_suffix(DELAYED).unwrap_or(folder);
         for (_, queue) in self.queues.of_topic(topic).filter(|(group, _)| group.gets(id)) {
             queue.arrivals.push(id);
-            queue.wake(&mut self.ready);
+            queue.stir(&mut self.ready);
         }
     }
 
@@ -311,7 +343,7 @@ impl State {
         }
         queue.committed.insert(id.to_owned());
         if queue.has_pool {
-            queue.wake(&mut self.ready);
+            queue.stir(&mut self.ready);
         }
     }
 
@@ -320,11 +352,11 @@ impl State {
         let topic = folder.strip_suffix(DECLARED).unwrap_or(folder);
         if let Some(queue) = self.queues.groups.get_mut(&Group::new(topic, name)) {
             queue.arrivals.has_gap |= is_removed;
-            queue.wake(&mut self.ready);
+            queue.stir(&mut self.ready);
         }
     }
 
     pub(crate) fn wake_consumers(&mut self) {
-        self.queues.groups.values_mut().for_each(|queue| queue.wake(&mut self.ready));
+        self.queues.groups.values_mut().for_each(|queue| queue.stir(&mut self.ready));
     }
 }

@@ -18,7 +18,7 @@ use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::NewValue;
 
-/// The pause between two rounds of tidying on a store that is not shared.
+/// The pause between two rounds of tidying, unless a log scan makes it.
 const TIDY_EACH: Duration = Duration::from_secs(1);
 /// Tidying is given up if the log cannot be read for this time. The next consumer finds the messages again.
 const LOG_WAIT_MAX: Duration = Duration::from_secs(600);
@@ -76,6 +76,11 @@ impl Untidy {
         for folder in ["", DELAYED] {
             self.of(topic).walks.insert(folder, String::new());
         }
+    }
+
+    /// Whether a walk is under way or due.
+    fn walks(&self, topic: &str) -> bool {
+        self.topics.get(topic).is_some_and(|work| !work.walks.is_empty())
     }
 
     /// A topic that needs a task for [`tidy`].
@@ -150,6 +155,11 @@ pub(super) async fn tidy(mut task: Task, topic: String) {
                 "handled messages stay until the next request of a consumer: {}",
                 failure.detail
             );
+        }
+        // Such a store may answer at once, and each message would get a commit of its own. If this node ends during the pause, the
+        // ready list names the messages to another one.
+        if task.shared.node.has_ready_lists() && !task.state().queues.untidy.walks(&topic) {
+            task.wait(task.now().elapsed + TIDY_EACH, |_| false).await;
         }
     }
 }
@@ -382,21 +392,34 @@ fn deletions(
 
 /// Deletes what a removed group has noted of messages, and then the messages that only this group has held up.
 pub(super) async fn forget_group(task: &mut Task, group: &Group) -> Result<(), Failure> {
-    let is_own = |rest: &&String| {
+    let is_own = |rest: &str| {
         let name = rest.rsplit('/').next().unwrap_or_default();
         name.split('.').next() == Some(group.name.as_str())
     };
     for folder in ["", DELAYED] {
-        let prefix = [ACKNOWLEDGED, &group.topic, folder, "/"].concat();
-        let mut after = Some(String::new());
-        while let Some(start) = after {
-            task.restart_deadline();
-            let page;
-            (page, after) = list(task, &prefix, &start, MESSAGES_MAX).await?;
-            let own = page.iter().filter(is_own).map(|rest| key(&[&prefix, rest]));
-            delete(task, own.collect::<Result<_, _>>()?).await?;
-        }
+        delete_below(task, &[ACKNOWLEDGED, &group.topic, folder, "/"].concat(), is_own).await?;
+    }
+    for prefix in [group.holders_prefix(), group.lost_prefix()] {
+        delete_below(task, &prefix, |_| true).await?;
     }
     task.state().queues.untidy.walk(&group.topic);
+    task.restart_deadline();
+    group.drop_list(task).await
+}
+
+/// Deletes those keys with a prefix whose rest fulfils a condition.
+async fn delete_below(
+    task: &mut Task,
+    prefix: &str,
+    is_meant: impl Fn(&str) -> bool,
+) -> Result<(), Failure> {
+    let mut after = Some(String::new());
+    while let Some(start) = after {
+        task.restart_deadline();
+        let page;
+        (page, after) = list(task, prefix, &start, MESSAGES_MAX).await?;
+        let meant = page.iter().filter(|rest| is_meant(rest)).map(|rest| key(&[prefix, rest]));
+        delete(task, meant.collect::<Result<_, _>>()?).await?;
+    }
     Ok(())
 }

@@ -6,16 +6,18 @@
 //! - `request` checks the step, and `cursor` is what the client carries.
 //! - `registry` has all watches, `subjects` finds those that a commit concerns, and `waves` wakes them.
 //! - `backlog` is what one watch has not reported.
-//! - `reads` makes the results, and `snapshot` reads for a node that follows no log.
+//! - `reads` makes the results, and `whole_state` keeps half a transaction out of them.
+//! - `tail` brings the commits to a node that hears of none.
 
 mod backlog;
 mod cursor;
 mod reads;
 mod registry;
 mod request;
-mod snapshot;
 mod subjects;
+mod tail;
 mod waves;
+mod whole_state;
 
 use std::time::Duration;
 
@@ -30,6 +32,7 @@ use cursor::Cursor;
 pub(crate) use registry::Watches;
 pub(crate) use request::Request;
 use request::Wait;
+pub(crate) use tail::follow as follow_tail;
 
 pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResult, Failure> {
     match request {
@@ -39,6 +42,9 @@ pub(crate) async fn serve(task: &mut Task, request: &Request) -> Result<StepResu
         }
         Request::Wait(wait) => {
             let id = task.state().enter_watch(task.id, wait, task.shared.config.watches_max)?;
+            if !task.shared.node.mode().hears_of_commits() {
+                task.state().watches.tail.need_task();
+            }
             let result = Watcher { task, id, wait }.next_result().await;
             task.state().leave_watch(id, task.id, result.is_ok());
             result
@@ -56,13 +62,13 @@ struct Watcher<'a> {
 impl Watcher<'_> {
     async fn next_result(&mut self) -> Result<StepResult, Failure> {
         let until = self.task.now().elapsed + self.wait.time;
-        // Without a log, only a read can tell whether something has changed.
-        let polls = self.task.shared.node.follows_no_log();
+        // A node that follows no log may have been frozen, or have lost a hint. So it reads the log before it says "no news".
+        let mut must_look = !self.task.shared.node.mode().hears_of_commits();
         loop {
             if self.task.state().is_draining {
                 return Err(refused(&Refusal::Draining));
             }
-            if let Some(result) = self.read(polls).await? {
+            if let Some(result) = self.read().await? {
                 return Ok(result);
             }
             // The read was cut short, so it cannot say that nothing has changed.
@@ -73,10 +79,15 @@ impl Watcher<'_> {
                 let why = "the watch must list its keys anew, and its request has no time left; try again";
                 return Err(Failure::new(ErrorCode::Overloaded, "late", why));
             }
-            if !self.sleep(until).await {
+            let has_news = self.sleep(until).await;
+            self.task.restart_deadline();
+            if has_news {
+                continue;
+            }
+            if !std::mem::take(&mut must_look) || self.with_watch(|_| ()).is_none() {
                 return Ok(StepResult { cursor: self.cursor().to_string(), ..Default::default() });
             }
-            self.task.restart_deadline();
+            self.scan_log().await?;
         }
     }
 
@@ -92,7 +103,7 @@ impl Watcher<'_> {
             let watch = state.watches.held_by(self.id, self.task.id);
             state.is_draining || watch.is_none_or(registry::Watch::has_news)
         };
-        self.task.wait_for_news(until.min(expires_at), has_news).await || expires_at <= until
+        self.task.wait(until.min(expires_at), has_news).await || expires_at <= until
     }
 
     /// Changes the watch. `None` if it was stopped, or another request has taken it over.

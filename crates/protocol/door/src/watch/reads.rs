@@ -36,22 +36,29 @@ enum Read {
 }
 
 impl Watcher<'_> {
-    /// The next result, if there is news. With `polls`, the backlog does not tell.
-    pub(super) async fn read(&self, polls: bool) -> Result<Option<StepResult>, Failure> {
-        if self.with_watch(|watch| needs_catching_up(watch)) == Some(true) {
+    /// The next result, if there is news.
+    pub(super) async fn read(&self) -> Result<Option<StepResult>, Failure> {
+        // A listing must not begin before the position from which the watch gets its news.
+        let lacks_position = !self.task.shared.node.mode().hears_of_commits()
+            && !self.task.state().watches.tail.has_position();
+        if lacks_position || self.with_watch(|watch| needs_catching_up(watch)) == Some(true) {
             self.catch_up().await?;
             self.with_watch(|watch| watch.is_behind = false);
         }
         let time = self.advance_time();
-        let is_whole = polls || matches!(*self.wait.subject, Subject::Keys(_));
+        let is_whole = matches!(*self.wait.subject, Subject::Keys(_));
         let begun = self.with_watch(|watch| {
             watch.has_clock_jumped = false;
             watch.backlog.unshare();
             watch.backlog.expire(time);
-            (polls || watch.backlog.has_work()).then(|| (begin(watch, is_whole), watch.keys_max))
+            watch.backlog.has_work().then(|| (begin(watch, is_whole), watch.keys_max))
         });
         let Some((read, keys_max)) = begun.flatten() else { return Ok(None) };
         let found = self.fetch(&read, keys_max).await;
+        if !self.task.shared.node.mode().hears_of_commits() {
+            // The read has compared the clocks, which may show a freeze only now.
+            self.task.check_tail().await;
+        }
         let time = self.advance_time();
         if self.with_watch(|watch| watch.reading.take()).flatten().is_none_or(|one| one.is_void) {
             return Ok(None);
@@ -88,7 +95,7 @@ impl Watcher<'_> {
             self.task.consult(|_, node| node.commits_in_flight().cloned().collect::<BTreeSet<_>>())
         };
         let mut awaited = in_flight().await;
-        self.task.refresh().await?;
+        self.scan_log().await?;
         while !awaited.is_empty() {
             let now = self.task.now().elapsed;
             if now >= self.task.last_round_at() {
@@ -105,12 +112,9 @@ impl Watcher<'_> {
     async fn fetch(&self, read: &Read, keys_max: usize) -> Result<(Values, Option<Key>), Failure> {
         let prefix = match &*self.wait.subject {
             Subject::Prefix(prefix) => prefix,
-            Subject::Keys(_) if self.task.shared.node.follows_no_log() => {
-                return Ok((self.snapshot().await?, None));
-            }
             Subject::Keys(keys) => {
-                let keys = keys.iter().map(|(_, key)| key.clone()).collect();
-                return Ok((self.get(None, keys).await?, None));
+                let values = self.get(None, keys.iter().map(|(_, key)| key.clone()).collect());
+                return Ok((self.complete(values.await?).await?, None));
             }
         };
         let values = match read {
@@ -119,18 +123,29 @@ impl Watcher<'_> {
             Read::Changes { keys, is_last: false } => {
                 self.get(None, keys.keys().cloned().collect()).await?
             }
-            Read::Changes { keys, .. } => {
-                let attempt = self.begin_attempt().await?;
-                let values = self.whole_commits(&attempt.stored, prefix, keys).await;
-                self.end_attempt(&attempt).await;
-                values?
-            }
-            Read::Whole => self.snapshot().await?,
+            Read::Changes { keys, .. } => self.last_changes(prefix, keys).await?,
+            Read::Whole => return Err(mismatch()),
         };
         Ok((values, None))
     }
 
-    pub(super) async fn begin_attempt(&self) -> Result<Attempt, Failure> {
+    /// Reads the changes that make a whole state.
+    async fn last_changes(&self, prefix: &Prefix, changes: &Changes) -> Result<Values, Failure> {
+        if self.task.shared.node.mode().hears_of_commits() {
+            let attempt = self.begin_attempt().await?;
+            let values = self.whole_commits(&attempt.stored, prefix, changes).await;
+            self.end_attempt(&attempt).await;
+            return self.complete(values?).await;
+        }
+        let values = self.get(None, changes.keys().cloned().collect()).await?;
+        // These versions are those that the log has named. So they are the state of the store at a position of the log.
+        if values.iter().all(|(key, read)| changes.get(key) == Some(&timestamp_of(read))) {
+            return Ok(values);
+        }
+        self.complete(values).await
+    }
+
+    async fn begin_attempt(&self) -> Result<Attempt, Failure> {
         match self.task.begin_new(&[]).await? {
             (_, Found::Running(attempt)) => Ok(attempt),
             _ => Err(mismatch()),
@@ -138,7 +153,7 @@ impl Watcher<'_> {
     }
 
     /// A commit without writes needs no store, and does not count as an abort. The reads stand also if it fails.
-    pub(super) async fn end_attempt(&self, attempt: &Attempt) {
+    async fn end_attempt(&self, attempt: &Attempt) {
         let txn = attempt.stored.clone();
         if self.task.consult(move |_, node| node.runs(&txn)).await {
             drop(self.task.commit(attempt, &Commit::default(), Isolation::ReadAtomic).await);
@@ -160,14 +175,14 @@ impl Watcher<'_> {
         after: Option<Key>,
         keys_max: usize,
     ) -> Result<(Values, Option<Key>), Failure> {
+        let is_first = after.is_none();
         let range = KeyRange { after, ..prefix.range() };
         let (values, next) = self.task.scan(None, range, keys_max.min(PAGE_KEYS), true).await?;
+        // A single page is a whole state only if no commit has arrived meanwhile.
+        if is_first && next.is_none() {
+            self.scan_log().await?;
+        }
         Ok(prefix.shown_of_page(values, next))
-    }
-
-    /// Whether the client has this whole state already.
-    pub(super) fn is_known(&self, state: &Values) -> bool {
-        self.with_watch(|watch| watch.cursor.digest) == Some(digest(&self.entries_of(state)))
     }
 
     fn entries_of(&self, values: &Values) -> Vec<Entry> {
@@ -337,7 +352,7 @@ fn without_expired(mut values: Values, time: Timestamp) -> Values {
     values
 }
 
-pub(super) fn entry_of((key, read): &(Key, ReadValue)) -> Entry {
+fn entry_of((key, read): &(Key, ReadValue)) -> Entry {
     entry(key.to_string(), read.clone(), 0)
 }
 

@@ -8,6 +8,7 @@ use super::Cursor;
 use super::backlog::{Backlog, Listing, Written};
 use super::request::{Subject, Wait};
 use super::subjects::Subjects;
+use super::tail::Tail;
 use super::waves::Waves;
 use crate::task::{State, TaskId};
 use aft_api::ErrorCode;
@@ -66,11 +67,11 @@ impl Watch {
     }
 
     fn note(&mut self, commit: &Arc<Commit>, written: &Arc<Written>, has_room: bool) {
-        match (&*self.subject, &mut self.reading) {
-            // The next read has all keys anyway.
+        self.reading.iter_mut().for_each(|reading| reading.commits.push(commit.clone()));
+        // The next read has all keys anyway.
+        match (&*self.subject, &self.reading) {
             (_, None) if self.backlog.listing == Listing::NotBegun => return,
             (Subject::Keys(_), _) if self.backlog.changed() > 0 => return,
-            (Subject::Prefix(_), Some(reading)) => reading.commits.push(commit.clone()),
             _ => {}
         }
         self.backlog.note_commit(written);
@@ -100,6 +101,7 @@ pub(crate) struct Watches {
     all: BTreeMap<u64, Watch>,
     subjects: Subjects,
     waves: Waves,
+    pub(crate) tail: Tail,
     /// The watches without a request, each with its end.
     lapses: BTreeSet<(Duration, u64)>,
     backlog_bytes: usize,
@@ -116,6 +118,10 @@ pub(crate) struct Watches {
 impl Watches {
     pub(crate) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        !self.all.is_empty()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -173,7 +179,19 @@ impl Watches {
         Some(watch)
     }
 
-    fn note(&mut self, commit: &Arc<Commit>) {
+    /// Lets all watches list their keys anew, because any key may have changed.
+    pub(super) fn note_gap(&mut self) {
+        self.tail.lose_position();
+        self.reset_all();
+    }
+
+    pub(super) fn reset_all(&mut self) {
+        self.all.values_mut().for_each(Watch::reset);
+        self.backlog_bytes = 0;
+        self.wake_all();
+    }
+
+    pub(super) fn note(&mut self, commit: &Arc<Commit>) {
         for (id, written) in self.subjects.concerned_by(commit) {
             let has_room = self.backlog_bytes < BYTES_MAX;
             let wakes = self.change_any(id, |watch| {
@@ -267,6 +285,10 @@ impl State {
 
     pub(super) fn remove_watch(&mut self, id: u64) {
         self.ready.extend(self.watches.remove(id).and_then(|watch| watch.request()));
+        if self.watches.all.is_empty() {
+            // That ends the task which follows the log.
+            self.want_tail();
+        }
     }
 
     /// Ends the abandoned watches, and tells the others what has changed in the node. This must run before each task.
@@ -283,12 +305,18 @@ impl State {
         self.watches.expiry_time = node.expiry_time();
         self.watches.follow_clock(self.now);
         let Some(news) = node.take_news(self.watches.is_subscribed) else { return };
-        self.note_for_queues(&news, &node.config().address);
+        self.note_for_queues(&news, node.config());
         if news.has_gap {
-            self.watches.all.values_mut().for_each(Watch::reset);
-            self.watches.backlog_bytes = 0;
-            return self.watches.wake_all();
+            return self.watches.note_gap();
         }
-        news.commits.iter().for_each(|commit| self.watches.note(commit));
+        if node.config().mode().hears_of_commits() {
+            return news.commits.iter().for_each(|commit| self.watches.note(commit));
+        }
+        // The watches of such a node take commits only in the order of the log. No hint tells of the node's own ones.
+        let is_watched =
+            |commit: &Arc<Commit>| !self.watches.subjects.concerned_by(commit).is_empty();
+        if news.commits.iter().any(is_watched) {
+            self.want_tail();
+        }
     }
 }

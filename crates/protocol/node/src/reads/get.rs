@@ -337,7 +337,7 @@ impl Reads {
         let within = Some(self.config.time_left(turn.now, get.asked_at));
         // Values that come along wait in the cache for the choice.
         let room = self.config.cache_bytes_max.min(BROUGHT_ALONG_BYTES_MAX) as usize;
-        let request = match self.config.index_is_cache && room > 0 {
+        let request = match self.config.mode().store_answers_alone() && room > 0 {
             true => StoreRequest::ReadLatest(keys, room),
             false => StoreRequest::LatestVersions(keys),
         };

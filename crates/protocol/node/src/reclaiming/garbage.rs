@@ -159,7 +159,7 @@ impl GarbageCollector {
             let is_hurried = self.config.is_ephemeral && !self.config.shares_store;
             let pause = if is_hurried { PART_PAUSE } else { self.config.collect_each };
             turn.timers.set(turn.now.elapsed + pause, Timer::Collect);
-            if !self.config.follows_no_log() {
+            if self.config.mode().lives_long() {
                 self.sweeps.start(turn.now.elapsed);
             }
             self.collector.iter_mut().for_each(|steps| steps.start(turn.now.elapsed));
@@ -175,7 +175,7 @@ impl GarbageCollector {
     ) {
         let is_more = match std::mem::take(&mut self.stage) {
             // The node cannot wait for the transactions of others, so it leaves all garbage to the collector.
-            Stage::Resting if self.config.follows_no_log() => false,
+            Stage::Resting if !self.config.mode().lives_long() => false,
             Stage::Resting => self.begin_cut(turn, replication, epochs),
             Stage::GracePeriod(cut) => {
                 let has_ended = self.try_end_grace(turn, replication, epochs, cut);
@@ -333,7 +333,7 @@ impl GarbageCollector {
     /// Keys may end as fast as they are written. So the next part follows soon if this one was large.
     pub(crate) fn drop_ended(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
         self.next_ended.take().into_iter().for_each(|timer| turn.timers.cancel(timer));
-        if self.config.plain_keys || self.config.follows_no_log() {
+        if self.config.plain_keys || self.config.mode().looks_up_each_read() {
             return;
         }
         let dropped = replication.drop_ended(turn.now, KEYS_AT_ONCE);
@@ -393,7 +393,7 @@ impl GarbageCollector {
 
     /// Handles a new horizon. A node that follows no log may be frozen soon, so it collects what has become due at once.
     pub(crate) fn horizon_found(&mut self, turn: &mut Turn<'_>, replication: &mut Replication) {
-        if self.config.follows_no_log() {
+        if self.config.mode().may_be_frozen() {
             self.collector.iter_mut().for_each(|steps| steps.hurry(turn.now.elapsed));
             self.follow_log(turn, replication);
         }

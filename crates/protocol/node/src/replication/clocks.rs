@@ -162,7 +162,7 @@ impl Replication {
         let mut passed_ns = nanos(now.elapsed.saturating_sub(at));
         let least = reading.wall_ns.saturating_add(passed_ns);
         // The elapsed time may have stood still while the node was frozen.
-        if self.config.follows_no_log() {
+        if self.config.mode().may_be_frozen() {
             passed_ns = passed_ns.max(now.wall_ns.saturating_sub(self.clocks.store_wall_ns));
         }
         let most = since(reading.wall_ns.saturating_add(passed_ns), reading.slack);
@@ -190,8 +190,8 @@ impl Replication {
     /// `None` until this incarnation has run for as long as outcomes are kept, because a wrong clock may have dated
     /// earlier outcomes.
     pub(crate) fn age_by(&self, now: Now) -> Option<u64> {
-        // Few such nodes run for that long. All commits of a shared store were dated by clocks that agreed with the store's.
-        if self.config.follows_no_log() {
+        // Few ephemeral nodes run for that long. All commits of a shared store were dated by clocks that agreed with the store's.
+        if !self.config.mode().lives_long() {
             return self.is_confirmed(now).then(|| self.corrected(now));
         }
         let is_old = self.clocks.age(now) >= self.retention().retry_window * 2;

@@ -22,7 +22,7 @@ impl Replication {
         self.log_scans = LogScans::reloading(now);
         self.horizon.forget_marks();
         self.news.note_gap();
-        if self.config.follows_no_log() {
+        if self.config.mode().looks_up_each_read() {
             self.forget_index(hasher);
         }
     }

@@ -40,7 +40,7 @@ impl Replication {
     /// Handles a horizon that was read after the last page of a log scan.
     pub(crate) fn horizon_found(&mut self, horizon: Horizon) {
         let earlier = std::mem::replace(&mut self.horizon.last, horizon);
-        if !self.config.forgets_keys() || self.config.follows_no_log() {
+        if !self.config.forgets_keys() || !self.config.mode().hears_of_commits() {
             return;
         }
         if horizon.keys_before <= self.horizon.complete_before {

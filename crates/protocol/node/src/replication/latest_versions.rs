@@ -185,7 +185,7 @@ impl Replication {
             // Reads ask again, until one of them has the proof.
             self.index.mark_incomplete(key);
         }
-        if self.config.follows_no_log() {
+        if self.config.mode().looks_up_each_read() {
             // The answer serves only the request that has asked.
             self.index.mark_incomplete(key);
         }

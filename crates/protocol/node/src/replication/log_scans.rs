@@ -40,7 +40,7 @@ impl Replication {
             self.log_scans.completed = Some(began);
             self.log_scans.is_reloading = false;
             self.doubt_before(turn, began);
-            if self.config.follows_no_log() {
+            if self.config.mode().checks_in() {
                 self.checked_in(turn.now);
             }
         }

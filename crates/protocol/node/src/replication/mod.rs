@@ -103,7 +103,7 @@ impl Replication {
             outcomes_deleted_before: Timestamp::default(),
             config,
         };
-        if replication.config.follows_no_log() {
+        if replication.config.mode().looks_up_each_read() {
             replication.forget_index(hasher);
         }
         replication

@@ -83,7 +83,7 @@ impl Replication {
             results: self.config.index_results_max,
             bytes: self.config.index_bytes_max,
         };
-        if self.config.index_is_cache {
+        if self.config.mode().store_answers_alone() {
             self.index.trim(limits, |version| self.unconfirmed_commits.get(version).is_none());
         }
         // `evict` would keep a key that is looked up, and the caller would select it again at once.

@@ -1,4 +1,4 @@
-//! A node that [follows no log](crate::NodeConfig::follows_no_log). It cannot know that an entry of its version index is still
+//! A node that [follows no log](crate::Mode::NoLog). It cannot know that an entry of its version index is still
 //! the latest, so every entry stays partial, and each read looks its keys up. Values stay cached, because a version never changes.
 //!
 //! Two things that a log scan would tell are still needed: the store's clock, and whether the store has begun a new history. A
@@ -16,6 +16,8 @@ use aft_core::{Key, Timestamp};
 const COUNTS_FOR: Duration = Duration::from_secs(1);
 /// A request asks for the next check-in this early, so that the requests of a busy node never wait for one.
 const RENEWED_AFTER: Duration = Duration::from_millis(500);
+/// A node that only polls checks in so often. That is how it learns of a failover, and of a pause that no clock of its own shows.
+const IDLE_RENEWED_AFTER: Duration = Duration::from_secs(30);
 /// A check-in that took longer does not count. The node may have been frozen between the store's answer and the event.
 const TAKES_MAX: Duration = Duration::from_secs(10);
 /// After this number of events, the index is emptied as soon as no read is open.
@@ -71,7 +73,7 @@ impl Replication {
 
     /// Begins a look-up of keys in the store, for a read or a commit.
     pub(crate) fn begin_look_up(&mut self, keys: &[Key]) {
-        if self.config.follows_no_log() {
+        if self.config.mode().looks_up_each_read() {
             // The store's answer alone counts, even if it has lost a version. The door asks about results after it has read them.
             for key in keys.iter().filter(|key| !key.is_result()) {
                 if let Some(newest) = self.index.known(key).versions.last().cloned() {
@@ -84,13 +86,21 @@ impl Replication {
 
     /// Whether requests must wait for a check-in.
     pub(crate) fn lacks_check_in(&self, now: Now) -> bool {
-        self.config.follows_no_log() && !self.without_log.has_checked_in_within(now, COUNTS_FOR)
+        self.config.mode().checks_in() && !self.without_log.has_checked_in_within(now, COUNTS_FOR)
     }
 
     /// Asks the driver for a check-in if one is due.
     pub(crate) fn renew_check_in(&mut self, now: Now) {
         if !self.without_log.has_checked_in_within(now, RENEWED_AFTER) && !self.is_scanning_log() {
             self.want_log_scan();
+        }
+    }
+
+    /// Asks for the check-in that reads after an errand will need.
+    pub(crate) fn expect_reads(&mut self, now: Now, is_idle: bool) {
+        let can_wait = is_idle && self.without_log.has_checked_in_within(now, IDLE_RENEWED_AFTER);
+        if self.config.mode().checks_in() && !can_wait {
+            self.renew_check_in(now);
         }
     }
 

@@ -203,7 +203,7 @@ impl Transactions {
         // A node without a log would ask for each commit. But the store checks a guarded key itself, and the result of an id
         // has no rival.
         let is_exempt = |key: &Key| {
-            self.config.follows_no_log()
+            self.config.mode().looks_up_each_read()
                 && (key.is_result() || guards.is_some_and(|guards| guards.expected(key).is_some()))
         };
         let keys = draft.writes.iter().map(|(key, _)| key).filter(|key| !is_exempt(key));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Transactions;
 use crate::attempts::Phase;
-use crate::{Refusal, Turn};
+use crate::{Mode, Refusal, Turn};
 
 impl Transactions {
     /// Ends the attempts whose commit was not sent. The new server decides about the others, and checks their guards.
@@ -26,8 +26,8 @@ impl Transactions {
         }
     }
 
-    pub(crate) fn follows_no_log(&self) -> bool {
-        self.config.follows_no_log()
+    pub(crate) fn mode(&self) -> Mode {
+        self.config.mode()
     }
 
     pub(crate) fn request_timeout(&self) -> Duration {

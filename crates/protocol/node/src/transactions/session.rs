@@ -116,7 +116,7 @@ impl Transactions {
     /// Whether the commit of a session token can be read on this node.
     pub(crate) fn is_readable(&self, token: &SessionToken) -> bool {
         // Each read asks the store, which has all acknowledged commits.
-        if self.config.follows_no_log() {
+        if self.config.mode().looks_up_each_read() {
             return true;
         }
         if token.is_cumulative() {

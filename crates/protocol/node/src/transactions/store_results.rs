@@ -241,7 +241,7 @@ impl Transactions {
         let Some(op) = self.store_ops.get_mut(id) else { return false };
         // This node knows its own commits, and looks their keys up again when they are read.
         let is_own = matches!(&op.continuation, StoreContinuation::Commit { attempt } if *attempt == commit.version.writer);
-        let follows_log = self.config.shares_store && !self.config.follows_no_log();
+        let follows_log = self.config.shares_store && self.config.mode().hears_of_commits();
         if !follows_log || !commit.keys.is_empty() || is_own {
             return false;
         }

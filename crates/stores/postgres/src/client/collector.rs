@@ -7,9 +7,8 @@ use tokio_postgres::types::Type;
 use aft_core::AttemptId;
 
 use super::fault::Fault;
-use super::statements::{
-    Parameter, delete_ended, found, in_schema, number, only, slices, stored_version,
-};
+use super::sql::delete_ended;
+use super::statements::{Parameter, found, in_schema, number, only, slices, stored_version};
 use crate::call::Reply;
 
 const STATE: &str = "SELECT substring(key FROM 2) FROM aft.floors WHERE key >= '\\xfe' AND key < '\\xff' ORDER BY key LIMIT 1";

@@ -16,6 +16,8 @@ use crate::call::Failure;
 const LATE: &str = "LATE1";
 /// A write on a standby, or on a server that takes no writes at present (`read_only_sql_transaction`).
 const READ_ONLY: &str = "25006";
+/// A function is missing (`undefined_function`).
+const NO_FUNCTION: &str = "42883";
 /// Codes of errors whose cause ends by itself: the transaction met another one, the server lacks a resource, or it takes
 /// no writes at present.
 const PASSING: &[&str] = &[
@@ -72,6 +74,8 @@ pub(crate) enum Remedy {
     Reconnect,
     /// Make the numbers of new log entries greater than the stored ones, which another server has given.
     RaiseLogBase,
+    /// Send the statements that need no function of the amendment.
+    DoWithoutFunctions,
 }
 
 impl Fault {
@@ -113,6 +117,8 @@ impl From<Error> for Fault {
             Self::copied_log()
         } else if code == READ_ONLY || error.message().starts_with(WRONG_ISOLATION) {
             Self { failure: Failure::NotDone(why), remedy: Remedy::Reconnect }
+        } else if code == NO_FUNCTION {
+            Self { failure: of_code(code, why), remedy: Remedy::DoWithoutFunctions }
         } else {
             Self { failure: of_code(code, why), remedy: Remedy::Nothing }
         }

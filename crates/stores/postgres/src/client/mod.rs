@@ -3,29 +3,36 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{Either, join3, select};
+use futures_util::future::{Either, join, join4, select};
+use futures_util::stream::BoxStream;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::call::{Call, Failure, Reply, Server};
+use aft_storage::hints::Reach;
 
 mod address;
 mod certificates;
 mod collector;
 mod decisions;
 mod fault;
+mod hints;
 mod horizon;
 mod name_constraints;
 mod open;
 mod parameters;
 mod password_file;
+mod plans;
+mod ready;
 mod schema;
 mod search;
 mod session;
 mod sessions;
+mod sql;
 mod statements;
 mod tls;
 
@@ -46,7 +53,10 @@ pub struct PostgresServer(Arc<Connected>);
 
 struct Connected {
     sessions: Sessions,
-    statements: Statements,
+    /// The statements for a store without the amendment, and with it.
+    statements: [Statements; 2],
+    is_amended: AtomicBool,
+    channels: hints::Channels,
     schema: String,
 }
 
@@ -64,6 +74,10 @@ impl Server for PostgresServer {
         tokio::spawn(self.0.clone().serve(call, send_within, sender));
         reply.await.unwrap_or_else(|_| Err(Failure::Unknown("the task was stopped".to_owned())))
     }
+
+    async fn subscribe(&self, reach: Reach) -> Result<BoxStream<'static, String>, Failure> {
+        self.listen(reach).await
+    }
 }
 
 impl Connected {
@@ -73,6 +87,7 @@ impl Connected {
         send_within: Duration,
         caller: oneshot::Sender<Result<Reply, Failure>>,
     ) {
+        let _counted = self.sessions.count(&call);
         let ready = async {
             let admission = self.sessions.admit(&call).await;
             let place = self.sessions.place(&call).await;
@@ -94,9 +109,13 @@ impl Connected {
             // The caller may have given up.
             let _ = caller.send(answer);
         }
-        self.sessions.give_back(session);
+        let has_spare = self.sessions.give_back(session);
         // Only now, or the next call would find no idle session and make one too many.
         drop(place);
+        if has_spare {
+            let this = self.clone();
+            tokio::spawn(async move { this.sessions.close_spare_sessions().await });
+        }
     }
 
     /// Waits for the end of the statement, or for another primary. `place` is the statement's place among the sessions.
@@ -142,20 +161,42 @@ impl Connected {
         if answer.as_ref().is_err_and(|fault| fault.remedy == Remedy::RaiseLogBase) {
             schema::raise_log_base(&session.client, &self.schema).await?;
         }
-        answer
+        match answer {
+            // An older dump may have been restored. The plain statements work there, too.
+            Err(Fault { failure, remedy: Remedy::DoWithoutFunctions })
+                if self.is_amended.swap(false, Ordering::Relaxed) =>
+            {
+                Err(Fault {
+                    failure: Failure::NotDone(failure.text().to_owned()),
+                    remedy: Remedy::Nothing,
+                })
+            }
+            Ok(Reply::Status(status)) => {
+                self.channels.note_followers(status.has_followers);
+                Ok(Reply::Status(status))
+            }
+            answer => answer,
+        }
     }
 
     /// Runs a call in the isolation that the store's functions need, in one round trip. A setting of the session would not
     /// pass a pooler.
     async fn run_read_committed(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
         let client = &session.client;
-        let statement = self.statements.run(client, call);
-        if session.is_read_committed {
-            return statement.await;
+        if let Call::Probe(reach) = call {
+            return self.channels.probe(client, *reach).await;
         }
-        // The client sends requests in the order of their first polls. After an error, COMMIT is a rollback.
+        let statements = &self.statements[usize::from(self.is_amended.load(Ordering::Relaxed))];
+        // The client sends requests in the order of their first polls.
+        let (statement, hint) =
+            (statements.run(client, call), self.channels.announce(client, call));
+        if session.is_read_committed {
+            return join(statement, hint).await.0;
+        }
+        // After an error, COMMIT is a rollback.
         let begin = client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED");
-        let (_, answer, committed) = join3(begin, statement, client.batch_execute("COMMIT")).await;
+        let (_, answer, committed, ()) =
+            join4(begin, statement, client.batch_execute("COMMIT"), hint).await;
         let reply = answer?;
         committed?;
         Ok(reply)

@@ -9,6 +9,7 @@ use tokio_postgres::Client;
 use aft_core::{NewerFormat, refuse_newer};
 
 use super::address::Address;
+use super::hints::Channels;
 use super::schema::{self, FORMAT, Found};
 use super::search::Search;
 use super::sessions::Sessions;
@@ -133,35 +134,35 @@ impl OpenError {
 
 /// Connects to the primary and checks the tables. Creates them if that is allowed.
 pub async fn open(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
-    let sessions = sessions(options)?;
+    let sessions = sessions(options, false)?;
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
-    prepare(options, &session.client, options.create).await?;
+    let is_amended = prepare(options, &session.client, options.create).await?;
     sessions.give_back(session);
-    Ok(server(sessions, &options.schema))
+    Ok(server(sessions, &options.schema, is_amended))
 }
 
 /// Opens the store for an ephemeral sidecar. If the tables are in order, that takes one round trip, and privileges are not
 /// checked. The sidecar upgrades no tables, because sidecars of the older format may still run.
 pub async fn open_ephemeral(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
-    let mut sessions = sessions(options)?;
-    sessions.is_ephemeral = true;
+    let sessions = sessions(options, true)?;
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
     let (client, schema) = (&session.client, &options.schema);
     let asked = join(schema::format(client, schema), schema::may_amend(client, schema));
     let found = tokio::time::timeout(options.timeout, asked).await;
-    if !matches!(found, Ok((Ok(FORMAT), Ok(None | Some(false))))) {
-        prepare(options, client, false).await?;
-    }
+    let is_amended = match found {
+        Ok((Ok(FORMAT), Ok(may_amend @ (None | Some(false))))) => may_amend.is_none(),
+        _ => prepare(options, client, false).await?,
+    };
     sessions.give_back(session);
-    Ok(server(sessions, schema))
+    Ok(server(sessions, schema, is_amended))
 }
 
-/// Checks the tables, and creates, upgrades or amends them as far as that is allowed.
+/// Checks the tables, and creates, upgrades or amends them as far as that is allowed. Returns whether they are amended.
 async fn prepare(
     options: &ConnectOptions,
     client: &Client,
     may_upgrade: bool,
-) -> Result<(), OpenError> {
+) -> Result<bool, OpenError> {
     let schema = &options.schema;
     let mut found = look(options, client).await?;
     if !options.address.redirected_by.is_empty() {
@@ -184,40 +185,46 @@ async fn prepare(
         found = look(options, client).await?;
     }
     check(options, client, &found).await?;
-    amend(options, client).await?;
-    schema::raise_log_base(client, schema).await.map_err(|error| failed(options, error))
+    let is_amended = amend(options, client).await?;
+    schema::raise_log_base(client, schema).await.map_err(|error| failed(options, error))?;
+    Ok(is_amended)
 }
 
 /// Connects to the primary and checks the tables, for a command that only reads. Creates, upgrades and amends nothing.
 pub async fn open_to_read(options: &ConnectOptions) -> Result<PostgresServer, OpenError> {
-    let sessions = sessions(options)?;
+    let sessions = sessions(options, false)?;
     let session = sessions.connect().await.map_err(|why| OpenError::of(options, why))?;
     check(options, &session.client, &look(options, &session.client).await?).await?;
     sessions.give_back(session);
-    Ok(server(sessions, &options.schema))
+    Ok(server(sessions, &options.schema, false))
 }
 
-fn server(sessions: Sessions, schema: &str) -> PostgresServer {
-    let statements = Statements::new(schema);
-    PostgresServer(Arc::new(Connected { sessions, statements, schema: schema.to_owned() }))
+fn server(sessions: Sessions, schema: &str, is_amended: bool) -> PostgresServer {
+    PostgresServer(Arc::new(Connected {
+        sessions,
+        statements: [false, true].map(|is_amended| Statements::new(schema, is_amended)),
+        is_amended: is_amended.into(),
+        channels: Channels::new(schema),
+        schema: schema.to_owned(),
+    }))
 }
 
-/// Amends the tables of an older version, if this user may. The store also works without the amendment.
-async fn amend(options: &ConnectOptions, client: &Client) -> Result<(), OpenError> {
+/// Amends the tables of an older version, if this user may. The store also works without the amendment. Returns whether it has it.
+async fn amend(options: &ConnectOptions, client: &Client) -> Result<bool, OpenError> {
     let may_amend = schema::may_amend(client, &options.schema).await;
     let why = match may_amend.map_err(|error| failed(options, error))? {
-        None => return Ok(()),
+        None => return Ok(true),
         Some(false) => "this user does not own them".to_owned(),
         Some(true) => match schema::amend(client, &options.schema).await {
-            Ok(()) => return Ok(()),
+            Ok(()) => return Ok(true),
             Err(error) => fault::Fault::from(error).failure.text().to_owned(),
         },
     };
     tracing::warn!(
         event = "format.not_amended",
-        "cannot amend the tables in PostgreSQL: {why}. Commits are slower, and a publication of these tables makes sweeps and serializable listings fail. Start one sidecar as their owner"
+        "cannot amend the tables in PostgreSQL: {why}. Reads, commits and consumers are slower, and with tables of version 0.2.0, a publication makes sweeps and serializable listings fail. Start one sidecar as their owner"
     );
-    Ok(())
+    Ok(false)
 }
 
 /// Upgrades the tables of an older version.
@@ -240,7 +247,8 @@ async fn upgrade(options: &ConnectOptions, client: &Client) -> Result<(), OpenEr
 
 /// Checks whether the store could be opened, and changes nothing. Returns what answers.
 pub async fn probe(options: &ConnectOptions) -> Result<String, OpenError> {
-    let session = sessions(options)?.connect().await.map_err(|why| OpenError::of(options, why))?;
+    let session =
+        sessions(options, false)?.connect().await.map_err(|why| OpenError::of(options, why))?;
     let found = look(options, &session.client).await?;
     let version = format!("PostgreSQL {} answers at {}", found.version / 10_000, options.address);
     if !found.has_tables && options.create {
@@ -257,13 +265,13 @@ pub async fn probe(options: &ConnectOptions) -> Result<String, OpenError> {
     Ok(version)
 }
 
-fn sessions(options: &ConnectOptions) -> Result<Sessions, OpenError> {
+fn sessions(options: &ConnectOptions, is_ephemeral: bool) -> Result<Sessions, OpenError> {
     let ConnectOptions { address, timeout, sessions_max, .. } = options;
     let tls = MakeTls::new(&address.tls).map_err(|error| OpenError::Refused {
         address: address.to_string(),
         why: format!("TLS cannot be used: {error}"),
     })?;
-    Ok(Sessions::new(Search::new(address.clone(), tls, *timeout), *sessions_max))
+    Ok(Sessions::new(Search::new(address.clone(), tls, *timeout), *sessions_max, is_ephemeral))
 }
 
 async fn look(options: &ConnectOptions, client: &Client) -> Result<Found, OpenError> {

@@ -3,11 +3,15 @@
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
+use super::plans::Planned;
+use super::sql::{PLANNED, PLANNED_LOG};
 use super::statements::in_schema;
 pub(crate) use crate::FORMAT;
 
 /// The tables and functions, for the schema `aft`.
 const SQL: &str = include_str!("../schema.sql");
+/// The ready lists. With the functions of the frequent statements, they are the last step of the amendment.
+const READY: &str = include_str!("../ready.sql");
 /// Changes the tables of the format before, for the schema `aft`.
 const UPGRADE: &str = include_str!("../upgrade.sql");
 /// Begins the part of [`SQL`] that an upgrade runs as well.
@@ -91,12 +95,24 @@ pub(crate) async fn look(client: &Client, schema: &str) -> Result<Found, Error> 
 /// The statements that make the schema. One message runs them in one database transaction.
 pub(crate) fn sql(schema: &str, has_schema: bool) -> String {
     let first = if has_schema { String::new() } else { format!("CREATE SCHEMA \"{schema}\";\n") };
-    first + &in_schema(SQL, schema)
+    first + &in_schema(SQL, schema) + &additions(schema)
 }
 
 /// The statements that upgrade the schema from the format before. One message runs them in one database transaction.
 pub(crate) fn upgrade_sql(schema: &str) -> String {
-    in_schema(UPGRADE, schema) + "\n" + &sql_from(ALSO_IN_UPGRADE, schema)
+    in_schema(UPGRADE, schema) + "\n" + &sql_from(ALSO_IN_UPGRADE, schema) + &additions(schema)
+}
+
+/// What version 0.5.0 adds to the format.
+fn additions(schema: &str) -> String {
+    let functions: String = PLANNED.iter().map(Planned::definition).collect();
+    in_schema(&format!("\n{READY}\n{functions}"), schema)
+}
+
+async fn has_function(client: &Client, schema: &str, name: &str) -> Result<bool, Error> {
+    let statement = "SELECT FROM pg_proc JOIN pg_namespace AS n ON n.oid = pronamespace WHERE nspname = $1 AND proname = $2";
+    let rows = client.query_typed(statement, &[(&schema, Type::TEXT), (&name, Type::TEXT)]).await?;
+    Ok(!rows.is_empty())
 }
 
 fn sql_from(mark: &str, schema: &str) -> String {
@@ -111,13 +127,30 @@ pub(crate) async fn may_amend(client: &Client, schema: &str) -> Result<Option<bo
         FROM pg_namespace AS n
         JOIN pg_class ON relnamespace = n.oid AND relname = 'range_floors'
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
-        WHERE nspname = $1 AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = 'decide_group')";
-    let rows = client.query_typed(statement, &[(&schema, Type::TEXT)]).await?;
+        WHERE nspname = $1 AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = $2)";
+    let rows = client
+        .query_typed(statement, &[(&schema, Type::TEXT), (&PLANNED_LOG.name, Type::TEXT)])
+        .await?;
     rows.first().map(|row| row.try_get(0)).transpose()
 }
 
 /// Amends the store. Its format stays the same, so all versions that know this format work beside each other.
 pub(crate) async fn amend(client: &Client, schema: &str) -> Result<(), Error> {
+    if !has_function(client, schema, "decide_group").await? {
+        amend_commits(client, schema).await?;
+    }
+    // Many workers may start at once after an upgrade. They take turns, and all but the first find their work done.
+    let turn =
+        in_schema("SELECT pg_advisory_xact_lock('aft.store'::regclass::oid::integer, -2);", schema);
+    client.batch_execute(&format!("{BESIDE_COMMITS} {turn}")).await?;
+    if has_function(client, schema, PLANNED_LOG.name).await? {
+        return Ok(());
+    }
+    client.batch_execute(&format!("{BESIDE_COMMITS} {turn}\n{}", additions(schema))).await
+}
+
+/// The steps of the amendment that version 0.3.0 knows.
+async fn amend_commits(client: &Client, schema: &str) -> Result<(), Error> {
     let (all, second) = (sql_from(AMENDMENT, schema), sql_from(GROUPS, schema));
     let first = all.strip_suffix(&second).unwrap_or(&all);
     client.batch_execute(&format!("{BESIDE_COMMITS}\n{first}")).await?;

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::select;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, Socket};
 
-use super::statements::ABOUT_SERVER;
+use super::sql::ABOUT_SERVER;
 use super::tls::{Encrypted, MakeTls};
 use crate::call::Primary;
 
@@ -19,6 +19,9 @@ use crate::call::Primary;
 const REPLICATION_WAIT: &str = "SyncRepWaitForLSN";
 /// Time for a connection to end in order after its session was dropped. A silent server would keep it open for good.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
+
+/// The most notifications that wait for their reader. Further ones are lost.
+const NOTIFICATIONS_MAX: usize = 4_096;
 
 /// The way to a server.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -48,6 +51,8 @@ pub(super) struct Session {
     pub generation: u64,
     /// Whether the session has waited for work. Its connection may have died meanwhile.
     pub was_idle: bool,
+    /// The payloads of the notifications that the session listens to.
+    pub notifications: mpsc::Receiver<String>,
     /// Whether the server has committed a transaction without the confirmation of its standbys, because an operator
     /// canceled the wait.
     is_unreplicated: Arc<AtomicBool>,
@@ -59,7 +64,8 @@ impl Session {
         let (client, connection) = config.connect(tls).await?;
         let is_unreplicated = Arc::new(AtomicBool::new(false));
         let (_closes_connection, dropped) = oneshot::channel();
-        let serving = serve(connection, is_unreplicated.clone());
+        let (notify, notifications) = mpsc::channel(NOTIFICATIONS_MAX);
+        let serving = serve(connection, is_unreplicated.clone(), notify);
         tokio::spawn(async move {
             let closing = async {
                 let _ = dropped.await;
@@ -76,6 +82,7 @@ impl Session {
             is_read_committed: row.try_get(3)?,
             generation: 0,
             was_idle: false,
+            notifications,
             is_unreplicated,
             _closes_connection,
         })
@@ -88,8 +95,15 @@ impl Session {
 }
 
 /// Sends and receives until the connection ends. The client reports that end to the statement that waits for its answer.
-async fn serve(mut connection: Connection<Socket, Encrypted>, is_unreplicated: Arc<AtomicBool>) {
+async fn serve(
+    mut connection: Connection<Socket, Encrypted>,
+    is_unreplicated: Arc<AtomicBool>,
+    notify: mpsc::Sender<String>,
+) {
     while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
+        if let AsyncMessage::Notification(notification) = &message {
+            let _ = notify.try_send(notification.payload().to_owned());
+        }
         if let AsyncMessage::Notice(notice) = message {
             tracing::debug!("PostgreSQL: {}: {}", notice.severity(), notice.message());
             if notice.routine() == Some(REPLICATION_WAIT) {

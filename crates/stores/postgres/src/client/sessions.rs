@@ -4,6 +4,9 @@
 //! and background work have their own share of the sessions. So reads go on while all commits wait, for example for a
 //! standby that must confirm them.
 //!
+//! An ephemeral sidecar has one session for all calls, since there may be thousands of such sidecars. It opens spare ones while the
+//! requests of its clients stand in line, and soon closes them again.
+//!
 //! A statement that has no answer for long gives its place in the share to another one, and waits on. The number of
 //! statements that wait on is bounded, too: a blocked server does not collect more and more sessions. No statement is
 //! canceled, because a canceled commit may take effect without the standby's confirmation.
@@ -15,7 +18,7 @@
 //! that was idle, and repeats the call in a new one. There, the call waits like any other.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -44,6 +47,22 @@ const STATUS_PATIENCE: Duration = Duration::from_millis(250);
 /// With fewer sessions, all kinds of calls share them.
 const SHARES: usize = 3;
 
+/// An ephemeral sidecar opens a spare session at once for so many calls of clients. One transaction may make two at a time.
+const CROWD: usize = 3;
+/// It also opens one for a call that has waited so long behind that of another client.
+const SPARE_AFTER: Duration = Duration::from_millis(100);
+/// A spare session is closed when it was idle for this time. After a failure to open one, none is opened for this time.
+const SPARE_IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// Counts a call until it is dropped.
+pub(super) struct Counted<'a>(&'a AtomicUsize);
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// The result of a search that began because a server was silent.
 struct Searched {
     silent: Route,
@@ -55,7 +74,7 @@ struct Searched {
 pub(super) struct Sessions {
     pub search: Search,
     /// Whether the process may be frozen.
-    pub is_ephemeral: bool,
+    is_ephemeral: bool,
     /// The server that the last new session has reached.
     primary: Mutex<Option<Peer>>,
     /// Held during a search that began because a server was silent.
@@ -71,19 +90,27 @@ pub(super) struct Sessions {
     /// Places for statements that have no answer for long.
     overdue: Arc<Semaphore>,
     confirmations: Semaphore,
+    /// The further places of an ephemeral sidecar.
+    spare: Arc<Semaphore>,
+    /// The number of calls for which clients wait.
+    clients: AtomicUsize,
+    /// When a session could last not be opened. The server may have no room for more.
+    refused_at: Mutex<Option<Instant>>,
+    closes_spare: AtomicBool,
 }
 
 impl Sessions {
     /// Makes at most `sessions_max` sessions at the same time.
-    pub fn new(search: Search, sessions_max: usize) -> Self {
+    pub fn new(search: Search, sessions_max: usize, is_ephemeral: bool) -> Self {
         let reads = (sessions_max / 4).max(1);
         let commits = sessions_max.saturating_sub(reads + 1).max(1);
         let places = |count| Arc::new(Semaphore::new(count));
-        let common = (sessions_max < SHARES).then(|| places(sessions_max.max(1)));
+        let usual = if is_ephemeral { 1 } else { sessions_max.max(1) };
+        let common = (usual < SHARES).then(|| places(usual));
         let share = |count| common.clone().unwrap_or_else(|| places(count));
         Self {
             search,
-            is_ephemeral: false,
+            is_ephemeral,
             primary: Mutex::default(),
             searched: tokio::sync::Mutex::default(),
             idle: Mutex::default(),
@@ -92,8 +119,12 @@ impl Sessions {
             commits: share(commits),
             reads: share(reads),
             background: share(1),
-            overdue: places(sessions_max.max(3)),
+            overdue: places(usual.max(3)),
             confirmations: Semaphore::new(CONFIRMATIONS_MAX),
+            spare: places(sessions_max.saturating_sub(usual)),
+            clients: AtomicUsize::new(0),
+            refused_at: Mutex::default(),
+            closes_spare: AtomicBool::new(false),
         }
     }
 
@@ -111,8 +142,48 @@ impl Sessions {
             | Call::Usage => &self.background,
             _ => &self.reads,
         };
-        // The semaphore is never closed.
-        share.clone().acquire_owned().await.ok()
+        // The semaphores are never closed.
+        tokio::select! {
+            biased;
+            place = share.clone().acquire_owned() => place.ok(),
+            place = self.spare_place(call) => place,
+        }
+    }
+
+    /// Waits for a spare place. Never returns for a call that has no claim to one.
+    async fn spare_place(&self, call: &Call) -> Option<OwnedSemaphorePermit> {
+        let clients = || self.clients.load(Ordering::Relaxed);
+        if self.is_ephemeral && is_of_client(call) && clients() < CROWD {
+            sleep(SPARE_AFTER).await;
+        }
+        let is_refused = self.refused_at.lock().is_some_and(|at| at.elapsed() < SPARE_IDLE_MAX);
+        if !self.is_ephemeral || !is_of_client(call) || clients() < 2 || is_refused {
+            return std::future::pending().await;
+        }
+        self.spare.clone().acquire_owned().await.ok()
+    }
+
+    /// Counts a call if a client waits for it.
+    pub fn count(&self, call: &Call) -> Option<Counted<'_>> {
+        is_of_client(call).then(|| {
+            self.clients.fetch_add(1, Ordering::Relaxed);
+            Counted(&self.clients)
+        })
+    }
+
+    /// Closes idle sessions, until at most one is left.
+    pub async fn close_spare_sessions(&self) {
+        loop {
+            sleep(SPARE_IDLE_MAX / 2).await;
+            let mut idle = self.idle.lock();
+            let old =
+                idle.iter().take_while(|(_, since)| since.elapsed() >= SPARE_IDLE_MAX).count();
+            let spare = idle.len().saturating_sub(1);
+            idle.drain(..old.min(spare));
+            if idle.len() <= 1 {
+                return self.closes_spare.store(false, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Waits until a [`Call::Confirm`] may be sent. The permit must be kept until the statement ends. Other calls need none.
@@ -135,13 +206,16 @@ impl Sessions {
             match idle {
                 Some((session, _)) if session.client.is_closed() => {}
                 Some((session, _)) => return Ok(session),
-                None => return self.connect().await,
+                None => {
+                    let refused = |_: &Failure| *self.refused_at.lock() = Some(Instant::now());
+                    return self.connect().await.inspect_err(refused);
+                }
             }
         }
     }
 
-    /// Keeps a session for the next call.
-    pub fn give_back(&self, mut session: Session) {
+    /// Keeps a session for the next call. Returns whether the caller must [close spare ones](Self::close_spare_sessions).
+    pub fn give_back(&self, mut session: Session) -> bool {
         session.was_idle = true;
         let now = Instant::now();
         let mut idle = self.idle.lock();
@@ -150,6 +224,7 @@ impl Sessions {
         if is_current && idle.len() < self.sessions_max {
             idle.push((session, now));
         }
+        self.is_ephemeral && idle.len() > 1 && !self.closes_spare.swap(true, Ordering::Relaxed)
     }
 
     /// Closes a session and all others that are as old, after their present statements. Another server may be the primary
@@ -215,4 +290,19 @@ impl Sessions {
         *searched = Some(Searched { silent, found, ended: Instant::now() });
         found
     }
+}
+
+/// Whether a call serves the request of a client, and not the upkeep of the sidecar.
+fn is_of_client(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::Decide(_)
+            | Call::DecideGroup(_)
+            | Call::Outcomes(_)
+            | Call::Versions(..)
+            | Call::LatestVersions(_)
+            | Call::ReadLatest(..)
+            | Call::OlderVersions(_)
+            | Call::Keys { .. }
+    )
 }

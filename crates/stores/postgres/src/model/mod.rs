@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::horizon::Horizon;
+use aft_storage::ready::Lists;
 use aft_storage::{Usage, sizes};
 
 use crate::call::{Call, Decision, Failure, NewValue, Primary, Reply, Status, StoredRecord};
@@ -19,6 +20,7 @@ use crate::sweep::signed;
 use floors::Floors;
 
 mod floors;
+mod ready;
 
 const DAY_NS: i64 = 86_400_000_000_000;
 
@@ -29,6 +31,8 @@ pub struct Tables {
     /// Key → timestamp and attempt → value.
     versions: BTreeMap<Bytes, BTreeMap<(i64, AttemptId), StoredValue>>,
     floors: Floors,
+    /// `None` for a store without the tables of the ready lists.
+    ready_lists: Option<Lists>,
     /// The next number for a log entry.
     next_entry: i64,
     /// Numbers below `next_entry` of database transactions that still run. Later commits take these numbers, so commits
@@ -86,6 +90,7 @@ impl Tables {
             outcomes: BTreeMap::new(),
             versions: BTreeMap::new(),
             floors: Floors::default(),
+            ready_lists: Some(Lists::default()),
             next_entry: running.last().map_or(1, |last| last + 1),
             running,
             last_written: 0,
@@ -191,6 +196,8 @@ impl Tables {
                 Reply::Found(self.horizon.iter().map(|stored| Some(stored.encode())).collect())
             }
             Call::ReplaceHorizon { old, new } => self.replace_horizon(old, new),
+            Call::Pick(pick) => self.pick(pick),
+            Call::Probe(_) => Reply::Done,
             Call::Usage => Reply::Usage(self.usage()),
             Call::Status => {
                 let wall_ns = now_ns.cast_unsigned();
@@ -334,6 +341,7 @@ impl Tables {
         let recorded = commit.map_or(now_ns, |commit| commit.timestamp).min(now_ns + DAY_NS / 24);
         let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
         let made = made.filter(|made| *made <= recorded.saturating_add(DAY_NS));
+        self.note_ready_changes(decision);
         let live = commit.filter(|commit| !commit.values.is_empty()).map(|commit| {
             for NewValue { key, long_key, value, expires } in commit.values.iter().cloned() {
                 let place = (commit.timestamp, commit.attempt.clone());

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::select_ok;
+use futures_util::stream::{BoxStream, StreamExt};
 use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
@@ -146,6 +147,22 @@ impl Servers for Address {
             connecting.as_mut().poll(context)
         });
         connection.await.map_err(|error| fault_of(&error))
+    }
+
+    async fn subscribe(&self, channel: &str) -> Result<BoxStream<'static, String>> {
+        let subscribing = async {
+            let server = match &self.sentinel {
+                Some(sentinels) => sentinels.master_of(&self.servers).await?,
+                None => self.servers[0].clone(),
+            };
+            let mut subscriber = Client::open(server)?.get_async_pubsub().await?;
+            subscriber.subscribe(channel).await?;
+            Ok(subscriber.into_on_message())
+        };
+        let messages = subscribing.await.map_err(|error| fault_of(&error))?;
+        let text =
+            |message: redis::Msg| String::from_utf8_lossy(message.get_payload_bytes()).into_owned();
+        Ok(messages.map(text).boxed())
     }
 
     async fn master_moves(&self) {

@@ -52,6 +52,12 @@ impl Sentinels {
         Ok(connection)
     }
 
+    /// The address of the master, with the login of the sentinels' addresses.
+    pub async fn master_of(&self, sentinels: &[ConnectionInfo]) -> RedisResult<ConnectionInfo> {
+        let place = self.ask_any(sentinels).await?;
+        Ok(sentinels[0].clone().set_addr(moved_to(sentinels[0].addr(), place)))
+    }
+
     /// Returns when a sentinel names another master than one to which a connection was made.
     pub async fn master_moves(&self, sentinels: &[ConnectionInfo]) {
         let mut is_failing = false;

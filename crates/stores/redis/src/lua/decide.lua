@@ -4,6 +4,9 @@ local values = {}
 for place = tonumber(table.remove(ARGV)), 1, -1 do
     values[place] = table.remove(ARGV)
 end
+-- Before them stand the common beginning of the channels, and the hint of the commit. Both are empty in a cluster.
+local hint = table.remove(ARGV)
+local channels = table.remove(ARGV)
 
 -- Stores a commit as the outcome of its id, with a log entry, and returns the id and the entry's number as a text.
 -- `versions` is the place in KEYS of the first version.
@@ -37,6 +40,13 @@ local function decide(versions)
     if type(stored) == 'table' then
         redis.pcall('ZREM', KEYS[2], ARGV[1])
         return redis.error_reply('UNWRITTEN the outcome cannot be stored: ' .. stored.err)
+    end
+    -- The user may lack the permission. A hint with subjects has a space.
+    if channels ~= '' then
+        redis.pcall('PUBLISH', channels .. 'commits', hint)
+        if string.find(hint, ' ', 1, true) then
+            redis.pcall('PUBLISH', channels .. 'work', hint)
+        end
     end
     return ARGV[1], number
 end

@@ -139,6 +139,8 @@ fn described(call: &Call) -> Request {
         Call::Superseded { .. } | Call::SupersededOf { .. } => read("superseded"),
         Call::Horizon => read("horizon"),
         Call::ReplaceHorizon { .. } => write("horizon"),
+        Call::Pick(_) => write("pick"),
+        Call::Probe(_) => write("probe"),
         Call::Usage => read("usage"),
         Call::Status => read("status"),
         Call::Confirm => write("confirm"),

@@ -9,6 +9,7 @@ use aft_node::{ClientReply, RequestId};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::hints::Tidings;
 use super::line::{Ticket, Wait};
 use crate::site::{OUTCOME_WITHIN, REQUEST_WITHIN};
 use crate::world::{SimEvent, World, digest};
@@ -24,6 +25,8 @@ pub(crate) enum DoorEvent {
     Call { site: usize, ticket: Ticket, at: Duration, request: Box<TransactRequest> },
     /// A client's wait ends, with a reply or without.
     Wake { ticket: Ticket, response: Option<Box<TransactResponse>> },
+    /// Something of the subscription with this number reaches a site.
+    Tidings { site: usize, number: u64, tidings: Tidings },
 }
 
 impl World<'_> {
@@ -57,6 +60,7 @@ impl World<'_> {
     pub(crate) fn door_event(&mut self, event: DoorEvent) {
         match event {
             DoorEvent::Call { site, ticket, at, request } => self.call(site, ticket, at, *request),
+            DoorEvent::Tidings { site, number, tidings } => self.tell_door(site, number, tidings),
             DoorEvent::Wake { ticket, response } => {
                 let waits = self.doors.callers.wake(self.elapsed, ticket, response.map(|one| *one));
                 self.begin_waits(waits);
@@ -84,6 +88,7 @@ impl World<'_> {
     pub(crate) fn run_door(&mut self, number: usize) {
         loop {
             self.spoil_news(number);
+            self.follow_hint_wishes(number);
             let now = self.now(number);
             let Some((node, door)) = self.sites[number].running_door() else { return };
             match door.next(now, node) {

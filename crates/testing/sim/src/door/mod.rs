@@ -1,7 +1,7 @@
 //! A run with doors: a [`Door`](aft_door::Door) stands in front of each node, and clients send it requests of
 //! `aft.v1`. Store, network, clocks and nodes fail as in any other run.
 //!
-//! - `driver` connects door and node, as the daemon's worker does. `flawed` has the canaries.
+//! - `driver` connects door and node, as the daemon's worker does. `hints` brings it the store's hints. `flawed` has the canaries.
 //! - `writers`, `attempts`, `readers` and `consumers` are the clients, and `audit` is the last one. `line` runs them.
 //! - The run of a [`Feature`] has other clients instead: `holders` take turns at a lock, `watch` has watchers, and `queue` has
 //!   senders and consumers.
@@ -12,6 +12,7 @@ mod audit;
 mod consumers;
 mod driver;
 mod flawed;
+mod hints;
 pub(crate) mod holders;
 mod line;
 pub(crate) mod queue;
@@ -42,6 +43,7 @@ const REQUESTS_PER_WORK: usize = 20;
 /// The state of a run with doors, beside that of every run.
 pub(crate) struct DoorRun {
     callers: Callers,
+    hints: hints::Subscriptions,
     /// The times of the store's failovers.
     pub(crate) failovers: Vec<Duration>,
     /// The sites that were frozen, and when.
@@ -51,7 +53,8 @@ pub(crate) struct DoorRun {
 impl DoorRun {
     pub(crate) fn new(seed: u64, sites: usize) -> Self {
         let callers = Callers::new(Rng::with_seed(!seed), (0..sites).collect());
-        Self { callers, failovers: Vec::new(), freezes: Vec::new() }
+        let hints = hints::Subscriptions::draw(seed);
+        Self { callers, hints, failovers: Vec::new(), freezes: Vec::new() }
     }
 }
 
@@ -76,6 +79,7 @@ pub(crate) fn run(seed: u64, options: &Options) -> Report {
     let circumstances = Circumstances {
         feature: options.feature,
         has_exact_clocks: world.faults.has_exact_clocks,
+        loses_hints: world.doors.hints.may_be_lost(),
         hides_time: world.ephemerals.hides_time,
         first_ephemeral: world.ephemerals.first,
         retry_window: world.retry_window(),

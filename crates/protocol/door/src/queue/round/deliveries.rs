@@ -13,11 +13,12 @@ use crate::queue::window::Order;
 use crate::queue::{MESSAGES_MAX, NS_PER_MS, ids};
 use crate::records::{Consumer, Delivery};
 use aft_api::v1::{Failure, QueuedMessage};
+use aft_storage::ready::Finding;
 
 /// The most messages that the consumers of a group hold together. Each round writes all their ids.
 const HELD_MAX: usize = 4_096;
 /// The most searches in the store in one round.
-const LOOKS_MAX: usize = 32;
+pub(super) const LOOKS_MAX: usize = 32;
 /// The most messages whose progress, and whose payloads, one get reads.
 const PROGRESS_AT_ONCE: usize = 256;
 const PAYLOADS_AT_ONCE: usize = 16;
@@ -31,24 +32,23 @@ pub(super) struct Budget {
     pub(super) dead_bytes: usize,
     /// The messages that were in the window, and that the group had handled already.
     stale: usize,
-    has_looked_back: bool,
 }
 
 /// One consumer's search for messages.
-struct Search<'a> {
-    call: &'a Call,
-    reply: &'a mut Reply,
-    order: Order,
+pub(super) struct Search<'a> {
+    pub(super) call: &'a Call,
+    pub(super) reply: &'a mut Reply,
+    pub(super) order: Order,
     limit: usize,
     /// The consumer is a pool without room. The search only finds out whether a message waits.
-    is_full: bool,
+    pub(super) is_full: bool,
     /// The search has dealt with the messages up to this id.
     after: String,
     bytes: usize,
 }
 
 impl Search<'_> {
-    fn wanted(&self) -> usize {
+    pub(super) fn wanted(&self) -> usize {
         self.limit.saturating_sub(self.reply.messages.len())
     }
 
@@ -64,8 +64,8 @@ impl Round<'_> {
         replies: &mut [Reply],
     ) -> Result<(), Failure> {
         // What lies below the floor is older than all else, so a new reader looks there first.
-        if !self.reader.has_begun_second_pass() {
-            self.reader.second_pass(self.task, self.group).await?;
+        if !self.has_list() && !self.finder.reader.has_begun_second_pass() {
+            self.finder.reader.second_pass(self.task, self.group).await?;
         }
         self.end_leases(batch).await?;
         self.serve_takers(batch, replies).await?;
@@ -75,12 +75,14 @@ impl Round<'_> {
         if has_none && self.sweep_pools().await? {
             self.serve_takers(batch, replies).await?;
         }
-        let pause_end_ns = self.reader.window.first_pause().map(|(until_ns, _)| until_ns);
+        let pause_end_ns = self.finder.reader.window.first_pause().map(|(until_ns, _)| until_ns);
         let lease_ends = self.state.consumers.iter().map(Consumer::lease_end_ns);
         let held = self.state.consumers.iter().flat_map(|consumer| &consumer.held);
         let ends = lease_ends.chain(held.map(|delivery| delivery.ends_ns));
         let lease_end_ns = ends.filter(|end_ns| *end_ns > self.now_ns).min();
-        for at_ns in [self.reader.next_due_ns(), pause_end_ns, lease_end_ns].into_iter().flatten() {
+        for at_ns in
+            [self.finder.reader.next_due_ns(), pause_end_ns, lease_end_ns].into_iter().flatten()
+        {
             self.expect_change_at(at_ns);
         }
         Ok(())
@@ -104,6 +106,7 @@ impl Round<'_> {
     }
 
     async fn serve(&mut self, call: &Call, reply: &mut Reply) -> Result<(), Failure> {
+        // The reply with the last delivery may have been lost. New messages must not overtake it.
         if !call.is_receive {
             self.send_again(call, reply).await?;
         }
@@ -198,6 +201,7 @@ impl Round<'_> {
         let mut search =
             Search { call, reply, order, limit, is_full, after: String::new(), bytes: 0 };
         while search.wanted() > 0 && self.held.len() < HELD_MAX {
+            // The client asks again at once, so a long search holds up neither the reply nor the other consumers.
             if self.is_spent() {
                 search.reply.is_unfinished = true;
                 break;
@@ -220,29 +224,31 @@ impl Round<'_> {
 
     /// The next messages that the consumer may take, as far as the window knows.
     fn candidates(&self, search: &Search<'_>, count: usize) -> Vec<String> {
-        let horizon = self.reader.horizon();
+        // A message beyond the horizon could overtake one that is not listed yet. A pick has the oldest messages.
+        let horizon = self.finder.reader.horizon().filter(|_| !self.has_list());
         let is_free = |id: &&String| {
             let is_busy = |lane| search.order == Order::ByLane && self.busy_lanes.contains(lane);
             !self.held.contains(*id) && !ids::lane(id).is_some_and(is_busy)
         };
-        let ids = self.reader.window.candidates(search.order, &search.after);
+        let ids = self.finder.reader.window.candidates(search.order, &search.after);
         let listed = ids.take_while(|id| horizon.is_none_or(|horizon| id.as_str() <= horizon));
         listed.filter(is_free).take(count).cloned().collect()
     }
 
     /// Looks for further candidates. Returns whether there may be some.
     async fn look_further(&mut self, search: &mut Search<'_>) -> Result<bool, Failure> {
-        search.after.clear();
-        if self.task.shared.node.follows_no_log() && !self.budget.has_looked_back {
-            self.budget.has_looked_back = true;
-            self.reader.look_back(self.task);
+        if self.has_list() {
+            self.look_in_list(search);
+            return Ok(false);
         }
-        if self.reader.can_read_on() {
+        // A listing may bring messages before those that the search has dealt with.
+        search.after.clear();
+        if self.finder.reader.can_read_on() {
             self.budget.looks += 1;
-            self.reader.read_on(self.task, self.group, self.now_ns).await?;
+            self.finder.reader.read_on(self.task, self.group, self.now_ns).await?;
             return Ok(true);
         }
-        let Some((_, id)) = self.reader.window.first_pause() else { return Ok(false) };
+        let Some((_, id)) = self.finder.reader.window.first_pause() else { return Ok(false) };
         // The message may have been handled or cancelled during its pause.
         let is_paused = self.progress_of(&id).await?.history.paused_until_ns(self.now_ns).is_some();
         if is_paused && self.open_payload(&id).await?.is_some() {
@@ -250,16 +256,17 @@ impl Round<'_> {
             return Ok(false);
         }
         self.budget.looks += 1;
-        self.reader.window.set_pause(&id, None);
+        self.finder.reader.window.set_pause(&id, None);
         Ok(true)
     }
 
     /// Delivers a candidate, or finds out why not. Returns whether the search goes on.
     async fn consider(&mut self, search: &mut Search<'_>, id: String) -> Result<bool, Failure> {
         let is_ordered = search.order != Order::ByLane || ids::lane(&id).is_some();
-        if is_ordered && !self.reader.knows_all_before(self.task, &id) {
+        // Gossip may bring a later message before an earlier one. A ready list has all messages, in order.
+        if is_ordered && !self.has_list() && !self.finder.reader.knows_all_before(self.task, &id) {
             self.budget.looks += 1;
-            self.reader.scan_log(self.task, self.group, self.now_ns).await?;
+            self.finder.reader.scan_log(self.task, self.group, self.now_ns).await?;
             search.after.clear();
             return Ok(true);
         }
@@ -268,16 +275,32 @@ impl Round<'_> {
         let Some(payload) = self.open_payload(&id).await? else {
             self.budget.stale += 1;
             self.pass(&id);
+            if self.has_list() && !self.touched.contains(&id) {
+                self.listed.findings.insert(id, Finding::Gone);
+            }
             return Ok(true);
         };
+        // The list goes by the time of the last node that has asked, whose clock may be ahead.
+        let due_ns = ids::due_ns(&id);
+        if self.has_list() && ids::is_delayed(&id) && due_ns > self.now_ns {
+            self.expect_change_at(due_ns);
+            self.listed.findings.insert(id, Finding::Held(due_ns.div_ceil(NS_PER_MS)));
+            return Ok(true);
+        }
         let history = self.progress_of(&id).await?.history;
         if let Some(until_ns) = history.paused_until_ns(self.now_ns) {
             self.budget.stale += 1;
-            self.reader.window.set_pause(&id, Some(until_ns));
+            self.finder.reader.window.set_pause(&id, Some(until_ns));
             search.reply.is_blocked = true;
-            return Ok(search.order != Order::Strict);
+            // In a strict order, the paused message keeps its place, and all later ones wait for it.
+            let may_pass = search.order != Order::Strict;
+            if may_pass && self.has_list() {
+                self.listed.findings.insert(id, Finding::Paused(until_ns.div_ceil(NS_PER_MS)));
+            }
+            return Ok(may_pass);
         }
         self.budget.messages += 1;
+        // The last delivery has ended in a round that had no room for the dead letter, or the limit was lowered since.
         if self.stored.declaration.is_exhausted_by(history.count) {
             let has_moved = self.make_dead_letter(&id, history.count).await?;
             search.reply.is_unfinished = !has_moved;
@@ -318,7 +341,9 @@ impl Round<'_> {
     ) -> Result<(), Failure> {
         let (call, id) = (search.call, delivery.message_id.clone());
         self.rely_on(&id)?;
-        self.reader.window.set_pause(&id, None);
+        self.rely_on_hold(&id)?;
+        self.handed_out.insert(id.clone());
+        self.finder.reader.window.set_pause(&id, None);
         search.bytes += payload.len();
         search.reply.messages.push(self.shown(&delivery, payload));
         search.reply.receipts.push(Receipt { id: id.clone(), number: delivery.number });

@@ -6,7 +6,7 @@ use super::Round;
 use crate::failure::mismatch;
 use crate::queue::group::message_key;
 use crate::queue::ids::{self, Tags};
-use crate::queue::{partial_loss, value_of};
+use crate::queue::value_of;
 use crate::records::{Delivery, History};
 use aft_api::v1::Failure;
 use aft_node::NewValue;
@@ -38,8 +38,7 @@ impl Round<'_> {
         ids.retain(|id| !self.progress.contains_key(id));
         let keys = |id: &String| [self.group.acknowledgement_key(id), self.group.history_key(id)];
         let keys = ids.iter().flat_map(keys).collect::<Result<_, _>>()?;
-        let mut values =
-            partial_loss::read(self.task, keys).await?.into_iter().map(|read| read.value);
+        let mut values = self.tries.read(self.task, keys).await?.into_iter().map(|read| read.value);
         for id in ids {
             let (stored_acknowledgement, stored_history) =
                 values.next().zip(values.next()).ok_or_else(mismatch)?;
@@ -66,7 +65,7 @@ impl Round<'_> {
     pub(super) async fn load_payloads(&mut self, mut ids: Vec<String>) -> Result<(), Failure> {
         ids.retain(|id| !self.payloads.contains_key(id));
         let keys = ids.iter().map(|id| message_key(&self.group.topic, id));
-        let reads = self.task.get(None, keys.collect::<Result<_, _>>()?).await?;
+        let reads = self.tries.read(self.task, keys.collect::<Result<_, _>>()?).await?;
         self.payloads.extend(ids.into_iter().zip(reads.into_iter().map(|read| read.value)));
         Ok(())
     }
@@ -101,13 +100,13 @@ impl Round<'_> {
         self.progress.entry(id.to_owned()).or_default().is_handled = true;
         self.acknowledged.push(id.to_owned());
         self.touched.push(id.to_owned());
-        self.reader.pass(id);
+        self.finder.reader.pass(id);
         Ok(())
     }
 
     /// Drops a message that is handled or gone from the window.
     pub(super) fn pass(&mut self, id: &str) {
-        self.reader.pass(id);
+        self.finder.reader.pass(id);
         self.task.state().queues.untidy.note(&self.group.topic, vec![id.to_owned()]);
     }
 

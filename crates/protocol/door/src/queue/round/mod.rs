@@ -1,11 +1,14 @@
 //! One round of a group: takes the reports of its consumers, ends leases, delivers messages, and commits all of that at once.
 //!
-//! The commit guards the group's state. So the store orders the rounds of all nodes, and no two consumers hold one message.
+//! The commit guards the records that say who holds its messages. So the store orders the rounds that deal with one message, and no
+//! two consumers hold it.
 
 mod deliveries;
+mod listed;
 mod messages;
 mod pools;
 mod reports;
+mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,25 +18,39 @@ use bytes::Bytes;
 
 use super::change::{Change, Tries, has_guards};
 use super::group::{GROUP_LIFETIME, Group, Receipt};
+use super::idle::Idle;
+use super::picks::Picks;
 use super::reader::Reader;
 use super::registry::Departure;
 use super::request::Call;
-use super::{partial_loss, receipts, record_in, removal, time, value_of};
-use crate::failure::mismatch;
-use crate::records::{Consumer, Declaration, GroupState};
+use super::{receipts, removal, time};
+use crate::records::{Consumer, GroupState};
 use crate::task::{Task, TaskId};
 use aft_api::v1::{Failure, QueuedMessage};
-use aft_node::{Lifetime, NewValue, ReadValue};
+use aft_node::{Lifetime, NewValue};
 use deliveries::Budget;
+use listed::{Listed, Next};
 use messages::Progress;
+use stored::Stored;
 
 /// How often a consumer renews the lifetime of its group.
 const RENEWED_EACH: Duration = Duration::from_secs(3_600);
+
+/// What finds the messages of a group, and is kept between its rounds.
+#[derive(Default)]
+pub(super) struct Finder {
+    /// On a store with ready lists, only its window is used.
+    pub(super) reader: Reader,
+    pub(super) picks: Picks,
+    pub(super) idle: Option<Idle>,
+}
 
 /// What a round serves.
 pub(super) struct Batch {
     pub(super) tickets: Vec<Ticket>,
     pub(super) departures: Vec<Departure>,
+    /// A commit or a hint has concerned the group since the last batch.
+    pub(super) is_stirred: bool,
 }
 
 /// A request in a round.
@@ -47,7 +64,7 @@ pub(super) struct Ticket {
 }
 
 /// What a round has for one request.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct Reply {
     pub(super) messages: Vec<QueuedMessage>,
     /// The deliveries that have begun in this round.
@@ -63,11 +80,22 @@ pub(super) struct Reply {
     pub(super) is_unfinished: bool,
 }
 
+impl Reply {
+    /// Whether the consumer has nothing to do, and nothing to wait for.
+    pub(super) fn is_empty(&self) -> bool {
+        let has_reason = self.is_held_up || self.is_blocked || self.is_unfinished;
+        self.messages.is_empty() && self.lost.is_empty() && self.ended.is_empty() && !has_reason
+    }
+}
+
+#[derive(Clone)]
 pub(super) struct Outcome {
     /// One reply for each ticket.
     pub(super) replies: Vec<Reply>,
-    /// The names in the group's state.
+    /// The names of the stored consumers.
     pub(super) consumers: BTreeSet<String>,
+    /// The consumers whose records the round has looked for, if consumers have records of their own.
+    pub(super) looked_for: Option<BTreeSet<String>>,
     pub(super) has_pool: bool,
     /// When a lease, a pause or a delay ends, as [`Now::elapsed`](aft_node::Now::elapsed).
     pub(super) next_change: Option<Duration>,
@@ -76,6 +104,30 @@ pub(super) struct Outcome {
 impl Batch {
     pub(super) fn has_taker(&self) -> bool {
         self.tickets.iter().any(|ticket| ticket.takes)
+    }
+
+    /// Whether all requests wait for messages, and say nothing about any.
+    pub(super) fn only_waits(&self) -> bool {
+        let only_waits = |ticket: &Ticket| {
+            let (call, reports) = (&ticket.call, &ticket.call.reports);
+            let is_silent = !ticket.is_new || reports.ends() == 0;
+            ticket.takes && !call.wait.is_zero() && is_silent && reports.holding.is_empty()
+        };
+        self.departures.is_empty() && self.tickets.iter().all(only_waits)
+    }
+
+    /// The names in the requests and the departures.
+    pub(super) fn consumers(&self) -> impl Iterator<Item = &String> {
+        let asking = self.tickets.iter().map(|ticket| &ticket.call.consumer);
+        let departed = self.departures.iter().map(|departure| &departure.consumer);
+        asking.chain(departed).filter(|name| !name.is_empty())
+    }
+
+    /// The messages that the new requests name.
+    fn reported_ids(&self) -> impl Iterator<Item = &String> {
+        self.new_calls().flat_map(|call| {
+            call.reports.receipts().map(|receipt| &receipt.id).chain(&call.reports.acknowledged)
+        })
     }
 
     fn has_reports(&self) -> bool {
@@ -91,7 +143,8 @@ impl Batch {
 struct Round<'a> {
     task: &'a Task,
     group: &'a Group,
-    reader: &'a mut Reader,
+    finder: &'a mut Finder,
+    tries: &'a mut Tries,
     now_ns: u64,
     /// The same moment as `now_ns`.
     began: Duration,
@@ -110,84 +163,84 @@ struct Round<'a> {
     /// The messages that consumers hold, and their lanes.
     held: BTreeSet<String>,
     busy_lanes: BTreeSet<String>,
+    /// The messages whose deliveries begin in this round.
+    handed_out: BTreeSet<String>,
+    listed: Listed,
     budget: Budget,
     next_change_ns: Option<u64>,
-}
-
-/// The records of a group before a round.
-struct Stored {
-    own: ReadValue,
-    declaration_value: Option<Bytes>,
-    declaration: Declaration,
-    state_value: Option<Bytes>,
-    state: GroupState,
-}
-
-impl Stored {
-    async fn read(task: &Task, group: &Group) -> Result<Self, Failure> {
-        let keys = vec![group.key()?, group.declaration_key()?, group.state_key()?];
-        let reads = partial_loss::read(task, keys).await?;
-        let [own, declared, state] = <[ReadValue; 3]>::try_from(reads).map_err(|_| mismatch())?;
-        Ok(Self {
-            own,
-            declaration: record_in(declared.value.as_ref()),
-            declaration_value: declared.value,
-            state: record_in(state.value.as_ref()),
-            state_value: state.value,
-        })
-    }
-
-    /// Whether a request hints that this node lacks the latest state, and no guard would show that.
-    fn may_mislead(&self, task: &Task, call: &Call) -> bool {
-        let consumers = &self.state.consumers;
-        let own = consumers.iter().find(|consumer| consumer.name == call.consumer);
-        let stands_by = own.is_none() && !consumers.is_empty() && !self.declaration.shared;
-        let ends_unknown = call.closes && own.is_none();
-        let may_end_as_standby = stands_by && call.limit > 0 && call.wait.is_zero();
-        let holders = || consumers.iter().filter(|one| one.is_meant_by(&call.consumer));
-        let is_held = |receipt: &Receipt| holders().any(|one| one.place_of(receipt).is_some());
-        let reports_unknown = !has_guards(task) && !call.reports.receipts().all(is_held);
-        ends_unknown || may_end_as_standby || reports_unknown
-    }
 }
 
 pub(super) async fn run(
     task: &Task,
     group: &Group,
-    reader: &mut Reader,
+    finder: &mut Finder,
     batch: &Batch,
     tries: &mut Tries,
 ) -> Result<Outcome, Failure> {
+    let has_list = task.shared.node.has_ready_lists();
+    let mut wanted = finder.picks.expected_of(task, group, batch).filter(|_| has_list);
+    loop {
+        // The reads must be younger than the pick. Otherwise the list could be told of a hold that has ended.
+        if let Some(count) = wanted {
+            finder.picks.pick(task, group, batch, count).await?;
+        }
+        let stored = read(task, group, &finder.picks, batch, tries).await?;
+        let is_shared = Some(stored.declaration.shared);
+        if std::mem::replace(&mut finder.picks.is_shared, is_shared) != is_shared {
+            // The list of the other kind of group is of no use.
+            finder.picks.tickets.clear();
+            finder.picks.last = None;
+        }
+        let mut round = Round::new(task, group, finder, tries, stored, time(task).await?);
+        match round.run(batch).await {
+            Ok(Ok(outcome)) => return Ok(outcome),
+            Ok(Err(Again(more))) => wanted = more,
+            Err(failure) => {
+                round.restore_window();
+                return Err(failure);
+            }
+        }
+        tries.forget_reads(task).await;
+    }
+}
+
+/// A round has committed nothing, and must begin again: after a pick of so many messages, or after a log scan.
+struct Again(Option<usize>);
+
+async fn read(
+    task: &Task,
+    group: &Group,
+    picks: &Picks,
+    batch: &Batch,
+    tries: &mut Tries,
+) -> Result<Stored, Failure> {
     tries.prepare(task).await?;
-    let mut stored = Stored::read(task, group).await?;
-    let follows_others = task.shared.node.shares_store && !task.shared.node.follows_no_log();
+    let stored = Stored::read(task, group, batch, picks, tries).await?;
+    let may_lag = task.shared.node.shares_store && task.shared.node.mode().hears_of_commits();
     let may_mislead = batch.new_calls().any(|call| stored.may_mislead(task, call));
     // Without the log, an empty result says nothing. But reports and renewals must not wait for the log.
     let is_blind = batch.has_taker() && !batch.has_reports() && task.state().is_log_stuck();
-    if follows_others && (may_mislead || is_blind) {
-        task.refresh().await?;
-        stored = Stored::read(task, group).await?;
+    if !may_lag || !may_mislead && !is_blind {
+        return Ok(stored);
     }
-    let mut round = Round::new(task, group, reader, stored, time(task).await?);
-    let outcome = round.run(batch, tries).await;
-    if outcome.is_err() {
-        round.restore_window();
-    }
-    outcome
+    task.refresh().await?;
+    Stored::read(task, group, batch, picks, tries).await
 }
 
 impl<'a> Round<'a> {
     fn new(
         task: &'a Task,
         group: &'a Group,
-        reader: &'a mut Reader,
+        finder: &'a mut Finder,
+        tries: &'a mut Tries,
         stored: Stored,
         now_ns: u64,
     ) -> Self {
         Self {
             task,
             group,
-            reader,
+            finder,
+            tries,
             now_ns,
             began: task.now().elapsed,
             state: stored.state.clone(),
@@ -201,14 +254,18 @@ impl<'a> Round<'a> {
             touched: Vec::new(),
             held: BTreeSet::new(),
             busy_lanes: BTreeSet::new(),
+            handed_out: BTreeSet::new(),
+            listed: Listed::default(),
             budget: Budget::default(),
             next_change_ns: None,
         }
     }
 
-    async fn run(&mut self, batch: &Batch, tries: &mut Tries) -> Result<Outcome, Failure> {
-        if batch.has_taker() {
-            self.reader.begin(self.task, self.group, self.state.floor_ns, self.now_ns);
+    async fn run(&mut self, batch: &Batch) -> Result<Result<Outcome, Again>, Failure> {
+        if self.has_list() {
+            self.take_picks();
+        } else if batch.has_taker() {
+            self.finder.reader.begin(self.task, self.group, self.state.floor_ns, self.now_ns);
         }
         for departure in &batch.departures {
             self.depart(departure).await?;
@@ -228,43 +285,52 @@ impl<'a> Round<'a> {
             reply.ended = self.ended_of(&ticket.call);
         }
         self.drop_idle_consumers();
-        self.commit(batch, tries).await?;
+        if let Next::Again(wanted) = self.next_step().await? {
+            return Ok(Err(Again(wanted)));
+        }
+        self.commit(batch).await?;
+        self.end_picks();
         let consumers = self.state.consumers.iter().map(|one| one.name.clone()).collect();
         let next_change = self.next_change_ns.map(|at_ns| {
             // Both clocks tick on their own, so the time must not be just short of the change.
             self.began + Duration::from_nanos(at_ns.saturating_sub(self.now_ns).max(100_000))
         });
         let has_pool = self.state.consumers.iter().any(|one| one.is_pool);
-        Ok(Outcome { replies, consumers, has_pool, next_change })
+        let has_records = self.has_list() && self.stored.declaration.shared;
+        let looked_for = has_records.then(|| self.stored.looked_for());
+        Ok(Ok(Outcome { replies, consumers, looked_for, has_pool, next_change }))
     }
 
-    async fn commit(&mut self, batch: &Batch, tries: &mut Tries) -> Result<(), Failure> {
+    async fn commit(&mut self, batch: &Batch) -> Result<(), Failure> {
         let (task, group) = (self.task, self.group);
         let ids = std::mem::take(&mut self.acknowledged);
         let untidy = removal::acknowledge(task, group, ids, &mut self.change).await?;
         let lost = self.lost_receipts();
-        receipts::note_lost(task, group, &lost, &mut self.change).await?;
+        receipts::note_lost(task, group, &lost, &mut self.change, self.tries).await?;
+        let has_listed = batch.has_taker() && !self.has_list();
         let moves_floor =
-            batch.has_taker() && self.reader.note_position(task, &mut self.state, self.now_ns);
-        if moves_floor || self.state.consumers != self.stored.state.consumers {
-            let lifetime = self.lifetime_of_records();
-            self.change
-                .write(group.state_key()?, NewValue { value: value_of(&self.state), lifetime });
+            has_listed && self.finder.reader.note_position(task, &mut self.state, self.now_ns);
+        self.write_consumers(moves_floor)?;
+        // On a shared store, only the guards show that the receipts were judged by the latest records.
+        for call in batch.new_calls().filter(|call| call.reports.receipts().next().is_some()) {
+            self.rely_on_record(&call.consumer)?;
         }
-        // On a shared store, only the guard shows that the receipts were judged by the latest state.
+        for id in batch.reported_ids() {
+            self.rely_on_hold(id)?;
+        }
         let has_receipts = batch.new_calls().any(|call| call.reports.receipts().next().is_some());
         if self.change.has_writes() || has_receipts && task.shared.node.shares_store {
             self.change.guard(group.state_key()?, self.stored.state_value.clone());
             self.change.guard(group.declaration_key()?, self.stored.declaration_value.clone());
         }
         let goes_on = |call: &Call| !call.closes && !call.is_by_receipt();
-        let renews = batch.new_calls().any(goes_on) && self.is_due_for_renewal();
+        let renews = batch.new_calls().any(goes_on) && self.stored.is_due_for_renewal(task);
         if renews {
             // This never writes the declaration, which this node may not know yet.
             let lifetime = Lifetime::For(GROUP_LIFETIME);
             self.change.write(group.key()?, NewValue { value: Bytes::new(), lifetime });
         }
-        tries.commit(task, std::mem::take(&mut self.change)).await?;
+        self.tries.commit(task, std::mem::take(&mut self.change)).await?;
         let mut state = task.state();
         let committed = &mut state.queues.of(group).committed;
         for id in self.settled.iter().chain(lost.iter().map(|receipt| &receipt.id)) {
@@ -299,17 +365,11 @@ impl<'a> Round<'a> {
         }
     }
 
-    fn is_due_for_renewal(&self) -> bool {
-        let own = &self.stored.own;
-        let left = Duration::from_nanos(own.expires.0.saturating_sub(self.task.now().wall_ns));
-        own.value.is_none() || left < GROUP_LIFETIME - RENEWED_EACH
-    }
-
     /// Takes back what a round without a commit has done to the window.
     fn restore_window(&mut self) {
         for id in &self.touched {
-            self.reader.window.insert(id);
-            self.reader.window.set_pause(id, None);
+            self.finder.reader.window.insert(id);
+            self.finder.reader.window.set_pause(id, None);
         }
     }
 

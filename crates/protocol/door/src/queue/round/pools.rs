@@ -68,8 +68,11 @@ impl Round<'_> {
         let own =
             self.state.consumers.iter().filter(|one| one.is_pool && one.name == call.consumer);
         let mut held = own.flat_map(|own| &own.held);
-        self.stored.declaration.shared
-            && held.any(|one| self.reader.window.has_successor(&one.message_id))
+        let has_successor = |id: &str| match self.has_list() {
+            true => ids::lane(id).is_some() && self.list_has_successor(),
+            false => self.finder.reader.window.has_successor(id),
+        };
+        self.stored.declaration.shared && held.any(|one| has_successor(&one.message_id))
     }
 
     /// The receipts that a pool names and no longer holds.

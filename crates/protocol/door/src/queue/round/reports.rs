@@ -24,12 +24,12 @@ impl Consumer {
         overdue > 0 && (!self.is_pool || overdue == self.held.len() && !is_present)
     }
 
-    pub(in crate::outbox) fn place_of(&self, receipt: &Receipt) -> Option<usize> {
+    pub(in crate::queue) fn place_of(&self, receipt: &Receipt) -> Option<usize> {
         let is_it = |one: &Delivery| one.message_id == receipt.id && one.number == receipt.number;
         self.held.iter().position(is_it)
     }
 
-    pub(in crate::outbox) fn lease_end_ns(&self) -> u64 {
+    pub(in crate::queue) fn lease_end_ns(&self) -> u64 {
         match self.lease_ms {
             0 => 0,
             lease_ms => self.seen_ns.saturating_add(u64::from(lease_ms) * NS_PER_MS),
@@ -111,7 +111,11 @@ impl Round<'_> {
         if departure.ends_lease {
             consumer.lease_ms = 0;
         }
-        self.end_receipts(&departure.consumer, &departure.unseen, End::Returned).await
+        let name = &departure.consumer;
+        self.end_receipts(name, &departure.unseen, End::Returned).await?;
+        // No other round would read this record before the lease that the ready list has heard of ends.
+        let ends_now = departure.ends_lease && self.stored.is_apart(name);
+        self.remove(|consumer| ends_now && consumer.name == *name, End::Expired).await
     }
 
     pub(super) async fn report(

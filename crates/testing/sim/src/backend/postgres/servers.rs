@@ -57,6 +57,10 @@ impl Servers {
         if has_standby {
             primary.require_standby();
         }
+        // Each sidecar then keeps lists of its own.
+        if seed % 4 == 3 {
+            primary.drop_ready_lists();
+        }
         Self {
             primary,
             has_standby,

@@ -2,11 +2,13 @@
 //!
 //! - `senders` emit and cancel messages. The payload of a message is its place in the record.
 //! - `workers` consume them. They are slow, fail, pause for longer than their lease, and die.
+//! - `sleeper` waits for a message on a topic of its own.
 //! - `record` is what they saw. `flawed` has the canaries.
 
 mod flawed;
 pub(crate) mod record;
 mod senders;
+mod sleeper;
 mod workers;
 
 use std::time::Duration;
@@ -47,6 +49,9 @@ pub(super) fn finish(Audit { line, site, expects_commits }: &Audit) {
     let groups = line.record(|record| record.queue.groups.len());
     for group in (0..groups).filter(|_| *expects_commits) {
         line.spawn(Worker::new(line, group, *site).drain());
+    }
+    if *expects_commits {
+        line.spawn(sleeper::sleep_until_woken(line.clone(), *site));
     }
 }
 

@@ -13,6 +13,15 @@ pub(crate) struct Queue {
     pub(crate) groups: Vec<Group>,
     /// Number of consumers so far.
     pub(crate) consumers: usize,
+    pub(crate) alarm: Alarm,
+}
+
+/// The only message of a topic, which is sent without faults while a consumer waits.
+#[derive(Debug, Default)]
+pub(crate) struct Alarm {
+    pub(crate) emit: Fate,
+    /// The consumer's request, if it has succeeded.
+    pub(crate) waited: Option<Span>,
 }
 
 /// Something has happened between these times: those of a request, and of the reply that confirms it.

@@ -76,7 +76,7 @@ async fn cancel(line: Line, number: usize, emitted: Exchange) {
 }
 
 /// Commits one step under an id. Also returns the exchange that has confirmed the commit.
-async fn commit(line: &Line, id: String, step: Step) -> (Fate, Option<Exchange>) {
+pub(super) async fn commit(line: &Line, id: String, step: Step) -> (Fate, Option<Exchange>) {
     let request = TransactRequest {
         begin: Some(Begin::default()),
         once: Some(Once { id, ..Once::default() }),

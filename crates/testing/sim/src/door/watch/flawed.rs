@@ -12,7 +12,7 @@ impl World<'_> {
     pub(in crate::door) fn spoil_news(&mut self, site: usize) {
         let Some((node, door)) = self.sites[site].running_door() else { return };
         match self.options.flaw {
-            Some(Flaw::LosesNews) => drop(node.take_news(true)),
+            Some(Flaw::LosesNews | Flaw::LosesWakeUps) => drop(node.take_news(true)),
             Some(Flaw::ResumesWithoutLogScan) if door.take_urgent_log_scan() => {
                 self.pretend_log_scan(site);
             }

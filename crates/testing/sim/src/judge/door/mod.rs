@@ -27,6 +27,8 @@ pub(crate) struct Circumstances {
     pub(crate) feature: Option<Feature>,
     /// All clocks agreed within [`EXACT_TO`](crate::clock::EXACT_TO).
     pub(crate) has_exact_clocks: bool,
+    /// Hints of the store were lost or late.
+    pub(crate) loses_hints: bool,
     /// Whether the elapsed time of a node has stood still while the node was frozen.
     pub(crate) hides_time: bool,
     /// The sites from this number on have ephemeral nodes.

@@ -28,6 +28,9 @@ impl<'a> Judge<'a> {
                 self.timing(group);
             }
         }
+        if !self.circumstances.had_wrong_clock {
+            self.wake_up();
+        }
     }
 
     /// Whether no failover can have lost what has happened in this time.
@@ -70,7 +73,9 @@ fn pairs(group: &Group) -> impl Iterator<Item = (&Delivery, &Delivery)> {
 }
 
 pub(super) fn count(record: &Record, counts: &mut Counts) {
-    let mut kinds = Vec::new();
+    let alarm = &record.queue.alarm;
+    let is_woken = alarm.waited.is_some() && alarm.emit.confirmed().is_some();
+    let mut kinds = vec![(is_woken, "consumer: is woken")];
     for message in &record.queue.messages {
         kinds.push((message.cancel.confirmed().is_some(), "sender: cancels"));
     }

@@ -1,9 +1,16 @@
 //! When a group gets its messages: exclusion, order, due times and pauses. The judge checks these only if all clocks are exact.
 
+use std::time::Duration;
+
 use super::{pairs, repetitions};
 use crate::clock::EXACT_TO;
 use crate::door::queue::record::{Delivery, Group, Message, PAUSE, Span};
 use crate::judge::door::Judge;
+
+/// A waiting consumer gets a message within this time, which covers a scan of the log.
+const WOKEN_WITHIN: Duration = Duration::from_secs(4);
+/// The same if hints are lost. The time then covers a rare poll.
+const POLLS_WITHIN: Duration = Duration::from_secs(14);
 
 /// Whether the group gets these two messages in order, and one at a time.
 fn share_a_line(group: &Group, one: &Message, other: &Message) -> bool {
@@ -17,6 +24,15 @@ impl Judge<'_> {
             pairs(group).for_each(|(first, second)| self.exclusion(group, first, second));
             repetitions(group).for_each(|(first, second)| self.pause(group, first, second));
             (0..group.deliveries.len()).for_each(|place| self.order(group, place));
+        }
+    }
+
+    pub(super) fn wake_up(&mut self) {
+        let alarm = &self.record.queue.alarm;
+        let Some((emit, waited)) = alarm.emit.confirmed().zip(alarm.waited) else { return };
+        let within = if self.circumstances.loses_hints { POLLS_WITHIN } else { WOKEN_WITHIN };
+        if waited.until > emit.until.max(waited.from) + within {
+            self.broken("a message wakes a waiting consumer", format!("{alarm:?}"));
         }
     }
 

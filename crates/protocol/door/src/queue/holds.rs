@@ -1,0 +1,96 @@
+//! Who holds a message of a shared group, on a store with ready lists.
+//!
+//! There, each consumer has a record of its own, so consumers on different nodes change no common key. A *hold* names the consumer
+//! that has a message, or the lane of a message with a key. It exists exactly while that consumer's record has the delivery,
+//! because one commit changes both.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::group::Group;
+use super::{MESSAGES_MAX, ids, key, record_in};
+use crate::records::Consumer;
+use crate::task::Task;
+use aft_api::ids::escaped;
+use aft_api::reserved::GROUPS;
+use aft_api::v1::Failure;
+use aft_core::{Key, KeyRange};
+use aft_storage::ready::{LANE_HOLD, MESSAGE_HOLD, STATES};
+
+/// Begins the name of a consumer's record.
+const CONSUMER: &str = "c/";
+/// A listing of records ends after this number of pages.
+const PAGES_MAX: usize = 8;
+
+impl Group {
+    /// The prefix of the records and the holds.
+    pub(super) fn holders_prefix(&self) -> String {
+        [GROUPS, STATES, &self.topic, "/", &self.name, "/"].concat()
+    }
+
+    pub(super) fn consumer_key(&self, name: &str) -> Result<Key, Failure> {
+        key(&[&self.holders_prefix(), CONSUMER, &escaped(name)])
+    }
+
+    /// All messages of a lane have one hold. So nobody gets a message that commits late, while a later one is held.
+    pub(super) fn hold_key(&self, id: &str) -> Result<Key, Failure> {
+        let (kind, name) = ids::lane(id).map_or((MESSAGE_HOLD, id), |lane| (LANE_HOLD, lane));
+        key(&[&self.holders_prefix(), kind, name])
+    }
+
+    /// The holds that these consumers have, each with the consumer's name and the message.
+    pub(super) fn holds_of<'a>(
+        &self,
+        consumers: impl Iterator<Item = &'a Consumer>,
+    ) -> Result<BTreeMap<Key, (&'a str, &'a str)>, Failure> {
+        let mut holds = BTreeMap::new();
+        for consumer in consumers {
+            for held in &consumer.held {
+                let id = held.message_id.as_str();
+                holds.insert(self.hold_key(id)?, (consumer.name.as_str(), id));
+            }
+        }
+        Ok(holds)
+    }
+
+    /// The consumer with a record of its own that holds a message, or its lane.
+    pub(super) async fn holder_of(
+        &self,
+        task: &Task,
+        id: &str,
+    ) -> Result<Option<Consumer>, Failure> {
+        if !task.shared.node.has_ready_lists() {
+            return Ok(None);
+        }
+        let hold = task.get_one(None, self.hold_key(id)?).await?;
+        let Some(name) = hold.value.as_ref().map(holder_in) else { return Ok(None) };
+        let record = task.get_one(None, self.consumer_key(&name)?).await?;
+        Ok(record.value.map(|value| record_in(Some(&value))))
+    }
+
+    /// The consumers that have records of their own.
+    pub(super) async fn holders(&self, task: &Task) -> Result<Vec<Consumer>, Failure> {
+        let mut consumers = Vec::new();
+        if !task.shared.node.has_ready_lists() {
+            return Ok(consumers);
+        }
+        let mut range =
+            KeyRange { prefix: self.holders_prefix() + CONSUMER, ..KeyRange::default() };
+        for _ in 0..PAGES_MAX {
+            let (page, next) = task.scan(None, range.clone(), MESSAGES_MAX, true).await?;
+            consumers
+                .extend(page.iter().map(|(_, read)| record_in::<Consumer>(read.value.as_ref())));
+            range.after = next;
+            if range.after.is_none() {
+                break;
+            }
+        }
+        Ok(consumers)
+    }
+}
+
+/// The name of the consumer in the value of a hold.
+pub(super) fn holder_in(hold: &Bytes) -> String {
+    String::from_utf8_lossy(hold).into_owned()
+}

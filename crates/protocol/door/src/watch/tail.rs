@@ -1,0 +1,200 @@
+//! Follows the end of the log for the watches of a node that hears of no commits. The commits only tell the watches which keys to
+//! read, and do not enter the node's index.
+//!
+//! One task does that while watches exist. It reads the log after a hint, when a watcher asks, and at intervals.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::failure::mismatch;
+use crate::task::{State, Task, TaskId};
+use aft_api::ErrorCode;
+use aft_api::v1::Failure;
+use aft_node::{Errand, NodeConfig, Report};
+use aft_storage::LogPosition;
+use aft_storage::hints::Reach;
+
+/// The pause between two reads of the log while hints arrive.
+const RARE_LOOK: Duration = Duration::from_secs(10);
+/// The pause after a read has failed.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(crate) struct Tail {
+    /// The watches know all commits before this position. `None` before the first read, and after a gap.
+    position: Option<LogPosition>,
+    /// When the last read has ended: by the store's clock as far as the node knows it, and by the wall clock.
+    read_at_ns: [u64; 2],
+    /// Grows with each gap, so that a read from before the gap does not count.
+    gaps: u64,
+    has_task: bool,
+    needs_task: bool,
+    task: Option<TaskId>,
+    is_wanted: bool,
+    /// The numbers of the last scan that has begun, and of the last one that has reached the end of the log.
+    started: u64,
+    finished: u64,
+    last_failure: Option<Failure>,
+    waiting: BTreeSet<TaskId>,
+}
+
+impl Tail {
+    /// Notes that a watch exists.
+    pub(super) fn need_task(&mut self) {
+        self.needs_task |= !std::mem::replace(&mut self.has_task, true);
+    }
+
+    pub(crate) fn take_need_of_task(&mut self) -> bool {
+        std::mem::take(&mut self.needs_task)
+    }
+
+    pub(super) fn has_position(&self) -> bool {
+        self.position.is_some()
+    }
+
+    pub(super) fn lose_position(&mut self) {
+        self.position = None;
+        self.gaps += 1;
+    }
+}
+
+impl State {
+    /// Asks for a read of the log, if a task follows it.
+    pub(crate) fn want_tail(&mut self) {
+        let tail = &mut self.watches.tail;
+        tail.is_wanted = tail.has_task;
+        self.ready.extend(tail.task);
+    }
+}
+
+/// A deletion stays in the log for longer than this time after it has entered it.
+fn pause_max(node: &NodeConfig) -> Duration {
+    node.lifetime_max / 2 + node.clock_bound
+}
+
+/// Runs until no watch is left.
+pub(crate) async fn follow(mut task: Task) {
+    task.state().watches.tail.task = Some(task.id);
+    let rare = RARE_LOOK.min(pause_max(&task.shared.node) / 2);
+    loop {
+        let look_at = task.now().elapsed + task.state().hints.poll_pause(Reach::Commits, rare);
+        task.wait(look_at, |state| state.watches.tail.is_wanted || !state.watches.has_any()).await;
+        let is_poll = {
+            let watches = &mut task.state().watches;
+            if !watches.has_any() {
+                let (started, gaps) = (watches.tail.started, watches.tail.gaps);
+                watches.tail = Tail { started, finished: started, gaps, ..Tail::default() };
+                return;
+            }
+            watches.tail.started += 1;
+            !std::mem::take(&mut watches.tail.is_wanted)
+        };
+        if let Err(failure) = scan(&mut task, is_poll).await {
+            note_failure(&mut task.state().watches.tail, failure);
+            task.wait(task.now().elapsed + FAILURE_PAUSE, |_| false).await;
+        }
+    }
+}
+
+fn note_failure(tail: &mut Tail, failure: Failure) {
+    if tail.last_failure.is_none() {
+        tracing::warn!(
+            event = "watch.log_unread",
+            code = failure.code,
+            "watches get no news until the store's log can be read: {}",
+            failure.detail
+        );
+    }
+    tail.last_failure = Some(failure);
+    tail.is_wanted = true;
+}
+
+/// Reads the log to its end, and tells the watches of its commits.
+async fn scan(task: &mut Task, is_poll: bool) -> Result<(), Failure> {
+    let mut has_found = false;
+    loop {
+        task.restart_deadline();
+        let (position, gaps, is_idle) = {
+            let state = task.state();
+            let tail = &state.watches.tail;
+            (tail.position.clone(), tail.gaps, is_poll && state.hints.arrive_for(Reach::Commits))
+        };
+        let report = task.errand(position.map_or(Errand::LogEnd, Errand::Log), is_idle).await?;
+        let now_ns = task.check_tail().await;
+        let mut state = task.state();
+        if state.watches.tail.gaps != gaps {
+            continue;
+        }
+        let (next, is_end) = match report {
+            Report::LogEnd(end) => {
+                // A listing that has begun earlier may lack a commit before this position.
+                state.watches.reset_all();
+                (end.clone(), end.is_some())
+            }
+            Report::Log(page) if page.damaged > 0 => {
+                state.watches.note_gap();
+                continue;
+            }
+            Report::Log(page) => {
+                has_found |= !page.commits.is_empty();
+                page.commits.iter().for_each(|commit| state.watches.note(commit));
+                (Some(page.next), page.end)
+            }
+            Report::Picked(_) => return Err(mismatch()),
+        };
+        let State { watches, ready, hints, now, .. } = &mut *state;
+        let tail = &mut watches.tail;
+        (tail.position, tail.read_at_ns) = (next, now_ns);
+        if !is_end {
+            continue;
+        }
+        // A hint that has come during the read explains its commits.
+        if is_idle && has_found && !tail.is_wanted {
+            hints.note_missed(now.elapsed);
+        }
+        (tail.finished, tail.last_failure) = (tail.started, None);
+        ready.extend(&tail.waiting);
+        return Ok(());
+    }
+}
+
+impl Task {
+    /// Lets all watches begin again if the log was not read for so long that a deletion may have left it. Returns the present times.
+    pub(super) async fn check_tail(&self) -> [u64; 2] {
+        let times = |now: aft_node::Now, node: &mut aft_node::Node| {
+            [node.agreed_time(now).unwrap_or(now.wall_ns), now.wall_ns]
+        };
+        let now_ns = self.consult(times).await;
+        let watches = &mut self.state().watches;
+        // A freeze may show on only one of the clocks.
+        let mut pauses = now_ns.iter().zip(watches.tail.read_at_ns);
+        let pause_max = pause_max(&self.shared.node);
+        let is_long =
+            |(now, then): (&u64, u64)| Duration::from_nanos(now.abs_diff(then)) > pause_max;
+        if watches.tail.has_position() && pauses.any(is_long) {
+            watches.note_gap();
+        }
+        now_ns
+    }
+
+    /// Waits until the watches know all commits that have been acknowledged so far.
+    pub(super) async fn read_tail(&self) -> Result<(), Failure> {
+        let next = {
+            let mut state = self.state();
+            state.want_tail();
+            state.watches.tail.waiting.insert(self.id);
+            state.watches.tail.started + 1
+        };
+        // The reads that follow need a part of the time.
+        let deadline = self.asked_at + self.shared.node.request_timeout * 3 / 4;
+        // The last watch may be stopped meanwhile, and nobody reads the log for it then.
+        let is_read =
+            |state: &State| state.watches.tail.finished >= next || !state.watches.has_any();
+        let has_read = self.wait(deadline, is_read).await;
+        let tail = &mut self.state().watches.tail;
+        tail.waiting.remove(&self.id);
+        let why = "the store has not told its latest commits in time; try again";
+        let unread = || Failure::new(ErrorCode::StoreUnavailable, "log_unread", why);
+        if has_read { Ok(()) } else { Err(tail.last_failure.clone().unwrap_or_else(unread)) }
+    }
+}

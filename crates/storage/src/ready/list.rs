@@ -1,0 +1,317 @@
+//! Ready lists in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Finding, LANE_HOLD, ListName, MESSAGE_HOLD, Pick, Picked, Purpose, QueueKey, Verdict, due_ms,
+    tag,
+};
+
+/// A handled message is named to a node after this time. As a rule, the node of its consumer has deleted it by then.
+const HANDLED_FOR_MS: u64 = 10_000;
+/// The most handled messages in one answer.
+const HANDLED_MAX: usize = 256;
+/// A list notes the time of a pick if it is later than the noted one by this time.
+const USE_STEP_MS: u64 = 30_000;
+/// A pick that is earlier by more than this time shows that a clock was corrected.
+const BACK_MAX_MS: u64 = 60_000;
+
+/// Whether a key has a value.
+type HasValue<'a> = &'a dyn Fn(&str) -> bool;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    /// A pick can take the message.
+    Free,
+    /// An older message of the lane is unhandled.
+    Behind,
+    // The other states end at the entry's time.
+    Delayed,
+    Reserved,
+    Held,
+    Paused,
+    /// The group has handled the message, and nobody has deleted it yet.
+    Handled,
+}
+
+const WAITING: [State; 4] = [State::Delayed, State::Reserved, State::Held, State::Paused];
+
+/// Keys that were written since the last pick. Holds come last, because the messages decide which one is first in a lane.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Message(String),
+    History(String),
+    Hold(String),
+}
+
+/// The ready lists of a store, by digest.
+#[derive(Debug, Clone, Default)]
+pub struct Lists(BTreeMap<String, List>);
+
+#[derive(Debug, Clone, Default)]
+struct List {
+    name: ListName,
+    is_shared: bool,
+    used_ms: u64,
+    changes: BTreeSet<Change>,
+    entries: BTreeMap<String, (State, u64)>,
+    by_state: BTreeSet<(State, u64, String)>,
+    /// The lane and the id of each due message with a key.
+    lanes: BTreeSet<(String, String)>,
+}
+
+impl Lists {
+    /// Whether there is no list.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Notes that a commit has written or deleted a key.
+    pub fn note(&mut self, key: &str) {
+        let Some((topic, meaning)) = QueueKey::parse(key) else { return };
+        let (group, change) = match meaning {
+            QueueKey::Message(id) => (None, Change::Message(id.into())),
+            QueueKey::Acknowledgement(group, id) => (Some(group), Change::Message(id.into())),
+            QueueKey::History(group, id) => (Some(group), Change::History(id.into())),
+            QueueKey::Hold(group, name) => (Some(group), Change::Hold(name.into())),
+            QueueKey::Consumer | QueueKey::Group(_) => return,
+        };
+        for list in self.0.values_mut().filter(|list| list.name.topic == topic) {
+            if group.is_none_or(|group| group == list.name.group) {
+                list.changes.insert(change.clone());
+            }
+        }
+    }
+
+    /// Whether a pick needs a new list.
+    pub fn lacks(&self, pick: &Pick) -> bool {
+        let fits = |list: &List| {
+            // Times from a clock that was ahead would hide messages.
+            list.is_shared == pick.is_shared && list.used_ms <= pick.now_ms + BACK_MAX_MS
+        };
+        pick.purpose == Purpose::Take && !self.0.get(&pick.list.digest).is_some_and(fits)
+    }
+
+    /// Makes the list of a pick anew, from the stored keys of the topic's messages.
+    pub fn build<'a>(&mut self, pick: &Pick, keys: impl Iterator<Item = &'a str>) {
+        let changes = keys.filter_map(|key| match QueueKey::parse(key)? {
+            (topic, QueueKey::Message(id)) if topic == pick.list.topic => {
+                Some(Change::Message(id.into()))
+            }
+            _ => None,
+        });
+        let list = List {
+            name: pick.list.clone(),
+            is_shared: pick.is_shared,
+            used_ms: pick.now_ms,
+            changes: changes.collect(),
+            ..List::default()
+        };
+        self.0.insert(pick.list.digest.clone(), list);
+    }
+
+    /// The keys about which [`pick`](Self::pick) may ask.
+    pub fn keys_needed_by(&self, pick: &Pick) -> BTreeSet<String> {
+        let name = &pick.list;
+        let of_message = |id: &str| vec![name.message_key(id), name.acknowledgement_key(id)];
+        let changes = self.0.get(&name.digest).into_iter().flat_map(|list| &list.changes);
+        let changed = changes.flat_map(|change| match change {
+            Change::Message(id) => of_message(id),
+            Change::History(_) => Vec::new(),
+            Change::Hold(hold) => vec![name.hold_key(hold)],
+        });
+        let gone = pick.verdicts.iter().filter(|verdict| verdict.finding == Finding::Gone);
+        changed.chain(gone.flat_map(|verdict| of_message(&verdict.id))).collect()
+    }
+
+    /// Serves a pick for which no list is [lacking](Self::lacks).
+    pub fn pick(&mut self, pick: &Pick, has_value: HasValue<'_>) -> Picked {
+        if pick.purpose == Purpose::Drop {
+            self.0.remove(&pick.list.digest);
+            return Picked::default();
+        }
+        let Some(list) = self.0.get_mut(&pick.list.digest) else { return Picked::behind() };
+        list.catch_up(pick.now_ms, has_value);
+        pick.verdicts.iter().for_each(|verdict| list.obey(verdict, pick.now_ms, has_value));
+        list.end_waits(pick.now_ms);
+        match pick.purpose {
+            Purpose::Take => list.take(pick),
+            _ => Picked { oldest: list.oldest(), ..Picked::default() },
+        }
+    }
+}
+
+impl List {
+    fn catch_up(&mut self, now_ms: u64, has_value: HasValue<'_>) {
+        for change in std::mem::take(&mut self.changes) {
+            match change {
+                Change::Message(id) => self.examine(&id, now_ms, has_value),
+                // A delivery has ended without an acknowledgement. The next pick finds out whether the message pauses.
+                Change::History(id) => {
+                    self.wake(&id, &[State::Reserved, State::Held, State::Paused])
+                }
+                Change::Hold(name) => self.examine_hold(&name, has_value),
+            }
+        }
+    }
+
+    /// Makes the entry of a message fit its keys. The keys count, and not the order of their changes.
+    fn examine(&mut self, id: &str, now_ms: u64, has_value: HasValue<'_>) {
+        if tag(id, 'o').is_some_and(|digest| digest != self.name.digest) {
+            return;
+        }
+        let is_listed = self.state_of(id).is_some_and(|state| state != State::Handled);
+        if !has_value(&self.name.message_key(id)) {
+            self.leave(id);
+        } else if has_value(&self.name.acknowledgement_key(id)) {
+            if is_listed {
+                self.leave(id);
+                self.set(id, State::Handled, now_ms + HANDLED_FOR_MS);
+            }
+        } else if !is_listed {
+            match due_ms(id) {
+                Some(due_ms) => self.set(id, State::Delayed, due_ms),
+                None => self.join(id),
+            }
+        }
+    }
+
+    fn examine_hold(&mut self, name: &str, has_value: HasValue<'_>) {
+        let lane = name.strip_prefix(LANE_HOLD);
+        let first = lane.and_then(|lane| self.in_lane(lane).next());
+        let Some(id) = first.or(name.strip_prefix(MESSAGE_HOLD)).map(str::to_owned) else { return };
+        if has_value(&self.name.hold_key(name)) {
+            if let Some(&(State::Reserved, at_ms)) = self.entries.get(&id) {
+                self.set(&id, State::Held, at_ms);
+            }
+        } else if lane.is_some() {
+            self.wake(&id, &[State::Reserved, State::Held]);
+        }
+    }
+
+    fn obey(&mut self, verdict: &Verdict, now_ms: u64, has_value: HasValue<'_>) {
+        let id = &verdict.id;
+        let is_unchanged = match self.entries.get(id) {
+            Some((State::Reserved | State::Held, at_ms)) => *at_ms == verdict.ticket,
+            Some((State::Free, _)) => !self.is_shared,
+            _ => false,
+        };
+        match verdict.finding {
+            Finding::Gone => {
+                self.examine(id, now_ms, has_value);
+                if is_unchanged {
+                    self.wake(id, &[State::Reserved, State::Held]);
+                }
+            }
+            _ if !is_unchanged => {}
+            Finding::Free => self.line_up(id),
+            Finding::Held(until_ms) => self.set(id, State::Held, until_ms),
+            Finding::Paused(until_ms) => self.set(id, State::Paused, until_ms),
+        }
+    }
+
+    fn end_waits(&mut self, now_ms: u64) {
+        for state in WAITING {
+            for id in self.due(state, now_ms, usize::MAX) {
+                // A delayed message enters its lane only now, so it blocks no other before.
+                if state == State::Delayed { self.join(&id) } else { self.line_up(&id) }
+            }
+        }
+    }
+
+    fn take(&mut self, pick: &Pick) -> Picked {
+        if pick.now_ms > self.used_ms + USE_STEP_MS {
+            self.used_ms = pick.now_ms;
+        }
+        let limit = pick.limit as usize;
+        let mut ids = self.due(State::Free, 0, limit + 1);
+        let has_more = ids.len() > limit;
+        ids.truncate(limit);
+        let first_end = |state| self.in_state(state).next().map(|(at_ms, _)| at_ms);
+        let picked = Picked {
+            has_more,
+            has_paused: first_end(State::Paused).is_some(),
+            has_reserved: first_end(State::Reserved).is_some(),
+            has_successor: pick.lanes.iter().any(|lane| self.in_lane(lane).nth(1).is_some()),
+            next_ms: WAITING.into_iter().filter_map(first_end).min(),
+            handled: self.due(State::Handled, pick.now_ms, HANDLED_MAX),
+            ids,
+            ..Picked::default()
+        };
+        picked.handled.iter().for_each(|id| self.leave(id));
+        if self.is_shared {
+            picked.ids.iter().for_each(|id| self.set(id, State::Reserved, pick.reserved_until_ms));
+        }
+        picked
+    }
+
+    fn oldest(&self) -> Option<String> {
+        let mut open = self.entries.iter();
+        let found = open.find(|(_, (state, _))| !matches!(state, State::Delayed | State::Handled));
+        found.map(|(id, _)| id.clone())
+    }
+
+    /// Adds a due message. It may be older than the first one of its lane, if its transaction was slow.
+    fn join(&mut self, id: &str) {
+        if let Some(lane) = self.lane_of(id) {
+            let first = self.in_lane(lane).next().map(str::to_owned);
+            self.lanes.insert((lane.to_owned(), id.to_owned()));
+            first.iter().for_each(|first| self.wake(first, &[State::Free]));
+        }
+        self.line_up(id);
+    }
+
+    fn leave(&mut self, id: &str) {
+        let Some((state, at_ms)) = self.entries.remove(id) else { return };
+        self.by_state.remove(&(state, at_ms, id.to_owned()));
+        if let Some(lane) = self.lane_of(id) {
+            self.lanes.remove(&(lane.to_owned(), id.to_owned()));
+            let first = self.in_lane(lane).next().map(str::to_owned);
+            first.iter().for_each(|first| self.wake(first, &[State::Behind]));
+        }
+    }
+
+    /// Lines a message up again if it is in one of these states.
+    fn wake(&mut self, id: &str, states: &[State]) {
+        if self.state_of(id).is_some_and(|state| states.contains(&state)) {
+            self.line_up(id);
+        }
+    }
+
+    /// Only the first message of a lane is free, so no pick walks through a long lane.
+    fn line_up(&mut self, id: &str) {
+        let is_first = self.lane_of(id).is_none_or(|lane| self.in_lane(lane).next() == Some(id));
+        self.set(id, if is_first { State::Free } else { State::Behind }, 0);
+    }
+
+    fn set(&mut self, id: &str, state: State, at_ms: u64) {
+        if let Some((state, at_ms)) = self.entries.insert(id.to_owned(), (state, at_ms)) {
+            self.by_state.remove(&(state, at_ms, id.to_owned()));
+        }
+        self.by_state.insert((state, at_ms, id.to_owned()));
+    }
+
+    fn state_of(&self, id: &str) -> Option<State> {
+        self.entries.get(id).map(|(state, _)| *state)
+    }
+
+    fn lane_of<'a>(&self, id: &'a str) -> Option<&'a str> {
+        tag(id, 'k').filter(|_| self.is_shared)
+    }
+
+    fn in_lane<'a>(&'a self, lane: &'a str) -> impl Iterator<Item = &'a str> {
+        let from = self.lanes.range((lane.to_owned(), String::new())..);
+        from.take_while(move |(other, _)| other == lane).map(|(_, id)| id.as_str())
+    }
+
+    fn in_state(&self, state: State) -> impl Iterator<Item = (u64, &String)> {
+        let from = self.by_state.range((state, 0, String::new())..);
+        from.take_while(move |(other, ..)| *other == state).map(|(_, at_ms, id)| (*at_ms, id))
+    }
+
+    /// The first messages in a state whose time has come.
+    fn due(&self, state: State, now_ms: u64, count: usize) -> Vec<String> {
+        let due = self.in_state(state).take_while(|(at_ms, _)| *at_ms <= now_ms);
+        due.take(count).map(|(_, id)| id.clone()).collect()
+    }
+}

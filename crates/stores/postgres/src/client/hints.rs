@@ -1,0 +1,133 @@
+//! Sends and receives [hints](aft_storage::hints), with `NOTIFY` and `LISTEN`.
+//!
+//! A `NOTIFY` inside a commit would hold a lock on the whole server until the commit is on the disk. So the hint is a transaction
+//! of its own, which waits for no disk. It follows the commit in the same round trip, because the process may be frozen as soon as
+//! its client has the answer.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt};
+use tokio::time::{sleep, timeout};
+use tokio_postgres::Client;
+use tokio_postgres::types::Type;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::PostgresServer;
+use super::fault::Fault;
+use super::session::Session;
+use super::statements::in_schema;
+use crate::call::{Call, Decision, Failure, Reply, Server};
+use aft_storage::hints::{Hint, Reach};
+
+const NOTIFY: &str = "SELECT pg_notify(channel, $2) FROM unnest($1) AS channel
+    WHERE set_config('synchronous_commit', 'off', true) <> ''";
+/// A subscriber to all commits holds this lock, which the status of each sidecar tries to take.
+const FOLLOW: &str = "SELECT pg_advisory_lock_shared('aft.store'::regclass::oid::integer, -1)";
+/// The server keeps all notifications for a frozen listener. This ends its session when the socket is full.
+const END_IF_FROZEN: &str = "SET tcp_user_timeout = '60s'";
+/// A subscription that gets no hint of its own within this time gets none at all.
+const PROBE_WITHIN: Duration = Duration::from_secs(3);
+/// Each sidecar that commits has read the status within this time.
+const FOLLOWER_KNOWN_WITHIN: Duration = Duration::from_millis(2_500);
+
+/// The channels of one store.
+pub(super) struct Channels {
+    prefix: String,
+    /// Whether the last status has shown a subscriber to all commits.
+    has_followers: AtomicBool,
+}
+
+impl Channels {
+    pub fn new(schema: &str) -> Self {
+        // The name of a channel has at most 63 bytes.
+        let prefix = format!("aft_{:016x}_", xxh3_64(schema.as_bytes()));
+        Self { prefix, has_followers: AtomicBool::new(false) }
+    }
+
+    fn name(&self, reach: Reach) -> String {
+        self.prefix.clone() + reach.name()
+    }
+
+    pub fn note_followers(&self, has_followers: bool) {
+        self.has_followers.store(has_followers, Ordering::Relaxed);
+    }
+
+    /// Sends a hint without subjects.
+    pub async fn probe(&self, client: &Client, reach: Reach) -> Result<Reply, Fault> {
+        notify(client, &[self.name(reach)], &Hint::default().encode(0)).await.map(|()| Reply::Done)
+    }
+
+    /// Sends the hint of a call, if somebody may want it. A needless hint does no harm, so the commit need not have taken effect.
+    pub async fn announce(&self, client: &Client, call: &Call) {
+        let decisions = match call {
+            Call::Decide(decision) => std::slice::from_ref(decision),
+            Call::DecideGroup(group) => &group[..],
+            _ => return,
+        };
+        let writing = || decisions.iter().filter(|decision| !decision.values().is_empty());
+        let Some(writer) = writing().find_map(|one| Some(one.commit.as_ref()?.writer)) else {
+            return;
+        };
+        let mut hint = Hint::default();
+        writing().for_each(|decision| hint.merge(hint_of(decision)));
+        let work = hint.has_work().then_some(Reach::Work);
+        let all = self.has_followers.load(Ordering::Relaxed).then_some(Reach::Commits);
+        let channels: Vec<_> = work.into_iter().chain(all).map(|reach| self.name(reach)).collect();
+        if !channels.is_empty()
+            && let Err(fault) =
+                notify(client, &channels, &hint.encode(writer.cast_unsigned())).await
+        {
+            tracing::debug!("a hint was not sent: {}", fault.failure.text());
+        }
+    }
+}
+
+fn hint_of(decision: &Decision) -> Hint {
+    Hint::of_keys(decision.values().iter().filter_map(|written| {
+        Some((std::str::from_utf8(written.whole_key()).ok()?, written.expires == Some(0)))
+    }))
+}
+
+async fn notify(client: &Client, channels: &[String], text: &str) -> Result<(), Fault> {
+    client.query_typed(NOTIFY, &[(&channels, Type::TEXT_ARRAY), (&text, Type::TEXT)]).await?;
+    Ok(())
+}
+
+impl PostgresServer {
+    /// The texts of the hints, from a session of their own.
+    pub(super) async fn listen(
+        &self,
+        reach: Reach,
+    ) -> Result<stream::BoxStream<'static, String>, Failure> {
+        let mut session = self.0.sessions.connect().await?;
+        let channel = self.0.channels.name(reach);
+        let listening = session.client.batch_execute(&format!("LISTEN {channel}")).await;
+        listening.map_err(|error| Fault::from(error).failure)?;
+        if !self.gets_hints(&mut session, reach).await? {
+            // A pooler would leave the subscription on a connection that other clients use.
+            let _ = session.client.batch_execute("UNLISTEN *").await;
+            let why = "no notification arrives, as behind a pooler in transaction mode";
+            return Err(Failure::Unsuitable(why.to_owned()));
+        }
+        let mut settings = vec![END_IF_FROZEN.to_owned()];
+        settings.extend((reach == Reach::Commits).then(|| in_schema(FOLLOW, &self.0.schema)));
+        let set = session.client.batch_execute(&settings.join("; ")).await;
+        set.map_err(|error| Fault::from(error).failure)?;
+        if reach == Reach::Commits {
+            sleep(FOLLOWER_KNOWN_WITHIN).await;
+        }
+        let next =
+            async |mut session: Session| Some((session.notifications.recv().await?, session));
+        Ok(stream::unfold(session, next).boxed())
+    }
+
+    /// Finds out whether hints arrive, with one from another session.
+    async fn gets_hints(&self, listener: &mut Session, reach: Reach) -> Result<bool, Failure> {
+        self.run(Call::Probe(reach), PROBE_WITHIN).await?;
+        match timeout(PROBE_WITHIN, listener.notifications.recv()).await {
+            Ok(None) => Err(Failure::NotDone("the session has ended".to_owned())),
+            arrived => Ok(arrived.is_ok()),
+        }
+    }
+}

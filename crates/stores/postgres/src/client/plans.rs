@@ -1,0 +1,46 @@
+//! Makes functions of the frequent statements, so that the server plans each of them once in a session.
+//!
+//! Planning such a statement costs several times as much as running it. Prepared statements would save that, too. But behind a
+//! pooler, the name of one may lead to the statement of another program. A function keeps its plan behind any pooler.
+
+use super::statements::in_schema;
+
+/// The settings of each function. They keep a plan that is made while a table is small from reading all its rows.
+const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqscan = off \
+    SET enable_bitmapscan = off SET jit = off";
+
+/// A statement, and the function that stands for it. Other versions of aft may call the function, so a changed statement needs a
+/// new name.
+pub(super) struct Planned {
+    pub name: &'static str,
+    pub text: &'static str,
+    /// The types of the parameters, and of the columns.
+    pub parameters: &'static [&'static str],
+    pub columns: &'static [&'static str],
+    /// Whether the statement only reads. It then sees the snapshot of the call.
+    pub is_stable: bool,
+}
+
+impl Planned {
+    /// The statement that makes the function.
+    pub fn definition(&self) -> String {
+        let Self { name, text, .. } = self;
+        let columns = self.columns.iter().enumerate().map(|(at, kind)| format!("c{at} {kind}"));
+        let columns = columns.collect::<Vec<_>>().join(", ");
+        let parameters = self.parameters.join(", ");
+        let volatility = if self.is_stable { "STABLE" } else { "VOLATILE" };
+        format!(
+            "CREATE OR REPLACE FUNCTION aft.{name}({parameters}) RETURNS TABLE ({columns})\n\
+             LANGUAGE plpgsql {volatility} {SETTINGS} AS $$\nBEGIN\n    RETURN QUERY {text};\nEND\n$$;\n\
+             GRANT EXECUTE ON FUNCTION aft.{name} TO PUBLIC;\n"
+        )
+    }
+
+    /// What a client sends to a store with or without the function.
+    pub fn statement(&self, schema: &str, has_function: bool) -> String {
+        let numbers = (1..=self.parameters.len()).map(|number| format!("${number}"));
+        let call =
+            format!("SELECT * FROM aft.{}({})", self.name, numbers.collect::<Vec<_>>().join(", "));
+        in_schema(if has_function { &call } else { self.text }, schema)
+    }
+}

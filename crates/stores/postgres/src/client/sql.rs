@@ -1,0 +1,356 @@
+//! The SQL of each call, for the schema `aft`.
+
+use super::horizon::id_is_above_horizon;
+use super::plans::Planned;
+
+/// An expression for the [`Primary`](crate::call::Primary).
+macro_rules! primary {
+    () => {
+        "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
+    };
+}
+/// The same if the server has synchronous standbys, or else NULL.
+macro_rules! primary_with_standbys {
+    () => {
+        concat!(
+            "CASE WHEN current_setting('synchronous_standby_names') <> '' THEN ",
+            primary!(),
+            " END"
+        )
+    };
+}
+/// A condition that is always true. It makes the transaction wait for the disks of the server and of its synchronous standbys.
+/// It also lets the warning about a canceled wait through, which is the only sign of one. Both settings override those of the
+/// database, the role and the session, and end with the transaction.
+macro_rules! waits_for_standbys {
+    () => {
+        "set_config('client_min_messages', 'warning', true) <> ''
+        AND set_config(
+            'synchronous_commit',
+            CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END,
+            true
+        ) <> ''"
+    };
+}
+
+/// The steps that delete what the commits in `part` have written and what has ended before `$2`, unless a key has an older version.
+macro_rules! delete_ended {
+    () => {
+        "locked AS MATERIALIZED (
+        SELECT attempt FROM part JOIN aft.outcomes ON id = split_part(attempt, '.', 1) COLLATE \"C\"
+        WHERE first_end < $2 FOR NO KEY UPDATE OF outcomes SKIP LOCKED
+    ), deleted AS (
+        DELETE FROM aft.versions AS one
+        WHERE one.attempt = ANY (ARRAY(SELECT attempt FROM locked)) AND one.expires < $2 AND one.timestamp < $2
+            AND NOT EXISTS (
+                SELECT FROM aft.versions AS older
+                WHERE older.key = one.key AND (older.timestamp, older.attempt) < (one.timestamp, one.attempt)
+            )
+        RETURNING one.attempt
+    ), changed AS (
+        UPDATE aft.outcomes SET
+            versions = versions - less.count,
+            entry = CASE WHEN versions > less.count THEN entry END,
+            write_set = CASE WHEN versions > less.count THEN write_set END
+        FROM (SELECT split_part(attempt, '.', 1) COLLATE \"C\" AS id, count(*)::integer FROM deleted GROUP BY 1) AS less
+        WHERE outcomes.id = less.id
+        RETURNING outcomes.versions
+    )"
+    };
+}
+pub(super) use delete_ended;
+
+/// The first statement of each session.
+pub(super) const ABOUT_SERVER: &str = concat!(
+    "SELECT ",
+    primary!(),
+    ", pg_is_in_recovery(), current_setting('transaction_read_only')::boolean,
+        current_setting('transaction_isolation') = 'read committed'"
+);
+pub(super) const DECIDE: &str = concat!(
+    "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WHERE ",
+    waits_for_standbys!()
+);
+/// For a commit that relies on versions: the server must have them. The function `decide`, which older sidecars share, looks only
+/// for newer ones. A version with a value stays until a newer one has arrived.
+const DECIDE_EXACT: &str = concat!(
+    "SELECT CASE WHEN EXISTS (SELECT FROM aft.outcomes WHERE id = $1) OR NOT EXISTS (
+        SELECT FROM unnest($12, $13, $14) AS read (key, timestamp, attempt)
+        WHERE read.attempt <> '' AND (
+            SELECT true FROM aft.versions AS found
+            WHERE found.key = read.key AND (found.timestamp, found.attempt) >= (read.timestamp, read.attempt COLLATE \"C\")
+            LIMIT 1
+        ) IS NULL
+    ) THEN aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) ELSE '\\x02' END WHERE ",
+    waits_for_standbys!()
+);
+/// For ABORTED. The function `decide` refuses only late commits, but an id that is as old may have had a commit as its outcome.
+pub(super) const DECIDE_ABORTED: &str = concat!(
+    "SELECT CASE WHEN NOT EXISTS (SELECT FROM aft.outcomes WHERE id = $1) AND EXISTS (
+        SELECT FROM aft.store WHERE $2 < late_before AND late_before <= extract(epoch FROM clock_timestamp()) * 1000000000
+            AND NOT ",
+    id_is_above_horizon!(),
+    ") THEN '\\x04' ELSE aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) END WHERE ",
+    waits_for_standbys!()
+);
+pub(super) const DECIDE_GROUP: &str = concat!(
+    "SELECT aft.decide_group($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19) WHERE ",
+    waits_for_standbys!()
+);
+/// The server waits for its standbys only if a transaction has written to the write-ahead log. The lock does that, and
+/// blocks no update of the row. It changes no data, so it is also taken on a server that is set to take no writes.
+/// A backend waits for absent standbys even after its client has ended. The advisory locks let at most three of them do so.
+pub(super) const CONFIRM: &str = concat!(
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL lock_timeout = '500ms';
+    SELECT FROM pg_advisory_xact_lock('aft.store'::regclass::oid::integer, pg_backend_pid() % 3); SELECT ",
+    primary!(),
+    " FROM aft.store WHERE ",
+    waits_for_standbys!(),
+    " FOR KEY SHARE"
+);
+pub(super) const ENABLE_GUARDS: &str = "SELECT aft.enable_guards()";
+/// Returns only the outcomes that exist.
+const OUTCOMES: &str = concat!(
+    "SELECT record || coalesce(write_set, ''), entry, ",
+    primary_with_standbys!(),
+    ", id FROM aft.outcomes WHERE id = ANY ($1)"
+);
+const VERSIONS: &str = "
+    SELECT value
+    FROM (
+        SELECT found.value, place, sum(coalesce(octet_length(found.value), 0)) OVER (ORDER BY place) AS bytes
+        FROM unnest($1, $2, $3) WITH ORDINALITY AS wanted (key, timestamp, attempt, place)
+        LEFT JOIN LATERAL (
+            SELECT value FROM aft.versions
+            WHERE key = wanted.key AND timestamp = wanted.timestamp AND attempt = wanted.attempt COLLATE \"C\" LIMIT 1
+        ) AS found ON true
+    ) AS measured
+    WHERE bytes <= $4
+    ORDER BY place";
+/// Of the keys of one commit, only the first has the record.
+const LATEST_VERSIONS: &str = concat!(
+    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+    primary_with_standbys!(),
+    "
+    FROM unnest($1) WITH ORDINALITY AS wanted (key, place)
+    LEFT JOIN LATERAL (
+        SELECT attempt FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
+    ) AS latest ON true
+    LEFT JOIN LATERAL (
+        SELECT entry, record, write_set FROM aft.outcomes WHERE id = split_part(latest.attempt, '.', 1) COLLATE \"C\" LIMIT 1
+    ) AS outcome ON true
+    ORDER BY place"
+);
+const READ_LATEST: &str = concat!(
+    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+    primary_with_standbys!(),
+    ", CASE WHEN sum(octet_length(value)) OVER (ORDER BY place) <= $2 THEN value END
+    FROM unnest($1) WITH ORDINALITY AS wanted (key, place)
+    LEFT JOIN LATERAL (
+        SELECT attempt, value FROM aft.versions WHERE key = wanted.key ORDER BY timestamp DESC, attempt DESC LIMIT 1
+    ) AS latest ON true
+    LEFT JOIN LATERAL (
+        SELECT entry, record, write_set FROM aft.outcomes WHERE id = split_part(latest.attempt, '.', 1) COLLATE \"C\" LIMIT 1
+    ) AS outcome ON true
+    ORDER BY place"
+);
+/// The last column is the time of [`COLLECT`]. A sweep deletes that time like any floor, when it is before `late_before`.
+pub(super) const OLDER_VERSIONS: &str = concat!(
+    "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+    primary_with_standbys!(),
+    ", greatest(
+        (SELECT floor FROM aft.floors WHERE key = '' ORDER BY floor DESC LIMIT 1), (SELECT late_before FROM aft.store), 0
+    )
+    FROM unnest($1, $2) WITH ORDINALITY AS wanted (key, bound, place)
+    LEFT JOIN LATERAL (
+        SELECT attempt FROM aft.versions WHERE key = wanted.key AND timestamp < wanted.bound
+        ORDER BY timestamp DESC, attempt DESC LIMIT 1
+    ) AS older ON true
+    LEFT JOIN aft.outcomes ON id = split_part(older.attempt, '.', 1) COLLATE \"C\"
+    ORDER BY place"
+);
+const KEYS: &str = "SELECT whole_key FROM aft.list_keys($1, $2, $3)";
+/// The mirror image of the function `list_keys`. It is no function, so that it needs no upgrade of the schema.
+pub(super) const LAST_KEYS: &str = "
+    WITH RECURSIVE short (key, place) AS (
+        (SELECT key, 1 FROM aft.versions WHERE key >= $1 AND key < $2 ORDER BY key DESC LIMIT 1)
+        UNION ALL
+        SELECT previous.key, short.place + 1 FROM short, LATERAL (
+            SELECT one.key FROM aft.versions AS one WHERE one.key >= $1 AND one.key < short.key ORDER BY one.key DESC LIMIT 1
+        ) AS previous
+        WHERE short.place < $3
+    ), long AS (
+        SELECT DISTINCT ON (substring(long_key FOR 1000), long_key) long_key FROM aft.versions
+        WHERE long_key IS NOT NULL AND long_key >= $1 AND long_key < $2
+            AND substring(long_key FOR 1000) >= substring($1 FOR 1000)
+            AND substring(long_key FOR 1000) <= substring($2 FOR 1000)
+        ORDER BY substring(long_key FOR 1000) DESC, long_key DESC LIMIT $3
+    )
+    SELECT key FROM short UNION ALL SELECT long_key FROM long ORDER BY 1 DESC LIMIT $3";
+/// The first six columns say what this statement sees. They are on each row, and on a row of their own if there are no
+/// commits. A page ends after 1 MiB of write sets. The last column says whether commits follow that are not on the page.
+const LOG: &str = concat!(
+    "WITH now AS MATERIALIZED (SELECT ",
+    primary!(),
+    " + log_base AS history,
+            log_base + pg_snapshot_xmax(snapshot)::text::bigint AS log_end,
+            ARRAY(SELECT log_base + xip::text::bigint FROM pg_snapshot_xip(snapshot) AS xip) AS open,
+            pg_is_in_recovery() AS is_standby,
+            (SELECT max(entry) FROM aft.outcomes) AS last_entry, ",
+    primary_with_standbys!(),
+    " AS primary_with_standbys
+        FROM (SELECT (SELECT log_base FROM aft.store), pg_current_snapshot() AS snapshot) AS store
+    )
+    SELECT now.*, page.*
+    FROM now LEFT JOIN (
+        SELECT entry, record || write_set AS record, false AS is_cut
+        FROM aft.outcomes WHERE entry = ANY ($2) AND writer IS DISTINCT FROM $3
+        UNION ALL
+        SELECT entry, record || write_set, place < count OR count = $4
+        FROM (
+            SELECT *, count(*) OVER (), row_number() OVER part AS place, sum(length(write_set)) OVER part AS bytes
+            FROM (
+                SELECT entry, record, write_set FROM aft.outcomes
+                WHERE entry >= $1 AND writer IS DISTINCT FROM $3 ORDER BY entry LIMIT $4
+            ) AS next
+            WINDOW part AS (ORDER BY entry)
+        ) AS next
+        WHERE bytes - length(write_set) < 1048576
+    ) AS page ON true
+    ORDER BY page.entry"
+);
+/// The last examined version is always in the answer. The next part begins with this version, because only then its
+/// successor is known.
+pub(super) const SUPERSEDED: &str = "
+    SELECT key, timestamp, attempt, coalesce(is_superseded, false), place
+    FROM (
+        SELECT
+            key, timestamp, attempt, row_number() OVER part AS place, count(*) OVER () AS count,
+            lead(key) OVER part = key AND lead(timestamp) OVER part < $4 AS is_superseded
+        FROM (
+            SELECT key, timestamp, attempt FROM aft.versions WHERE (key, timestamp, attempt) >= ($1, $2, $3)
+            ORDER BY key, timestamp, attempt LIMIT $5
+        ) AS versions
+        WINDOW part AS (ORDER BY key, timestamp, attempt)
+    ) AS examined
+    WHERE is_superseded OR place = count
+    ORDER BY place";
+/// Also stores the greatest timestamp of a version that has superseded a deleted one. That is the floor of the empty key, which no
+/// commit can write. So the tables stay as older versions of aft know them.
+pub(super) const COLLECT: &str = "
+    WITH raised AS (
+        INSERT INTO aft.floors (key, floor) SELECT ''::bytea, $4
+        WHERE NOT EXISTS (SELECT FROM aft.floors WHERE key = '' AND floor >= $4) ON CONFLICT DO NOTHING
+    ), replaced AS (
+        DELETE FROM aft.floors
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.floors WHERE key = '' AND floor < $4 FOR UPDATE SKIP LOCKED))
+    )
+    SELECT * FROM aft.collect($1, $2, $3)";
+/// The part also ends with the commit of its 2,000th version, and then counts as full. Commits that another process has locked are
+/// left to the next sweep. A lost deletion is repeated by a sweep, so the reply need not wait for the disk.
+pub(super) const FORGET_KEYS: &str = concat!(
+    "WITH cut AS MATERIALIZED (
+        SELECT attempt FROM aft.versions WHERE expires IS NOT NULL AND attempt > $1 ORDER BY attempt OFFSET 2000 LIMIT 1
+    ), part AS MATERIALIZED (
+        SELECT attempt, min(expires) AS first_end FROM aft.versions
+        WHERE expires IS NOT NULL AND attempt > $1 AND attempt <= coalesce((SELECT attempt FROM cut), '~')
+        GROUP BY attempt ORDER BY attempt LIMIT $3
+    ), ",
+    delete_ended!(),
+    "
+    SELECT (SELECT count(*) FROM deleted), (SELECT count(*) FROM changed WHERE versions = 0),
+        CASE WHEN EXISTS (SELECT FROM cut) THEN $3::bigint ELSE (SELECT count(*) FROM part) END,
+        (SELECT max(attempt) FROM part)
+    WHERE set_config('synchronous_commit', 'off', true) <> ''"
+);
+pub(super) const FORGET: &str = "SELECT aft.forget($1, $2, $3)";
+/// Returns where the next part begins, or no row. A `late_before` in the future is from a wrong clock.
+pub(super) const FORGET_FLOORS: &str = "
+    WITH late AS (
+        SELECT late_before FROM aft.store
+        WHERE late_before <= extract(epoch FROM clock_timestamp()) * 1000000000
+            AND set_config('synchronous_commit', 'off', true) <> ''
+    ), part AS (
+        SELECT ctid, key, floor FROM aft.floors WHERE (key, floor) > ($1, $2) ORDER BY key, floor LIMIT $3
+    ), of_keys AS (
+        DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(SELECT ctid FROM part WHERE floor < (SELECT * FROM late)))
+    ), of_ranges AS (
+        DELETE FROM aft.range_floors
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.range_floors WHERE floor < (SELECT * FROM late) LIMIT $3))
+        RETURNING floor
+    )
+    SELECT * FROM (SELECT key, floor FROM part UNION ALL SELECT $1, $2) AS examined
+    WHERE $3 IN ((SELECT count(*) FROM part), (SELECT count(*) FROM of_ranges))
+    ORDER BY key DESC, floor DESC LIMIT 1";
+pub(super) const USAGE: &str = "
+    SELECT keys, versions, outcomes, log_entries, remains, bytes
+    FROM (
+        SELECT count(*) AS versions, count(*) FILTER (WHERE is_last) AS keys
+        FROM (SELECT lead(key) OVER (ORDER BY key) IS DISTINCT FROM key AS is_last FROM aft.versions) AS versions
+    ) AS of_versions, (
+        SELECT count(*) AS outcomes, count(entry) AS log_entries, count(*) - count(write_set) AS remains FROM aft.outcomes
+    ) AS of_outcomes, (
+        SELECT (pg_total_relation_size('aft.versions') + pg_total_relation_size('aft.outcomes'))::bigint AS bytes
+    ) AS of_files";
+pub(super) const STATUS: &str = concat!(
+    "SELECT (extract(epoch FROM clock_timestamp()) * 1000000000)::bigint, pg_is_in_recovery(),
+        current_setting('transaction_read_only')::boolean, NOT current_setting('fsync')::boolean,
+        coalesce((SELECT format FROM aft.store), 0)::bigint, coalesce((SELECT log_base FROM aft.store), 0) + ",
+    primary!(),
+    ", coalesce((
+            SELECT (SELECT max(entry) FROM aft.outcomes) >= log_base + pg_snapshot_xmax(pg_current_snapshot())::text::bigint
+            FROM aft.store
+        ), false), NOT pg_try_advisory_xact_lock('aft.store'::regclass::oid::integer, -1)"
+);
+
+const RECORD: &[&str] = &["bytea", "bigint", "bigint"];
+
+pub(super) const PLANNED_DECIDE_EXACT: Planned = Planned {
+    name: "decide_exactly",
+    text: DECIDE_EXACT,
+    parameters: &[
+        "text", "bigint", "bytea", "bigint", "bytea", "bigint", "text", "bytea[]", "bytea[]",
+        "bigint[]", "bytea[]", "bytea[]", "bigint[]", "text[]", "bytea[]", "bytea[]",
+    ],
+    columns: &["bytea"],
+    is_stable: false,
+};
+pub(super) const PLANNED_OUTCOMES: Planned =
+    reading("read_outcomes", OUTCOMES, &["text[]"], &["bytea", "bigint", "bigint", "text"]);
+pub(super) const PLANNED_VERSIONS: Planned =
+    reading("read_versions", VERSIONS, &["bytea[]", "bigint[]", "text[]", "bigint"], &["bytea"]);
+pub(super) const PLANNED_LATEST_VERSIONS: Planned =
+    reading("read_latest_records", LATEST_VERSIONS, &["bytea[]"], RECORD);
+pub(super) const PLANNED_READ_LATEST: Planned = reading(
+    "read_latest",
+    READ_LATEST,
+    &["bytea[]", "bigint"],
+    &["bytea", "bigint", "bigint", "bytea"],
+);
+pub(super) const PLANNED_KEYS: Planned =
+    reading("read_keys", KEYS, &["bytea", "bytea", "integer"], &["bytea"]);
+pub(super) const PLANNED_LOG: Planned = reading(
+    "read_log",
+    LOG,
+    &["bigint", "bigint[]", "bigint", "bigint"],
+    &["bigint", "bigint", "bigint[]", "boolean", "bigint", "bigint", "bigint", "bytea", "boolean"],
+);
+/// All statements that have a function.
+pub(super) const PLANNED: [Planned; 7] = [
+    PLANNED_DECIDE_EXACT,
+    PLANNED_OUTCOMES,
+    PLANNED_VERSIONS,
+    PLANNED_LATEST_VERSIONS,
+    PLANNED_READ_LATEST,
+    PLANNED_KEYS,
+    PLANNED_LOG,
+];
+
+const fn reading(
+    name: &'static str,
+    text: &'static str,
+    parameters: &'static [&'static str],
+    columns: &'static [&'static str],
+) -> Planned {
+    Planned { name, text, parameters, columns, is_stable: true }
+}

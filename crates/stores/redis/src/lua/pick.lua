@@ -1,0 +1,184 @@
+-- Serves a request to a ready list. All lists first take in the commits that are new in the log, whoever has made them.
+--
+-- Returns four lists: the numbers (1 if the list is behind, has more, has a paused message, has a reserved one, has a successor;
+-- the next time or 0), the picked messages, the handled ones, and the oldest one.
+--
+-- KEYS: outcomes, log, latest versions, all keys, the number of the last indexed log entry, the common beginning of the keys of all
+-- versions, sequence, the common beginning of the keys of the lists.
+-- ARGV: most steps, digest, topic, group, purpose, 1 if shared, the time, most messages, the end of the reservation, the number of
+-- lanes; then the lanes; then four words for each verdict: id, ticket, finding, time.
+local LISTS, TOPICS, INDEXED = KEYS[8] .. 'lists', KEYS[8] .. 'topics', KEYS[8] .. 'indexed'
+local USE_STEP_MS, BACK_MAX_MS, WEEK_MS = 30000, 60000, 604800000
+local most, digest, purpose, is_shared, now_ms = tonumber(ARGV[1]), ARGV[2], ARGV[5], ARGV[6] == '1', tonumber(ARGV[7])
+local BEHIND, NOTHING = {{1, 0, 0, 0, 0, 0}, {}, {}, {}}, {{0, 0, 0, 0, 0, 0}, {}, {}, {}}
+
+local ended = {}
+local function has_value(key)
+    local head = redis.call('HGET', KEYS[3], key)
+    if head and not ended[head] then
+        local outcome = redis.call('HGET', KEYS[1], string.match(head, '/([^.]*)') or '') or ''
+        -- Without the tag of an `Expiry`, a large record need not be taken apart.
+        local _, keys = read_commit(string.find(outcome, '\242\1', 9, true) and outcome or '')
+        ended[head] = #keys > 0 and ended_keys(outcome, keys, string.format('%014.0f000000', now_ms)) or {}
+    end
+    return head and not ended[head][key]
+end
+
+local function read_list(name)
+    local fields = {string.match(redis.call('HGET', LISTS, name) or '', '^(%d) (%d+) (%S*) (%S*) (.*)$')}
+    return fields[1] and {
+        digest = name, key = KEYS[8] .. name .. ':', is_shared = fields[1] == '1', used_ms = tonumber(fields[2]),
+        topic = fields[3], group = fields[4], unfilled = fields[5],
+    }
+end
+
+local function write_list(list)
+    local fields = {list.is_shared and '1' or '0', digits(list.used_ms), list.topic, list.group, list.unfilled}
+    redis.call('HSET', LISTS, list.digest, table.concat(fields, ' '))
+end
+
+local function drop(list)
+    redis.call('HDEL', LISTS, list.digest)
+    redis.call('ZREM', TOPICS, list.topic .. '/' .. list.digest)
+    for _, part in ipairs(PARTS) do
+        redis.call('UNLINK', list.key .. part)
+    end
+end
+
+local of_topics = {}
+local function lists_of(topic)
+    if not of_topics[topic] then
+        of_topics[topic] = {}
+        for _, member in ipairs(redis.call('ZRANGEBYLEX', TOPICS, '[' .. topic .. '/', '(' .. topic .. '0')) do
+            local list = read_list(string.sub(member, #topic + 2))
+            if list and list.digest ~= digest and list.used_ms < now_ms - WEEK_MS then
+                drop(list)
+            elseif list then
+                table.insert(of_topics[topic], list)
+            end
+        end
+    end
+    return of_topics[topic]
+end
+
+-- The kind of a change, its topic, its group if it concerns only one, and its name. Holds come last.
+local function change_of(key)
+    local topic, id = string.match(key, '^_aft%.messages/([^/.]+)[^/]*/(.*)$')
+    if topic then
+        return 1, topic, nil, id
+    end
+    local group, history
+    topic, id, group, history = string.match(key, '^_aft%.acknowledged/([^/.]+)[^/]*/([^/]*)/([^/.]*)(.*)$')
+    if topic then
+        return history == '' and 1 or 2, topic, group, id
+    end
+    topic, group, id = string.match(key, '^_aft%.groups/%.state/([^/]+)/([^/]+)/([km]/.*)$')
+    return topic and 3, topic, group, id
+end
+
+-- Returns whether commits may be left.
+local function catch_up()
+    local changes = {{}, {}, {}}
+    local function note(key)
+        local kind, topic, group, name = change_of(key)
+        for _, list in ipairs(kind and lists_of(topic) or {}) do
+            if (group or list.group) == list.group then
+                table.insert(changes[kind], {list, name})
+            end
+        end
+    end
+    local is_behind = walk_log(KEYS[1], KEYS[2], INDEXED, most, function() return note end)
+    for _, change in ipairs(changes[1]) do
+        examine(change[1], change[2], now_ms, has_value)
+    end
+    for _, change in ipairs(changes[2]) do
+        wake(change[1], change[2], 'reserved held paused')
+    end
+    for _, change in ipairs(changes[3]) do
+        examine_hold(change[1], change[2], has_value)
+    end
+    return is_behind
+end
+
+local function create()
+    -- No list needs the commits so far.
+    if redis.call('HLEN', LISTS) == 0 then
+        redis.call('SET', INDEXED, redis.call('MGET', KEYS[7])[1] or '0')
+    end
+    -- An escaped topic has no dot, so the keys from here to the character 0 are its two folders.
+    local unfilled = '[_aft.messages/' .. ARGV[3] .. '.'
+    write_list({digest = digest, is_shared = is_shared, used_ms = now_ms, topic = ARGV[3], group = ARGV[4], unfilled = unfilled})
+    redis.call('ZADD', TOPICS, 0, ARGV[3] .. '/' .. digest)
+    return read_list(digest)
+end
+
+-- Adds the next stored messages to a new list. Returns whether more may be left.
+local function fill(list)
+    local keys = redis.call('ZRANGEBYLEX', KEYS[4], list.unfilled, '(_aft.messages/' .. list.topic .. '0', 'LIMIT', 0, most)
+    for _, key in ipairs(keys) do
+        examine(list, string.match(key, '^[^/]*/[^/]*/(.*)$') or '', now_ms, has_value)
+    end
+    list.unfilled = keys[most] and '(' .. keys[most] or ''
+    write_list(list)
+    return list.unfilled ~= ''
+end
+
+local function take(list, count, lanes_end)
+    local ids, numbers = due(list, 'free', 0, count + 1), NOTHING[1]
+    numbers[2] = ids[count + 1] and 1 or 0
+    ids[count + 1] = nil
+    for _, state in ipairs(WAITING) do
+        local at_ms = tonumber(redis.call('ZRANGEBYSCORE', list.key .. state, '-inf', '+inf', 'WITHSCORES', 'LIMIT', 0, 1)[2] or '')
+        if at_ms then
+            numbers[3], numbers[4] = state == 'paused' and 1 or numbers[3], state == 'reserved' and 1 or numbers[4]
+            numbers[6] = numbers[6] == 0 and at_ms or math.min(numbers[6], at_ms)
+        end
+    end
+    for place = 11, lanes_end do
+        numbers[5] = (numbers[5] == 1 or in_lane(list, ARGV[place], 2)) and 1 or 0
+    end
+    local handled = due(list, 'handled', now_ms, 256)
+    for _, id in ipairs(handled) do
+        leave(list, id)
+    end
+    for _, id in ipairs(list.is_shared and ids or {}) do
+        set(list, id, 'reserved', tonumber(ARGV[9]))
+    end
+    return {numbers, ids, handled, {}}
+end
+
+-- A server with full memory lets a script continue if the script's first write is a deletion. No digest is empty.
+redis.call('HDEL', LISTS, '')
+local list = read_list(digest)
+-- Times from a clock that was ahead would hide messages.
+if list and (purpose == 'drop' or purpose == 'take' and (list.is_shared ~= is_shared or list.used_ms > now_ms + BACK_MAX_MS)) then
+    drop(list)
+    list = nil
+end
+if purpose == 'drop' then
+    return NOTHING
+end
+list = list or purpose == 'take' and create()
+-- `has_value` needs the latest versions of all commits.
+if not list or index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], most) then
+    return BEHIND
+end
+if list.unfilled ~= '' and fill(list) or catch_up() then
+    return BEHIND
+end
+local lanes_end = 10 + ARGV[10]
+for i = lanes_end + 1, #ARGV, 4 do
+    obey(list, ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], tonumber(ARGV[i + 3]), now_ms, has_value)
+end
+if end_waits(list, now_ms, most) then
+    return BEHIND
+end
+if purpose == 'inspect' then
+    NOTHING[4] = redis.call('ZRANGEBYLEX', list.key .. 'open', '-', '+', 'LIMIT', 0, 1)
+    return NOTHING
+end
+if now_ms > list.used_ms + USE_STEP_MS then
+    list.used_ms = now_ms
+    write_list(list)
+end
+return take(list, tonumber(ARGV[8]), lanes_end)

@@ -1,0 +1,57 @@
+//! The [ready lists](aft_storage::ready) of a single server.
+//!
+//! As for the [list of keys](super::listing), a script fills them from the log. So commits cost nothing more, and the lists have the
+//! messages of older versions of aft, too.
+
+use super::listing::INDEXED_AT_ONCE;
+use super::{Fault, FaultKind, FromReply, RedisStore, Reply, Result, Script};
+use aft_storage::ready::{Pick, Picked};
+
+/// The numbers, the picked messages, the handled ones, and the oldest one.
+type Answer = [Reply; 4];
+
+impl RedisStore {
+    pub(super) async fn pick_from_list(&self, pick: &Pick) -> Result<Picked> {
+        let Some(of) = self.only_partition() else {
+            return Err(Fault::new(FaultKind::Refused, "a Redis cluster keeps no ready lists"));
+        };
+        let versions = self.names.versions();
+        let names = [
+            &of.outcomes,
+            &of.log,
+            &of.latest_versions,
+            &of.keys,
+            &of.indexed,
+            &versions,
+            &of.sequence,
+            &of.ready,
+        ];
+        let call =
+            self.server.call(Script::Pick, &names.map(String::as_str)).number(INDEXED_AT_ONCE);
+        let call = call.args([&pick.list.digest, &pick.list.topic, &pick.list.group]);
+        let call = call.arg(pick.purpose.name()).number(pick.is_shared.into()).number(pick.now_ms);
+        let call = call.number(pick.limit.into()).number(pick.reserved_until_ms);
+        let call = call.number(pick.lanes.len() as u64).args(&pick.lanes);
+        let call = pick.verdicts.iter().fold(call, |call, verdict| {
+            let (finding, until_ms) = verdict.finding.parts();
+            call.arg(&verdict.id).number(verdict.ticket).arg(finding).number(until_ms)
+        });
+        decode(self.server.ask(call).await?)
+    }
+}
+
+fn decode([numbers, ids, handled, oldest]: Answer) -> Result<Picked> {
+    let [is_behind, has_more, has_paused, has_reserved, has_successor, next_ms] =
+        <[u64; 6]>::of(numbers)?;
+    Ok(Picked {
+        is_behind: is_behind > 0,
+        ids: Vec::of(ids)?,
+        has_more: has_more > 0,
+        has_paused: has_paused > 0,
+        has_reserved: has_reserved > 0,
+        has_successor: has_successor > 0,
+        next_ms: Some(next_ms).filter(|at_ms| *at_ms > 0),
+        handled: Vec::of(handled)?,
+        oldest: Vec::of(oldest)?.pop(),
+    })
+}
