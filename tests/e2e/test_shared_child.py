@@ -118,16 +118,16 @@ def test_a_restore_beside_a_worker_loses_no_later_commit(how: str, place: Path) 
 
 
 @pytest.mark.parametrize("how", ["emptied", "files"])
-def test_a_daemon_commits_nothing_after_a_restore_and_leaves_the_backup_whole(
+def test_a_daemon_ends_after_a_restore_and_leaves_the_backup_whole(
     how: str, place: Path, start: Callable[..., Daemon]
 ) -> None:
     daemon = start(data=place / "data")
-    with aft.Client(daemon.ipc) as client:
+    with aft.Client(daemon.ipc, deadline=3) as client:
         back_up_and_go_on(client, place)
         subprocess.run(RESTORES[how], shell=True, cwd=place, check=True)
-        with pytest.raises(aft.AftError, match="moved or deleted"):
+        with pytest.raises(aft.AftError):
             client.run(lambda txn: txn.put("order/1", b"lamp"), retries=0)
-    daemon.process.terminate()
-    daemon.process.wait(60)
+    assert daemon.process.wait(60) != 0
+    assert "was replaced, as by a restore" in daemon.logged()
     with aft.start(place / "data") as client:
         assert dict(client.items()) == {"price": b"good"}

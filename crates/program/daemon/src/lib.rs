@@ -23,6 +23,7 @@ mod observer;
 mod peer_health;
 pub mod preflight;
 pub mod reload;
+mod restores;
 mod sampler;
 pub mod sidecar;
 mod store;

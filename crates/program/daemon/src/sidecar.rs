@@ -109,6 +109,9 @@ pub enum SidecarError {
          the sidecar again, and report the panic from the log"
     )]
     Panicked,
+    /// Another store has taken the place of the embedded store.
+    #[error("the store in {} was replaced, as by a restore; start the sidecar again to use what is there now", .0.display())]
+    Replaced(PathBuf),
     /// The operating system refused a resource.
     #[error(transparent)]
     System(#[from] SystemError),
@@ -298,8 +301,12 @@ pub(super) fn serve(
         let endpoints = endpoints.clone();
         runtime.spawn(async move { endpoints.get().serve(listener, admin_access).await });
     }
+    let mut replaced = None;
     if let Some(child) = child {
         child.start_tasks(&runtime, &loaded, &health, endpoints);
+    } else if config.store.kind == StorageKind::Embedded {
+        let own = (store.clone(), config.store.data_dir.clone());
+        replaced = Some(crate::restores::end_when_replaced(&runtime, own, handle.clone()));
     }
     if has_hints {
         store_runtime.spawn(crate::hints::run(store.clone(), handle.clone()));
@@ -346,7 +353,11 @@ pub(super) fn serve(
     drop(entered);
     runtime.shutdown_background();
     tracing::info!(event = "daemon.ended", "ended");
-    if has_panicked { Err(SidecarError::Panicked) } else { Ok(()) }
+    match replaced.and_then(|mut replaced| replaced.try_recv().ok()) {
+        _ if has_panicked => Err(SidecarError::Panicked),
+        Some(data_dir) => Err(SidecarError::Replaced(data_dir)),
+        None => Ok(()),
+    }
 }
 
 pub(super) async fn open_store(
