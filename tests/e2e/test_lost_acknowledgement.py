@@ -37,17 +37,7 @@ def handle_all(client):
             client.run(lambda txn, it=message: (txn.ack(it), txn.put(f"bill/{int(it.payload):02}", b"")))
 
 
-def stored_outcomes(masters):
-    """All outcomes in the cluster. That of a commit has the names of its keys."""
-    found = b""
-    for master in masters:
-        commands = "".join(f"HVALS {name}\n" for name in master.cli("KEYS", "*outcomes").split())
-        command = ["redis-cli", "-p", str(master.port)]
-        found += subprocess.run(command, input=commands.encode(), capture_output=True, check=True).stdout
-    return found
-
-
-def test_a_message_whose_transaction_is_lost_comes_again(masters, start):
+def test_each_handled_message_has_its_effect(masters, start):
     daemon = start("--storage", "redis", "--redis-url", masters[0].url, "--redis-isolation")
     with aft.Client(daemon.ipc) as client:
         client.declare_group("orders", "billing", shared=True)
@@ -69,5 +59,5 @@ def test_a_message_whose_transaction_is_lost_comes_again(masters, start):
             return not client.groups("orders")[0].backlog
 
         until(has_handled_all, 120)
-        outcomes = stored_outcomes(masters)
-        assert [number for number in range(COUNT) if b"bill/%02d" % number not in outcomes] == []
+        with client.transaction() as txn:
+            assert [number for number in range(COUNT) if txn.get(f"bill/{number:02}") is None] == []

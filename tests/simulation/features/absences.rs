@@ -12,8 +12,8 @@ const AWAY: [&str; 3] = [
 
 #[test]
 fn nodes_and_requests_return_after_the_store_has_forgotten() {
-    use StoreKind::{DynamoDb, Memory, Postgres, Redis, S3};
-    for store in [Memory, Postgres, Redis, S3, DynamoDb] {
+    use StoreKind::{DynamoDb, Memory, Postgres, Redis, RedisCluster, S3};
+    for store in [Memory, Postgres, Redis, RedisCluster, S3, DynamoDb] {
         assert_happens(&on(store, Feature::Absences), &AWAY);
     }
 }

@@ -77,17 +77,19 @@ impl EndedKeys {
         let values: Vec<_> = values.collect();
         // No version supersedes these.
         let deleted = store.delete_versions(&values, Timestamp(0)).await?;
-        let mut by_partition: BTreeMap<[&str; 3], Vec<(&Key, &Version)>> = BTreeMap::new();
+        let mut by_partition: BTreeMap<Vec<&str>, Vec<(&Key, &Version)>> = BTreeMap::new();
         for (key, version) in &self.0 {
             let partition = store.names.partition_of_key(key);
-            let names = [&partition.latest_versions[..], &partition.keys, &partition.floors];
+            // In a cluster, a key is listed for as long as it has claims.
+            let names = match store.only_partition() {
+                Some(_) => vec![&partition.latest_versions[..], &partition.keys, &partition.floors],
+                None => vec![&partition.latest_versions[..], &partition.forgotten],
+            };
             by_partition.entry(names).or_default().push((key, version));
         }
-        // In a cluster, a key is listed for as long as it has claims.
-        let named = if store.names.partitions().len() == 1 { 3 } else { 1 };
         for (names, keys) in by_partition {
             for some in keys.chunks(FORGOTTEN_AT_ONCE) {
-                let call = store.server.call(Script::ForgetKeys, &names[..named]);
+                let call = store.server.call(Script::ForgetKeys, &names);
                 let call = some.iter().fold(call, |call, (key, version)| {
                     call.args([key.as_str(), &names::latest_version(version)])
                 });

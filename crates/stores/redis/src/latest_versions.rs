@@ -7,7 +7,9 @@
 //! process dies before that, the next sweep stores them.
 //!
 //! A key that a sweep has [forgotten](super::ended) has no latest version. Records of commits may still name the key,
-//! because they are needed for other keys. So a key without a latest version only gets one whose value exists.
+//! because they are needed for other keys. So a key without a latest version only gets one whose value exists. In a cluster,
+//! the value is checked before, and the request may arrive after its key was forgotten. So each partition counts when it forgets
+//! keys, and the script refuses a key without a latest version if the count has changed since the check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::{Command, Fault, FaultKind, RedisStore, Result, Script, names};
-use aft_core::{Commit, Key, Version};
+use aft_core::{Commit, Key, Timestamp, Version};
 use aft_storage::claims::Fate;
 
 /// Largest number of latest versions in one script call. The server serves no other request during a call.
@@ -61,45 +63,25 @@ impl RedisStore {
 
     /// Stores these latest versions, unless newer ones are stored.
     pub(super) async fn raise(&self, newest: &Pending) -> Result<NotRaised> {
-        let is_single = self.names.partitions().len() == 1;
-        let (outcomes, values) = (&self.names.partitions()[0].outcomes, self.names.versions());
+        self.raise_known(newest, Timestamp::NEVER).await
+    }
+
+    /// Like [`Self::raise`], for a caller that knows that no key with a version from `kept_since` on is forgotten.
+    pub(super) async fn raise_known(
+        &self,
+        newest: &Pending,
+        kept_since: Timestamp,
+    ) -> Result<NotRaised> {
         let mut not_raised = NotRaised::default();
-        if !is_single {
-            not_raised.forgotten = self.forgotten(newest).await?;
-            not_raised.lost = self.lost(newest).await?;
+        let mut unchecked = self.try_to_raise(newest, kept_since, &mut not_raised).await?;
+        for _ in 0..TRIES {
+            if !unchecked.is_empty() {
+                unchecked = self.try_to_raise(&unchecked, kept_since, &mut not_raised).await?;
+            }
         }
-        let mut by_partition: BTreeMap<[&str; 2], Vec<(&Key, &Version)>> = BTreeMap::new();
-        let is_left_out =
-            |key: &str| not_raised.forgotten.contains(key) || not_raised.lost.contains(key);
-        for (key, version) in newest.iter().filter(|(key, _)| !is_left_out(key.as_str())) {
-            let partition = self.names.partition_of_key(key);
-            let names = [&partition.latest_versions[..], &partition.keys];
-            by_partition.entry(names).or_default().push((key, version));
-        }
-        let calls = by_partition.iter().flat_map(|(names, raised)| {
-            raised.chunks(RAISED_AT_ONCE).map(|part| {
-                let on_one_server = [names[0], outcomes, &values];
-                let keys = match (is_single, &self.claimant) {
-                    (true, _) => &on_one_server[..],
-                    (false, Some(_)) => &names[..],
-                    (false, None) => &names[..1],
-                };
-                part.iter().fold(
-                    self.server.call(Script::LatestVersions, keys),
-                    |call, (key, version)| {
-                        let id = version.writer.transaction_id();
-                        call.args([key.as_str(), &names::latest_version(version), id.as_str()])
-                    },
-                )
-            })
-        });
-        let calls: Vec<_> =
-            calls.map(|call| self.server.write::<(Vec<String>, Vec<String>)>(call)).collect();
-        let replies: Vec<_> =
-            stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).try_collect().await?;
-        for (lost, forgotten) in replies {
-            not_raised.lost.extend(lost);
-            not_raised.forgotten.extend(forgotten);
+        if !unchecked.is_empty() {
+            let why = "a sweep keeps forgetting keys while latest versions are stored";
+            return Err(Fault::new(FaultKind::Unanswered, why));
         }
         if let Some(key) = not_raised.lost.first() {
             let keys = not_raised.lost.len();
@@ -113,6 +95,68 @@ impl RedisStore {
         Ok(not_raised)
     }
 
+    /// Returns the versions whose check was outdated when their script ran.
+    async fn try_to_raise(
+        &self,
+        newest: &Pending,
+        kept_since: Timestamp,
+        not_raised: &mut NotRaised,
+    ) -> Result<Pending> {
+        let mut counts = BTreeMap::new();
+        if self.only_partition().is_none() {
+            counts = self.counts_of_forgetting(newest).await?;
+            not_raised.forgotten.extend(self.forgotten(newest, kept_since).await?);
+            not_raised.lost.extend(self.lost(newest).await?);
+        }
+        let mut by_partition: BTreeMap<&str, Vec<(&Key, &Version)>> = BTreeMap::new();
+        let is_left_out =
+            |key: &str| not_raised.forgotten.contains(key) || not_raised.lost.contains(key);
+        for (key, version) in newest.iter().filter(|(key, _)| !is_left_out(key.as_str())) {
+            let counter = &self.names.partition_of_key(key).forgotten;
+            by_partition.entry(counter).or_default().push((key, version));
+        }
+        let calls = by_partition.iter().flat_map(|(counter, raised)| {
+            let count = counts.get(counter).copied();
+            raised.chunks(RAISED_AT_ONCE).filter_map(move |part| self.raising(part, count))
+        });
+        let calls: Vec<_> = calls.map(|call| self.server.write::<[Vec<String>; 3]>(call)).collect();
+        let replies: Vec<_> =
+            stream::iter(calls).buffer_unordered(CALLS_AT_ONCE).try_collect().await?;
+        let mut again = BTreeSet::new();
+        for [lost, forgotten, unchecked] in replies {
+            not_raised.lost.extend(lost);
+            not_raised.forgotten.extend(forgotten);
+            again.extend(unchecked);
+        }
+        let again = newest.iter().filter(|(key, _)| again.contains(key.as_str()));
+        Ok(again.map(|(key, version)| (key.clone(), version.clone())).collect())
+    }
+
+    /// The call of the script for some keys of one partition. Only a cluster has a `count`.
+    fn raising(&self, part: &[(&Key, &Version)], count: Option<u64>) -> Option<Command> {
+        let (of, values) = (self.names.partition_of_key(part.first()?.0), self.names.versions());
+        let keys: &[&str] = match (count, &self.claimant) {
+            (None, _) => &[&of.latest_versions, &of.outcomes, &values],
+            (Some(_), Some(_)) => &[&of.latest_versions, &of.forgotten, &of.keys],
+            (Some(_), None) => &[&of.latest_versions, &of.forgotten],
+        };
+        let count = count.map(|count| count.to_string()).unwrap_or_default();
+        let call = self.server.call(Script::LatestVersions, keys).arg(count);
+        Some(part.iter().fold(call, |call, (key, version)| {
+            let id = version.writer.transaction_id();
+            call.args([key.as_str(), &names::latest_version(version), id.as_str()])
+        }))
+    }
+
+    /// How often the partitions of these keys have forgotten keys, by the names of their counters.
+    async fn counts_of_forgetting(&self, newest: &Pending) -> Result<BTreeMap<&str, u64>> {
+        let counters = newest.keys().map(|key| &self.names.partition_of_key(key).forgotten[..]);
+        let counters: BTreeSet<_> = counters.collect();
+        let asked = counters.iter().map(|name| Command::new("MGET").arg(name));
+        let counts = self.server.ask_each::<[Option<u64>; 1]>(asked).await?;
+        Ok(counters.into_iter().zip(counts.into_iter().map(|[n]| n.unwrap_or_default())).collect())
+    }
+
     /// The keys whose versions have no outcome, or another one. In a cluster, the script that stores latest versions cannot see
     /// the outcomes.
     async fn lost(&self, newest: &Pending) -> Result<BTreeSet<String>> {
@@ -123,9 +167,10 @@ impl RedisStore {
 
     /// The keys without a latest version whose values do not exist. In a cluster, the script that stores latest versions
     /// cannot see the values.
-    async fn forgotten(&self, newest: &Pending) -> Result<BTreeSet<String>> {
-        let keys: Vec<_> = newest.keys().cloned().collect();
-        let stored = newest.iter().zip(self.stored_latest_versions(&keys).await?);
+    async fn forgotten(&self, newest: &Pending, kept_since: Timestamp) -> Result<BTreeSet<String>> {
+        let old = newest.iter().filter(|(_, version)| version.timestamp < kept_since);
+        let keys: Vec<_> = old.clone().map(|(key, _)| key.clone()).collect();
+        let stored = old.zip(self.stored_latest_versions(&keys).await?);
         let unknown: Vec<_> = stored.filter(|(_, stored)| *stored == Ok(None)).collect();
         let names = unknown.iter().map(|((key, version), _)| self.names.version(key, version));
         let asked = names.map(|name| Command::new("EXISTS").arg(name));

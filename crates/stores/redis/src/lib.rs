@@ -58,6 +58,7 @@ mod client;
 mod collector;
 mod command;
 mod commit;
+mod copies;
 mod ended;
 mod ephemeral;
 mod fault;

@@ -20,6 +20,8 @@
 //! | `<prefix>{<tag>}:collector` | hash | the field `state` has a `CollectorState`. Only on one server |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
 //! | `<prefix>{<tag>}:ready:…` | | the ready lists, see `lua/pick.lua`. Only on one server, when a group has had a consumer |
+//! | `<prefix>{<tag>}:forgotten` | string | counts how often latest versions have left `heads`, see `latest_versions`. Only in a cluster |
+//! | `<prefix>{<tag>}:copy:data/…` | string | a version of a commit with a message or an acknowledgement, until it expires; see `copies`. Only in a cluster |
 //! | `<prefix>{<tag>}:claims` | hash | for each user key, its `KeyClaims`. Only in a cluster with isolation levels |
 //!
 //! A single server has one partition. In a cluster, the tags spread the partitions evenly over the slots, so
@@ -52,6 +54,9 @@ pub(super) struct Partition {
     pub collector: String,
     pub floors: String,
     pub claims: String,
+    pub forgotten: String,
+    /// The common beginning of the keys of copies.
+    pub copies: String,
     /// The common beginning of the keys of the ready lists.
     pub ready: String,
 }
@@ -83,6 +88,8 @@ impl Names {
                 collector: name("collector"),
                 floors: name("floors"),
                 claims: name("claims"),
+                forgotten: name("forgotten"),
+                copies: name("copy:"),
                 ready: name("ready:"),
             }
         });

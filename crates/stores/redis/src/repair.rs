@@ -5,7 +5,8 @@
 //! count:
 //!
 //! 1. A walk through the latest versions finds those without a commit.
-//! 2. A walk through the log raises the latest versions of all commits, which also stand in for lost claims.
+//! 2. A walk through the log [writes lost values back](super::copies), and raises the latest versions of all commits, which also
+//!    stand in for lost claims.
 //! 3. Each version of step 1 is replaced by the newest one that step 2 has met, unless it has changed meanwhile.
 //!
 //! The store notes the history that was repaired last. So one process repairs for all, also one that has started since the
@@ -22,7 +23,8 @@ use super::{
     Command, Fault, FaultKind, Names, Partition, Pending, RedisStore, Result, Script,
     latest_versions, names,
 };
-use aft_core::{Commit, Key, Version};
+use aft_core::{Commit, Key, Timestamp, Version};
+use aft_storage::horizon::Horizon;
 use aft_storage::{LogPosition, LogScope};
 
 /// The field of the hash `format` with the history that was repaired last.
@@ -140,7 +142,13 @@ impl RedisStore {
                 let written = commit.keys.iter().map(|written| (&written.key, &commit.version));
                 latest_versions::add(&mut newest, written);
             }
-            self.raise(&newest).await?;
+            let copied = page.commits.iter().filter(|commit| self.has_copies(commit));
+            try_join_all(copied.map(|commit| self.restore_values(commit))).await?;
+            // No sweep can have forgotten a key since this time. So a newer version without a value has lost it, and reads of
+            // its key must fail instead of finding nothing.
+            let horizon = Horizon::decode(&self.read_horizon().await?).filter(Horizon::has_marks);
+            let kept_since = horizon.map_or(Timestamp::NEVER, |horizon| horizon.keys_before);
+            self.raise_known(&newest, kept_since).await?;
             latest_versions::add(
                 &mut left,
                 newest.iter().filter(|(key, _)| lost.contains_key(*key)),

@@ -39,13 +39,18 @@ impl RedisStore {
         let mut encoder = codec::VersionEncoder::new(&commit.version);
         let bytes = values.iter().map(Bytes::len).sum::<usize>();
         let versions = names.iter().zip(commit.keys.iter().zip(values));
-        let writes = versions.map(|(name, (written, value))| {
-            let with_value = |command: Command| {
+        let (has_copies, mut writes) = (self.has_copies(commit), Vec::new());
+        for (name, (written, value)) in versions {
+            let mut with_value = |command: Command| {
                 let command = command.with_room(room(name, value));
                 command.arg_from(|to| encoder.append(&written.key, value, to))
             };
-            self.server.write_all::<Reply>(self.value_write(commit, name, with_value), bytes)
-        });
+            writes.push(self.value_write(commit, name, &mut with_value));
+            if has_copies {
+                writes.push(vec![self.copy_write(commit, &written.key, with_value)]);
+            }
+        }
+        let writes = writes.into_iter().map(|write| self.server.write_all::<Reply>(write, bytes));
         let written = try_join_all(writes.collect::<Vec<_>>()).await;
         written.map(drop).map_err(|fault| match fault.kind {
             // A server that rejects a value closes the connection, and its error message is often lost. Without the values

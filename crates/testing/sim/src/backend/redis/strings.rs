@@ -14,11 +14,11 @@ impl Keyspace {
         }
     }
 
-    /// `SET`, also with `XX`
+    /// `SET`, also with `XX`. A key that is set with `PX` never expires here: nothing may rest on that it does.
     pub fn set_one(&mut self, args: &[&[u8]]) -> Answer {
         match args {
             [key, _, b"XX"] if self.get(key).is_none() => Ok(Reply::Nil),
-            [pair @ .., b"XX"] if pair.len() == 2 => self.set_all(pair),
+            [pair @ .., b"XX"] | [pair @ .., b"PX", _] if pair.len() == 2 => self.set_all(pair),
             _ => self.set_all(args),
         }
     }
