@@ -8,7 +8,7 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -89,6 +89,31 @@ class Network:
                     return
                 if number >= self._dropped_below:
                     (server if source is client else client).sendall(data)
+
+
+@contextlib.contextmanager
+def relay(url: str, before_request: Callable[[bytes], None]) -> Iterator[str]:
+    """Carry connections to a server, and call a function before each request goes on."""
+    port = int(url.rpartition(":")[2].partition("/")[0])
+
+    def carry(near: socket.socket) -> None:
+        with contextlib.suppress(OSError), near, socket.create_connection(("127.0.0.1", port)) as far:
+            for end in (near, far):
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 20):
+                if source is near:
+                    before_request(data)
+                (far if source is near else near).sendall(data)
+
+    def accept() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=carry, args=[listener.accept()[0]], daemon=True).start()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=accept, daemon=True).start()
+        yield url.replace(f":{port}", f":{listener.getsockname()[1]}")
+        listener.shutdown(socket.SHUT_RDWR)
 
 
 def server_of(directory: str) -> int:

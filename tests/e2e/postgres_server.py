@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
 import shutil
+import socket
 import subprocess
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -107,3 +110,26 @@ class Postgres:
             return not self.place.exists()
 
         until(is_removed)
+
+
+@contextlib.contextmanager
+def pgbouncer(postgres: Postgres) -> Iterator[str]:
+    """A pooler in transaction mode with one connection to the server. Gives its URL."""
+    port, file = free_port(), postgres.place / "pgbouncer.ini"
+    file.write_text(
+        f"[databases]\npostgres = host=127.0.0.1 port={postgres.port} user=postgres\n[pgbouncer]\n"
+        f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+        "pool_mode = transaction\ndefault_pool_size = 1\n"
+    )
+    postgres.own(file)
+    with subprocess.Popen(["pgbouncer", "-q", file], cwd="/", **postgres.user) as process:
+
+        def listens() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        try:
+            until(listens)
+            yield f"postgres://postgres@127.0.0.1:{port}/postgres"
+        finally:
+            process.kill()

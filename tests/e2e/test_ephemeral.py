@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import socket
-import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -16,8 +14,7 @@ import pytest
 
 from children import SHARED, Network, Stores, options_of
 from daemon import Daemon, run, until
-from ports import free_port
-from postgres_server import Postgres
+from postgres_server import pgbouncer
 from redis_server import Redis
 
 Start = Callable[..., Daemon]
@@ -146,29 +143,6 @@ def test_other_stores_name_the_way_that_works(place: Path, stores: Stores) -> No
         ended = run("sidecar", "--ephemeral", "--ipc-dir", str(place / "ipc"), *options)
         assert ended.returncode != 0
         assert "Run a permanent aft sidecar" in ended.stderr
-
-
-@contextlib.contextmanager
-def pgbouncer(postgres: Postgres) -> Iterator[str]:
-    """A pooler in transaction mode with one connection to the server. Gives its URL."""
-    port, file = free_port(), postgres.place / "pgbouncer.ini"
-    file.write_text(
-        f"[databases]\npostgres = host=127.0.0.1 port={postgres.port} user=postgres\n[pgbouncer]\n"
-        f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
-        "pool_mode = transaction\ndefault_pool_size = 1\n"
-    )
-    postgres.own(file)
-    with subprocess.Popen(["pgbouncer", "-q", file], cwd="/", **postgres.user) as process:
-
-        def listens() -> bool:
-            with socket.socket() as probe:
-                return probe.connect_ex(("127.0.0.1", port)) == 0
-
-        try:
-            until(listens)
-            yield f"postgres://postgres@127.0.0.1:{port}/postgres"
-        finally:
-            process.kill()
 
 
 def test_sidecars_share_one_connection_of_pgbouncer(stores: Stores, ephemeral: Ephemeral) -> None:

@@ -4,39 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import select
-import socket
-import threading
-from collections.abc import Callable, Iterator
+import re
 
 import aft
 import pytest
 
-from children import SHARED, Stores
+from children import SHARED, Stores, relay
 from daemon import BINARY
-
-
-@contextlib.contextmanager
-def relay(url: str, before_request: Callable[[bytes], None]) -> Iterator[str]:
-    """Carry connections to a server, and call a function before each request goes on."""
-    port = int(url.rpartition(":")[2].partition("/")[0])
-
-    def carry(near: socket.socket) -> None:
-        with contextlib.suppress(OSError), near, socket.create_connection(("127.0.0.1", port)) as far:
-            while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 20):
-                if source is near:
-                    before_request(data)
-                (far if source is near else near).sendall(data)
-
-    def accept() -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                threading.Thread(target=carry, args=[listener.accept()[0]], daemon=True).start()
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        threading.Thread(target=accept, daemon=True).start()
-        yield url.replace(f":{port}", f":{listener.getsockname()[1]}")
-        listener.shutdown(socket.SHUT_RDWR)
 
 
 @pytest.mark.parametrize("kind", SHARED)
@@ -65,8 +39,8 @@ def test_no_state_has_a_debit_without_its_credit(
         aft.start(slow_url, program=BINARY) as watcher,
     ):
         writer.put_many(accounts | {"account/y": b"0"})
-        keys = [*targets, *accounts, "account/y"]
-        copy = {}
+        keys = [*targets, *accounts, "account/y", "account/nudge"]
+        copy, nudges = {}, itertools.count()
         for number in range(rounds):
             fires_at.append(next(requests) + 1 + number)
             for changes in watcher.watch(prefix="account/") if by_prefix else watcher.watch(keys):
@@ -74,3 +48,23 @@ def test_no_state_has_a_debit_without_its_credit(
                 assert sum(int(value or 0) for value in copy.values()) == 100
                 if copy.get(targets[number]):
                     break
+                # An idle watcher sends no request, and the transfers wait for one.
+                writer.put("account/nudge", b"0" * (next(nudges) % 50 + 1))
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_change_below_a_large_prefix_costs_only_its_key(kind: str, stores: Stores) -> None:
+    url, requests = stores.url(kind), []
+    with (
+        aft.start(url, program=BINARY) as writer,
+        relay(url, requests.append) as counted_url,
+        aft.start(counted_url, program=BINARY) as watcher,
+    ):
+        for first in range(0, 20_000, 1000):
+            writer.put_many({f"item/{number:05}": b"0" for number in range(first, first + 1000)})
+        with contextlib.closing(watcher.watch(prefix="item/")) as states:
+            assert len(next(states)) == 20_000
+            requests.clear()
+            writer.put("item/00007", b"1")
+            assert next(states) == {"item/00007": b"1"}
+            assert set(re.findall(rb"item/\d+", b"".join(requests))) == {b"item/00007"}

@@ -8,11 +8,13 @@ import os
 import shutil
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import aft
 import pytest
 
+from children import SHARED, Stores, options_of
 from cluster import at, on_this_machine
 from daemon import BINARY, Daemon, Served, until
 from redis_server import Redis
@@ -188,3 +190,43 @@ def assert_traces(client: aft.Client, number: int) -> None:
     assert dict(client.items(f"{number}/")) == {f"{number}/expires": b"2", f"{number}/kept": b"1"}
     assert [message.payload for message in client.consume(f"topic{number}", "test")] == [b"3"]
     assert client.run(lambda txn: 0, id=f"traces-{number}").value == 4
+
+
+@pytest.mark.parametrize("kind", SHARED)
+@pytest.mark.parametrize("is_shared", [False, True], ids=["one consumer", "shared"])
+def test_old_and_new_consumers_handle_each_message_once(
+    launch: Callable[..., Daemon], stores: Stores, kind: str, is_shared: bool
+) -> None:
+    url, sent = stores.url(kind), itertools.count()
+
+    def client_of(program: str, name: str, *options: str) -> aft.Client:
+        sidecar = launch(*options_of(url), *options, name=name, program=program).wait_until_ready()
+        return stores.stack.enter_context(aft.Client(sidecar.ipc, deadline=PATIENCE_S))
+
+    def send(client: aft.Client) -> None:
+        for number in itertools.islice(sent, 30):
+            client.run(lambda txn, n=number: txn.emit("jobs", b"%d" % n, key="ab"[n % 2] * (n % 3)))
+
+    def work(client: aft.Client, most: int | None = None) -> None:
+        for message in itertools.islice(client.consume("jobs", "g", wait=2, lease=2), most):
+            with contextlib.suppress(aft.UnexpectedValue):
+                key = f"done/{int(message.payload)}"
+                client.run(lambda txn, it=message, key=key: (txn.ack(it), txn.increment(key, 1)))
+
+    old = [client_of(OLD, "old"), client_of(OLD, "old-child", "--ephemeral")]
+    old[0].declare_group("jobs", "g", shared=is_shared)
+    send(old[0])
+    work(old[0], 10)
+    new = [client_of(NEW, "new"), client_of(NEW, "new-child", "--ephemeral")]
+
+    def has_handled_all() -> bool:
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(work, old + new))
+        return not new[1].groups("jobs")[0].backlog
+
+    with ThreadPoolExecutor(1) as sender:
+        sending = sender.submit(lambda: [send(client) for client in old + new])
+        has_handled_all()
+        sending.result()
+    until(has_handled_all, 120)
+    assert dict(new[1].items("done/")) == {f"done/{number}": b"1" for number in range(150)}

@@ -28,7 +28,8 @@ def _plain_commands(redis: Redis, keys: Iterator[str]) -> None:
         redis.get(next(keys))
 
 
-def _pipelined_commands(redis: Redis, keys: Iterator[str]) -> None:
+def pipelined_commands(redis: Redis, keys: Iterator[str]) -> None:
+    """Send the commands of the paper's transaction, in one pipeline for each function."""
     for _ in range(2):
         # The library's types depend on its version.
         pipeline: Any = redis.pipeline(transaction=False)
@@ -75,7 +76,7 @@ def paper_batch(rig: Rig) -> list[Figure]:
     own, peer = medians_us(
         rig.effort,
         partial(work.paper_in_batches, client, keys),
-        partial(_pipelined_commands, Redis.from_url(url), keys),
+        partial(pipelined_commands, Redis.from_url(url), keys),
     )
     title = "the paper's transaction, one batch for each function"
     return [Figure(title, "us", own, "redis-py's pipelines, no guarantees", peer, at_most=1.4)]
@@ -127,7 +128,8 @@ def chain(rig: Rig) -> list[Figure]:
     return [Figure("two functions on two nodes", "us", own, PLAIN, peer, at_most=2)]
 
 
-def _watched_transfer(redis: Redis) -> None:
+def watched_transfer(redis: Redis) -> None:
+    """Make a transfer under an id, with `WATCH` and `MULTI`."""
     payer, payee = work.two_accounts()
     keys = [payer, payee, f"done/{work.new_id()}"]
     # The library's types depend on its version.
@@ -146,7 +148,7 @@ def transfer(rig: Rig) -> list[Figure]:
     url = rig.redis()
     works = (
         partial(work.transfer_once, rig.on_redis(url)),
-        partial(_watched_transfer, Redis.from_url(url)),
+        partial(watched_transfer, Redis.from_url(url)),
     )
     own, peer = medians_us(rig.effort, *works)
     return [

@@ -10,6 +10,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
+from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -84,8 +85,8 @@ class Rig(contextlib.ExitStack):
         self.callback(process.join)
         self.callback(process.kill)
 
-    def delayed(self, url: str, delay_s: float) -> str:
-        """Give the URL of a relay to a Redis. Each request waits in the relay."""
+    def delayed(self, url: str, delay_s: float, requests: Synchronized[int] | None = None) -> str:
+        """Give the URL of a relay to a server. Each request waits in the relay, which counts it."""
 
         def copy(source: socket.socket, sink: socket.socket, pause_s: float) -> None:
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -93,6 +94,8 @@ class Rig(contextlib.ExitStack):
                 while received := source.recv(1 << 18):
                     if pause_s:
                         time.sleep(pause_s)
+                    if pause_s and requests is not None:
+                        requests.value += 1
                     sink.sendall(received)
                 sink.shutdown(socket.SHUT_RDWR)
 
@@ -104,4 +107,4 @@ class Rig(contextlib.ExitStack):
         listener = socket.create_server(("127.0.0.1", 0))
         port = listener.getsockname()[1]
         self.serve(listener, relay)
-        return f"redis://127.0.0.1:{port}"
+        return url.replace(f":{urlsplit(url).port}", f":{port}")

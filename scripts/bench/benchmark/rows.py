@@ -7,6 +7,8 @@ from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 
 from benchmark import cold_start, memory, on_disk, on_redis, waits, ways_in
+from benchmark.distant_calls import distant_postgres, distant_redis
+from benchmark.distant_workers import workers_postgres, workers_redis
 from benchmark.figure import Figure
 from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis
 from benchmark.rig import Rig
@@ -39,6 +41,10 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         ways_in.grpc,
         queue_postgres,
         queue_redis,
+        distant_redis,
+        distant_postgres,
+        workers_postgres,
+        workers_redis,
         pile_postgres,
         pile_redis,
         memory.key_memory,

@@ -20,8 +20,8 @@ CORES = {"all": "all cores", "one": "one core"}
 def _options(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         "scripts/benchmark",
-        description="Measures aft beside its peers. All rows take 20 minutes, and write the manual.",
-        epilog="rows:\n" + "\n".join(f"  {name:15}{row.__doc__}" for name, row in ROWS.items()),
+        description="Measures aft beside its peers. All rows take 30 minutes, and write the manual.",
+        epilog="rows:\n" + "\n".join(f"  {name:18}{row.__doc__}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("rows", nargs="*", metavar="ROW", help="rows to measure (default: all)")

@@ -34,15 +34,29 @@ end
 
 local function write_list(list)
     local fields = {list.is_shared and '1' or '0', digits(list.used_ms), list.topic, list.group, list.unfilled}
-    redis.call('HSET', LISTS, list.digest, table.concat(fields, ' '))
+    write('HSET', LISTS, list.digest, table.concat(fields, ' '))
 end
 
 local function drop(list)
-    redis.call('HDEL', LISTS, list.digest)
-    redis.call('ZREM', TOPICS, list.topic .. '/' .. list.digest)
     for _, part in ipairs(PARTS) do
-        redis.call('UNLINK', list.key .. part)
+        write('UNLINK', list.key .. part)
     end
+    write('ZREM', TOPICS, list.topic .. '/' .. list.digest)
+    write('HDEL', LISTS, list.digest)
+end
+
+local function drop_all()
+    begin_change()
+    local cursor, fields = '0', nil
+    repeat
+        cursor, fields = unpack(redis.call('HSCAN', LISTS, cursor, 'COUNT', 100))
+        for i = 1, #fields, 2 do
+            local list = read_list(fields[i])
+            if list then
+                drop(list)
+            end
+        end
+    until cursor == '0'
 end
 
 local of_topics = {}
@@ -83,6 +97,8 @@ local function catch_up()
         local kind, topic, group, name = change_of(key)
         for _, list in ipairs(kind and lists_of(topic) or {}) do
             if (group or list.group) == list.group then
+                -- The walk moves on before the list has the change.
+                begin_change()
                 table.insert(changes[kind], {list, name})
             end
         end
@@ -103,12 +119,12 @@ end
 local function create()
     -- No list needs the commits so far.
     if redis.call('HLEN', LISTS) == 0 then
-        redis.call('SET', INDEXED, redis.call('MGET', KEYS[7])[1] or '0')
+        write('SET', INDEXED, redis.call('MGET', KEYS[7])[1] or '0')
     end
     -- An escaped topic has no dot, so the keys from here to the character 0 are its two folders.
     local unfilled = '[_aft.messages/' .. ARGV[3] .. '.'
     write_list({digest = digest, is_shared = is_shared, used_ms = now_ms, topic = ARGV[3], group = ARGV[4], unfilled = unfilled})
-    redis.call('ZADD', TOPICS, 0, ARGV[3] .. '/' .. digest)
+    write('ZADD', TOPICS, 0, ARGV[3] .. '/' .. digest)
     return read_list(digest)
 end
 
@@ -147,38 +163,49 @@ local function take(list, count, lanes_end)
     return {numbers, ids, handled, {}}
 end
 
+local function serve()
+    local list = read_list(digest)
+    -- Times from a clock that was ahead would hide messages.
+    if list and (purpose == 'drop' or purpose == 'take' and (list.is_shared ~= is_shared or list.used_ms > now_ms + BACK_MAX_MS)) then
+        drop(list)
+        list = nil
+    end
+    if purpose == 'drop' then
+        return NOTHING
+    end
+    list = list or purpose == 'take' and create()
+    -- `has_value` needs the latest versions of all commits.
+    if not list or index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], most) then
+        return BEHIND
+    end
+    if list.unfilled ~= '' and fill(list) or catch_up() then
+        return BEHIND
+    end
+    local lanes_end = 10 + ARGV[10]
+    for i = lanes_end + 1, #ARGV, 4 do
+        obey(list, ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], tonumber(ARGV[i + 3]), now_ms, has_value)
+    end
+    if end_waits(list, now_ms, most) then
+        return BEHIND
+    end
+    if purpose == 'inspect' then
+        NOTHING[4] = redis.call('ZRANGEBYLEX', list.key .. 'open', '-', '+', 'LIMIT', 0, 1)
+        return NOTHING
+    end
+    if now_ms > list.used_ms + USE_STEP_MS then
+        list.used_ms = now_ms
+        write_list(list)
+    end
+    return take(list, tonumber(ARGV[8]), lanes_end)
+end
+
 -- A server with full memory lets a script continue if the script's first write is a deletion. No digest is empty.
 redis.call('HDEL', LISTS, '')
-local list = read_list(digest)
--- Times from a clock that was ahead would hide messages.
-if list and (purpose == 'drop' or purpose == 'take' and (list.is_shared ~= is_shared or list.used_ms > now_ms + BACK_MAX_MS)) then
-    drop(list)
-    list = nil
+if redis.call('EXISTS', UNFINISHED) == 1 then
+    drop_all()
 end
-if purpose == 'drop' then
-    return NOTHING
+local answer = serve()
+if has_changed then
+    redis.call('UNLINK', UNFINISHED)
 end
-list = list or purpose == 'take' and create()
--- `has_value` needs the latest versions of all commits.
-if not list or index_log(KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5], KEYS[6], most) then
-    return BEHIND
-end
-if list.unfilled ~= '' and fill(list) or catch_up() then
-    return BEHIND
-end
-local lanes_end = 10 + ARGV[10]
-for i = lanes_end + 1, #ARGV, 4 do
-    obey(list, ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], tonumber(ARGV[i + 3]), now_ms, has_value)
-end
-if end_waits(list, now_ms, most) then
-    return BEHIND
-end
-if purpose == 'inspect' then
-    NOTHING[4] = redis.call('ZRANGEBYLEX', list.key .. 'open', '-', '+', 'LIMIT', 0, 1)
-    return NOTHING
-end
-if now_ms > list.used_ms + USE_STEP_MS then
-    list.used_ms = now_ms
-    write_list(list)
-end
-return take(list, tonumber(ARGV[8]), lanes_end)
+return answer

@@ -6,6 +6,22 @@ local HANDLED_FOR_MS = 10000
 local WAITING = {'delayed', 'reserved', 'held', 'paused'}
 local PARTS = {'entries', 'open', 'lanes', 'free', 'delayed', 'reserved', 'held', 'paused', 'handled'}
 
+-- Redis does not undo the writes of a script that fails, as for a missing permission. This key exists from the first change of a
+-- call until its end, so the next call knows that the lists may be wrong.
+local UNFINISHED, has_changed = KEYS[8] .. 'unfinished', false
+
+local function begin_change()
+    if not has_changed then
+        redis.call('SET', UNFINISHED, '')
+        has_changed = true
+    end
+end
+
+local function write(...)
+    begin_change()
+    redis.call(...)
+end
+
 local function digits(number)
     return string.format('%.0f', number)
 end
@@ -32,11 +48,11 @@ end
 local function set(list, id, state, at_ms)
     local before = state_of(list, id)
     if before and before ~= 'behind' then
-        redis.call('ZREM', list.key .. before, id)
+        write('ZREM', list.key .. before, id)
     end
-    redis.call('HSET', list.key .. 'entries', id, state .. ' ' .. digits(at_ms))
+    write('HSET', list.key .. 'entries', id, state .. ' ' .. digits(at_ms))
     if state ~= 'behind' then
-        redis.call('ZADD', list.key .. state, digits(at_ms), id)
+        write('ZADD', list.key .. state, digits(at_ms), id)
     end
 end
 
@@ -57,10 +73,10 @@ local function join(list, id)
     local lane = lane_of(list, id)
     if lane then
         local first = in_lane(list, lane, 1)
-        redis.call('ZADD', list.key .. 'lanes', 0, lane .. ' ' .. id)
+        write('ZADD', list.key .. 'lanes', 0, lane .. ' ' .. id)
         wake(list, first, 'free')
     end
-    redis.call('ZADD', list.key .. 'open', 0, id)
+    write('ZADD', list.key .. 'open', 0, id)
     line_up(list, id)
 end
 
@@ -69,13 +85,13 @@ local function leave(list, id)
     if not state then
         return
     end
-    redis.call('HDEL', list.key .. 'entries', id)
-    redis.call('ZREM', list.key .. 'open', id)
+    write('HDEL', list.key .. 'entries', id)
+    write('ZREM', list.key .. 'open', id)
     if state ~= 'behind' then
-        redis.call('ZREM', list.key .. state, id)
+        write('ZREM', list.key .. state, id)
     end
     if lane then
-        redis.call('ZREM', list.key .. 'lanes', lane .. ' ' .. id)
+        write('ZREM', list.key .. 'lanes', lane .. ' ' .. id)
         wake(list, in_lane(list, lane, 1), 'behind')
     end
 end

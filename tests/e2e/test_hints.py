@@ -1,0 +1,119 @@
+"""The store's hints wake those who wait, and nothing but time depends on them."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterable
+
+import aft
+import pytest
+
+from children import SHARED, Stores, options_of, relay
+from daemon import BINARY, Daemon, until
+from postgres_server import pgbouncer
+
+
+def in_background(events: Iterable[object]) -> queue.SimpleQueue:
+    """Put each event into a queue, until their client is closed."""
+    arrived = queue.SimpleQueue()
+    threading.Thread(target=lambda: [arrived.put(event) for event in events], daemon=True).start()
+    return arrived
+
+
+def pass_news(
+    sender: aft.Client, jobs: queue.SimpleQueue, states: queue.SimpleQueue, news: bytes
+) -> None:
+    sender.run(lambda txn: (txn.emit("jobs", news), txn.put("flag", news)))
+    assert jobs.get(timeout=60).payload == news
+    assert states.get(timeout=60) == {"flag": news}
+
+
+def wait_on(client: aft.Client) -> tuple[queue.SimpleQueue, queue.SimpleQueue]:
+    client.declare_group("jobs", "g", shared=True)
+    states = in_background(client.watch(["flag"]))
+    assert states.get(timeout=60) == {"flag": None}
+    return in_background(client.consume("jobs", "g", wait=math.inf)), states
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_an_idle_worker_hardly_calls_the_store_and_still_gets_all_news(
+    kind: str, stores: Stores
+) -> None:
+    url, requests = stores.url(kind), []
+    with (
+        aft.start(url, program=BINARY) as sender,
+        relay(url, requests.append) as counted,
+        aft.start(counted, program=BINARY) as worker,
+    ):
+        waits = wait_on(worker)
+        pass_news(sender, *waits, b"first")
+
+        def is_quiet() -> bool:
+            # Polls would make 24 calls in this time.
+            requests.clear()
+            time.sleep(3)
+            return len(requests) <= 3
+
+        until(is_quiet, 60)
+        pass_news(sender, *waits, b"second")
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize("kind", SHARED)
+@pytest.mark.parametrize("how", [["--ephemeral"], []], ids=["ephemeral", "permanent"])
+def test_news_come_sooner_than_any_poll(
+    kind: str, how: list[str], stores: Stores, start: Callable[..., Daemon]
+) -> None:
+    url, turns = stores.url(kind), iter(range(10_000))
+    with (
+        aft.start(url, program=BINARY) as sender,
+        aft.Client(start(*options_of(url), *how).ipc) as worker,
+    ):
+        waits = wait_on(worker)
+
+        def is_quick() -> bool:
+            # The quickest polls would take 2.5 s.
+            began = time.monotonic()
+            for _ in range(10):
+                pass_news(sender, *waits, b"%d" % next(turns))
+            return time.monotonic() - began < 1.5
+
+        until(is_quick, 30)
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_sidecar_that_can_get_no_hints_says_so_and_polls(
+    kind: str, stores: Stores, start: Callable[..., Daemon]
+) -> None:
+    url = stores.url(kind)
+    with contextlib.ExitStack() as stack:
+        sender = stack.enter_context(aft.start(url, program=BINARY))
+        if kind == "postgres":
+            url = stack.enter_context(pgbouncer(stores.postgres))
+        else:
+            stores.redis.cli("ACL", "SETUSER", "default", "-@pubsub")
+        sidecar = start("--ephemeral", "--log=info", *options_of(url))
+        waits = wait_on(stack.enter_context(aft.Client(sidecar.ipc)))
+        pass_news(sender, *waits, b"first")
+        sidecar.wait_for_log("it gives no hints")
+        pass_news(sender, *waits, b"second")
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_broken_subscription_is_made_again(kind: str, stores: Stores) -> None:
+    url, listeners = stores.url(kind), "FROM pg_stat_activity WHERE query LIKE 'SET tcp_user_timeout%'"
+
+    def break_subscription() -> bool:
+        if kind == "redis":
+            return stores.redis.cli("CLIENT", "KILL", "TYPE", "pubsub") == "1"
+        return stores.postgres.sql(f"SELECT pg_terminate_backend(pid) {listeners}") == "t"
+
+    with aft.start(url, program=BINARY) as sender, aft.start(url, program=BINARY) as worker:
+        waits = wait_on(worker)
+        for news in (b"first", b"second"):
+            until(break_subscription, 60)
+            pass_news(sender, *waits, news)
