@@ -15,7 +15,7 @@ use aft_storage::LogPosition;
 use aft_storage::hints::Reach;
 
 /// The pause between two reads of the log while hints arrive.
-const RARE_LOOK: Duration = Duration::from_secs(10);
+const RARE_LOOK: Duration = Duration::from_secs(8);
 /// The pause after a read has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 

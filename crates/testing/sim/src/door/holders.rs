@@ -29,6 +29,8 @@ pub(crate) struct Hold {
     pub(crate) asked: Duration,
     /// When the reply with the lease came.
     pub(crate) granted: Duration,
+    /// The site of the request that has got the lease, and when it was sent.
+    pub(crate) sent: (usize, Duration),
     /// When that lease ends.
     pub(crate) first_lease_ends: Duration,
     /// Until when the holder may rely on the lock: the end of its last lease, or its release.
@@ -89,6 +91,7 @@ impl Hold {
         Self {
             asked,
             granted,
+            sent: (grant.site, grant.sent),
             first_lease_ends: until,
             until,
             token: lease.token,

@@ -25,6 +25,14 @@ fn committed(write: &FencedWrite) -> Option<&Exchange> {
 }
 
 impl Judge<'_> {
+    /// Whether the request has arrived while its ephemeral node was frozen. Such a node dates a request by its thaw.
+    fn waited_for_thaw(&self, hold: &Hold) -> bool {
+        let (site, sent) = hold.sent;
+        let mut freezes = self.circumstances.freezes.iter().filter(|(frozen, _)| *frozen == site);
+        site >= self.circumstances.first_ephemeral
+            && freezes.any(|(_, time)| time.start <= sent + WAYS && sent < time.end)
+    }
+
     pub(super) fn locks(&mut self) {
         let holds = &self.record.holds;
         for (number, hold) in holds.iter().enumerate() {
@@ -32,7 +40,8 @@ impl Judge<'_> {
                 self.broken(GROW, format!("a renewal has changed {} to {other}", hold.token));
             }
             // To a door, a freeze that it cannot measure is a slow way. Clients ask again if a lease has ended on its way.
-            if hold.granted > hold.first_lease_ends + WAYS && !self.circumstances.hides_time {
+            let is_unmeasured = self.circumstances.hides_time || self.waited_for_thaw(hold);
+            if hold.granted > hold.first_lease_ends + WAYS && !is_unmeasured {
                 self.broken("no lease has ended at its grant", hold.token.to_string());
             }
             for (_, other) in holds.iter().enumerate().filter(|(other, _)| *other != number) {
