@@ -86,8 +86,16 @@ fn serve(options: Vec<OsString>) -> Result<(), Failure> {
     };
     child::run(Loaded { config, values: parsed.values }, options).map_err(|error| match error {
         SidecarError::Descriptors(_) | SidecarError::Directory(_) => usage(error),
-        _ => Failure(error.to_string(), 1),
+        _ => Failure(without_statements(error.to_string()), 1),
     })
+}
+
+/// A thousand lines of SQL would push the cause off the screen, or fill an exception.
+fn without_statements(text: String) -> String {
+    match text.split_once(":\n\n") {
+        Some((cause, _)) => format!("{cause}. `aft sidecar --store URL` prints the statements"),
+        None => text,
+    }
 }
 
 fn read_url() -> Result<String, Failure> {

@@ -1,4 +1,7 @@
-"""Several copies of this program run, and one of them leads. A leader that is paused is replaced."""
+"""Several copies of this program run, and one of them leads. A leader that is paused is replaced.
+
+python leader.py NAME TTL
+"""
 
 import sys
 import time

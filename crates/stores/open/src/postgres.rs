@@ -45,7 +45,7 @@ pub struct Postgres {
     /// Largest number of connections to PostgreSQL; twice this number while it does not answer
     ///
     /// Commits take about two thirds of them, each for the time of a write to the server's disk. With --ephemeral, the
-    /// default is 1.
+    /// default is 8, and all but one close when they are idle.
     #[arg(
         id = "postgres-connections",
         long = "postgres-connections",
