@@ -71,6 +71,22 @@ def test_the_longest_window_holds_until_an_operator_lowers_it(kind, stores, star
     until(lambda: sweep()["outcomes"] == 1, 60)
 
 
+@pytest.mark.parametrize("kind", STORES)
+def test_a_command_stores_its_default_times_only_in_a_store_without_any(kind, stores):
+    store = ("--store", stores.url(kind))
+    assert run("put", *store, "a", "1").returncode == 0
+
+    def window():
+        # The child of the embedded store ends shortly after its command.
+        done = until(lambda: (done := run("retention", *store, "--json")).returncode == 0 and done)
+        return json.loads(done.stdout)["retry_window_s"]
+
+    assert window() == 7200
+    command("retention", "--set", *store, "--clock-bound", "1", "--retry-window", "60")
+    assert run("put", *store, "a", "2").returncode == 0
+    assert window() == 60
+
+
 @pytest.mark.parametrize("kind", SHARED)
 def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, stores, start):
     """The pause is short by the sidecar's own clocks and options."""

@@ -141,3 +141,25 @@ def test_a_user_who_may_not_create_the_ready_lists_gets_a_queue_and_advice(
             send(sender, [b"1", b"2"], key="k")
             assert payloads_of(worker) == [b"1", b"2"]
     assert "Start one sidecar as the owner of the tables" in sidecars[0].logged()
+
+
+@pytest.mark.parametrize("end", [aft.Client.ack, aft.Client.fail])
+def test_the_end_of_a_delivery_outlasts_an_outage_or_is_called_unknown(end, stores: Stores) -> None:
+    url = stores.url("redis")
+    with (
+        aft.start(url, program=BINARY, restart_deadline=60) as client,
+        aft.start(url, program=BINARY, restart_deadline=0.1) as hasty,
+        contextlib.closing(client.consume("jobs", "g", auto_ack=False, lease=600)) as pool,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        send(hasty, [b"1"])
+        message = next(pool)
+        stores.redis.cli("SHUTDOWN")
+        stores.redis.kill()
+        ended = thread.submit(end, client, message)
+        for _ in range(2):
+            with pytest.raises(aft.OutcomeUnknown, match="repeating it does no harm"):
+                end(hasty, message)
+        stores.redis.start()
+        ended.result()
+        assert client.groups("jobs")[0].backlog == (end is aft.Client.fail)

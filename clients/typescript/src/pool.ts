@@ -3,7 +3,7 @@
 import { clearInterval, setInterval } from "node:timers";
 import { Activity, waitUntil } from "./activity.js";
 import { LEASE_MS } from "./deliveries.js";
-import { AftError, InvalidRequestError, invalid, warn } from "./errors.js";
+import { AftError, InvalidRequestError, OutcomeUnknownError, invalid, isRetryable, warn } from "./errors.js";
 import { randomId } from "./ids.js";
 import type { Step, StepResult } from "./messages.js";
 import { whole } from "./options.js";
@@ -139,7 +139,11 @@ export async function endDelivery(
   const tell = (isConfirmed: boolean) =>
     sidecar.activities.forEach((one) => one.onReport?.(receipt, { isConfirmed, hasFailed }));
   tell(false);
-  const { lost } = await sidecar.take({ consume: { topic, group, ...report } }, options);
+  const { lost } = await sidecar.take({ consume: { topic, group, ...report } }, options).catch((error: unknown) => {
+    if (!isRetryable(error)) throw error;
+    const why = `the report on the message may have taken effect; repeat it: ${(error as Error).message}`;
+    throw new OutcomeUnknownError("OUTCOME_UNKNOWN", "", why);
+  });
   tell(true);
   const why = `the consumer has lost the message ${message.id}, so the group gets it again`;
   if (lost) throw new AftError("PRECONDITION_FAILED", "message_lost", why);

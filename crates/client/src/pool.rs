@@ -6,10 +6,13 @@ use std::time::Duration;
 use aft_api::v1::{self, step::Step};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::outage::{Outage, alone, millis};
 use crate::{Client, Error, ErrorCode, Message};
+
+/// How long an acknowledgement or a failure is sent again.
+const REPORT_WITHIN: Duration = Duration::from_secs(30);
 
 /// Renews the lease of the messages that a loop has handed out, until the sidecar says that each has ended.
 pub(crate) struct Pool {
@@ -92,7 +95,7 @@ impl Client {
     pub async fn ack(&self, message: &Message) -> Result<(), Error> {
         let (receipt, step) = about(message)?;
         let step = v1::Consume { handled: vec![receipt], ..step };
-        if self.queue_step(Step::Consume(step)).await?.lost.is_empty() {
+        if self.report(step).await?.lost.is_empty() {
             return Ok(());
         }
         let why = "the consumer has lost the message, so the group gets it again";
@@ -105,7 +108,27 @@ impl Client {
     pub async fn fail(&self, message: &Message, delay: Option<Duration>) -> Result<(), Error> {
         let (receipt, step) = about(message)?;
         let step = v1::Consume { failed: vec![receipt], delay_ms: delay.map(millis), ..step };
-        self.queue_step(Step::Consume(step)).await.map(drop)
+        self.report(step).await.map(drop)
+    }
+
+    /// Sends a report until it is confirmed. A second copy changes nothing, because the receipt has ended.
+    async fn report(&self, step: v1::Consume) -> Result<v1::StepResult, Error> {
+        let (began, mut outage) = (Instant::now(), Outage::default());
+        let request =
+            v1::TransactRequest { after: self.session_with(&[]), ..alone(Step::Consume(step)) };
+        loop {
+            let left = REPORT_WITHIN.saturating_sub(began.elapsed());
+            match self.try_step(request.clone()).await {
+                Ok(result) => return Ok(result),
+                Err(refusal) if !refusal.may_pass() => return Err(refusal.error),
+                Err(refusal) if left.is_zero() => {
+                    let why =
+                        format!("the report may have taken effect; repeat it: {}", refusal.error);
+                    return Err(Error::new(ErrorCode::OutcomeUnknown, why));
+                }
+                Err(refusal) => outage.pause("the report on a message", &refusal, left).await,
+            }
+        }
     }
 }
 

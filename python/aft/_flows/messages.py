@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 
 from aft._flows import autocommit, retries
 from aft._flows.settings import Settings
-from aft._flows.waiting import checked_seconds
+from aft._flows.waiting import checked_seconds, is_passing
 from aft._protocol.arguments import checked_name, checked_time
 from aft._protocol.flow import Flow, Request
 from aft._protocol.replies import error_of, refusal
@@ -17,7 +17,7 @@ from aft._protocol.sidecar import Sidecar
 from aft._transport.background import Waits
 from aft._wire import v1_pb2 as v1
 from aft.codecs import BYTES, Value, encoded
-from aft.errors import InvalidRequest, Unsupported, WrongType, quoted
+from aft.errors import AftError, InvalidRequest, OutcomeUnknown, Unsupported, WrongType, quoted
 
 DELAY_MAX_S = 366 * 86_400
 PAUSE_S = (0.001, 86_400)
@@ -147,10 +147,26 @@ def _end(
     # Two topics or groups never share a receipt.
     for loop in waits.loops():
         loop.forget(message.receipt, is_confirmed=False)
-    result = yield from _page(settings, sidecar, v1.Step(consume=report))
+    result = yield from _report(settings, sidecar, v1.Step(consume=report))
     for loop in waits.loops():
         loop.forget(message.receipt, is_confirmed=True)
     return result
+
+
+def _report(settings: Settings, sidecar: Sidecar, step: v1.Step) -> Flow[v1.StepResult]:
+    """Send a report until it is confirmed. A second copy changes nothing: the receipt has ended."""
+    until = settings.clock() + settings.restart_deadline_s
+    while True:
+        try:
+            return (yield from _page(settings, sidecar, step))
+        except AftError as error:
+            if not is_passing(error):
+                raise
+            if settings.clock() >= until:
+                unknown = OutcomeUnknown(f"the report on the message is not confirmed: {error.message}")
+                unknown.hint = "it may take effect: repeating it does no harm"
+                raise unknown from error
+        yield retries.poll_pause_s(settings.draw())
 
 
 def cancel_step(topic: str, message_id: str) -> v1.Step:

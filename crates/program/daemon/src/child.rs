@@ -69,6 +69,10 @@ pub(super) struct Child {
 }
 
 impl Child {
+    pub(super) fn is_for_command(&self) -> bool {
+        self.options.is_for_command
+    }
+
     /// Tells later children who serves the directory. This must happen before a client can connect.
     pub(super) fn with_open_store(mut self, config: &Config) -> Self {
         if config.store.kind == StorageKind::Embedded {

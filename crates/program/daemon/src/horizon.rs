@@ -16,6 +16,8 @@ const ABSENCE_MIN: Duration = Duration::from_secs(3);
 pub(super) struct HorizonLooks {
     keeper: HorizonKeeper,
     own: Retention,
+    /// Whether the own times are only the defaults of a command. They must not undo what an operator has lowered.
+    are_defaults: bool,
     /// The stored times that the log has named last.
     logged: Retention,
     /// The store's clock at the last log scan.
@@ -24,12 +26,13 @@ pub(super) struct HorizonLooks {
 }
 
 impl HorizonLooks {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(node: &Node, are_defaults: bool) -> Self {
         let own = node.config().retention();
         let error_log = LogOnChange::new("cannot read the store's times for garbage collection");
         Self {
-            keeper: HorizonKeeper::of_sidecar(own),
+            keeper: keeper(own, are_defaults),
             own,
+            are_defaults,
             logged: own,
             scanned_ns: None,
             error_log,
@@ -49,7 +52,7 @@ impl HorizonLooks {
         let Some(ClockReading { wall_ns, .. }) = reading else { return };
         let since = self.scanned_ns.replace(wall_ns).map(|last| last.abs_diff(wall_ns));
         if since.is_some_and(|since| Duration::from_nanos(since) > usual_pause + ABSENCE_MIN) {
-            self.keeper = HorizonKeeper::of_sidecar(self.own);
+            self.keeper = keeper(self.own, self.are_defaults);
         }
     }
 
@@ -70,7 +73,13 @@ impl HorizonLooks {
         store: &dyn Storage,
         reading: Option<ClockReading>,
     ) -> Option<Option<Horizon>> {
-        let found = self.keeper.look(store, reading, clock::since_boot()).await;
+        let mut found = self.keeper.look(store, reading, clock::since_boot()).await;
+        // In a store without times, nothing else would keep the outcomes of a command's ids.
+        let has_none = matches!(&found, Ok(Some(one)) if one.retention == Retention::default());
+        if has_none && std::mem::take(&mut self.are_defaults) {
+            self.keeper = keeper(self.own, false);
+            found = self.keeper.look(store, reading, clock::since_boot()).await;
+        }
         let found = self.error_log.note(found)?;
         found.iter().for_each(|horizon| self.log_longer_times(horizon.retention));
         Some(found)
@@ -86,4 +95,8 @@ impl HorizonLooks {
             );
         }
     }
+}
+
+fn keeper(own: Retention, are_defaults: bool) -> HorizonKeeper {
+    if are_defaults { HorizonKeeper::of_command(own) } else { HorizonKeeper::of_sidecar(own) }
 }

@@ -183,7 +183,10 @@ pub(super) fn serve(
     let may_skip = config.garbage.collect_garbage && history.is_none();
     let mode = node.config().mode();
     let has_hints = node.config().has_ready_lists();
-    let mut horizon = crate::horizon::HorizonLooks::new(&node);
+    let times = ["txn-lifetime", "clock-bound", "retry-window", "orphans-after"];
+    let has_default_times = child.as_ref().is_some_and(Child::is_for_command)
+        && !times.iter().any(|name| loaded.is_given(name));
+    let mut horizon = crate::horizon::HorizonLooks::new(&node, has_default_times);
     let loading = signals.unless_terminated(async {
         if !mode.hears_of_commits() {
             let newest = NewestOwnCommit::new(None);

@@ -45,15 +45,24 @@ impl Info {
         is_replica.then_some(DurabilityRisk::IsReplica)
     }
 
-    /// Whether the server reports neither an append-only file nor replicas. Then its data ends with the server.
+    /// Whether the server reports neither an append-only file nor replicas. Then its data ends with the server. While it reads
+    /// such a file, it reports none.
     pub fn is_volatile(&self) -> bool {
-        self.get("aof_enabled") == Some("0") && self.get("connected_slaves") == Some("0")
+        let lacks = |name| self.get(name) == Some("0");
+        lacks("aof_enabled") && lacks("connected_slaves") && self.get("loading") != Some("1")
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_server_that_reads_its_file_is_not_volatile() {
+        let info =
+            |loading| format!("loading:{loading}\r\naof_enabled:0\r\nconnected_slaves:0\r\n");
+        assert_eq!([0, 1].map(|loading| Info(info(loading)).is_volatile()), [true, false]);
+    }
 
     #[test]
     fn only_policies_that_keep_what_does_not_expire_are_safe() {

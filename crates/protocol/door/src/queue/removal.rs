@@ -147,7 +147,10 @@ pub(super) async fn tidy(mut task: Task, topic: String) {
         if task.state().is_draining {
             continue;
         }
-        if let Err(failure) = tidy_once(&mut task, &topic, work).await {
+        // A drain ends the work on purpose, and another node does the rest.
+        if let Err(failure) = tidy_once(&mut task, &topic, work).await
+            && !task.state().is_draining
+        {
             tracing::warn!(
                 event = "outbox.not_tidied",
                 code = failure.code,
