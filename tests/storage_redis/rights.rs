@@ -77,7 +77,9 @@ async fn a_missing_right_is_named_at_the_start() {
     let all = documented();
     // These rights are for clusters, replicas and sentinels.
     let of_clusters = ["+cluster|slots", "+ping", "+asking", "+readonly"];
-    let is_tried = |word: &&String| !["+role", "+zrevrangebylex"].contains(&word.as_str());
+    // The store works without these.
+    let optional = ["+role", "+zrevrangebylex", "+publish", "+subscribe"];
+    let is_tried = |word: &&String| !optional.contains(&word.as_str());
     let granted = all.iter().filter(|word| word.starts_with('+')).filter(is_tried);
     for right in granted {
         let rest: Vec<_> = all.iter().filter(|word| *word != right).cloned().collect();

@@ -327,8 +327,16 @@ fn only_the_last_parts_of_a_state_wait_for_the_log() {
     let mut driver = Driver::with(true, Config::default());
     let mut watcher = Watcher::of_prefix("a/", 1);
     driver.scan_log();
-    assert_eq!(watcher.next_state(&mut driver), [""; 0]);
+    let mut step_with_scan = |driver: &mut Driver| {
+        let call = driver.send(1, watcher.request());
+        (0..100).for_each(|_| driver.round());
+        assert!(!driver.responses.contains_key(&call), "this read might be a whole state");
+        driver.scan_log();
+        watcher.watch.cursor = driver.response(call).results.remove(0).cursor;
+    };
+    step_with_scan(&mut driver);
     driver.ask(2, alone(put((10..30).map(|number| format!("a/{number}")))));
+    step_with_scan(&mut driver);
     for _ in 0..15 {
         assert_eq!(watcher.step(&mut driver).entries.len(), 1);
     }

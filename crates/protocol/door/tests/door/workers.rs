@@ -135,7 +135,8 @@ fn on_a_store_with_claims_the_deletion_of_a_message_guards_its_acknowledgement()
     emit(driver, &["a"]);
     let held = next(driver, consumer("one")).unwrap();
     driver.send(1, alone(Step::Consume(handled("one", &held))));
-    let deletion = (0..1_000).find_map(|_| {
+    let deletion = (0..3_000).find_map(|_| {
+        driver.scan_log();
         driver.round();
         driver.in_flight.iter().find_map(|(_, request)| match request {
             StoreRequest::Commit(batch) => {
