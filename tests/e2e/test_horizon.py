@@ -82,7 +82,7 @@ def test_a_command_stores_its_default_times_only_in_a_store_without_any(kind, st
         return json.loads(done.stdout)["retry_window_s"]
 
     assert window() == 7200
-    command("retention", "--set", *store, "--clock-bound", "1", "--retry-window", "60")
+    command("retention", "--set", *store, *BRIEF, "--retry-window", "60")
     assert run("put", *store, "a", "2").returncode == 0
     assert window() == 60
 

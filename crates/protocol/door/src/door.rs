@@ -305,6 +305,7 @@ impl Door {
         let mut state = self.shared.state.lock();
         state.attempt_ended(attempt);
         state.note_end_for_locks(end);
+        state.watches.tail.note_end(end);
         drop(state);
         self.forget(attempt);
     }

@@ -10,7 +10,7 @@ use crate::failure::mismatch;
 use crate::task::{State, Task, TaskId};
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_node::{Errand, NodeConfig, Report};
+use aft_node::{AttemptEnd, Errand, NodeConfig, Report};
 use aft_storage::LogPosition;
 use aft_storage::hints::Reach;
 
@@ -31,6 +31,8 @@ pub(crate) struct Tail {
     needs_task: bool,
     task: Option<TaskId>,
     is_wanted: bool,
+    /// This node has committed since the last scan began. It gets no hint of that.
+    has_own_commit: bool,
     /// The numbers of the last scan that has begun, and of the last one that has reached the end of the log.
     started: u64,
     finished: u64,
@@ -46,6 +48,10 @@ impl Tail {
 
     pub(crate) fn take_need_of_task(&mut self) -> bool {
         std::mem::take(&mut self.needs_task)
+    }
+
+    pub(crate) fn note_end(&mut self, end: &AttemptEnd) {
+        self.has_own_commit |= matches!(end, AttemptEnd::Committed(_));
     }
 
     pub(super) fn has_position(&self) -> bool {
@@ -112,6 +118,7 @@ fn note_failure(tail: &mut Tail, failure: Failure) {
 /// Reads the log to its end, and tells the watches of its commits.
 async fn scan(task: &mut Task, is_poll: bool) -> Result<(), Failure> {
     let mut has_found = false;
+    let had_own_commit = std::mem::take(&mut task.state().watches.tail.has_own_commit);
     loop {
         task.restart_deadline();
         let (position, gaps, is_idle) = {
@@ -148,8 +155,9 @@ async fn scan(task: &mut Task, is_poll: bool) -> Result<(), Failure> {
         if !is_end {
             continue;
         }
-        // A hint that has come during the read explains its commits.
-        if is_idle && has_found && !tail.is_wanted {
+        // A hint that has come during the read explains its commits, and so does a commit of this node.
+        let is_explained = tail.is_wanted || had_own_commit || tail.has_own_commit;
+        if is_idle && has_found && !is_explained {
             hints.note_missed(now.elapsed);
         }
         (tail.finished, tail.last_failure) = (tail.started, None);
