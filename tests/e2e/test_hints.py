@@ -59,7 +59,7 @@ def test_an_idle_worker_hardly_calls_the_store_and_still_gets_all_news(
             return len(requests) <= 3
 
         until(is_quiet, 60)
-        # The first rare poll finds the worker's own commits, of which no hint has told.
+        # The first rare poll finds the worker's own commits, which bring it no hint.
         time.sleep(8)
         until(is_quiet, 40)
         pass_news(sender, *waits, b"second")

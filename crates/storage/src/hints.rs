@@ -96,7 +96,7 @@ impl Hint {
             }
             let Some((topic, meaning)) = QueueKey::parse(key) else { continue };
             is_round |= matches!(meaning, QueueKey::Consumer | QueueKey::Group(_));
-            // The usual delivery and its acknowledgement wake nobody: they leave no work for others.
+            // The usual delivery and its acknowledgement wake no consumer: they leave no work for others.
             match (meaning, is_deleted) {
                 (QueueKey::Message(_), false) => subjects.insert(Subject::topic(topic)),
                 (QueueKey::Acknowledgement(group, _), false) => {

@@ -16,7 +16,7 @@ use aft_store_embedded::fingerprint;
 /// Pause between two looks at the directory.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Watches `data_dir`. The result gets this path before the worker is told to end.
+/// Watches `data_dir`. The result gets this path before the worker drains.
 pub(super) fn end_when_replaced(
     runtime: &tokio::runtime::Runtime,
     (store, data_dir): (Arc<dyn Storage>, PathBuf),

@@ -34,7 +34,7 @@ impl Hints {
         self.shared_until = now + SHARED_FOR;
     }
 
-    /// Notes that a poll has found news of which no hint has told.
+    /// Notes that a poll has found news without their hint.
     pub(crate) fn note_missed(&mut self, now: Duration) {
         if self.arriving.take().is_some() {
             self.distrusted_until = now + DISTRUSTED_FOR;

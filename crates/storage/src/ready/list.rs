@@ -30,7 +30,7 @@ enum State {
     Reserved,
     Held,
     Paused,
-    /// The group has handled the message, and nobody has deleted it yet.
+    /// The group has handled the message, and no node has deleted it yet.
     Handled,
 }
 

@@ -134,7 +134,7 @@ pub struct Picked {
     pub has_more: bool,
     /// Whether a message pauses.
     pub has_paused: bool,
-    /// Whether an earlier pick has reserved a message that nobody holds yet.
+    /// Whether an earlier pick has reserved a message that no consumer holds yet.
     pub has_reserved: bool,
     /// Whether one of [`Pick::lanes`] has more than one due message.
     pub has_successor: bool,

@@ -160,7 +160,7 @@ pub enum Call {
     },
     /// Takes messages from a ready list. The answer is [`Reply::Picked`], or [`Reply::NoLists`].
     Pick(Arc<Pick>),
-    /// Sends a hint that concerns nobody, to find out whether hints arrive. The answer is [`Reply::Done`].
+    /// Sends a hint without subjects, to find out whether hints arrive. The answer is [`Reply::Done`].
     Probe(Reach),
     /// Counts the contents. The answer is [`Reply::Usage`].
     Usage,

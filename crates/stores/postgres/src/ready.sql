@@ -302,7 +302,7 @@ $$;
 -- Serves a request to a list. The purpose is take, inspect or drop. The four arrays from judged on are the verdicts.
 CREATE OR REPLACE FUNCTION aft.pick(
     its_list text, its_topic bytea, its_group bytea, purpose text, as_shared boolean, now_ms bigint,
-    count_max integer, reserved_until_ms bigint, judged bytea[], tickets bigint[], findings text[], untils_ms bigint[], lanes text[],
+    count_max integer, reserved_until_ms bigint, judged bytea[], tickets bigint[], findings text[], ends_ms bigint[], lanes text[],
     OUT is_behind boolean, OUT ids bytea[], OUT has_more boolean, OUT has_paused boolean, OUT has_reserved boolean,
     OUT has_successor boolean, OUT next_ms bigint, OUT handled bytea[], OUT oldest bytea
 ) LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '2s'
@@ -337,7 +337,7 @@ BEGIN
         RETURN;
     END IF;
     FOR place IN 1 .. cardinality(judged) LOOP
-        PERFORM aft.ready_obey(its, judged[place], tickets[place], findings[place], untils_ms[place], now_ms);
+        PERFORM aft.ready_obey(its, judged[place], tickets[place], findings[place], ends_ms[place], now_ms);
     END LOOP;
     is_behind := NOT aft.ready_end_waits(its, now_ms);
     IF is_behind THEN

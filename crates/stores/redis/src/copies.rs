@@ -1,7 +1,7 @@
 //! Copies of values, with which a cluster keeps the commits of the queue whole.
 //!
 //! The values of a commit lie on other masters than its outcome, and one master can lose its last writes alone. A commit that has
-//! acknowledged a message would then stay without its effect, and nobody would do the work again. So such a commit, and one that
+//! acknowledged a message would then stay without its effect, and no consumer would do the work again. So such a commit, and one that
 //! sends a message, also writes its values beside its outcome. The same master has both, and gets the copies first: if the outcome
 //! is left, so are they. The [repair](super::repair) writes lost values back from them.
 //!

@@ -1,5 +1,5 @@
 //! The [hints](aft_storage::hints) of a single server. The script that decides a commit publishes its hint, which costs next to
-//! nothing while nobody subscribes. A user without the permission for that still commits.
+//! nothing without subscribers. A user without the permission for that still commits.
 
 use std::future::ready;
 use std::time::Duration;

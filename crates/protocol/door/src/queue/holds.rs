@@ -33,7 +33,7 @@ impl Group {
         key(&[&self.holders_prefix(), CONSUMER, &escaped(name)])
     }
 
-    /// All messages of a lane have one hold. So nobody gets a message that commits late, while a later one is held.
+    /// All messages of a lane have one hold. So no consumer gets a message that commits late, while a later one is held.
     pub(super) fn hold_key(&self, id: &str) -> Result<Key, Failure> {
         let (kind, name) = ids::lane(id).map_or((MESSAGE_HOLD, id), |lane| (LANE_HOLD, lane));
         key(&[&self.holders_prefix(), kind, name])

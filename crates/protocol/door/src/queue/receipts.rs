@@ -21,7 +21,7 @@ use aft_node::{Lifetime, NewValue};
 
 const MESSAGE_LOST: &str = "message_lost";
 const MESSAGE_ACKNOWLEDGED: &str = "message_acknowledged";
-/// A group keeps its lost receipts in so many keys, so that workers that fail at the same time rarely meet.
+/// A group keeps its lost receipts in this number of keys, so that workers that fail at the same time rarely meet.
 const PARTS: u32 = 64;
 /// The most lost receipts in one of them.
 const PART_MAX: usize = 64;

@@ -195,7 +195,7 @@ impl Task {
         };
         // The reads that follow need a part of the time.
         let deadline = self.asked_at + self.shared.node.request_timeout * 3 / 4;
-        // The last watch may be stopped meanwhile, and nobody reads the log for it then.
+        // The last watch may be stopped meanwhile, and no task reads the log for it then.
         let is_read =
             |state: &State| state.watches.tail.finished >= next || !state.watches.has_any();
         let has_read = self.wait(deadline, is_read).await;

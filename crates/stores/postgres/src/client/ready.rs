@@ -16,7 +16,7 @@ pub(super) async fn pick(client: &Client, statement: &str, pick: &Pick) -> Resul
     let judged: Vec<_> = verdicts().map(|verdict| verdict.id.as_bytes()).collect();
     let tickets: Vec<_> = verdicts().map(|verdict| verdict.ticket.cast_signed()).collect();
     let findings: Vec<_> = verdicts().map(|verdict| verdict.finding.parts().0).collect();
-    let untils: Vec<_> = verdicts().map(|one| one.finding.parts().1.cast_signed()).collect();
+    let ends: Vec<_> = verdicts().map(|one| one.finding.parts().1.cast_signed()).collect();
     let limit = i32::try_from(pick.limit).unwrap_or(i32::MAX - 1);
     let parameters: [Parameter<'_>; 13] = [
         (&pick.list.digest, Type::TEXT),
@@ -30,7 +30,7 @@ pub(super) async fn pick(client: &Client, statement: &str, pick: &Pick) -> Resul
         (&judged, Type::BYTEA_ARRAY),
         (&tickets, Type::INT8_ARRAY),
         (&findings, Type::TEXT_ARRAY),
-        (&untils, Type::INT8_ARRAY),
+        (&ends, Type::INT8_ARRAY),
         (&pick.lanes, Type::TEXT_ARRAY),
     ];
     picked(&only(client.query_typed(statement, &parameters).await?)?).map(Reply::Picked)

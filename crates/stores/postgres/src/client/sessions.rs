@@ -47,7 +47,7 @@ const STATUS_PATIENCE: Duration = Duration::from_millis(250);
 /// With fewer sessions, all kinds of calls share them.
 const SHARES: usize = 3;
 
-/// An ephemeral sidecar opens a spare session at once for so many calls of clients. One transaction may make two at a time.
+/// An ephemeral sidecar opens a spare session at once for this number of calls of clients. One transaction may make two at a time.
 const CROWD: usize = 3;
 /// It also opens one for a call that has waited so long behind that of another client.
 const SPARE_AFTER: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
--- Serves a request to a ready list. All lists first take in the commits that are new in the log, whoever has made them.
+-- Serves a request to a ready list. All lists first take in the commits that are new in the log, also those of older releases.
 --
 -- Returns four lists: the numbers (1 if the list is behind, has more, has a paused message, has a reserved one, has a successor;
 -- the next time or 0), the picked messages, the handled ones, and the oldest one.

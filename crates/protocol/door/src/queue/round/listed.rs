@@ -28,7 +28,7 @@ pub(super) struct Listed {
 /// How a round goes on before its commit.
 pub(super) enum Next {
     Commit,
-    /// The round begins again, after a pick of so many messages.
+    /// The round begins again, after a pick of this number of messages.
     Again(Option<usize>),
 }
 

@@ -204,7 +204,7 @@ pub(super) async fn run(
     }
 }
 
-/// A round has committed nothing, and must begin again: after a pick of so many messages, or after a log scan.
+/// A round has committed nothing, and must begin again: after a pick of this number of messages, or after a log scan.
 struct Again(Option<usize>);
 
 async fn read(

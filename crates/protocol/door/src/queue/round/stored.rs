@@ -173,7 +173,7 @@ fn expected_keys(group: &Group, batch: &Batch, picks: &Picks) -> Result<Vec<Key>
 }
 
 impl Round<'_> {
-    /// Lets the round commit only if nobody else has taken a message or its lane, and if its holder is as the round has read it.
+    /// Lets the round commit only if no other consumer has taken a message or its lane, and if its holder is as the round has read it.
     pub(super) fn rely_on_hold(&mut self, id: &str) -> Result<(), Failure> {
         let key = self.group.hold_key(id)?;
         let Some(hold) = self.stored.holds.get(&key).cloned() else { return Ok(()) };
