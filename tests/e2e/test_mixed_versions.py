@@ -205,7 +205,7 @@ def test_old_and_new_consumers_handle_each_message_once(
 
     def send(client: aft.Client) -> None:
         for number in itertools.islice(sent, 30):
-            client.run(lambda txn, n=number: txn.emit("jobs", b"%d" % n, key="ab"[n % 2] * (n % 3)))
+            client.run(lambda txn, n=number: txn.emit("jobs", b"%d" % n, key=[None, "a", "b"][n % 3]))
 
     def work(client: aft.Client, most: int | None = None) -> None:
         for message in itertools.islice(client.consume("jobs", "g", wait=2, lease=2), most):

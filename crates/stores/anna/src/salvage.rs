@@ -237,8 +237,8 @@ impl<K: KeyValue> AnnaStore<K> {
         key: &Key,
         head: Option<Arc<Commit>>,
     ) -> Result<Option<Arc<Commit>>, StorageError> {
-        // Without a head, the key may have had one that is lost.
-        if self.duties.is_none() || head.is_some() && !self.losses.is_suspected() {
+        // The node may ask because of a loss that this store has not noticed: an announced commit had no outcome.
+        if self.duties.is_none() {
             return Ok(head);
         }
         let version = head.as_ref().map(|commit| &commit.version);

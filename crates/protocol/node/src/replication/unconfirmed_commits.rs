@@ -252,6 +252,10 @@ impl Replication {
         for written in &commit.keys {
             self.index.retract(&written.key, &commit.version);
             self.values.remove(&written.key, &commit.version);
+            // The store may have lost the commit and kept its published value, which only a look-up finds.
+            if self.config.plain_keys {
+                self.is_gone(&written.key);
+            }
         }
         self.unconfirmed_commits.confirm(&commit.version);
         self.gossip.count_refuted();
