@@ -14,7 +14,7 @@ use crate::{LogPosition, LogScope, Storage, StorageError};
 const KEYS_AT_ONCE: usize = 1_000;
 const NS_PER_MS: u64 = 1_000_000;
 
-/// See the [module documentation](self).
+/// Ready lists in the memory of one process, for a store that cannot keep them.
 #[derive(Debug, Default)]
 pub struct LocalLists(tokio::sync::Mutex<Followed>);
 
