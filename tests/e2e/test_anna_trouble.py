@@ -91,7 +91,9 @@ def test_transactions_through_outages(server: Server, serve: Callable[..., Daemo
         # The server executes the waiting requests late. All sessions may wait for one write of the log,
         # so that they get no answer before their commits are announced.
         work.details.clear()
-        until(lambda: work.details or work.failures, 20)
+        # All sessions may also be between two transactions. A start under an id needs the store.
+        refused = work.refused_starts
+        until(lambda: work.details or work.failures or work.refused_starts > refused, 20)
         server.process.send_signal(signal.SIGCONT)
         work.progress(20)
     judge(work, serve, daemon)

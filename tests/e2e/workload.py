@@ -30,6 +30,7 @@ class Workload:
         self.done: list[list[Transaction]] = [[] for _ in range(SESSIONS)]
         self.failures: list[BaseException] = []
         self.details: set[str] = set()
+        self.refused_starts = 0
         self.aborted = 0
 
     @contextmanager
@@ -63,6 +64,7 @@ class Workload:
         reads: dict[int, int] = {}
         tid = raw.start(f"{self.prefix}{value}").id
         if not tid:
+            self.refused_starts += 1
             return
         try:
             for _ in range(dice.randrange(1, 5)):
