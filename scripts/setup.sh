@@ -71,8 +71,9 @@ causes_in() {
     fi
     awk '/^failures:$/ { is_failure = 1 } /^test result: / { is_failure = 0 }
         is_failure && / panicked at / { left = 4 } /^(stack backtrace:|note: run with )/ { left = 0 }
+        /^E   / && !is_raised { left = 4 } { is_raised = /^E/ }
         /^E +not ok / { left = 9 } /^  +[A-Za-z]*Error: / { left = 1 }
-        (left-- > 0 && NF || /^(FAILED|ERROR) / || /^[^ ]+\.py:[0-9]+: /) && shown++ < 60 { print substr($0, 1, 400) }
+        (left-- > 0 && NF || /^(FAILED|ERROR) / || /^[^ ]+\.py:[0-9]+: / && !/site-packages/) && shown++ < 60 { print substr($0, 1, 400) }
         NF { last[lines++ % 5] = substr($0, 1, 400) }
         END { for (i = lines - 5; !shown && i < lines; i++) if (i >= 0) print last[i % 5] }' "$1"
 }

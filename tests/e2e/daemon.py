@@ -58,8 +58,14 @@ class Served:
     def wait_until_ready(self) -> Self:
         assert self.process.stdout
         self.ready = self.process.stdout.readline()
-        assert self.ready.startswith("ready"), f"not ready: {self.logged()}"
+        assert self.ready.startswith("ready"), self._why_not_ready()
         return self
+
+    def _why_not_ready(self) -> str:
+        """A summary of failed tests keeps only the first line, and a log names the cause last."""
+        status = self.ready or self.process.wait(20)
+        last = self.logged().strip().rpartition("\n")[2]
+        return f"not ready ({status}): {last}\n{self.logged()}"
 
     def logged(self) -> str:
         return self.log.read_text(errors="replace")

@@ -1,4 +1,4 @@
-"""The scripts that keep a skipped test or an unchecked file from passing CI."""
+"""What CI relies on: no skipped test or unchecked file passes, and tests keep out of each other's way."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
+
+from ports import NODE_PORTS, free_offset
 
 ROOT = Path(__file__).parents[2]
 ALLOWED = """
@@ -55,6 +57,11 @@ the store is in use
 stack backtrace:
    0: store::fails
 test result: FAILED. 1 passed; 1 failed
+venv/site-packages/_pytest/fixtures.py:701: in getfixturevalue
+E       AssertionError: not ready
+E       the port is in use
+
+tests/test_some.py:3: AssertionError
 FAILED tests/test_some.py::test_fails - assert 1 == 2
 """
 
@@ -182,6 +189,9 @@ def test_a_script_ends_with_the_causes_of_its_failed_tests(tmp_path):
     assert [line.strip() for line in closing if line.startswith("    ")] == [
         "thread 'store::fails' panicked at tests/store.rs:7:5:",
         "the store is in use",
+        "E       AssertionError: not ready",
+        "E       the port is in use",
+        "tests/test_some.py:3: AssertionError",
         "FAILED tests/test_some.py::test_fails - assert 1 == 2",
     ]
 
@@ -213,6 +223,16 @@ def test_the_cause_of_a_failure_in_a_nested_script_comes_last(tmp_path):
         "failed:",
         "Tests",
     ]
+
+
+def test_nodes_that_have_not_started_share_no_port():
+    offsets = [int(free_offset()) for _ in range(50)]
+    ports = {offset + port for offset in offsets for port in NODE_PORTS}
+    assert len(ports) == len(offsets) * len(NODE_PORTS)
+
+
+def test_no_outgoing_connection_gets_the_port_of_a_node_however_many_tests_have_run():
+    assert max(int(free_offset()) for _ in range(2000)) + max(NODE_PORTS) < 32_768
 
 
 def test_each_of_the_first_tests_exists():
