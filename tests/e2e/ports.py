@@ -35,7 +35,7 @@ def _disjoint_offsets() -> Iterator[int]:
 
 
 def _in_turn(numbers: Sequence[int]) -> Iterator[int]:
-    """This process's share of the numbers, again and again. Two runs begin at different ones."""
+    """One process's share of the numbers, again and again. Two runs begin at different ones."""
     share = numbers[_process::_processes]
     return itertools.islice(itertools.cycle(share), os.getpid() * 20 % len(share), None)
 

@@ -1,4 +1,4 @@
-"""What CI relies on: no skipped test or unchecked file passes, and tests keep out of each other's way."""
+"""What CI relies on: no skipped test or unchecked file passes, and no two nodes get one port."""
 
 from __future__ import annotations
 
