@@ -106,6 +106,19 @@ def test_a_sidecar_that_can_get_no_hints_says_so_and_polls(
         pass_news(sender, *waits, b"second")
 
 
+def test_a_sidecar_subscribes_when_hints_become_possible(
+    stores: Stores, start: Callable[..., Daemon]
+) -> None:
+    url = stores.url("redis")
+    stores.redis.cli("ACL", "SETUSER", "default", "-subscribe")
+    sidecar = start("--ephemeral", "--log=info", *options_of(url))
+    with aft.Client(sidecar.ipc) as worker:
+        wait_on(worker)
+        sidecar.wait_for_log("it gives no hints")
+        stores.redis.cli("ACL", "SETUSER", "default", "+subscribe")
+        until(lambda: stores.redis.cli("PUBSUB", "CHANNELS"), 60)
+
+
 @pytest.mark.parametrize("kind", SHARED)
 def test_a_broken_subscription_is_made_again(kind: str, stores: Stores) -> None:
     url, listeners = stores.url(kind), "FROM pg_stat_activity WHERE query LIKE 'SET tcp_user_timeout%'"

@@ -13,16 +13,20 @@ use aft_storage::{Storage, StorageError};
 
 /// Pause before a subscription that has ended or failed is made again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// First pause after no hint has arrived. The process may have been frozen during its probe, or the user may get the missing right.
+/// Each further pause is four times as long, because behind a pooler the probe never succeeds.
+const UNSUITABLE_PAUSE: Duration = Duration::from_secs(5);
 /// Hints that follow each other within this time become one. Each may cost a call to the store.
 const WORK_PAUSE: Duration = Duration::from_millis(1);
 const COMMITS_PAUSE: Duration = Duration::from_millis(10);
 /// The most hints that become one.
 const MERGED_MAX: usize = 4_096;
 
-/// Runs until the worker ends, or until it is clear that no hint can arrive.
+/// Runs until the worker ends.
 pub(super) async fn run(store: Arc<dyn Storage>, worker: Handle) {
     let mut wishes = worker.hint_wishes();
     let mut error_log = LogOnChange::new("cannot subscribe to the hints of the store");
+    let mut unsuitable_pause = UNSUITABLE_PAUSE;
     loop {
         let wanted = *wishes.borrow_and_update();
         let listening = async {
@@ -44,10 +48,14 @@ pub(super) async fn run(store: Arc<dyn Storage>, worker: Handle) {
                 Err(_) => return,
             },
             listened = listening => if let Err(why) = listened {
-                return tracing::info!(
-                    event = "store.no_hints",
-                    "consumers, watchers and waiters for locks poll the store, because it gives no hints: {why}"
-                );
+                if unsuitable_pause == UNSUITABLE_PAUSE {
+                    tracing::info!(
+                        event = "store.no_hints",
+                        "consumers, watchers and waiters for locks poll the store, because it gives no hints: {why}"
+                    );
+                }
+                sleep(unsuitable_pause).await;
+                unsuitable_pause = unsuitable_pause.saturating_mul(4);
             },
         }
     }
