@@ -17,19 +17,22 @@ CREATE TABLE IF NOT EXISTS aft.ready_lists (
     used_ms bigint NOT NULL,
     -- The stored messages from this key on are not in the list yet. NULL: all are.
     unfilled bytea,
-    -- Nobody has used the list for a week, so commits no longer note their keys for it.
+    -- The list lacks changes. Commits note no keys for a list that has had no pick for a week.
     is_stale boolean NOT NULL DEFAULT false
 );
+CREATE INDEX IF NOT EXISTS ready_lists_used ON aft.ready_lists (used_ms);
 CREATE INDEX IF NOT EXISTS ready_lists_topic ON aft.ready_lists USING hash (topic);
 
 CREATE TABLE IF NOT EXISTS aft.ready_changes (
-    list text COLLATE "C",
+    list text COLLATE "C" NOT NULL,
+    -- Not unique: logical replication copies rows but no sequence, and a duplicate must not fail a commit on the copy.
     number bigint GENERATED ALWAYS AS IDENTITY,
     -- 1: a message or its acknowledgement. 2: its history. 3: a hold.
     kind smallint NOT NULL,
-    name bytea NOT NULL,
-    PRIMARY KEY (list, number)
+    name bytea NOT NULL
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000);
+CREATE INDEX IF NOT EXISTS ready_changes_order ON aft.ready_changes (list, number);
+ALTER TABLE aft.ready_changes REPLICA IDENTITY FULL;
 
 CREATE TABLE IF NOT EXISTS aft.ready (
     list text COLLATE "C",
@@ -44,6 +47,19 @@ CREATE TABLE IF NOT EXISTS aft.ready (
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000);
 CREATE INDEX IF NOT EXISTS ready_states ON aft.ready (state, list, at_ms, id);
 CREATE INDEX IF NOT EXISTS ready_lanes ON aft.ready (lane, list, id) WHERE lane IS NOT NULL;
+
+-- pg_dump reads all tables of the schema. A user who could dump the store before these tables came still can.
+DO $$
+DECLARE
+    reader text;
+BEGIN
+    FOR reader IN
+        SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END FROM pg_class, aclexplode(relacl)
+        WHERE oid = 'aft.versions'::regclass AND privilege_type = 'SELECT'
+    LOOP
+        EXECUTE 'GRANT SELECT ON aft.ready_lists, aft.ready_changes, aft.ready, aft.ready_changes_number_seq TO ' || reader;
+    END LOOP;
+END $$;
 
 CREATE OR REPLACE FUNCTION aft.note_ready_change() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
 SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
@@ -85,13 +101,25 @@ BEGIN
 END
 $$;
 
-DO $$ BEGIN
-    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change') THEN
+-- Creates the trigger if it is missing, and returns whether it was. A restore of a dump without ready lists replaces the table
+-- versions, and leaves the lists alone: they would never hear of a message again.
+CREATE OR REPLACE FUNCTION aft.ready_attach() RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change') THEN
+        RETURN false;
+    END IF;
+    BEGIN
         CREATE TRIGGER ready_change AFTER INSERT ON aft.versions FOR EACH ROW
         WHEN (NEW.key >= '_aft\056a'::bytea AND NEW.key < '_aft\056n'::bytea OR NEW.long_key IS NOT NULL)
         EXECUTE FUNCTION aft.note_ready_change();
-    END IF;
-END $$;
+        UPDATE aft.ready_lists SET is_stale = true, used_ms = 0;
+    EXCEPTION WHEN duplicate_object THEN
+        -- Another call was first.
+    END;
+    RETURN true;
+END
+$$;
+DO $$ BEGIN PERFORM aft.ready_attach(); END $$;
 
 -- The text behind a tag in the id of a message.
 CREATE OR REPLACE FUNCTION aft.ready_tag(message bytea, name text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
@@ -285,12 +313,15 @@ BEGIN
 END
 $$;
 
--- Deletes a list, and those that have become stale.
-CREATE OR REPLACE FUNCTION aft.ready_drop(its_list text) RETURNS void LANGUAGE plpgsql AS $$
+-- Deletes a list, and some that have had no pick for a week. Each new list calls this, so quiet topics leave as others come.
+CREATE OR REPLACE FUNCTION aft.ready_drop(its_list text, now_ms bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
+    week_ms CONSTANT bigint := 604800000;
     gone text;
 BEGIN
-    FOR gone IN SELECT its_list UNION SELECT list FROM aft.ready_lists WHERE is_stale LOOP
+    FOR gone IN
+        SELECT its_list UNION ALL (SELECT list FROM aft.ready_lists WHERE used_ms < now_ms - week_ms ORDER BY used_ms LIMIT 16)
+    LOOP
         CONTINUE WHEN NOT pg_try_advisory_xact_lock('aft.ready'::regclass::oid::integer, hashtext(gone));
         DELETE FROM aft.ready_lists WHERE list = gone;
         DELETE FROM aft.ready_changes WHERE list = gone;
@@ -319,14 +350,18 @@ BEGIN
     -- A crash loses the end of all writes. The list then fits the commits that are left, so the reply need not wait for the disk.
     PERFORM set_config('synchronous_commit', 'off', true),
         pg_advisory_xact_lock('aft.ready'::regclass::oid::integer, hashtext(its_list));
-    SELECT * INTO its FROM aft.ready_lists WHERE list = its_list AND NOT is_stale;
     is_behind := purpose <> 'drop';
+    -- Commits wait for the new trigger, and a new list would wait for them. So this call ends here.
+    IF is_behind AND aft.ready_attach() THEN
+        RETURN;
+    END IF;
+    SELECT * INTO its FROM aft.ready_lists WHERE list = its_list AND NOT is_stale;
     IF purpose = 'drop' THEN
-        PERFORM aft.ready_drop(its_list);
+        PERFORM aft.ready_drop(its_list, now_ms);
         RETURN;
     -- Times from a clock that was ahead would hide messages.
     ELSIF purpose = 'take' AND (its.is_shared = as_shared AND its.used_ms <= now_ms + back_max_ms) IS NOT TRUE THEN
-        PERFORM aft.ready_drop(its_list);
+        PERFORM aft.ready_drop(its_list, now_ms);
         INSERT INTO aft.ready_lists (list, topic, group_name, is_shared, used_ms, unfilled)
         VALUES (its_list, its_topic, its_group, as_shared, now_ms, '_aft\056messages/'::bytea || its_topic || '.'::bytea);
         -- This waits for the commits whose trigger has not seen the list. Later commits wait for this transaction, so it ends here.
@@ -381,4 +416,4 @@ $$;
 
 GRANT EXECUTE ON FUNCTION aft.note_ready_change, aft.ready_tag, aft.ready_has_value, aft.ready_first, aft.ready_wake,
     aft.ready_join, aft.ready_examine, aft.ready_examine_hold, aft.ready_catch_up, aft.ready_end_waits, aft.ready_obey,
-    aft.ready_drop, aft.pick TO PUBLIC;
+    aft.ready_attach, aft.ready_drop, aft.pick TO PUBLIC;

@@ -7,7 +7,7 @@
 -- versions, sequence, the common beginning of the keys of the lists.
 -- ARGV: most steps, digest, topic, group, purpose, 1 if shared, the time, most messages, the end of the reservation, the number of
 -- lanes; then the lanes; then four words for each verdict: id, ticket, finding, time.
-local LISTS, TOPICS, INDEXED = KEYS[8] .. 'lists', KEYS[8] .. 'topics', KEYS[8] .. 'indexed'
+local LISTS, TOPICS, INDEXED, CURSOR = KEYS[8] .. 'lists', KEYS[8] .. 'topics', KEYS[8] .. 'indexed', KEYS[8] .. 'cursor'
 local USE_STEP_MS, BACK_MAX_MS, WEEK_MS = 30000, 60000, 604800000
 local most, digest, purpose, is_shared, now_ms = tonumber(ARGV[1]), ARGV[2], ARGV[5], ARGV[6] == '1', tonumber(ARGV[7])
 local BEHIND, NOTHING = {{1, 0, 0, 0, 0, 0}, {}, {}, {}}, {{0, 0, 0, 0, 0, 0}, {}, {}, {}}
@@ -45,18 +45,28 @@ local function drop(list)
     write('HDEL', LISTS, list.digest)
 end
 
+-- Drops those lists of one page that `is_chosen` names. Returns the cursor of the next page.
+local function drop_some(cursor, is_chosen)
+    local next_cursor, fields = unpack(redis.call('HSCAN', LISTS, cursor, 'COUNT', 100))
+    for i = 1, #fields, 2 do
+        local list = read_list(fields[i])
+        if list and is_chosen(list) then
+            drop(list)
+        end
+    end
+    return next_cursor
+end
+
 local function drop_all()
     begin_change()
-    local cursor, fields = '0', nil
+    local cursor = '0'
     repeat
-        cursor, fields = unpack(redis.call('HSCAN', LISTS, cursor, 'COUNT', 100))
-        for i = 1, #fields, 2 do
-            local list = read_list(fields[i])
-            if list then
-                drop(list)
-            end
-        end
+        cursor = drop_some(cursor, function() return true end)
     until cursor == '0'
+end
+
+local function is_unused(list)
+    return list.digest ~= digest and list.used_ms < now_ms - WEEK_MS
 end
 
 local of_topics = {}
@@ -65,7 +75,7 @@ local function lists_of(topic)
         of_topics[topic] = {}
         for _, member in ipairs(redis.call('ZRANGEBYLEX', TOPICS, '[' .. topic .. '/', '(' .. topic .. '0')) do
             local list = read_list(string.sub(member, #topic + 2))
-            if list and list.digest ~= digest and list.used_ms < now_ms - WEEK_MS then
+            if list and is_unused(list) then
                 drop(list)
             elseif list then
                 table.insert(of_topics[topic], list)
@@ -117,6 +127,8 @@ local function catch_up()
 end
 
 local function create()
+    -- No commit names the list of a quiet topic. Such lists leave as others come.
+    write('SET', CURSOR, drop_some(redis.call('MGET', CURSOR)[1] or '0', is_unused))
     -- No list needs the commits so far.
     if redis.call('HLEN', LISTS) == 0 then
         write('SET', INDEXED, redis.call('MGET', KEYS[7])[1] or '0')

@@ -1,0 +1,96 @@
+"""The ready lists are only an index: what operators do to a store must not stop its queue."""
+
+from __future__ import annotations
+
+import subprocess
+
+import aft
+import pytest
+
+from children import SHARED, Stores
+from daemon import BINARY
+from releases import RELEASES, git
+
+MONTH_MS = 30 * 86_400_000
+
+
+def passes(client: aft.Client, topic: str = "jobs") -> bool:
+    """Whether a new message is delivered, and no other."""
+    client.run(lambda txn: txn.emit(topic, b"new") and None)
+    return [message.payload for message in client.consume(topic, "g")] == [b"new"]
+
+
+def started(stores: Stores, url: str) -> aft.Client:
+    return stores.stack.enter_context(aft.start(url, program=BINARY, deadline=60))
+
+
+def with_tables_of_last_release(stores: Stores) -> str:
+    url = stores.url("postgres")
+    schema = git("show", f"{RELEASES['0.4.0']}:crates/stores/postgres/src/schema.sql").decode()
+    stores.postgres.load("CREATE SCHEMA aft;" + schema)
+    return url
+
+
+def test_the_queue_goes_on_after_a_dump_without_lists_is_restored_in_place(stores: Stores) -> None:
+    url, dump = with_tables_of_last_release(stores), stores.place / "dump"
+    subprocess.run(["pg_dump", "--schema=aft", "-Fc", "-f", dump, url], check=True)
+    with aft.start(url, program=BINARY, deadline=60) as before:
+        assert passes(before)
+    # It complains that it cannot drop the schema, which still has the lists.
+    subprocess.run(["pg_restore", "--clean", "--if-exists", "-d", url, dump], check=False)
+    assert stores.postgres.sql("SELECT count(*) FROM aft.versions") == "0"
+    after = started(stores, url)
+    assert [passes(after), passes(after), passes(after, "other")] == [True] * 3
+
+
+def test_a_user_who_could_dump_the_store_still_can_when_it_has_lists(stores: Stores) -> None:
+    url = with_tables_of_last_release(stores)
+    stores.postgres.sql(
+        'CREATE ROLE "Backup" LOGIN; GRANT USAGE ON SCHEMA aft TO "Backup";'
+        'GRANT SELECT ON ALL TABLES IN SCHEMA aft TO "Backup"'
+    )
+    stores.stack.callback(stores.postgres.sql, 'DROP OWNED BY "Backup"; DROP ROLE "Backup"')
+    assert passes(started(stores, url))
+    dump = subprocess.check_output(["pg_dump", "--schema=aft", stores.postgres.url_of("Backup")])
+    assert b"ready_lists" in dump
+
+
+def test_commits_go_on_if_the_changes_were_copied_without_their_sequence(stores: Stores) -> None:
+    url = stores.url("postgres")
+    with aft.start(url, program=BINARY, deadline=60) as consumer:
+        assert passes(consumer)
+    client = started(stores, url)
+    for _ in range(2):
+        stores.postgres.sql("ALTER TABLE aft.ready_changes ALTER number RESTART")
+        client.run(lambda txn: txn.emit("jobs", b"copied") and None)
+    assert len(list(client.consume("jobs", "g"))) == 2
+
+
+def age_the_lists(stores: Stores) -> None:
+    if stores.redis is None:
+        stores.postgres.sql(f"UPDATE aft.ready_lists SET used_ms = used_ms - {MONTH_MS}")
+        return
+    (lists,) = stores.redis.cli("KEYS", "*:ready:lists").split()
+    lines = stores.redis.cli("HGETALL", lists).splitlines()
+    for digest, fields in zip(lines[::2], lines[1::2], strict=True):
+        shared, used_ms, topic, group = fields.split()
+        stores.redis.cli("HSET", lists, digest, f"{shared} {int(used_ms) - MONTH_MS} {topic} {group} ")
+
+
+def count_of_lists(stores: Stores) -> int:
+    if stores.redis is None:
+        return int(stores.postgres.sql("SELECT count(*) FROM aft.ready_lists"))
+    return int(stores.redis.cli("HLEN", stores.redis.cli("KEYS", "*:ready:lists")))
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_the_lists_of_quiet_topics_leave_and_come_back_when_needed(kind: str, stores: Stores) -> None:
+    url = stores.url(kind)
+    with aft.start(url, program=BINARY, deadline=60) as earlier:
+        assert all(passes(earlier, f"reply-{number}") for number in range(5))
+    assert count_of_lists(stores) == 5
+    age_the_lists(stores)
+    client = started(stores, url)
+    assert passes(client)
+    assert count_of_lists(stores) == 1
+    assert passes(client, "reply-3")
