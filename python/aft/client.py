@@ -107,7 +107,8 @@ class Client(Runner[V]):
     ) -> None:
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
-        The default of ``ipc_dir`` is the environment variable ``AFT_IPC_DIR``, or else ``/requests``.
+        The default of ``ipc_dir`` is the environment variable ``AFT_IPC_DIR``. Without it, the default
+        is ``/requests`` if that directory exists, or else the directory of this user's ``aft dev``.
         ``deadline`` is the longest wait for one answer, in seconds. ``commit_deadline`` is how long the
         client repeats a commit whose outcome is not known, in seconds; the default is 15. ``isolation``
         is the isolation of transactions that name none.

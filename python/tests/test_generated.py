@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+import aft
+import aft.dag
 
 PYTHON = Path(__file__).parents[1]
 # The source distribution has the tests, but neither the messages nor the generators.
@@ -51,6 +55,15 @@ def test_the_reference_is_that_of_the_docstrings(tmp_path: Path) -> None:
     page = tmp_path / "python-api.md"
     subprocess.run([sys.executable, PYTHON / "tools/generate_reference.py", page], check=True)
     assert_current(PYTHON.parent / "docs", [page], "tools/generate_reference.py")
+
+
+@in_repository
+def test_the_reference_tells_two_deadlines_of_one_name_apart() -> None:
+    page = (PYTHON.parent / "docs/python-api.md").read_text()
+    for name, function in (("aft.start", aft.start), ("aft.dag.run", aft.dag.run)):
+        section = page.split(f"### `{name}`\n")[1].split("###")[0]
+        default = inspect.signature(function).parameters["deadline"].default
+        assert f" deadline: float = {default}," in section
 
 
 @in_repository

@@ -93,15 +93,16 @@ def doc_of(node: ast.stmt, body: list[ast.stmt]) -> str:
     return "\n\n".join(f"```pycon\n{part}\n```" if part.startswith(">>>") else part for part in parts)
 
 
-def signature(name: str, function: Function) -> str:
+def signature(module: str, name: str, function: Function) -> str:
     """Write how a function is called, with a line for each parameter if one line is too long."""
     given = function.args
     positional = [*given.posonlyargs, *given.args]
     defaults: list[ast.expr | None] = [None] * (len(positional) - len(given.defaults))
-    parts = list(map(_parameter, positional, [*defaults, *given.defaults]))
+    shown = functools.partial(_parameter, module)
+    parts = list(map(shown, positional, [*defaults, *given.defaults]))
     if given.vararg or given.kwonlyargs:
         parts.append("*" + (ast.unparse(given.vararg) if given.vararg else ""))
-    parts += map(_parameter, given.kwonlyargs, given.kw_defaults)
+    parts += map(shown, given.kwonlyargs, given.kw_defaults)
     parts += [f"**{ast.unparse(given.kwarg)}"] if given.kwarg else []
     parts = [part for part in parts if part not in ("self", "cls")]
     head = f"await {name}" if isinstance(function, ast.AsyncFunctionDef) else name
@@ -113,14 +114,16 @@ def signature(name: str, function: Function) -> str:
     return f"```text\n{line}\n```"
 
 
-def _parameter(parameter: ast.arg, default: ast.expr | None) -> str:
-    return ast.unparse(parameter) + (f" = {_constant(default)}" if default else "")
+def _parameter(module: str, parameter: ast.arg, default: ast.expr | None) -> str:
+    return ast.unparse(parameter) + (f" = {_constant(module, default)}" if default else "")
 
 
-def _constant(default: ast.expr) -> str:
+def _constant(module: str, default: ast.expr) -> str:
     """Write a default. A named deadline becomes its number."""
     text = ast.unparse(default)
-    found = definition("aft.policy", text.rpartition(".")[2]) if text.endswith("_S") else None
+    if not text.endswith("_S"):
+        return text
+    found = definition(module, text) or definition("aft.policy", text.rpartition(".")[2])
     return ast.unparse(found[1].value) if found and isinstance(found[1], ast.Assign) else text
 
 
@@ -158,9 +161,9 @@ def of_class(module: str, kind: ast.ClassDef) -> Iterator[str]:
         elif "property" in map(ast.unparse, node.decorator_list) and node.returns:
             fields.append(f"- `{name}: {ast.unparse(node.returns)}`: {_one_line(doc)}")
         elif doc and name == "__init__":
-            yield from (signature(kind.name, node), doc)
+            yield from (signature(module, kind.name, node), doc)
         elif doc:
-            methods += [f"#### `{kind.name}.{name}`", signature(name, node), doc]
+            methods += [f"#### `{kind.name}.{name}`", signature(module, name, node), doc]
     yield from filter(None, ["\n".join(fields), *methods])
 
 
@@ -182,7 +185,7 @@ def paragraphs() -> Iterator[str]:
             assert doc, f"{public}.{name} has no docstring"
             yield f"### `{public}.{name}`"
             if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
-                yield signature(name, node)
+                yield signature(module, name, node)
             elif isinstance(node, ast.AnnAssign) and node.value:
                 is_alias = ast.unparse(node.annotation) == "TypeAlias"
                 yield f"`{ast.unparse(node.value if is_alias else node.annotation)}`"
