@@ -92,6 +92,7 @@ pub(super) struct Sessions {
     confirmations: Semaphore,
     /// The further places of an ephemeral sidecar.
     spare: Arc<Semaphore>,
+    spare_max: usize,
     /// The number of calls for which clients wait.
     clients: AtomicUsize,
     /// When a session could last not be opened. The server may have no room for more.
@@ -106,6 +107,7 @@ impl Sessions {
         let commits = sessions_max.saturating_sub(reads + 1).max(1);
         let places = |count| Arc::new(Semaphore::new(count));
         let usual = if is_ephemeral { 1 } else { sessions_max.max(1) };
+        let spare_max = sessions_max.saturating_sub(usual);
         let common = (usual < SHARES).then(|| places(usual));
         let share = |count| common.clone().unwrap_or_else(|| places(count));
         Self {
@@ -121,7 +123,8 @@ impl Sessions {
             background: share(1),
             overdue: places(usual.max(3)),
             confirmations: Semaphore::new(CONFIRMATIONS_MAX),
-            spare: places(sessions_max.saturating_sub(usual)),
+            spare: places(spare_max),
+            spare_max,
             clients: AtomicUsize::new(0),
             refused_at: Mutex::default(),
             closes_spare: AtomicBool::new(false),
@@ -206,12 +209,18 @@ impl Sessions {
             match idle {
                 Some((session, _)) if session.client.is_closed() => {}
                 Some((session, _)) => return Ok(session),
-                None => {
-                    let refused = |_: &Failure| *self.refused_at.lock() = Some(Instant::now());
-                    return self.connect().await.inspect_err(refused);
-                }
+                None => return self.connect_for_call().await,
             }
         }
+    }
+
+    async fn connect_for_call(&self) -> Result<Session, Failure> {
+        let is_spare = self.spare.available_permits() < self.spare_max;
+        self.connect().await.map_err(|failure| {
+            *self.refused_at.lock() = Some(Instant::now());
+            // The open session still works after a change of the password. The repeated call waits for that session.
+            if is_spare { Failure::NotDone(failure.text().to_owned()) } else { failure }
+        })
     }
 
     /// Keeps a session for the next call. Returns whether the caller must [close spare ones](Self::close_spare_sessions).
