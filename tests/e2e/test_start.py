@@ -208,7 +208,8 @@ def test_the_addresses_of_psql_and_sqlalchemy_name_postgresql(
     monkeypatch.chdir(tmp_path)
     url = stores.url("postgres")
     pairs = f"host=127.0.0.1 port={stores.postgres.port} user=postgres dbname=postgres"
-    for count, address in enumerate([url, pairs, url.replace("postgres:", "postgresql+psycopg:")]):
+    of_sqlalchemy = url.replace("postgres:", "postgresql+psycopg:")
+    for count, address in enumerate([url, pairs, f"keepalives=1 {pairs}", of_sqlalchemy]):
         with aft.start(address) as client:
             kill_child(client)
             assert client.increment("count") == count + 1
@@ -277,6 +278,19 @@ def test_a_function_gives_the_address_again_when_the_password_has_changed(
         rotate("third")
         assert client.get("count") == b"2"
     assert asked == passwords
+
+
+def test_threads_go_on_in_the_open_connection_when_the_password_has_changed(stores: Stores) -> None:
+    postgres = Postgres()
+    stores.stack.callback(postgres.close)
+    rules = postgres.place / "data/pg_hba.conf"
+    rules.write_text("host all shop 127.0.0.1/32 scram-sha-256\n" + rules.read_text())
+    postgres.start().sql("CREATE ROLE shop LOGIN SUPERUSER PASSWORD 'first'")
+    with aft.start(postgres.url_of("shop:first"), deadline=60) as client, ThreadPoolExecutor(8) as pool:
+        client.put("key", b"value")
+        postgres.sql("ALTER ROLE shop PASSWORD 'second'")
+        list(pool.map(lambda number: client.put(f"key-{number}", b""), range(32)))
+        assert len(list(client.scan("key-"))) == 32
 
 
 def test_errors_say_what_to_do(stores: Stores) -> None:

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use super::{Secret, StorageKind};
 
-/// Keywords with which the pairs of psql usually begin.
+/// The pairs of psql have one of these keywords, unless the environment names the whole store.
 const PSQL_KEYWORDS: [&str; 16] = [
     "host",
     "hostaddr",
@@ -92,8 +92,7 @@ impl StoreAddress {
             return Ok(Self::directory(text));
         }
         let keyword = text.split_once('=').map(|(keyword, _)| keyword.trim());
-        let is_psql = keyword.is_some_and(|keyword| PSQL_KEYWORDS.contains(&keyword));
-        if is_psql && !has_semicolons(text) {
+        if is_of_psql(text) && !has_semicolons(text) {
             return Ok(Self::postgres(text.trim()));
         }
         if let Some((scheme, rest)) = text.trim().split_once("://") {
@@ -107,8 +106,8 @@ impl StoreAddress {
         }
         if is_like_server(text) {
             return Err(
-                "this looks like the address of a server, but has no scheme such as postgres://. A directory may begin \
-                 with ./",
+                "this looks like the address of a server, but has no scheme such as postgres://. For a directory, \
+                 begin with ./ and create it first",
             );
         }
         Ok(Self::directory(text))
@@ -149,6 +148,15 @@ impl StoreAddress {
 
 fn is_of_redis(scheme: &str) -> bool {
     matches!(scheme, "redis" | "rediss" | "valkey" | "valkeys" | "unix" | "redis+unix")
+}
+
+/// Whether a text begins with a pair, and has a keyword of psql in any place.
+fn is_of_psql(text: &str) -> bool {
+    let Some((first, _)) = text.split_once('=') else { return false };
+    let before_signs = text.rsplit('=').skip(1);
+    let mut keywords = before_signs.filter_map(|part| part.split_whitespace().next_back());
+    first.trim().chars().all(|letter| letter.is_ascii_lowercase() || letter == '_')
+        && keywords.any(|keyword| PSQL_KEYWORDS.contains(&keyword))
 }
 
 /// Whether the first pair ends with a semicolon. A later one may have it in a password.
@@ -200,6 +208,8 @@ mod tests {
             ("postgresql+psycopg://u@db/shop\n", "postgres-url", "postgresql://u@db/shop"),
             ("host=db user=shop", "postgres-url", "host=db user=shop"),
             (" dbname = shop password=a://b;", "postgres-url", "dbname = shop password=a://b;"),
+            ("keepalives=1 host=db", "postgres-url", "keepalives=1 host=db"),
+            ("./year=2026 user=ann", "data-dir", "./year=2026 user=ann"),
             ("host=/run/postgresql", "postgres-url", "host=/run/postgresql"),
             ("redis+unix:///run/redis", "redis-url", "redis+unix:///run/redis"),
             ("file:///var/shop", "data-dir", "/var/shop"),
