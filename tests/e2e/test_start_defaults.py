@@ -33,12 +33,13 @@ import asyncio, os, subprocess, sys
 import aft, shop
 
 def test_orders(aft_sidecar):
-    shop.client.put("stock", 5)
+    shop.client.put("stock", 6)
     shop.order()
     asyncio.run(shop.order_later())
     asyncio.run(shop.other.increment("stock", -1))
-    with aft.start(os.environ["STORE_URL"] + "-late") as late:
+    with aft.start(os.environ["STORE_URL"] + "-late", codec=aft.JSON) as late:
         late.increment("stock", -1)
+        shop.order()
     assert aft_sidecar.values == {"stock": b"1"}
     subprocess.run([sys.executable, "-c", "import shop; shop.client.put('stock', 0)"])
     if not isinstance(aft_sidecar, aft.testing.FakeAft):
