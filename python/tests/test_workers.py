@@ -12,7 +12,7 @@ import pytest
 import aft
 import aft.aio
 from aft.testing import FakeAft
-from tests.responder import Responder
+from tests.responder import Responder, until
 from tests.test_outbox import emit, payloads
 from tests.world import World
 
@@ -163,6 +163,36 @@ def test_a_closed_client_works_until_the_last_job_of_its_pool(world: World) -> N
     emit(world.client, b"1", b"2", b"3")
     world.awaited(use)
     assert payloads(world.client) == [b"3"]
+
+
+def test_a_job_of_a_pool_goes_on_waiting_for_its_lock_when_the_client_closes(world: World) -> None:
+    client = world.client_with()
+
+    def job(message):
+        with client.lock("stock"):
+            count(client, message)
+
+    emit(client, b"1")
+    with ThreadPoolExecutor(1) as pool, world.client.lock("stock", ttl=600), client:
+        for message in client.consume("orders", "mail", auto_ack=False, wait=math.inf):
+            running = pool.submit(job, message)
+            until(lambda: world.client.lock_status("stock").waiters)
+            client.close()
+    running.result()
+    assert (world.client.get("n"), payloads(world.client)) == (b"1", [])
+
+
+def test_another_wait_for_a_lock_ends_with_the_pool_of_a_closed_client(world: World) -> None:
+    client = world.client_with()
+    emit(client, b"1")
+    with ThreadPoolExecutor(1) as thread, world.client.lock("leader", ttl=600):
+        for message in client.consume("orders", "mail", auto_ack=False, wait=math.inf):
+            waiting = thread.submit(client.lock("leader").__enter__)
+            until(lambda: world.client.lock_status("leader").waiters)
+            client.close()
+            client.ack(message)
+        with pytest.raises(aft.InvalidRequest, match="closed"):
+            waiting.result(60)
 
 
 def test_the_status_of_a_lock(world: World) -> None:

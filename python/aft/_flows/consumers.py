@@ -148,7 +148,7 @@ class Consumer:
         self._held = ""
         #: The receipts of the handled messages that the sidecar has not confirmed.
         self._handled: list[str] = []
-        self._use = Use(self)
+        self._use = Use(self, is_pool=loop.held_max > 0)
         line.waits.uses[self._use] = None
         self._begin_in_this_process()
         # Only the socket `call` stays open for as long as the loop runs. A pool's jobs outlive the loop.

@@ -57,8 +57,10 @@ class Holding(Protocol):
 class Use:
     """Keeps a closed client working, for a loop whose jobs still run."""
 
-    def __init__(self, loop: Holding) -> None:
+    def __init__(self, loop: Holding, is_pool: bool = False) -> None:
         self.loop = weakref.ref(loop)
+        #: Whether any thread or task may run a job of the loop.
+        self.is_pool = is_pool
         #: The loop, if its jobs outlive its iterator.
         self.kept: Holding | None = None
         self.note_worker()
@@ -71,8 +73,10 @@ class Use:
 class Waits:
     """The long waits of a client, which end when it closes. No lock: a signal handler may close it."""
 
-    def __init__(self) -> None:
+    def __init__(self, are_of_jobs: bool = False) -> None:
         self.is_closed = False
+        #: The waits that end only with the last job.
+        self._of_jobs = None if are_of_jobs else Waits(are_of_jobs=True)
         #: What interrupts each wait, with the process that waits.
         self._interrupts: dict[Stop, int] = {}
         self.uses: dict[Use, None] = {}
@@ -95,19 +99,23 @@ class Waits:
         """Give up the loops of this thread or task. It leaves the client's block, so it runs no job."""
         here = pid(), *_present_worker()
         for use in [one for one in self._own_uses() if one.worker == here]:
-            self.uses.pop(use, None)
+            # A pool that `close` has ended keeps the client for the jobs in other threads.
+            if not (self.is_closed and use.kept):
+                self.uses.pop(use, None)
 
     def for_job(self) -> Waits:
         """Give the waits for a lock. Closing the client does not end those of a running job."""
         here = pid(), *_present_worker()
-        is_job = any(self.is_closed or use.worker == here for use in self._own_uses())
-        return Waits() if is_job else self
+        is_job = any(self.is_closed or use.is_pool or use.worker == here for use in self._own_uses())
+        return self._of_jobs if is_job and self._of_jobs else self
 
     def _close_if_unused(self) -> None:
         if self._closings and not self._own_uses():
             # Another thread may have been faster.
             with contextlib.suppress(IndexError):
                 closing = self._closings.pop()
+                if self._of_jobs:
+                    self._of_jobs.close(lambda: None)
                 closing()
 
     @contextlib.contextmanager
