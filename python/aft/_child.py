@@ -54,9 +54,11 @@ class _Process(subprocess.Popen[bytes]):
         _unreaped[:] = [one for one in {*_unreaped, self} if one.poll() is None]
 
     def __del__(self, *_: Any, **__: Any) -> None:
-        # The interpreter may be at its end, or the program may not have started.
-        with contextlib.suppress(Exception):
+        # The program may not have started. At the interpreter's end, even `contextlib` may be gone.
+        try:  # noqa: SIM105
             self.let_go()
+        except Exception:
+            pass
 
 
 class Child:

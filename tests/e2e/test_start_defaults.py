@@ -89,6 +89,19 @@ def test_a_decorated_function_needs_no_variable_for_the_client(stocked: Path) ->
     assert stock_in(stocked) == b"101"
 
 
+def test_a_program_that_starts_its_store_twice_ends_without_a_traceback(place: Path) -> None:
+    code = """
+import aft
+client = aft.start("data")
+aft.transactional(lambda txn: txn.put("stock", b"1"))()
+client = aft.start("data", on_retry=lambda retry: None)
+"""
+    variables = {name: text for name, text in os.environ.items() if not name.startswith("AFT")}
+    command, variables["AFT_BIN"] = [sys.executable, "-c", code], BINARY
+    done = subprocess.run(command, cwd=place, env=variables, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_a_named_sidecar_stays_the_default(stocked: Path, start: Callable[..., Daemon]) -> None:
     daemon = start(data=stocked / "other")
     code = "import aft, shop; print(aft.transactional(lambda txn: txn.increment('stock'))())"
