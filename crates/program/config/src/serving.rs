@@ -37,8 +37,8 @@ pub struct Serving {
     /// Serve beside a function that may be frozen or killed at any moment
     ///
     /// The sidecar has no peers, opens only the socket call, and asks the store for each read. It needs PostgreSQL, one
-    /// Redis server or the embedded store. It opens further connections to the store only on demand, and an admin
-    /// endpoint only with --admin.
+    /// Redis server, the embedded store or the store in memory. It opens further connections to the store only on demand, and an
+    /// admin endpoint only with --admin.
     #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",
           num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub ephemeral: bool,
