@@ -19,7 +19,7 @@ pub struct GarbageCollection {
     /// Time between two sweeps through the whole store
     ///
     /// A sweep finds garbage that the collections missed, for instance after a restart. `auto` stands for 10 minutes on
-    /// Anna and in a Redis cluster, and for a day on all other stores.
+    /// Anna, in a Redis cluster and in memory, and for a day on all other stores.
     #[arg(long, value_name = "DURATION|auto", default_value = "auto", value_parser = interval_or_auto)]
     pub sweep_each: SweepInterval,
     /// Time after which values without a commit are deleted
@@ -33,7 +33,7 @@ pub struct SweepInterval(pub Option<Duration>);
 
 /// Parses `auto` or a duration. 0 is an older name of `auto`.
 fn interval_or_auto(text: &str) -> Result<SweepInterval, String> {
-    if text == "auto" {
+    if text.eq_ignore_ascii_case("auto") {
         return Ok(SweepInterval(None));
     }
     let interval = seconds(0.0..=1e6)(text)?;

@@ -31,6 +31,8 @@ pub struct Limits {
     #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = bytes)]
     pub buffer_bytes_max: usize,
     /// Largest number of running transactions
+    ///
+    /// One client may have a tenth of them, and at least 1,000.
     #[arg(long, value_name = "N", default_value = "250000", value_parser = count)]
     pub txn_max: usize,
     /// Largest number of watches

@@ -23,7 +23,7 @@ pub struct Serving {
     /// IP address of this node, as other nodes, clients and stores use it
     #[arg(long, value_name = "IP", default_value = "127.0.0.1", value_parser = ip_address)]
     pub ip: IpAddr,
-    /// Offset of all TCP ports, so that several nodes can share one address
+    /// Offset of the TCP ports between nodes, so that several nodes can share one address
     ///
     /// Offsets that differ by 10 do not collide. Offsets that differ by 1 or 100 do.
     #[arg(long, value_name = "N", default_value = "0")]
@@ -36,7 +36,7 @@ pub struct Serving {
     pub admin: SocketAddr,
     /// Serve beside a function that may be frozen or killed at any moment
     ///
-    /// The sidecar has no peers, opens only the socket call, and asks the store for each read. It needs PostgreSQL, one
+    /// The sidecar has no peers, opens no local socket but call, and asks the store for each read. It needs PostgreSQL, one
     /// Redis server, the embedded store or the store in memory. It opens further connections to the store only on demand, and an
     /// admin endpoint only with --admin.
     #[arg(long, value_name = "BOOL", default_value = "false", default_missing_value = "true",

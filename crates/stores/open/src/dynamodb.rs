@@ -31,7 +31,7 @@ pub struct DynamoDb {
     /// The sidecar reads the whole table once.
     #[arg(id = "dynamodb-original", long = "dynamodb-original", value_name = "NAME")]
     pub original: Option<String>,
-    /// Support all isolation levels. Only for a new table, which keeps them for good
+    /// Support all isolation levels, but no serializable scans. Only for a new table, which keeps them for good
     ///
     /// Each commit to such a table takes about three times as long, and costs one more write unit for each key.
     #[arg(id = "dynamodb-isolation", long = "dynamodb-isolation", value_name = "BOOL", default_value = "false",

@@ -42,7 +42,7 @@ pub struct Postgres {
     #[arg(id = "postgres-timeout", long = "postgres-timeout", value_name = "DURATION", default_value = "3s",
           value_parser = seconds(0.01..=600.0))]
     pub timeout: Duration,
-    /// Largest number of connections to PostgreSQL; twice this number while it does not answer
+    /// Largest number of connections to PostgreSQL; twice this number while it does not answer, and one more for hints
     ///
     /// Commits take about two thirds of them, each for the time of a write to the server's disk. With --ephemeral, the
     /// default is 8, and all but one close when they are idle.

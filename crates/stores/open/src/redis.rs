@@ -55,7 +55,7 @@ pub struct Redis {
     #[arg(id = "redis-replica-reads", long = "redis-replica-reads", value_name = "BOOL", default_value = "false",
           num_args = 0..=1, require_equals = true, default_missing_value = "true", action = ArgAction::Set)]
     pub replica_reads: bool,
-    /// In a Redis cluster: support all isolation levels, and list keys. Only for a new store, which keeps this for good
+    /// In a Redis cluster: support all isolation levels but no serializable scans, and list keys. Only for a new store, which keeps this for good
     ///
     /// Each commit to such a store takes two more round trips. A single server needs no option.
     #[arg(id = "redis-isolation", long = "redis-isolation", value_name = "BOOL", default_value = "false",
