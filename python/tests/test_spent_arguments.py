@@ -259,9 +259,32 @@ def test_a_stream_in_the_closure_of_a_decorated_coroutine_function_is_rewound(fa
     assert fake.values == {"body": b"lamp"}
 
 
+class Rows:
+    def __init__(self):
+        self.left, self.commits = 2, 0
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        if not self.left:
+            raise StopIteration
+        self.left -= 1
+        return self.left
+
+    def commit(self):
+        self.commits += 1
+
+
+def test_an_iterator_whose_methods_the_function_calls_is_left_alone(fake):
+    rows = Rows()
+    assert fake.client().run(lambda txn: (txn.put("key", b""), rows.commit())).attempts == 2
+
+
 @pytest.mark.parametrize(
     "make",
     [
+        Rows,
         lambda: csv.DictReader(["row", "1", "2"]),
         lambda: (row for row in "12"),
         lambda: iter("12"),

@@ -28,6 +28,7 @@ class _Role(enum.Enum):
     NONE = enum.auto()
     SOURCE = enum.auto()
     CURSOR = enum.auto()
+    ITERATOR = enum.auto()
     FUNCTION = enum.auto()
     COLLECTION = enum.auto()
     OBJECT = enum.auto()
@@ -70,15 +71,14 @@ class _Search:
             role = _role_of(type(value))
             if role is _Role.NONE:
                 continue
-            # A function that executes a query fills its cursor anew in each run.
-            if role is _Role.SOURCE or (role is _Role.CURSOR and "execute" not in names):
+            if role is _Role.SOURCE or _may_iterate(value, role, names):
                 self.found[id(value)] = value
             # An object with `read` may be no stream itself, but hold one.
             if depth:
                 self._inside(value, role, names, depth - 1)
 
     def _inside(self, value: Any, role: _Role, names: frozenset[str], depth: int) -> None:
-        if role in (_Role.OBJECT, _Role.SOURCE):
+        if role in (_Role.OBJECT, _Role.SOURCE, _Role.ITERATOR):
             # The functions of a module or a class lead to the whole program.
             is_namespace = issubclass(type(value), (types.ModuleType, type))
             self.values(_attributes(value, names), names, 0 if is_namespace else depth)
@@ -99,6 +99,16 @@ class _Search:
         self.values(tuple(itertools.islice(items, SAMPLED_ITEMS)), names, depth)
         if len(self.found) > count and len(items) > SAMPLED_ITEMS:
             self.values(tuple(items), names, depth)
+
+
+def _may_iterate(value: object, role: _Role, names: frozenset[str]) -> bool:
+    """Whether code with these names may use up an iterator that also has other uses."""
+    if role is _Role.CURSOR:
+        # A function that executes a query fills its cursor anew in each run.
+        return "execute" not in names
+    # A broker's consumer or a WebSocket is an iterator, too. Code that names its methods wants those.
+    methods = (name for name in names if not name.startswith("_") and name not in ("close", "next"))
+    return role is _Role.ITERATOR and not any(callable(getattr(type(value), m, None)) for m in methods)
 
 
 def _attributes(value: object, names: frozenset[str]) -> list[Any]:
@@ -138,11 +148,13 @@ def _known_role(kind: type) -> _Role:
         return _Role.COLLECTION
     if hasattr(kind, "fetchone") and hasattr(kind, "__next__"):
         return _Role.CURSOR
-    # Proxies, such as the `request` of Flask, have `__next__`, too. So only known iterators count.
     is_iterator = hasattr(kind, "__next__") or hasattr(kind, "__anext__")
     if is_iterator and kind.__module__ in _ITERATOR_MODULES:
         return _Role.SOURCE
     # Temporary files and the uploads of Werkzeug pass `read` on to their streams.
     passes_on = str(kind.__module__).startswith(("tempfile", "werkzeug.datastructures"))
     is_wrapper = hasattr(kind, "read") or (passes_on and hasattr(kind, "__getattr__"))
-    return _Role.SOURCE if is_wrapper else _Role.OBJECT
+    if is_wrapper:
+        return _Role.SOURCE
+    # Proxies, such as the `request` of Flask, have `__next__`, too.
+    return _Role.ITERATOR if is_iterator and not hasattr(kind, "__getattr__") else _Role.OBJECT
