@@ -109,12 +109,21 @@ def test_a_restore_beside_a_worker_loses_no_later_commit(how: str, place: Path) 
         with aft.start(place / "data") as client:
             assert client.get("price") == b"good"
             client.put("order/1", b"lamp")
-            until(lambda: worker.get("price") == b"good")
+            assert worker.get("order/1", fresh=True) == b"lamp"
+            assert worker.get("price") == b"good"
             worker.put("order/2", b"desk")
             child = child_of(client)
     until(lambda: not is_alive(child))
     with aft.start(place / "data") as client:
         assert dict(client.items()) == {"order/1": b"lamp", "order/2": b"desk", "price": b"good"}
+
+
+def test_a_fresh_read_right_after_a_restore_has_the_restored_value(place: Path) -> None:
+    with aft.start(place / "data") as worker:
+        back_up_and_go_on(worker, place)
+        (place / "data").rename(place / "old")
+        (place / "backup").rename(place / "data")
+        assert worker.get("price", fresh=True) == b"good"
 
 
 @pytest.mark.parametrize("how", ["emptied", "files"])

@@ -25,6 +25,7 @@ use self::holder::Holder;
 use super::endpoints::LazyEndpoints;
 use super::health::SidecarHealth;
 use super::reload::Loaded;
+use super::restores::Replacement;
 use super::sidecar::{self, SidecarError};
 use super::worker::{Command, Handle};
 use aft_config::Config;
@@ -81,25 +82,26 @@ impl Child {
         self
     }
 
-    /// Starts the tasks that only a child has.
+    /// Starts the tasks that only a child has. The result is for an embedded store.
     pub(super) fn start_tasks(
         self,
         runtime: &Runtime,
         loaded: &Loaded,
         health: &Arc<SidecarHealth>,
         endpoints: Arc<LazyEndpoints>,
-    ) {
+    ) -> Option<Arc<Replacement>> {
         let config = &loaded.config;
         let directory = config.serving.ipc_dir.clone();
         let _entered = runtime.enter();
         control::start(&directory, health.clone(), endpoints);
         runtime.spawn(end_when_unused(self.orphaned, health.worker.clone(), directory));
         if config.store.kind == StorageKind::Embedded {
-            let data_dir = config.store.data_dir.clone();
-            runtime.spawn(lapses::end_when_replaced(self.holder, data_dir, health.worker.clone()));
-        } else if self.options.renews_address {
+            return Some(lapses::replacement(self.holder, config.store.data_dir.clone()));
+        }
+        if self.options.renews_address {
             runtime.spawn(lapses::end_when_refused(loaded.clone(), health.clone()));
         }
+        None
     }
 }
 

@@ -16,6 +16,7 @@ use super::health::SidecarHealth;
 use super::history::HistoryWriter;
 use super::log_pace::LogPace;
 use super::reload::{self, ConfigFile, Loaded};
+use super::restores::Replacement;
 use super::store_tasks;
 use super::worker::{Command, Handle, Worker, WorkerError};
 use aft_cluster::channels::{self, Channels, KeyOptions};
@@ -271,7 +272,7 @@ pub(super) fn serve(
         config.node_address(),
     );
     let recorders = (history, tracer.map_err(system("a thread for traces"))?);
-    let worker =
+    let mut worker =
         Worker::new((node, door), frontend, peers, sockets, monitored.clone(), clock, recorders);
     let handle = worker.handle();
     runtime.spawn(feed_watchdog(handle.clone()));
@@ -304,12 +305,15 @@ pub(super) fn serve(
         let endpoints = endpoints.clone();
         runtime.spawn(async move { endpoints.get().serve(listener, admin_access).await });
     }
-    let mut replaced = None;
-    if let Some(child) = child {
-        child.start_tasks(&runtime, &loaded, &health, endpoints);
-    } else if config.store.kind == StorageKind::Embedded {
-        let own = (store.clone(), config.store.data_dir.clone());
-        replaced = Some(crate::restores::end_when_replaced(&runtime, own, handle.clone()));
+    let is_daemon = child.is_none();
+    let replacement = match child {
+        Some(child) => child.start_tasks(&runtime, &loaded, &health, endpoints),
+        None => (config.store.kind == StorageKind::Embedded)
+            .then(|| Replacement::for_daemon(store.clone(), config.store.data_dir.clone())),
+    };
+    if let Some(replacement) = &replacement {
+        worker.end_after(replacement.clone());
+        runtime.spawn(replacement.clone().end_worker(handle.clone()));
     }
     if has_hints {
         store_runtime.spawn(crate::hints::run(store.clone(), handle.clone()));
@@ -356,10 +360,12 @@ pub(super) fn serve(
     drop(entered);
     runtime.shutdown_background();
     tracing::info!(event = "daemon.ended", "ended");
-    match replaced.and_then(|mut replaced| replaced.try_recv().ok()) {
+    match replacement {
         _ if has_panicked => Err(SidecarError::Panicked),
-        Some(data_dir) => Err(SidecarError::Replaced(data_dir)),
-        None => Ok(()),
+        Some(replacement) if is_daemon && replacement.is_seen() => {
+            Err(SidecarError::Replaced(config.store.data_dir.clone()))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -10,12 +10,11 @@ use super::DRAIN_MAX;
 use super::holder::Holder;
 use crate::health::SidecarHealth;
 use crate::reload::Loaded;
+use crate::restores::Replacement;
 use crate::sidecar::open_store;
-use crate::worker::{Command, Handle};
+use crate::worker::Command;
 use aft_store_open::StoreError;
 
-/// Pause between two looks at the directory of an embedded store.
-const DIRECTORY_PAUSE: Duration = Duration::from_millis(250);
 /// Pause between two looks whether the check-ins fail.
 const CHECK_IN_PAUSE: Duration = Duration::from_millis(100);
 /// While a child has requests, it checks in more often than this.
@@ -23,17 +22,19 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Pause between two trial logins, so that a store in trouble gets few further connections.
 const LOGIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// Ends the child when its embedded store was moved or replaced. The store refuses commits then, but reads would show old data.
-pub(super) async fn end_when_replaced(holder: Holder, data_dir: PathBuf, worker: Handle) {
-    while !holder.has_lost_store(&data_dir) {
-        sleep(DIRECTORY_PAUSE).await;
-    }
-    let path = data_dir.display();
-    tracing::warn!(
-        event = "child.store_replaced",
-        "ending, because the store in {path} was moved, deleted or replaced"
-    );
-    worker.send(Command::Drain(Duration::ZERO));
+/// A child also ends when its embedded store was only moved.
+pub(super) fn replacement(holder: Holder, data_dir: PathBuf) -> Arc<Replacement> {
+    Replacement::new(move || {
+        let is_lost = holder.has_lost_store(&data_dir);
+        if is_lost {
+            let path = data_dir.display();
+            tracing::warn!(
+                event = "child.store_replaced",
+                "ending, because the store in {path} was moved, deleted or replaced"
+            );
+        }
+        is_lost
+    })
 }
 
 /// Ends the child when its server answers, but refuses a new connection.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use tokio::sync::oneshot;
 
-use super::Worker;
+use super::{Command, Worker};
 use crate::work;
 use aft_api::ErrorCode;
 use aft_api::TraceParent;
@@ -134,6 +134,10 @@ impl Worker {
         request: TransactRequest,
         route: Route,
     ) {
+        // Another process may have committed to the new store already. The client asks again when this process has ended.
+        if request.fresh && self.replacement.as_ref().is_some_and(|it| it.has_happened()) {
+            return self.commands.push(Command::Drain(Duration::ZERO));
+        }
         let calls = &mut self.calls;
         let trace = calls.reads_traceparents.then(|| TraceParent::parse(&request.traceparent));
         calls.last += 1;

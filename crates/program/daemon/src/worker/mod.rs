@@ -20,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use super::counters::SocketStatus;
 use super::history::HistoryWriter;
 use super::observer::Observer;
+use super::restores::Replacement;
 use super::store::StoreDriver;
 use super::work::{self, WorkBudget};
 use aft_cluster::peer::{BadMessage, BadMessageLog, PeerSockets};
@@ -101,6 +102,8 @@ pub(super) struct Worker {
     has_panicked: bool,
     /// Result of the last check that clients find the sockets.
     socket_files: SocketFiles,
+    /// Only for an embedded store.
+    replacement: Option<Arc<Replacement>>,
 }
 
 impl Worker {
@@ -149,11 +152,17 @@ impl Worker {
             return_memory_at: Duration::ZERO,
             has_panicked: false,
             socket_files: SocketFiles::default(),
+            replacement: None,
         };
         // The node starts with its first event, and continues no transaction that is older. This worker has bound the
         // node's addresses, so no earlier incarnation can still take part in a newer transaction.
         worker.handle_event(worker.clock.now(), Event::Tick);
         worker
+    }
+
+    /// Lets each fresh request look whether the store was replaced.
+    pub(super) fn end_after(&mut self, replacement: Arc<Replacement>) {
+        self.replacement = Some(replacement);
     }
 
     pub(super) fn handle(&self) -> Handle {
