@@ -94,8 +94,8 @@ fn noted(directory: &Path) -> Result<Option<SocketAddr>, String> {
         AdminNote::At(address) => Ok(Some(address)),
         AdminNote::Unknown => Ok(None),
         AdminNote::Missing => Err(format!(
-            "the sidecar in {} has no admin endpoint, because another process had the default port; start it with \
-             --admin 127.0.0.1:0",
+            "the sidecar in {} has no admin endpoint, because it is ephemeral or another process had the default port; \
+             start it with --admin 127.0.0.1:0",
             directory.display()
         )),
     }
