@@ -1,11 +1,13 @@
 """How many instructions and system calls a sidecar needs for the transactions of docs/performance.md.
 
-All threads count. Upkeep runs by the clock, so each test takes the cheapest of several turns.
+All threads count. Upkeep runs by the clock, so one of several turns must be cheap enough. The
+turns of a crowd take many seconds on a busy machine, so their upkeep is subtracted.
 """
 
 import contextlib
 import re
 import subprocess
+import time
 
 import aft
 import pytest
@@ -23,8 +25,10 @@ from published import (
     transfer_under_an_id,
 )
 
-TURNS, IN_A_TURN = 4, 30
-CROWDED_TURNS, IN_A_CROWDED_TURN = 2, 320
+TURNS = 4
+IN_A_TURN, IN_A_CROWDED_TURN = 30, 320
+#: The upkeep repeats itself each second.
+IDLE_S = 3
 #: Valgrind would outlast the lifetime of 1 s that the benchmark has.
 SHORT_WINDOWS = ["--txn-timeout", "5s", "--txn-lifetime", "5s", "--clock-bound", "500ms"]
 #: For one transaction, with its upkeep: thousands of instructions of a debug build, and system calls.
@@ -36,10 +40,10 @@ USUAL = {
     "embedded": (570, 16),
     "chain": (1030, 29),
 }
-#: The same for 16 clients at once, without and with the collection of their garbage.
+#: The same without upkeep for 16 clients at once, without and with the collection of their garbage.
 USUAL_IN_A_CROWD = {
     "paper-16": (610, 13),
-    "paper-steady": (760, 15),
+    "paper-steady": (700, 14),
 }
 #: A busy machine adds upkeep to each turn, and another compiler makes other code.
 MARGIN = 1.5
@@ -100,40 +104,61 @@ def prepared(row, stores, place, start, stack):
     return options, (lambda client: client.run(function)) if function else transfer_under_an_id
 
 
+def assert_is_usual(usual, cost_of_a_turn):
+    counts = [cost_of_a_turn()]
+    while counts[-1] > usual * MARGIN and len(counts) < TURNS:
+        counts.append(cost_of_a_turn())
+    assert usual / 4 < counts[-1] <= usual * MARGIN, counts
+
+
 @pytest.mark.parametrize("kind", [Instructions, SystemCalls])
 @pytest.mark.parametrize("row", USUAL)
 def test_a_transaction_costs_no_more_than_usual(row, kind, launch, start, stores, place):
-    meter, counts = kind(place), []
+    meter = kind(place)
     with contextlib.ExitStack() as stack:
         options, work = prepared(row, stores, place, start, stack)
         daemon = launch(*options, on=meter.command, program=str(meter.program)).wait_until_ready()
         client = stack.enter_context(aft.Client(daemon.ipc, deadline=120))
         client.put_many(KEYS)
         meter.since_last_call(daemon, client)
-        for _ in range(TURNS):
+
+        def cost_of_a_turn():
             for _ in range(IN_A_TURN):
                 work(client)
-            counts.append(meter.since_last_call(daemon, client) / IN_A_TURN)
-    usual = USUAL[row][kind is SystemCalls]
-    assert usual / 4 < min(counts) <= usual * MARGIN, counts
+            return meter.since_last_call(daemon, client) / IN_A_TURN
+
+        assert_is_usual(USUAL[row][kind is SystemCalls], cost_of_a_turn)
 
 
 def has_only_latest_versions(redis):
     return len(redis.cli("KEYS", "aft:data/*").split()) == len(KEYS)
 
 
+# How many requests share one round of the sidecar depends on when their threads get a processor.
+@pytest.mark.timed
 @pytest.mark.parametrize("kind", [Instructions, SystemCalls])
 @pytest.mark.parametrize("row", USUAL_IN_A_CROWD)
 def test_a_transaction_in_a_crowd_costs_no_more_than_usual(row, kind, launch, stores, place):
-    meter, counts, collects = kind(place), [], row == "paper-steady"
+    meter, collects = kind(place), row == "paper-steady"
     options = options_for(stores, "redis") + SHORT_WINDOWS * collects
     daemon = launch(*options, on=meter.command, program=str(meter.program)).wait_until_ready()
     with aft.Client(daemon.ipc, deadline=120) as client:
         client.put_many(KEYS)
         meter.since_last_call(daemon, client)
-        for _ in range(CROWDED_TURNS):
+
+        def cost_and_seconds(work):
+            began = time.monotonic()
+            work()
+            return meter.since_last_call(daemon, client), time.monotonic() - began
+
+        def crowd():
             sixteen_at_once(client, IN_A_CROWDED_TURN)
             until(lambda: not collects or has_only_latest_versions(stores.redis), 120)
-            counts.append(meter.since_last_call(daemon, client) / IN_A_CROWDED_TURN)
-    usual = USUAL_IN_A_CROWD[row][kind is SystemCalls]
-    assert usual / 4 < min(counts) <= usual * MARGIN, counts
+
+        upkeep, idle_s = cost_and_seconds(lambda: time.sleep(IDLE_S))
+
+        def cost_of_a_turn():
+            cost, seconds = cost_and_seconds(crowd)
+            return (cost - upkeep * seconds / idle_s) / IN_A_CROWDED_TURN
+
+        assert_is_usual(USUAL_IN_A_CROWD[row][kind is SystemCalls], cost_of_a_turn)
