@@ -217,4 +217,5 @@ def test_a_consumer_that_was_away_acknowledges_no_message_that_has_left(kind, st
     until(lambda: answers(late))
     with pytest.raises(aft.UnexpectedValue):
         bill(late, message, "first")
+    loop.close()
     assert list(other.scan("invoice/")) == ["invoice/second"]
