@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 
 def default_client() -> Client[Any]:
-    """Give the client of `aft.use`, or else the process's client of the sidecar in ``AFT_IPC_DIR``."""
+    """Give the client of decorated functions that name none: see `aft.use`."""
     return defaults.client_of(Client)
 
 

@@ -67,7 +67,8 @@ class AftError(RuntimeError):
     """
 
     code: str = "INTERNAL"
-    """Names the error for programs and metrics. gRPC and HTTP have the same codes."""
+    """Names the error for programs and metrics. gRPC and HTTP have the same codes, and a few more: their
+    ``TOO_LARGE``, for example, is ``INVALID`` here."""
 
     reason: str = ""
     """Tells the causes of one code apart, such as ``"draining"``. Empty if the sidecar names none."""
@@ -149,7 +150,10 @@ class Unsupported(InvalidRequest):
 
 
 class AccessDenied(InvalidRequest):
-    """The sidecar does not know the client's token, or the token does not allow the request."""
+    """The sidecar does not know the client's token, or the token does not allow the request.
+
+    The code is ``UNAUTHENTICATED`` for a missing or unknown token.
+    """
 
     code = "FORBIDDEN"
     hint = "give the client a token with the right for this request: aft.Credentials(token=...)"
@@ -190,12 +194,12 @@ class OutcomeUnknown(AftError):
         self.attempt = attempt
         """The attempt id of the commit; ``None`` if only the transaction id is known."""
         self.is_repeatable = is_repeatable
-        """Whether the attempt id is enough to repeat the commit. It is not if the commit named branches
-        on other nodes or an isolation level."""
+        """Whether the attempt id is enough to repeat the commit. It is not if the commit carried more,
+        such as writes, a result, branches or an isolation level."""
 
 
 class SidecarUnavailable(AftError):
-    """No sidecar answers in the IPC directory."""
+    """No sidecar answers in the IPC directory, or at the URL."""
 
     code = "SIDECAR_UNAVAILABLE"
     hint = "start `aft sidecar` with the same --ipc-dir, or set AFT_IPC_DIR to its directory"

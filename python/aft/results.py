@@ -21,7 +21,7 @@ __all__ = ["Outcome", "Result", "Uncommitted"]
 T = TypeVar("T")
 
 Serializer: TypeAlias = Literal["auto", "json", "pickle", "bytes"]
-"""How a return value is stored. Only ``"auto"`` commits a function whose value it cannot store."""
+"""How a return value is stored. `Client.run` says what happens to a value that cannot be stored."""
 
 
 RESULT_BYTES_MAX = 1 << 20
@@ -52,7 +52,7 @@ class Outcome(enum.Enum):
 
 @dataclass(frozen=True)
 class Result(Generic[T]):
-    """The result of a transaction that has taken effect."""
+    """The result of a transaction that has taken effect, or that its function has ended by `abort`."""
 
     id: str
     """The transaction id under which the function took effect."""

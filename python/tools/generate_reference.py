@@ -23,8 +23,10 @@ HEAD = """# Python API
 [python/README.md](../python/README.md) introduces the client. `V` is the type of the codec's values, by
 default `bytes`. `Value` is `bytes`, `bytearray` or `memoryview`. Durations are in seconds.
 
-`aft.aio` has `AsyncClient`, `AsyncTransaction`, `AsyncLock`, `AsyncTransactional`, `transactional` and
-`default_client`. They have the methods below as coroutines, and `aclose` in place of `close`."""
+`aft.aio` has `AsyncClient`, `AsyncTransaction`, `AsyncLock`, `AsyncTransactional`, `transactional`,
+`default_client` and `start`. The classes have the methods below, with `await`, `async with` or
+`async for` for calls that reach the sidecar. `AsyncClient` has `aclose` in place of `close`, and lacks
+`function`. Of the operators, `AsyncTransaction` has only `await txn[key]`."""
 
 MODULES: dict[str, list[str] | None] = {
     "aft": None,

@@ -136,7 +136,7 @@ def transactional(
     ``WrongType``.
 
     ``client`` is a client or a function that returns one; a coroutine function needs an `AsyncClient`.
-    The default is the client of `use`, or else a client of the sidecar that ``AFT_IPC_DIR`` names.
+    The default is `default_client`.
 
     ``once`` raises ``IdReused`` if its id has taken effect with another ``name``. The default is the
     module and the qualified name of the function, so give the earlier name after a rename.

@@ -41,7 +41,7 @@ def use(*clients: Client[Any] | AsyncClient[Any]) -> Choice:
     """Set the default clients of this process: decorated functions without ``client=`` use them.
 
     Give a `Client` for plain functions, an `AsyncClient` for coroutine functions, or both. Without
-    clients, the default is the sidecar that ``AFT_IPC_DIR`` names at the next call. Without such a
+    clients, the default is the sidecar that ``Client()`` finds at the next call. Without such a
     sidecar, it is the store of `aft.start`. In a ``with`` statement, the choice ends with the block.
     """
     global _chosen

@@ -108,13 +108,16 @@ class AsyncClient(AsyncRunner[V]):
         """Make a client of the sidecar whose ``--ipc-dir`` is ``ipc_dir``.
 
         The default of ``ipc_dir`` is the environment variable ``AFT_IPC_DIR``. Without it, the default
-        is ``/requests`` if that directory exists, or else the directory of this user's ``aft dev``.
-        ``deadline`` is the longest wait for one answer, in seconds. ``commit_deadline`` is how long the
-        client repeats a commit whose outcome is not known, in seconds; the default is 15. ``isolation``
-        is the isolation of transactions that name none.
+        is ``/requests``. If that directory is missing, this user's running ``aft dev`` takes its place.
+
+        ``deadline`` is the longest wait for one answer, in seconds; a commit or an abort can take
+        longer. ``commit_deadline`` is how long the client repeats a commit whose outcome is not known,
+        in seconds; the default is 15, or ``deadline`` if that is longer. ``isolation`` is the isolation
+        of transactions that name none.
 
         ``restart_deadline`` is how long `get`, `put` and their relatives wait for a sidecar that drains
-        or restarts, in seconds. With 0, they raise at once.
+        or restarts, in seconds. With 0, they raise at once. Conditional writes wait for 30 seconds
+        instead, and `update` and `increment` for their own ``deadline``.
 
         ``codec`` turns values into bytes and back; the default is `BYTES`. ``nested`` is the default of
         `run`. ``on_retry`` is a plain function that receives a `Retry` before each retry; its exceptions
@@ -521,6 +524,7 @@ class AsyncClient(AsyncRunner[V]):
         """Acknowledge a message at once, without a transaction.
 
         Raises ``UnexpectedValue`` with the reason ``message_lost`` if the group gets the message again.
+        Raises ``OutcomeUnknown`` after an outage of ``restart_deadline`` seconds, as `fail` does.
         """
         driver = self._driver
         await driver.drive(acknowledge(self._settings, driver.transport, driver.waits, message))
@@ -549,8 +553,9 @@ class AsyncClient(AsyncRunner[V]):
 
         The consumers of a ``shared`` group work at the same time. A failed message comes again after
         ``pause`` seconds, by default 1. Each further failure doubles the pause up to ``pause_max``, by
-        default 300. After ``deliveries_max`` deliveries without an acknowledgement, a message goes to
-        the topic ``dead_letter_topic``.
+        default 300, or ``pause`` if that is longer. After ``deliveries_max`` deliveries without an
+        acknowledgement, a message goes to the topic ``dead_letter_topic``. Give both options, or
+        neither.
         """
         step = declaration(topic, group, deliveries_max, dead_letter_topic, shared, pause, pause_max)
         await self._driver.drive(declare(self._settings, self._driver.transport, step))

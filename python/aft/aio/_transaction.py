@@ -221,7 +221,7 @@ class AsyncTransaction(Generic[V]):
         """Write several keys; the options are those of `put`.
 
         If the call raises, the sidecar may hold some of the writes, and the transaction refuses to
-        commit.
+        commit. It can still commit after an ``InvalidRequest`` for a single key.
         """
         is_plain = ttl is None and expires_at is None and not keep_ttl
         if is_plain and self._attempt.buffers_all(writes, self._codec):
@@ -307,7 +307,8 @@ class AsyncTransaction(Generic[V]):
         The scan is a part of the transaction's reads: it shows all writes of another transaction below
         the prefix or none. It shows the transaction's own writes and deletes. It shows only
         keys above ``start_after`` and below ``end_before``. With ``reverse``, the greatest key comes
-        first. ``limit`` is the most keys that the scan shows. ``fresh`` is that of `get`.
+        first. Both bounds must begin with ``prefix``. ``limit`` is the most keys that the scan shows,
+        from 1 to 1,000,000. ``fresh`` is that of `get`.
 
         The loop may delete keys, and the scan does not show them afterwards. The scan reads ahead, so it
         can miss the loop's other writes.
@@ -367,8 +368,12 @@ class AsyncTransaction(Generic[V]):
     async def ack(self, message: Message) -> None:
         """Acknowledge a message with the commit, so that the transaction takes effect once for it.
 
-        Raises ``UnexpectedValue`` if another consumer has taken the message over, or if it is handled or
-        cancelled. If that happens after this call, the commit raises ``Conflict``.
+        Raises ``UnexpectedValue`` if the group has taken the message back, if the message is cancelled,
+        or if another transaction has acknowledged it. If that happens after this call, the commit raises
+        ``Conflict``.
+
+        Raises ``InvalidRequest`` with the reason ``message_acknowledged`` if the message's own loop or
+        `AsyncClient.ack` has acknowledged it.
         """
         await self._in_turn(self._attempt.change_queue(messages.ack_step(message)))
 
@@ -378,7 +383,7 @@ class AsyncTransaction(Generic[V]):
         The callback does not run after an abort, for an earlier try, or in a replay. Its exception is
         logged, and the further callbacks still run. The callback is lost if the process dies after the
         commit, or if the outcome stays unknown: use `emit` for work that must happen. The callback of
-        an asyncio transaction may be asynchronous, too.
+        an asyncio transaction may be asynchronous, too. In a step, the call raises ``InvalidRequest``.
         """
         calls.check_coroutine_function(callback)
         self._attempt.on_commit(callback)

@@ -24,15 +24,15 @@ _LOG_CHARACTERS_MAX = 2000
 class MemorySidecar:
     """A process of the real sidecar with a store in memory. `close` or a ``with`` statement ends it.
 
-    It has the methods of `FakeAft` that need no planned faults and no clock.
+    It has `client`, `async_client` and `values`, as `FakeAft` does.
     """
 
     def __init__(self, *options: str, program: str | os.PathLike[str] | None = None) -> None:
         """Start the sidecar, and wait until it is ready.
 
         ``options`` are further arguments of ``aft sidecar``. The default of ``program`` is the
-        environment variable ``AFT_BIN``, or else ``aft`` in the ``PATH``. Raises ``SidecarUnavailable``
-        if the sidecar does not start.
+        environment variable ``AFT_BIN``, or else ``aft`` in the ``PATH`` or beside the interpreter.
+        Raises ``SidecarUnavailable`` if the sidecar does not start.
         """
         wanted = os.fspath(program or os.environ.get("AFT_BIN") or "aft")
         found = find_program(wanted)
