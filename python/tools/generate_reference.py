@@ -107,7 +107,8 @@ def signature(module: str, name: str, function: Function) -> str:
     parts += map(shown, given.kwonlyargs, given.kw_defaults)
     parts += [f"**{ast.unparse(given.kwarg)}"] if given.kwarg else []
     parts = [part for part in parts if part not in ("self", "cls")]
-    head = f"await {name}" if isinstance(function, ast.AsyncFunctionDef) else name
+    is_generator = any(isinstance(node, ast.Yield) for node in ast.walk(function))
+    head = f"await {name}" if isinstance(function, ast.AsyncFunctionDef) and not is_generator else name
     result = f" -> {ast.unparse(function.returns)}" if function.returns else ""
     result = "" if function.name == "__init__" else result
     line = f"{head}({', '.join(parts)}){result}"
