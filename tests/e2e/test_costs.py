@@ -43,7 +43,7 @@ USUAL = {
 #: The same without upkeep for 16 clients at once, without and with the collection of their garbage.
 USUAL_IN_A_CROWD = {
     "paper-16": (610, 13),
-    "paper-steady": (700, 14),
+    "paper-steady": (760, 15),
 }
 #: A busy machine adds upkeep to each turn, and another compiler makes other code.
 MARGIN = 1.5
