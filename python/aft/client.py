@@ -476,8 +476,9 @@ class Client(Runner[V]):
 
         One consumer of a group is active and gets the messages in order, unless the group is shared. A
         thread renews the consumer's lease while the loop's body runs. The message of a dead consumer
-        comes again after at most ``lease`` seconds; the default is 30. With ``job_timeout``, so does a
-        message that has not ended this number of seconds after its delivery.
+        comes again after at most ``lease`` seconds; the default is 30. With ``job_timeout``, the
+        renewals end this number of seconds after a delivery, and the message can be delivered again.
+        Until it is, a late acknowledgement counts.
 
         With ``auto_ack=False``, the loop acknowledges nothing: `ack`, `fail` or `Transaction.ack`
         ends each message. The loop holds up to ``held`` messages, by default 100, and then waits for
