@@ -62,8 +62,9 @@ def test_commits_go_on_if_the_changes_were_copied_without_their_sequence(stores:
     client = started(stores, url)
     for _ in range(2):
         stores.postgres.sql("ALTER TABLE aft.ready_changes ALTER number RESTART")
-        client.run(lambda txn: txn.emit("jobs", b"copied") and None)
-    assert len(list(client.consume("jobs", "g"))) == 2
+        # The store repeats a failed statement, and so gets past a few duplicates.
+        client.run(lambda txn: [txn.emit("jobs", b"copied") for _ in range(100)] and None, retries=0)
+    assert len(list(client.consume("jobs", "g"))) == 200
 
 
 def age_the_lists(stores: Stores) -> None:
