@@ -92,8 +92,12 @@ class Network:
 
 
 @contextlib.contextmanager
-def relay(url: str, before_request: Callable[[bytes], None]) -> Iterator[str]:
-    """Carry connections to a server, and call a function before each request goes on."""
+def relay(
+    url: str,
+    before_request: Callable[[bytes], None] = lambda _: None,
+    before_reply: Callable[[bytes], None] = lambda _: None,
+) -> Iterator[str]:
+    """Carry connections to a server, and call a function before each request or reply goes on."""
     port = int(url.rpartition(":")[2].partition("/")[0])
 
     def carry(near: socket.socket) -> None:
@@ -101,8 +105,7 @@ def relay(url: str, before_request: Callable[[bytes], None]) -> Iterator[str]:
             for end in (near, far):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 20):
-                if source is near:
-                    before_request(data)
+                (before_request if source is near else before_reply)(data)
                 (far if source is near else near).sendall(data)
 
     def accept() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -11,6 +12,7 @@ import aft
 import pytest
 
 import cloud
+from children import relay
 from daemon import Daemon, run, until
 from ministack import CREDENTIALS, S3, DynamoDb, Ministack
 from ports import free_offset
@@ -74,6 +76,29 @@ def test_two_sidecars_on_one_store(store: Ministack, start: Callable[..., Daemon
             wanted: dict[str, bytes | None] = dict.fromkeys(keys, b"%d" % number)
             writer.write(dict.fromkeys(keys, b"%d" % number))
             until(lambda reader=reader, wanted=wanted: reader.get(keys) == wanted)  # type: ignore[misc]
+
+
+def test_slow_replies_do_not_make_a_right_clock_seem_ahead(
+    ours: Ministack, start: Callable[..., Daemon]
+) -> None:
+    is_slow, delayed = threading.Event(), []
+
+    def hold_back(reply: bytes) -> None:
+        if is_slow.is_set() and reply.startswith(b"HTTP/"):
+            # A date has whole seconds, so it is then more than a second old when it arrives.
+            time.sleep(1.1)
+            delayed.append(reply)
+
+    with relay(ours.url, before_reply=hold_back) as slow:
+        options = [option.replace(ours.url, slow) for option in ours.options]
+        daemon = start(*options, "--clock-bound", "0.001")
+        is_slow.set()
+
+        def has_seen_enough() -> bool:
+            assert daemon.status()["node"]["clock_off"] is None
+            return len(delayed) >= 12
+
+        until(has_seen_enough, 120)
 
 
 def test_what_is_superseded_goes_and_can_be_counted(

@@ -129,6 +129,13 @@ pub struct ClockReading {
 }
 
 impl ClockReading {
+    /// The reading as of a time that is later by `passed`.
+    #[must_use]
+    pub fn after(self, passed: Duration) -> Self {
+        let passed_ns = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX);
+        Self { wall_ns: self.wall_ns.saturating_add(passed_ns), ..self }
+    }
+
     /// Whether a clock that shows `wall_ns` now certainly differs from the store's clock by more than `bound`.
     pub fn differs_by_more(&self, wall_ns: u64, bound: Duration) -> bool {
         let ahead = Duration::from_nanos(wall_ns.saturating_sub(self.wall_ns));

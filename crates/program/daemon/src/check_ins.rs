@@ -51,7 +51,7 @@ pub(super) async fn run(
             failovers = storage.failovers();
             worker.send(Command::StoreFailedOver { skips_log: false });
         }
-        worker.send(Command::StoreClock(reading));
+        worker.tell_clock(reading);
         let before = last.replace(reading);
         if before.is_none() {
             // The store must have this sidecar's times before its first commit.

@@ -63,7 +63,7 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
         let page = store.commits_since(&position, scope).await;
         // The clock comes after the page, so it also shows a pause of this machine during the read.
         let reading = store.clock().await;
-        reading.into_iter().for_each(|reading| worker.send(Command::StoreClock(reading)));
+        reading.into_iter().for_each(|reading| worker.tell_clock(reading));
         horizon.note_scan(reading, pace.pause_max());
         health.note_log(&page);
         if store.failovers() != failovers {

@@ -70,8 +70,11 @@ impl Worker {
                     }
                     self.learned.extend(commits);
                 }
-                Command::StoreClock(reading) => {
-                    self.handle_event(self.clock.now(), Event::StoreClock(reading));
+                Command::StoreClock(reading, taken) => {
+                    // Without the time in the queue, the clock of a busy node would seem to be ahead.
+                    let now = self.clock.now();
+                    let waited = aft_storage::clock::since_boot().saturating_sub(taken);
+                    self.handle_event(now, Event::StoreClock(reading.after(waited)));
                 }
                 Command::StoreHorizon(horizon) => {
                     self.handle_event(self.clock.now(), Event::StoreHorizon(horizon));

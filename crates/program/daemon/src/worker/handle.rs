@@ -33,8 +33,8 @@ pub(crate) enum Command {
     Observe(oneshot::Sender<Observation>),
     /// Let this function look at the node.
     Ask(Box<dyn FnOnce(&Node) + Send>),
-    /// A new reading of the store's clock.
-    StoreClock(ClockReading),
+    /// A new reading of the store's clock, and the time since boot at which it was taken.
+    StoreClock(ClockReading, Duration),
     /// The store's horizon.
     StoreHorizon(Horizon),
     /// The store's log has an entry that cannot be read.
@@ -141,6 +141,11 @@ impl Handle {
     pub(crate) fn send(&self, command: Command) {
         self.commands.push(command);
         self.wake.wake();
+    }
+
+    /// Tells the node a reading of the store's clock that has just been taken.
+    pub(crate) fn tell_clock(&self, reading: ClockReading) {
+        self.send(Command::StoreClock(reading, aft_storage::clock::since_boot()));
     }
 
     /// Asks the node a question between two events. `None` if the worker has ended.

@@ -8,13 +8,18 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use aws_sdk_dynamodb::config::interceptors::AfterDeserializationInterceptorContextRef;
+use aws_sdk_dynamodb::config::interceptors::{
+    AfterDeserializationInterceptorContextRef, BeforeTransmitInterceptorContextRef,
+};
 use aws_sdk_dynamodb::config::{ConfigBag, Intercept, RuntimeComponents};
 use aws_smithy_runtime_api::client::orchestrator::Metadata;
+use aws_smithy_types::config_bag::{Storable, StoreReplace};
 use crc_fast::CrcAlgorithm;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, Visitor};
 
+use aft_storage::clock;
 use aft_storage::server_clock::ServerClock;
 
 type Fault = Box<dyn std::error::Error + Send + Sync>;
@@ -54,9 +59,27 @@ pub(super) struct ResponseInterceptor {
     pub clock: Arc<ServerClock>,
 }
 
+/// The time since boot at which a request was sent.
+#[derive(Debug)]
+struct Sent(Duration);
+
+impl Storable for Sent {
+    type Storer = StoreReplace<Self>;
+}
+
 impl Intercept for ResponseInterceptor {
     fn name(&self) -> &'static str {
         "members of responses"
+    }
+
+    fn read_before_transmit(
+        &self,
+        _: &BeforeTransmitInterceptorContextRef<'_>,
+        _: &RuntimeComponents,
+        config: &mut ConfigBag,
+    ) -> Result<(), Fault> {
+        config.interceptor_state().store_put(Sent(clock::since_boot()));
+        Ok(())
     }
 
     fn read_after_deserialization(
@@ -75,8 +98,8 @@ impl Intercept for ResponseInterceptor {
             Some(body) if response.status().is_success() => check(operation, body)?,
             _ => return Ok(()),
         }
-        if let Some(date) = response.headers().get("date") {
-            self.clock.note(date);
+        if let (Some(date), Some(sent)) = (response.headers().get("date"), config.load::<Sent>()) {
+            self.clock.note(date, sent.0);
         }
         Ok(())
     }

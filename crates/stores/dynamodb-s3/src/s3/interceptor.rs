@@ -18,6 +18,7 @@ use reqwest::header::HeaderValue;
 use super::response::{self, AttemptError, ErrorClass, RawResponse, RequestKind};
 use crate::errors::error_chain;
 use crate::renewed::Renewed;
+use aft_storage::clock;
 use aft_storage::server_clock::ServerClock;
 
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -132,11 +133,12 @@ impl HttpService for ResponseInterceptor {
         if let Some(sending) = request.extensions().get::<Sending>() {
             sending.0.store(true, Ordering::Relaxed);
         }
+        let sent = clock::since_boot();
         let response = self.execute(request).await.map_err(|error| lost(&error))?;
         let response = look(&asked, response).await;
         let response = response.map_err(|said| HttpError::new(HttpErrorKind::Unknown, said))?;
         if let Some(date) = response.headers().get("date").and_then(|date| date.to_str().ok()) {
-            self.clock.note(date);
+            self.clock.note(date, sent);
         }
         Ok(response)
     }
