@@ -88,6 +88,29 @@ def test_news_come_sooner_than_any_poll(
         until(is_quick, 30)
 
 
+@pytest.mark.timed
+@pytest.mark.parametrize("kind", SHARED)
+def test_the_cancellation_of_a_paused_message_frees_its_lane_sooner_than_any_poll(kind, stores):
+    url = stores.url(kind)
+    with aft.start(url, program=BINARY) as sender, aft.start(url, program=BINARY) as worker:
+        worker.declare_group("jobs", "g", shared=True)
+        jobs = in_background(worker.consume("jobs", "g", wait=math.inf, auto_ack=False, held=2))
+
+        def seconds_after_a_cancellation():
+            paused = sender.run(lambda txn: txn.emit("jobs", b"paused", key="k", delay=0.01)).value
+            worker.fail(jobs.get(timeout=60), delay=3600)
+            sender.run(lambda txn: txn.emit("jobs", b"next", key="k", delay=0.01))
+            # The worker must have found the lane paused, and wait again.
+            time.sleep(0.5)
+            assert jobs.empty()
+            began = time.monotonic()
+            sender.run(lambda txn: txn.cancel("jobs", paused))
+            worker.ack(jobs.get(timeout=60))
+            return time.monotonic() - began
+
+        until(lambda: sum(seconds_after_a_cancellation() for _ in range(3)) < 1.5, 30)
+
+
 @pytest.mark.parametrize("kind", SHARED)
 def test_a_sidecar_that_can_get_no_hints_says_so_and_polls(
     kind: str, stores: Stores, start: Callable[..., Daemon]

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use futures_util::stream::BoxStream;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::ready::{LANE_HOLD, QueueKey};
+use crate::ready::{LANE_HOLD, QueueKey, tag};
 use aft_core::reserved::{LOCKS, STEM};
 use aft_core::{Commit, Timestamp};
 
@@ -55,7 +55,7 @@ impl Subject {
         Self(hash.digest())
     }
 
-    /// A topic has a new message.
+    /// A topic has a new message, or one was cancelled.
     pub fn topic(topic: &str) -> Self {
         Self::of(&["topic", topic])
     }
@@ -88,7 +88,7 @@ impl Hint {
 
     /// The hint of a commit with these keys. The flag says whether the commit deletes the key.
     pub fn of_keys<'a>(keys: impl Iterator<Item = (&'a str, bool)>) -> Self {
-        let (mut subjects, mut of_pools) = (BTreeSet::new(), BTreeSet::new());
+        let (mut subjects, mut of_transactions) = (BTreeSet::new(), BTreeSet::new());
         let mut is_round = false;
         for (key, is_deleted) in keys.filter(|(key, _)| key.starts_with(STEM)) {
             if key.strip_prefix(LOCKS).is_some_and(|name| name.starts_with(FENCES)) {
@@ -99,8 +99,12 @@ impl Hint {
             // The usual delivery and its acknowledgement wake no consumer: they leave no work for others.
             match (meaning, is_deleted) {
                 (QueueKey::Message(_), false) => subjects.insert(Subject::topic(topic)),
+                // A cancelled message may have paused its lane. Only delayed messages can be cancelled.
+                (QueueKey::Message(id), true) if tag(id, 'd').is_some() => {
+                    of_transactions.insert(Subject::topic(topic))
+                }
                 (QueueKey::Acknowledgement(group, _), false) => {
-                    of_pools.insert(Subject::pools(topic, group))
+                    of_transactions.insert(Subject::pools(topic, group))
                 }
                 (QueueKey::History(group, _), false) | (QueueKey::Group(group), _) => {
                     subjects.insert(Subject::group(topic, group))
@@ -112,7 +116,7 @@ impl Hint {
             };
         }
         if !is_round {
-            subjects.append(&mut of_pools);
+            subjects.append(&mut of_transactions);
         }
         let mut hint = Self::default();
         hint.merge(Self(subjects));
@@ -163,6 +167,8 @@ impl Hint {
 mod tests {
     use super::*;
 
+    const CANCELLED: &str = "_aft.messages/t.delayed/1~d~01234567";
+
     fn hint(keys: &[(&str, bool)]) -> Hint {
         Hint::of_keys(keys.iter().copied())
     }
@@ -173,9 +179,11 @@ mod tests {
         let consumer = ("_aft.groups/.state/t/g/c/ada", false);
         let delivery = [acknowledgement, consumer, ("_aft.groups/.state/t/g/m/1", true)];
         assert!(!hint(&delivery).has_work());
+        assert!(!hint(&[consumer, (CANCELLED, true)]).has_work());
         assert!(!hint(&[("order/17", false), ("_aft.messages/t/1", true)]).has_work());
         for (keys, subject) in [
             (&[("_aft.messages/t.delayed/1", false)][..], Subject::topic("t")),
+            (&[(CANCELLED, true)], Subject::topic("t")),
             (&[acknowledgement], Subject::pools("t", "g")),
             (&[consumer, ("_aft.acknowledged/t/1/g.deliveries", false)], Subject::group("t", "g")),
             (&[consumer, ("_aft.groups/.state/t/g/k/YQ", true)], Subject::group("t", "g")),
