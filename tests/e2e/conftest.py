@@ -7,7 +7,6 @@ import os
 import resource
 import shutil
 import subprocess
-import tempfile
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -22,6 +21,7 @@ from daemon import Daemon
 from door import Door
 from loopback import confine
 from namespaces import Network, needs_namespaces
+from places import temporary_place
 from ports import free_offset
 from postgres_server import Postgres
 from redis_server import Redis
@@ -55,8 +55,8 @@ def raise_file_limit() -> None:
 @pytest.fixture
 def place() -> Iterator[Path]:
     """A directory whose path is short enough for sockets."""
-    with tempfile.TemporaryDirectory(prefix="aft-e2e-", dir="/tmp") as name:
-        yield Path(name)
+    with temporary_place("aft-e2e-") as directory:
+        yield directory
 
 
 @pytest.fixture
