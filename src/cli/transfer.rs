@@ -19,10 +19,10 @@ const EXIT_DAMAGED: u8 = 3;
 const BUFFER_BYTES: usize = 256 << 10;
 const PROGRESS_EACH: Duration = Duration::from_millis(200);
 
-/// Copy the embedded store into a new directory, also while its sidecar runs.
+/// Copy a store into a new directory, also while its sidecar runs.
 ///
 /// The copy shows the store at one moment: all commits that were acknowledged before the command began, with the outcomes of
-/// their transaction ids. The copy is an embedded store itself. To restore it, start a sidecar with it as --data-dir.
+/// their transaction ids. The copy is an embedded store. To restore it, start a sidecar with it as --data-dir.
 ///
 /// If the command is interrupted, run it again with the same directory. It keeps the values that it has copied. No sidecar
 /// starts on an unfinished copy. Run the command as the sidecar's user or as root.

@@ -144,7 +144,8 @@ fn refuse_to_create(store: &Store) -> Result<(), StoreError> {
         return Ok(());
     }
     let path = store.data_dir.display();
-    Err(StoreError::Unusable(format!("{path} holds no store; it may have been moved or deleted")))
+    let why = "it may have been moved or deleted, and --create makes an empty one";
+    Err(StoreError::Unusable(format!("{path} holds no store; {why}")))
 }
 
 /// Locks the directory. Returns `None` if another sidecar serves there, and `may_join` accepts it.
