@@ -161,7 +161,7 @@ def test_a_held_lock_runs_no_second_command_and_sigterm_is_passed_on(lock, lead)
 
 @pytest.mark.parametrize("ignores_sigterm", [False, True])
 def test_a_paused_leader_is_replaced_and_its_command_is_stopped(lock, lead, ignores_sigterm):
-    paused, old = lead("--ttl", "2s", "--kill-after", "200ms", ignores_sigterm=ignores_sigterm)
+    paused, old = lead("--ttl", "6s", "--kill-after", "200ms", ignores_sigterm=ignores_sigterm)
     paused.send_signal(signal.SIGSTOP)
     _, new = lead()
     assert new > old
@@ -174,7 +174,7 @@ def test_a_paused_leader_is_replaced_and_its_command_is_stopped(lock, lead, igno
 
 @pytest.mark.parametrize("name", ["SIGKILL", "SIGSTOP", "SIGQUIT", "SIGUSR1", "SIGALRM"])
 def test_no_process_of_a_command_runs_beside_the_next_holder(lock, tmp_path, name):
-    file, options = str(tmp_path / "alive"), ("--ttl", "3s", "--kill-after", "200ms")
+    file, options = str(tmp_path / "alive"), ("--ttl", "9s", "--kill-after", "200ms")
     command = [BINARY, *lock, *options, "--", sys.executable, "-c", FAMILY, file, "stays"]
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, start_new_session=True, **pipes) as holder:
@@ -199,7 +199,7 @@ def test_an_operator_sees_a_lock_and_releases_it_by_force(lock, lead):
     def locks(*words):
         return run("locks", *words, *lock[1:3])
 
-    leader, token = lead("--ttl", "6s")
+    leader, token = lead("--ttl", "18s")
     assert locks().stdout.split()[4:6] == ["leader", str(token)]
     assert json.loads(locks("list", "leader", "--json").stdout)["token"] == str(token)
     assert locks("release", "leader", "--token", "1").returncode == 3

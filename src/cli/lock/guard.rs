@@ -25,6 +25,8 @@ const LOOK_EACH: Duration = Duration::from_millis(20);
 const GRACE: Duration = Duration::from_millis(500);
 /// SIGKILL comes at most this long before the end of the lease.
 const MARGIN_MAX: Duration = Duration::from_millis(200);
+/// The time that SIGKILL gets to take effect on a busy machine, if the lease is long enough.
+const RESERVE: Duration = Duration::from_secs(3);
 
 /// What `aft lock` tells its guard, as one line of JSON.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,7 +138,7 @@ pub(super) fn run(mark: &str, args: &LockArgs) -> io::Result<ExitCode> {
     let mut watch = Watch { family, orders, lease_ends, spares_daemons: false };
     let margin = (args.ttl / 10).min(MARGIN_MAX);
     // A renewal is due after a third of the lease, and has another third to succeed.
-    let has_lapsed = watch.wait(args.kill_after.min(args.ttl / 3).max(margin));
+    let has_lapsed = watch.wait(args.kill_after.saturating_add(RESERVE).min(args.ttl / 3));
     watch.stop(args.kill_after, margin)?;
     Ok(if has_lapsed { LOST.into() } else { ExitCode::SUCCESS })
 }
