@@ -10,7 +10,7 @@ impl PostgresStore {
         self.standbys.expect_no_log();
         let asked = self.server.runtime.since_boot();
         let status = self.ask_status().await?;
-        let slack = self.server.runtime.since_boot().saturating_sub(asked);
+        let answered = self.server.runtime.since_boot();
         refuse_newer(status.format, FORMAT.unsigned_abs().into(), || "PostgreSQL".to_owned())?;
         if status.is_standby || status.is_log_copied {
             // A read of the log leaves a standby, renumbers a copied log, and notes the history afterwards.
@@ -18,8 +18,10 @@ impl PostgresStore {
         } else {
             self.histories.note(status.history);
         }
+        let slack = answered.saturating_sub(asked);
         let reading = ClockReading { wall_ns: status.wall_ns, slack };
         self.note_status(status);
-        Ok(reading)
+        // The read of the log may have taken long.
+        Ok(reading.after(self.server.runtime.since_boot().saturating_sub(answered)))
     }
 }
