@@ -96,6 +96,8 @@ impl Hint {
             }
             let Some((topic, meaning)) = QueueKey::parse(key) else { continue };
             is_round |= matches!(meaning, QueueKey::Consumer | QueueKey::Group(_));
+            // The removal of handled messages is no cancellation.
+            is_round |= is_deleted && matches!(meaning, QueueKey::Acknowledgement(..));
             // The usual delivery and its acknowledgement wake no consumer: they leave no work for others.
             match (meaning, is_deleted) {
                 (QueueKey::Message(_), false) => subjects.insert(Subject::topic(topic)),
@@ -180,6 +182,7 @@ mod tests {
         let delivery = [acknowledgement, consumer, ("_aft.groups/.state/t/g/m/1", true)];
         assert!(!hint(&delivery).has_work());
         assert!(!hint(&[consumer, (CANCELLED, true)]).has_work());
+        assert!(!hint(&[(CANCELLED, true), (acknowledgement.0, true)]).has_work());
         assert!(!hint(&[("order/17", false), ("_aft.messages/t/1", true)]).has_work());
         for (keys, subject) in [
             (&[("_aft.messages/t.delayed/1", false)][..], Subject::topic("t")),
