@@ -18,6 +18,8 @@ use aft_store_open::StorageKind;
 /// A group of items is written at the same time. It ends with this number of items, or with this size of their values.
 const GROUP_ITEMS: usize = 256;
 const GROUP_BYTES: u64 = 16 << 20;
+/// How often one commit removes the marks of the horizon before it gives up.
+const UNMARKINGS_MAX: usize = 8;
 
 /// Writes an export to the configured store, which must be empty unless `resume` is set.
 pub fn import(
@@ -148,13 +150,15 @@ async fn write(store: &dyn Storage, item: &SnapshotItem) -> Result<(), TransferE
 /// Writes a commit with its old timestamp. A sidecar that has used the empty store has left marks, which would refuse it. Sidecars
 /// set them again, and then look up what they may have missed.
 async fn commit_old(store: &dyn Storage, batch: &CommitBatch) -> Result<Outcome, StorageError> {
-    match store.commit(batch.clone()).await {
-        Err(StorageError::Forgotten(_)) => {
-            horizon::change(store, Horizon::without_marks).await?;
-            store.commit(batch.clone()).await
+    // A running sidecar may set the marks again before the next try.
+    for _ in 0..UNMARKINGS_MAX {
+        match store.commit(batch.clone()).await {
+            Err(StorageError::Forgotten(_)) => {}
+            answer => return answer,
         }
-        answer => answer,
+        horizon::change(store, Horizon::without_marks).await?;
     }
+    store.commit(batch.clone()).await
 }
 
 /// Checks that the store has a commit with all its keys. An earlier copy may have had more keys.
