@@ -93,7 +93,8 @@ def test_the_child_is_started_again_and_ends_with_its_client(kind: str, stores: 
             txn.put("key", [2])
         child, copy = server_of(directory_of(client)), pickle.dumps(client)
     until(lambda: not is_alive(child))
-    assert not Path(directory_of(client)).exists()
+    # Another test's child may be the one that removes it.
+    until(lambda: not Path(directory_of(client)).exists())
     with pytest.raises(aft.InvalidRequest, match="closed"):
         client.get("key")
     with pickle.loads(copy) as again:

@@ -144,7 +144,7 @@ fn refuse_to_create(store: &Store) -> Result<(), StoreError> {
         return Ok(());
     }
     let path = store.data_dir.display();
-    let why = "it may have been moved or deleted, and --create makes an empty one";
+    let why = "it may have been moved or deleted (a command makes an empty one with --create)";
     Err(StoreError::Unusable(format!("{path} holds no store; {why}")))
 }
 

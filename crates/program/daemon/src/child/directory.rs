@@ -91,7 +91,9 @@ pub(super) fn tidy_up(own: &Path) {
 
 /// A client whose directory is gone starts a child, which creates the directory again. So a failure does no harm.
 fn remove_if_unused(path: &Path) {
+    // The lock would create a directory again that its own child has just removed.
     if is_chosen(path)
+        && path.exists()
         && let Ok(locked) = SocketDirectory::lock(path)
     {
         // One step, so that a child that starts now keeps the files that it makes.

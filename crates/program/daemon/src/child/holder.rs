@@ -108,7 +108,9 @@ impl Succession<'_> {
     pub(super) fn may_join(&mut self, sidecar: &UnixStream) -> bool {
         let directory = &self.config.serving.ipc_dir;
         let pid = fs::read_to_string(directory.join(LOCK_FILE)).ok();
-        let Some(pid) = pid.and_then(|text| text.trim().parse().ok()) else { return true };
+        // A holder that was asked to end may have gone since the connection was made. Then the next look decides.
+        let is_unasked = self.asked.is_none();
+        let Some(pid) = pid.and_then(|text| text.trim().parse().ok()) else { return is_unasked };
         let holder = Holder::read(directory, pid);
         let has_lost_store = holder.has_lost_store(&self.config.store.data_dir);
         let is_outdated = holder.rank < self.own.rank
@@ -121,7 +123,7 @@ impl Succession<'_> {
         let Some(peer) = peer.ok().filter(|peer| Pid::as_raw(Some(*peer)).cast_unsigned() == pid)
         else {
             // A holder without its store ends by itself.
-            return !has_lost_store;
+            return !has_lost_store && is_unasked;
         };
         if self.asked.replace(peer) != Some(peer) {
             tracing::info!(
