@@ -164,7 +164,7 @@ class Holder:
         if not isinstance(error, LockHeld):
             yield from self.release()
 
-    def release(self) -> Flow[None]:
+    def release(self, *, is_awaited: bool = True) -> Flow[None]:
         """Release the lock. A failure is only logged, because the lease ends by itself."""
         settings = self._settings
         # A forked process has neither the lock nor the thread that renews it.
@@ -176,8 +176,11 @@ class Holder:
         # Without a token, a request for the lock may still be on its way.
         release = v1.Release(name=self.name, holder=self._acquire.holder, gives_up=not self.token)
         request = Request(steps=[v1.Step(release=release)])
-        within_s = settings.deadline_s if self.token else LAST_WORD_S
-        until = min(self._valid_until, settings.clock() + settings.restart_deadline_s)
+        within_s = settings.deadline_s if self.token or not is_awaited else LAST_WORD_S
+        until = settings.clock() + settings.restart_deadline_s
+        # A cancelled waiter may hold the lock without knowing its lease.
+        if self.token or is_awaited:
+            until = min(self._valid_until, until)
         while True:
             try:
                 yield from retries.ask(request, within_s)
@@ -195,7 +198,7 @@ class Holder:
 
         def release() -> None:
             with contextlib.closing(driver):
-                driver.drive(self.release())
+                driver.drive(self.release(is_awaited=False))
 
         # Python starts no thread while it exits.
         with contextlib.suppress(RuntimeError):
