@@ -23,6 +23,8 @@ _HELD_S = 0.02
 _UNTOLD_S = 25.0
 #: How often the thread looks at the clock while something waits.
 _TICK_MS = 5
+#: A flood of messages must not hold up the calls that are due.
+_READ_AT_ONCE = 1000
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -121,7 +123,7 @@ class Dispatcher:
                 if self._wakes in ready:
                     os.read(self._wakes, 4096)
                 if self._socket in ready:
-                    self._handle(*self._socket.recv_multipart())
+                    self._handle_arrived()
             except Exception:
                 _log.exception("cannot handle a message on the port %d", link.PORT)
             with self._lock:
@@ -130,6 +132,13 @@ class Dispatcher:
                     self._start(start, 0.0)
                 for start in self._due():
                     self._push(start)
+
+    def _handle_arrived(self) -> None:
+        # After a stall of this process, an executor whose report is still unread would count as dead.
+        for _ in range(_READ_AT_ONCE):
+            self._handle(*self._socket.recv_multipart())
+            if not self._socket.poll(0):
+                return
 
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         with self._lock:
