@@ -30,6 +30,7 @@ from google.protobuf import descriptor_pb2, message_factory
 from anna import EXTERNAL, Reader, Server
 from cluster import Cluster, on_this_machine
 from daemon import Daemon, until
+from places import temporary_place
 
 T = TypeVar("T")
 
@@ -138,7 +139,7 @@ class Cloudburst:
         if EXTERNAL:
             pytest.skip("Cloudburst needs a loopback address for each node")
         self.installation, self._cleanup = installation, cleanup
-        self.place = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="aft-", dir="/tmp")))
+        self.place = cleanup.enter_context(temporary_place("aft-"))
         self.environment = installation.environment(self.place)
         machines = on_this_machine(2)
         #: The address of the scheduler and of the store. Cloudburst's ports are fixed.

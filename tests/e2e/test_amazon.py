@@ -107,6 +107,8 @@ def test_what_is_superseded_goes_and_can_be_counted(
     # This sidecar does not know the other nodes, so it waits as long as their transactions may run.
     daemon = start(*store.options, "--txn-lifetime", "1", "--clock-bound", "0.001")
     with aft.Client(daemon.ipc) as client:
+        # Once the client knows the limits, each block is one request, and no stall uses its lifetime up.
+        client.info()
         for number in range(20):
             with client.transaction() as txn:
                 txn.put("a", b"%d" % number)

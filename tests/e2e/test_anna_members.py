@@ -92,7 +92,7 @@ def test_values_that_survive_an_empty_return_are_read(
         assert 0 < len(survivors) < len(keys)
         assert read(daemon, survivors) == {key: value(key, writes) for key in survivors}
         assert daemon.counter("aft_store_data_lost") == 1
-        assert "anna.data_lost" in daemon.logged()
+        daemon.wait_for_log("anna.data_lost")
         count_to(daemon, store, keys, 1)
     assert read(daemon, keys) == {key: value(key, 1) for key in keys}
 

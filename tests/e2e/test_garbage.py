@@ -269,9 +269,14 @@ def test_outcomes_are_forgotten_when_nobody_may_ask(
     options = (*EAGER, *SHORT, "--sweep-each", "0.2")
     daemon = start(*options)
     with Raw(daemon.ipc) as raw:
-        tid = raw.start().id
-        raw.put({"k": b"1"}, tid)
-        assert raw.commit(tid).status == COMMITTED
+
+        def commit_in_time() -> str | None:
+            # A busy machine may need longer than the short lifetime for these three requests.
+            tid = raw.start().id
+            is_put = not any(item.error for item in raw.put_response({"k": b"1"}, tid).tuples)
+            return tid if is_put and raw.commit(tid).status == COMMITTED else None
+
+        tid = until(commit_in_time)
         given_up = raw.start().id
         assert raw.abort(given_up).status == ABORTED
     client = client_of(daemon)

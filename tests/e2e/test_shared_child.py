@@ -131,8 +131,8 @@ def test_a_daemon_ends_after_a_restore_and_leaves_the_backup_whole(
     how: str, place: Path, start: Callable[..., Daemon]
 ) -> None:
     daemon = start(data=place / "data")
-    with aft.Client(daemon.ipc, deadline=3) as client:
-        back_up_and_go_on(client, place)
+    with aft.Client(daemon.ipc) as patient, aft.Client(daemon.ipc, deadline=3) as client:
+        back_up_and_go_on(patient, place)
         subprocess.run(RESTORES[how], shell=True, cwd=place, check=True)
         with pytest.raises(aft.AftError):
             client.run(lambda txn: txn.put("order/1", b"lamp"), retries=0)
