@@ -11,6 +11,7 @@ import pytest
 
 import aft
 import aft.aio
+from aft._flows import retries
 from aft.testing import FakeAft
 from tests.responder import Responder, until
 from tests.test_outbox import emit, payloads
@@ -244,3 +245,28 @@ def test_an_older_sidecar_ignores_no_option(client: aft.Client, responder: Respo
     ):
         with pytest.raises(aft.Unsupported, match="workers"):
             call()
+
+
+def test_the_release_of_a_cancelled_waiter_is_repeated(world: World, monkeypatch) -> None:
+    ask = retries.ask
+    # The task is cancelled before it sees its token, and again in its release. Then a try is lost.
+    after_grant = [asyncio.CancelledError()]
+    before_release = [aft.SidecarUnavailable("the sidecar stalls"), asyncio.CancelledError()]
+
+    def ask_with_trouble(request, *more):
+        if before_release and any(step.HasField("release") for step in request.steps):
+            raise before_release.pop()
+        reply = yield from ask(request, *more)
+        if after_grant and any(step.HasField("acquire") for step in request.steps):
+            raise after_grant.pop()
+        return reply
+
+    async def use(client: aft.aio.AsyncClient) -> None:
+        with pytest.raises(asyncio.CancelledError):
+            async with client.lock("job", ttl=3600):
+                pass
+        async with client.lock("job", wait=30):
+            assert not before_release
+
+    monkeypatch.setattr(retries, "ask", ask_with_trouble)
+    world.awaited(use)
