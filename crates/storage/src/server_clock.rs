@@ -22,9 +22,14 @@ pub struct ServerClock {
 }
 
 impl ServerClock {
+    /// Records the `Date` header of a reply that took no time. See [`note_reply`](Self::note_reply).
+    pub fn note(&self, date: &str) {
+        self.note_reply(date, clock::since_boot());
+    }
+
     /// Records the `Date` header of a reply. `asked` is the time since boot before the request was sent. A header that
     /// is no valid date is ignored.
-    pub fn note(&self, date: &str, asked: Duration) {
+    pub fn note_reply(&self, date: &str, asked: Duration) {
         self.note_at(date, asked, clock::since_boot());
     }
 
@@ -75,9 +80,9 @@ mod tests {
     fn it_goes_on_from_the_last_date() {
         let clock = ServerClock::default();
         assert_eq!(clock.now(), None);
-        clock.note("yesterday", clock::since_boot());
+        clock.note("yesterday");
         assert_eq!(clock.now(), None);
-        clock.note(DATE, clock::since_boot());
+        clock.note(DATE);
         let last_reading = clock.now().unwrap().wall_ns;
         assert!((DATE_NS..DATE_NS + 60_000_000_000).contains(&last_reading), "{last_reading}");
         assert!(clock.now().unwrap().wall_ns >= last_reading);

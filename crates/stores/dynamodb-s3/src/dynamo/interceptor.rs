@@ -99,7 +99,7 @@ impl Intercept for ResponseInterceptor {
             _ => return Ok(()),
         }
         if let (Some(date), Some(sent)) = (response.headers().get("date"), config.load::<Sent>()) {
-            self.clock.note(date, sent.0);
+            self.clock.note_reply(date, sent.0);
         }
         Ok(())
     }

@@ -138,7 +138,7 @@ impl HttpService for ResponseInterceptor {
         let response = look(&asked, response).await;
         let response = response.map_err(|said| HttpError::new(HttpErrorKind::Unknown, said))?;
         if let Some(date) = response.headers().get("date").and_then(|date| date.to_str().ok()) {
-            self.clock.note(date, sent);
+            self.clock.note_reply(date, sent);
         }
         Ok(response)
     }
