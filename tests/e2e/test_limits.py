@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from aft._wire import anna_pb2 as anna
@@ -115,7 +116,12 @@ def test_large_values_hold_nobody_up(start: Callable[..., Daemon]) -> None:
             request = client.request("get", None)
             request.tuples.add(key="large")
             client.send("get", request.SerializeToString())
-        for client in clients:
-            answer = response(client.receive("get"))
-            assert anna.LWWValue.FromString(answer.tuples[0].payload).value == value
+
+        def has_got_value(client: Raw) -> bool:
+            answer = response(client.receive("get", 60))
+            return anna.LWWValue.FromString(answer.tuples[0].payload).value == value
+
+        # All read at once, because the sidecar drops a client that leaves its reply unread for long.
+        with ThreadPoolExecutor(len(clients)) as threads:
+            assert all(threads.map(has_got_value, clients))
     assert daemon.counter("aft_round_units_most") <= ROUND_UNITS
