@@ -10,7 +10,7 @@ import time
 import aft
 import pytest
 
-from children import SHARED, STORES, options_of
+from children import SHARED, STORES, options_of, relay
 from daemon import run, until
 from ports import free_offset
 from test_export import exported, imported
@@ -87,12 +87,15 @@ def test_a_command_stores_its_default_times_only_in_a_store_without_any(kind, st
     assert window() == 60
 
 
-@pytest.mark.parametrize("kind", SHARED)
-def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, stores, start):
-    """The pause is short by the sidecar's own clocks and options."""
-    store = store_options(kind, stores)
-    paused = start(*store, "--port-offset", free_offset(), name="paused")
-    with aft.Client(paused.ipc) as reader:
+@pytest.mark.parametrize(("kind", "delay_s"), [*((kind, 0) for kind in SHARED), ("redis", 0.05)])
+def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, delay_s, stores, start):
+    """The pause is short by the sidecar's own clocks and options. With a delay, it begins in the first scan."""
+    url = stores.url(kind)
+    store = options_of(url)
+    with contextlib.ExitStack() as stack:
+        slow = stack.enter_context(relay(url, lambda _: time.sleep(delay_s)))
+        paused = start(*options_of(slow), "--port-offset", free_offset(), name="paused")
+        reader = stack.enter_context(aft.Client(paused.ipc))
         reader.put("session", b"admin")
         states = reader.watch(["session"])
         assert next(states) == {"session": b"admin"}

@@ -1,16 +1,12 @@
 //! The sidecar's looks at the store's [horizon](aft_storage::horizon).
 
-use std::time::Duration;
-
 use aft_node::Node;
 use aft_ops::logging::LogOnChange;
 use aft_storage::horizon::{Horizon, HorizonKeeper, Retention};
 use aft_storage::{ClockReading, Storage, StorageError, clock};
 
+use super::absence::Absences;
 use super::worker::{Command, Handle};
-
-/// A scan that is this much later than usual follows an absence. No deletion leaves a store in such a short time.
-const ABSENCE_MIN: Duration = Duration::from_secs(3);
 
 /// Reads and raises the horizon when that is due, and tells the node.
 pub(super) struct HorizonLooks {
@@ -20,8 +16,7 @@ pub(super) struct HorizonLooks {
     are_defaults: bool,
     /// The stored times that the log has named last.
     logged: Retention,
-    /// The store's clock at the last log scan.
-    scanned_ns: Option<u64>,
+    absences: Absences,
     error_log: LogOnChange<StorageError>,
 }
 
@@ -34,7 +29,7 @@ impl HorizonLooks {
             own,
             are_defaults,
             logged: own,
-            scanned_ns: None,
+            absences: Absences::default(),
             error_log,
         }
     }
@@ -42,16 +37,15 @@ impl HorizonLooks {
     /// The look before the node reads the log and serves. After a failure, the first log scan looks again.
     pub(super) async fn at_start(&mut self, store: &dyn Storage, node: &mut Node) {
         let reading = if store.profile().is_shared { store.clock().await } else { None };
+        self.absences = Absences::since(reading);
         if let Some(horizon) = self.look(store, reading).await.flatten() {
             node.start_at_horizon(horizon);
         }
     }
 
     /// Makes a look due after an absence. An operator may have lowered the times, so any absence can outlast a deletion.
-    pub(super) fn note_scan(&mut self, reading: Option<ClockReading>, usual_pause: Duration) {
-        let Some(ClockReading { wall_ns, .. }) = reading else { return };
-        let since = self.scanned_ns.replace(wall_ns).map(|last| last.abs_diff(wall_ns));
-        if since.is_some_and(|since| Duration::from_nanos(since) > usual_pause + ABSENCE_MIN) {
+    pub(super) fn note_page(&mut self, reading: Option<ClockReading>, ends_scan: bool) {
+        if self.absences.follows_absence(reading, ends_scan) {
             self.keeper = keeper(self.own, self.are_defaults);
         }
     }

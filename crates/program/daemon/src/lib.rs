@@ -3,6 +3,7 @@
 //! [`sidecar`] puts the parts together, from the start to the end. `worker` is the thread that owns the node.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod absence;
 pub mod admin_note;
 mod check_ins;
 pub mod child;

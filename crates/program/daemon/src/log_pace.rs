@@ -61,11 +61,6 @@ impl LogPace {
         Self { may_rest, activity: (0, 0), signs: Signs::default(), quiet: 0 }
     }
 
-    /// The longest pause between two scans, on a store without a signal.
-    pub(crate) fn pause_max(&self) -> Duration {
-        if self.may_rest { REST_INTERVALS * INTERVAL } else { INTERVAL }
-    }
-
     /// Waits until the next scan is due. All fresh reads that arrive during one scan share the next one.
     pub(crate) async fn pause(
         &mut self,

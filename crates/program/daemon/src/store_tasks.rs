@@ -64,7 +64,7 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
         // The clock comes after the page, so it also shows a pause of this machine during the read.
         let reading = store.clock().await;
         reading.into_iter().for_each(|reading| worker.tell_clock(reading));
-        horizon.note_scan(reading, pace.pause_max());
+        horizon.note_page(reading, page.as_ref().is_ok_and(|page| page.end));
         health.note_log(&page);
         if store.failovers() != failovers {
             let end = if may_skip { end_of_long_log(&*store, LOADED_KEYS_MAX).await } else { None };
