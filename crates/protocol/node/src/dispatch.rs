@@ -108,7 +108,10 @@ impl Parts {
             }
             Event::StoreClock(reading) => replication.store_clock(turn.now, reading),
             Event::StoreHorizon(horizon) => {
-                replication.horizon_found(horizon);
+                if replication.horizon_found(horizon) {
+                    // An answer from before the absence would make a deleted key count as looked up.
+                    reads.store_ops.outdate();
+                }
                 garbage.horizon_found(turn, replication);
             }
             Event::LogDamaged => replication.distrust_log(),

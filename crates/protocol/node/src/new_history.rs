@@ -41,13 +41,14 @@ impl Parts {
         transactions.begin_history(turn);
     }
 
-    /// Replaces a result that the former server may have sent by a failure, so that the request is repeated.
+    /// Replaces a result that the former server may have sent, or that has waited during an absence, by a failure, so that the request is repeated.
     pub(super) fn unless_outdated(&mut self, id: OpId, result: StoreResult) -> StoreResult {
-        let Self { transactions, garbage, .. } = self;
+        let Self { transactions, reads, garbage, .. } = self;
         let outdated = (transactions.store_ops.take_outdated(id))
             .or_else(|| transactions.replication.doubts.take_outdated(id))
+            .or_else(|| reads.store_ops.take_outdated(id))
             .or_else(|| garbage.store_ops.take_outdated(id));
-        let why = "the store's server was restarted or replaced during the request";
+        let why = "the store's server was restarted or replaced, or this sidecar was away, during the request";
         outdated.map_or(result, |request| {
             store_requests::failed(request, &StorageError::Unconfirmed(why.to_owned()))
         })

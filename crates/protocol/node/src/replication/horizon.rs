@@ -37,11 +37,11 @@ impl Replication {
         self.horizon.complete_before = horizon.commits_before;
     }
 
-    /// Handles a horizon that was read after the last page of a log scan.
-    pub(crate) fn horizon_found(&mut self, horizon: Horizon) {
+    /// Handles a horizon that was read after the last page of a log scan. Returns whether it has passed the node.
+    pub(crate) fn horizon_found(&mut self, horizon: Horizon) -> bool {
         let earlier = std::mem::replace(&mut self.horizon.last, horizon);
         if !self.config.forgets_keys() || !self.config.mode().hears_of_commits() {
-            return;
+            return false;
         }
         if horizon.keys_before <= self.horizon.complete_before {
             // The store has refused commits below the earlier mark since before this scan began. So the scan has brought all of
@@ -49,13 +49,14 @@ impl Replication {
             self.horizon.complete_before = earlier.commits_before.max(self.horizon.complete_before);
             // Marks fall when the store's clock is set back, and for an import.
             self.horizon.complete_before = self.horizon.complete_before.min(horizon.commits_before);
-            return;
+            return false;
         }
         // The node looks each key up again, and then knows as much as a node that starts now.
         self.horizon.has_passed = true;
         self.horizon.complete_before = horizon.commits_before;
         // An old commit may still come to the index, with the late answer to its request or with a session token.
         self.newest_dropped = self.newest_dropped.max(horizon.keys_before);
+        true
     }
 
     /// The horizon as the node has last heard of it.
