@@ -87,14 +87,20 @@ def test_a_command_stores_its_default_times_only_in_a_store_without_any(kind, st
     assert window() == 60
 
 
-@pytest.mark.parametrize(("kind", "delay_s"), [*((kind, 0) for kind in SHARED), ("redis", 0.05)])
-def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, delay_s, stores, start):
+@pytest.mark.parametrize(
+    ("kind", "delay_s", "how"),
+    [
+        *((kind, 0, how) for kind in SHARED for how in ("", "--ephemeral", "--collect-garbage=false")),
+        ("redis", 0.05, ""),
+    ],
+)
+def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, delay_s, how, stores, start):
     """The pause is short by the sidecar's own clocks and options. With a delay, it begins in the first scan."""
     url = stores.url(kind)
     store = options_of(url)
     with contextlib.ExitStack() as stack:
         slow = stack.enter_context(relay(url, lambda _: time.sleep(delay_s)))
-        paused = start(*options_of(slow), "--port-offset", free_offset(), name="paused")
+        paused = start(*options_of(slow), "--port-offset", free_offset(), *how.split(), name="paused")
         reader = stack.enter_context(aft.Client(paused.ipc))
         reader.put("session", b"admin")
         states = reader.watch(["session"])

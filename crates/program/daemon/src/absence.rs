@@ -6,9 +6,16 @@
 use std::time::Duration;
 
 use aft_storage::ClockReading;
+use aft_storage::horizon::LEAD_MIN;
 
-/// No deletion leaves a store in a shorter time, whatever the options are.
-const ABSENCE_MIN: Duration = Duration::from_secs(4);
+/// A time in which the log may not have been read to its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Absence {
+    /// It has begun at this time or later.
+    Since(u64),
+    /// The clock could not be read, so any time may have passed.
+    Unknown,
+}
 
 /// All times are by the store's clock, in nanoseconds. They are `None` on a store without a clock.
 #[derive(Default)]
@@ -26,22 +33,21 @@ impl Absences {
         Self { read_ns, complete_ns: read_ns }
     }
 
-    /// Takes the reading after each try to read a page. Returns whether the page ends a scan that may follow an absence.
-    pub(super) fn follows_absence(
+    /// Takes the reading after each try to read a page. Returns the absence that the end of a scan may follow.
+    pub(super) fn note_page(
         &mut self,
         reading: Option<ClockReading>,
         ends_scan: bool,
-    ) -> bool {
+    ) -> Option<Absence> {
         let (before_ns, now_ns) = (self.read_ns, reading.map(|reading| reading.wall_ns));
         self.read_ns = now_ns.or(before_ns);
         if !ends_scan {
-            return false;
+            return None;
         }
         match (std::mem::replace(&mut self.complete_ns, before_ns), now_ns) {
-            (Some(last), Some(now)) => Duration::from_nanos(last.abs_diff(now)) > ABSENCE_MIN,
-            (None, None) => false,
-            // The clock could not be read, so any time may have passed.
-            _ => true,
+            (Some(last), Some(now)) => (Duration::from_nanos(last.abs_diff(now)) > LEAD_MIN)
+                .then_some(Absence::Since(last)),
+            _ => Some(Absence::Unknown),
         }
     }
 }
@@ -54,7 +60,10 @@ mod tests {
     fn noticed(pages: &[(Option<u64>, bool)]) -> Vec<bool> {
         let at = |second| ClockReading { wall_ns: second * 1_000_000_000, slack: Duration::ZERO };
         let mut absences = Absences::since(Some(at(0)));
-        pages.iter().map(|(second, ends)| absences.follows_absence(second.map(at), *ends)).collect()
+        pages
+            .iter()
+            .map(|(second, ends)| absences.note_page(second.map(at), *ends).is_some())
+            .collect()
     }
 
     fn noticed_in_scans(seconds: &[u64]) -> Vec<bool> {
@@ -62,9 +71,8 @@ mod tests {
     }
 
     #[test]
-    fn regular_scans_and_a_store_without_a_clock_show_no_absence() {
+    fn regular_scans_show_no_absence() {
         assert_eq!(noticed_in_scans(&[1, 2, 3, 4, 5, 6]), [false; 6]);
-        assert!(!Absences::since(None).follows_absence(None, true));
     }
 
     #[test]
@@ -78,5 +86,6 @@ mod tests {
         let failing = [(Some(2), false), (Some(4), false), (Some(6), true)];
         assert_eq!(noticed(&failing), [false, false, true]);
         assert_eq!(noticed(&[(None, true), (Some(2), true)]), [true, false]);
+        assert_eq!(Absences::since(None).note_page(None, true), Some(Absence::Unknown));
     }
 }

@@ -5,7 +5,7 @@ use aft_ops::logging::LogOnChange;
 use aft_storage::horizon::{Horizon, HorizonKeeper, Retention};
 use aft_storage::{ClockReading, Storage, StorageError, clock};
 
-use super::absence::Absences;
+use super::absence::{Absence, Absences};
 use super::worker::{Command, Handle};
 
 /// Reads and raises the horizon when that is due, and tells the node.
@@ -17,6 +17,12 @@ pub(super) struct HorizonLooks {
     /// The stored times that the log has named last.
     logged: Retention,
     absences: Absences,
+    /// The beginning of the first absence since the last look, by the store's clock.
+    absent_since_ns: Option<u64>,
+    /// Whether the last horizon had marks. A store without a clock has none, and forgets no key.
+    has_marks: bool,
+    /// Whether the horizon has passed an absence.
+    has_passed: bool,
     error_log: LogOnChange<StorageError>,
 }
 
@@ -30,6 +36,9 @@ impl HorizonLooks {
             are_defaults,
             logged: own,
             absences: Absences::default(),
+            absent_since_ns: None,
+            has_marks: false,
+            has_passed: false,
             error_log,
         }
     }
@@ -45,9 +54,17 @@ impl HorizonLooks {
 
     /// Makes a look due after an absence. An operator may have lowered the times, so any absence can outlast a deletion.
     pub(super) fn note_page(&mut self, reading: Option<ClockReading>, ends_scan: bool) {
-        if self.absences.follows_absence(reading, ends_scan) {
-            self.keeper = keeper(self.own, self.are_defaults);
+        match self.absences.note_page(reading, ends_scan) {
+            Some(Absence::Since(began_ns)) => _ = self.absent_since_ns.get_or_insert(began_ns),
+            Some(Absence::Unknown) if self.has_marks || reading.is_some() => {}
+            Some(Absence::Unknown) | None => return,
         }
+        self.keeper.make_due();
+    }
+
+    /// Whether a look since the last call has shown that a deletion may have entered and left the log during an absence.
+    pub(super) fn take_has_passed(&mut self) -> bool {
+        std::mem::take(&mut self.has_passed)
     }
 
     /// The look after the last page of a log scan, or after a check-in. Returns `false` if the look was due and has failed.
@@ -75,7 +92,12 @@ impl HorizonLooks {
             found = self.keeper.look(store, reading, clock::since_boot()).await;
         }
         let found = self.error_log.note(found)?;
-        found.iter().for_each(|horizon| self.log_longer_times(horizon.retention));
+        if let Some(horizon) = &found {
+            self.log_longer_times(horizon.retention);
+            self.has_marks = horizon.has_marks();
+            let absent_since_ns = self.absent_since_ns.take();
+            self.has_passed |= absent_since_ns.is_some_and(|ns| horizon.has_passed(ns, self.own));
+        }
         Some(found)
     }
 

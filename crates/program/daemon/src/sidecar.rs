@@ -328,7 +328,8 @@ pub(super) fn serve(
     } else if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
         let pace = LogPace::new(config);
-        let following = store_tasks::Following { position: log.position, pace, horizon, may_skip };
+        let (position, looks_keys_up) = (log.position, config.garbage.collect_garbage);
+        let following = store_tasks::Following { position, pace, horizon, may_skip, looks_keys_up };
         store_tasks::start(&runtime, &monitored, &handle, following, each);
     }
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());

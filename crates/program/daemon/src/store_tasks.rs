@@ -29,6 +29,8 @@ pub(super) struct Following {
     pub(super) position: LogPosition,
     pub(super) pace: LogPace,
     pub(super) horizon: HorizonLooks,
+    /// Whether the node can ask the store for a key. If not, it reads the whole log again when the horizon has passed it.
+    pub(super) looks_keys_up: bool,
     /// Whether the node may go on at the end of a long log after a failover.
     pub(super) may_skip: bool,
 }
@@ -51,7 +53,7 @@ pub(super) fn start(
 }
 
 async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
-    let Following { mut position, mut pace, mut horizon, may_skip } = following;
+    let Following { mut position, mut pace, mut horizon, may_skip, looks_keys_up } = following;
     let MonitoredStore { storage: store, health } = store;
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
@@ -88,6 +90,17 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
             }
             // Without the horizon, the node cannot tell whether the scan lacks a deletion.
             if is_end && horizon.after_scan(&*store, reading, &worker).await {
+                // A reload may take so long that it is passed itself. Another one would fare no better.
+                if horizon.take_has_passed() && !looks_keys_up && matches!(scope, LogScope::Others)
+                {
+                    tracing::warn!(
+                        event = "log.read_again",
+                        "this sidecar has not read the store's log for so long that it may lack a deletion; it reads the log again"
+                    );
+                    worker.send(Command::StoreFailedOver { skips_log: false });
+                    (position, scope, begins) = (LogPosition::default(), LogScope::All, true);
+                    continue;
+                }
                 scope = LogScope::Others;
                 worker.send(Command::LogScanFinished);
             }

@@ -9,8 +9,9 @@ use foldhash::fast::FixedState;
 use crate::event::{OpId, RequestId, StoreResult};
 use crate::store_ops::StoreOps;
 use crate::{ClientReply, Refusal, StoreRequest, Turn};
+use aft_storage::horizon::{self, Horizon};
 use aft_storage::ready::{Pick, Picked};
-use aft_storage::{LogPage, LogPosition, LogScope, Storage, StorageError};
+use aft_storage::{ClockReading, LogPage, LogPosition, LogScope, Storage, StorageError};
 
 /// What the door wants from the store.
 #[derive(Debug, Clone)]
@@ -21,6 +22,8 @@ pub enum Errand {
     LogEnd,
     /// Read the commits behind a position in the log.
     Log(LogPosition),
+    /// Read the store's clock, and then its horizon.
+    Horizon,
 }
 
 /// The store's answer to an [`Errand`].
@@ -32,6 +35,8 @@ pub enum Report {
     LogEnd(Option<LogPosition>),
     /// The answer to [`Errand::Log`].
     Log(LogPage),
+    /// The answer to [`Errand::Horizon`].
+    Horizon(Option<ClockReading>, Horizon),
 }
 
 impl Errand {
@@ -41,6 +46,10 @@ impl Errand {
             Self::LogEnd => Report::LogEnd(store.log_end().await?.map(|end| end.position)),
             Self::Log(position) => {
                 Report::Log(store.commits_since(&position, LogScope::All).await?)
+            }
+            Self::Horizon => {
+                let reading = store.clock().await;
+                Report::Horizon(reading, horizon::read(store).await?.unwrap_or_default())
             }
         })
     }

@@ -70,7 +70,7 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::LatestVersions(_)
             | StoreRequest::ReadLatest(..)
             | StoreRequest::OlderVersions(_)
-            | StoreRequest::Errand(Errand::LogEnd | Errand::Log(_))
+            | StoreRequest::Errand(Errand::LogEnd | Errand::Log(_) | Errand::Horizon)
     )
 }
 

@@ -43,6 +43,11 @@ impl HorizonKeeper {
         Self { stores_times: false, ..Self::of_sidecar(own) }
     }
 
+    /// Makes the next look due.
+    pub fn make_due(&mut self) {
+        self.last = None;
+    }
+
     /// Returns the present horizon if a look is due. `clock` is a new reading of the store's clock.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ const DIGITS: usize = 20;
 const COMMIT_DELAY_MIN: Duration = Duration::from_secs(2);
 /// A deletion stays for at least this time after the store has begun to refuse older commits. That leaves a node three log
 /// scans to learn of both.
-const LEAD_MIN: Duration = Duration::from_secs(4);
+pub const LEAD_MIN: Duration = Duration::from_secs(4);
 
 /// The times that decide deletions. They have the names of a sidecar's options.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -133,6 +133,12 @@ impl Horizon {
             true => self.advanced(self.retention, now_ns).commits_before,
             false => Timestamp(0),
         }
+    }
+
+    /// Whether a deletion may have left the store that has entered the log after `time_ns` by the store's clock. `earlier` has the
+    /// times that held back then.
+    pub fn has_passed(&self, time_ns: u64, earlier: Retention) -> bool {
+        self.keys_before > before(time_ns, self.retention.longest(earlier).commit_delay())
     }
 
     /// Keeps a sweep below the marks. `is_shared` says whether other processes use the store.

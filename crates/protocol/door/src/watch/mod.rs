@@ -16,6 +16,7 @@ mod registry;
 mod request;
 mod subjects;
 mod tail;
+mod tail_horizon;
 mod waves;
 mod whole_state;
 

@@ -6,16 +6,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::tail_horizon::Looks;
 use crate::failure::mismatch;
 use crate::task::{State, Task, TaskId};
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_node::{AttemptEnd, Errand, NodeConfig, Report};
-use aft_storage::LogPosition;
+use aft_node::{AttemptEnd, Errand, NodeConfig, Now, Report};
 use aft_storage::hints::Reach;
+use aft_storage::horizon::Horizon;
+use aft_storage::{ClockReading, LogPosition};
 
 /// The pause between two reads of the log while hints arrive.
 const RARE_LOOK: Duration = Duration::from_secs(8);
+/// The longest time between two looks at the horizon.
+const HORIZON_EACH_MAX: Duration = Duration::from_secs(64);
 /// The pause after a read has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -25,6 +29,8 @@ pub(crate) struct Tail {
     position: Option<LogPosition>,
     /// When the last read has ended: by the store's clock as far as the node knows it, and by the wall clock.
     read_at_ns: [u64; 2],
+    /// `None` before the first read, and after a gap.
+    looks: Option<Looks>,
     /// Grows with each gap, so that a read from before the gap does not count.
     gaps: u64,
     has_task: bool,
@@ -59,7 +65,7 @@ impl Tail {
     }
 
     pub(super) fn lose_position(&mut self) {
-        self.position = None;
+        (self.position, self.looks) = (None, None);
         self.gaps += 1;
     }
 }
@@ -83,7 +89,8 @@ pub(crate) async fn follow(mut task: Task) {
     task.state().watches.tail.task = Some(task.id);
     let rare = RARE_LOOK.min(pause_max(&task.shared.node) / 2);
     loop {
-        let look_at = task.now().elapsed + task.state().hints.poll_pause(Reach::Commits, rare);
+        let pause = task.state().hints.poll_pause(Reach::Commits, rare);
+        let look_at = task.now().elapsed + pause;
         task.wait(look_at, |state| state.watches.tail.is_wanted || !state.watches.has_any()).await;
         let is_poll = {
             let watches = &mut task.state().watches;
@@ -95,7 +102,7 @@ pub(crate) async fn follow(mut task: Task) {
             watches.tail.started += 1;
             !std::mem::take(&mut watches.tail.is_wanted)
         };
-        if let Err(failure) = scan(&mut task, is_poll).await {
+        if let Err(failure) = scan(&mut task, is_poll.then_some(pause)).await {
             note_failure(&mut task.state().watches.tail, failure);
             task.wait(task.now().elapsed + FAILURE_PAUSE, |_| false).await;
         }
@@ -115,12 +122,14 @@ fn note_failure(tail: &mut Tail, failure: Failure) {
     tail.is_wanted = true;
 }
 
-/// Reads the log to its end, and tells the watches of its commits.
-async fn scan(task: &mut Task, is_poll: bool) -> Result<(), Failure> {
-    let mut has_found = false;
+/// Reads the log to its end, and tells the watches of its commits. A poll has the pause that was planned before it.
+async fn scan(task: &mut Task, poll: Option<Duration>) -> Result<(), Failure> {
+    let (is_poll, mut has_found) = (poll.is_some(), false);
     let had_own_commit = std::mem::take(&mut task.state().watches.tail.has_own_commit);
     loop {
         task.restart_deadline();
+        begin_looks(task).await?;
+        let began = task.now();
         let (position, gaps, is_idle) = {
             let state = task.state();
             let tail = &state.watches.tail;
@@ -128,31 +137,18 @@ async fn scan(task: &mut Task, is_poll: bool) -> Result<(), Failure> {
         };
         let report = task.errand(position.map_or(Errand::LogEnd, Errand::Log), is_idle).await?;
         let now_ns = task.check_tail().await;
-        let mut state = task.state();
-        if state.watches.tail.gaps != gaps {
+        if task.state().watches.tail.gaps != gaps {
             continue;
         }
-        let (next, is_end) = match report {
-            Report::LogEnd(end) => {
-                // A listing that has begun earlier may lack a commit before this position.
-                state.watches.reset_all();
-                (end.clone(), end.is_some())
-            }
-            Report::Log(page) if page.damaged > 0 => {
-                state.watches.note_gap();
-                continue;
-            }
-            Report::Log(page) => {
-                has_found |= !page.commits.is_empty();
-                page.commits.iter().for_each(|commit| state.watches.note(commit));
-                (Some(page.next), page.end)
-            }
-            Report::Picked(_) => return Err(mismatch()),
-        };
+        has_found |= matches!(&report, Report::Log(page) if !page.commits.is_empty());
+        if !take_page(&mut task.state(), report, now_ns)? {
+            continue;
+        }
+        check_horizon(task, began, poll.unwrap_or_default(), is_idle).await?;
+        let mut state = task.state();
         let State { watches, ready, hints, now, .. } = &mut *state;
         let tail = &mut watches.tail;
-        (tail.position, tail.read_at_ns) = (next, now_ns);
-        if !is_end {
+        if tail.gaps != gaps {
             continue;
         }
         // A hint that has come during the read explains its commits, and so does a commit of this node.
@@ -164,6 +160,68 @@ async fn scan(task: &mut Task, is_poll: bool) -> Result<(), Failure> {
         ready.extend(&tail.waiting);
         return Ok(());
     }
+}
+
+/// Tells the watches of a page of the log. Returns whether it is the last one.
+fn take_page(state: &mut State, report: Report, now_ns: [u64; 2]) -> Result<bool, Failure> {
+    let watches = &mut state.watches;
+    let (next, is_end) = match report {
+        Report::LogEnd(end) => {
+            // A listing that has begun earlier may lack a commit before this position.
+            watches.reset_all();
+            (end.clone(), end.is_some())
+        }
+        Report::Log(page) if page.damaged > 0 => {
+            watches.note_gap();
+            return Ok(false);
+        }
+        Report::Log(page) => {
+            page.commits.iter().for_each(|commit| watches.note(commit));
+            (Some(page.next), page.end)
+        }
+        Report::Picked(_) | Report::Horizon(..) => return Err(mismatch()),
+    };
+    (watches.tail.position, watches.tail.read_at_ns) = (next, now_ns);
+    Ok(is_end)
+}
+
+async fn look(task: &Task, is_idle: bool) -> Result<(Option<ClockReading>, Horizon), Failure> {
+    match task.errand(Errand::Horizon, is_idle).await? {
+        Report::Horizon(reading, horizon) => Ok((reading, horizon)),
+        _ => Err(mismatch()),
+    }
+}
+
+/// The first look at the horizon comes before the tail has a position.
+async fn begin_looks(task: &Task) -> Result<(), Failure> {
+    if task.state().watches.tail.looks.is_none() {
+        let (reading, horizon) = look(task, false).await?;
+        let looks = Looks::new(task.now(), reading, &horizon);
+        task.state().watches.tail.looks = Some(looks);
+    }
+    Ok(())
+}
+
+/// Ends a scan whose last read has begun at `began`. Lets all watches begin again if the horizon has passed the tail.
+async fn check_horizon(
+    task: &Task,
+    began: Now,
+    planned: Duration,
+    is_idle: bool,
+) -> Result<(), Failure> {
+    let (read, each) =
+        ((began, task.now()), HORIZON_EACH_MAX.min(pause_max(&task.shared.node) / 4));
+    let is_due = |looks: &mut Looks| looks.is_due_after(read, planned, each);
+    if !task.state().watches.tail.looks.as_mut().is_some_and(is_due) {
+        return Ok(());
+    }
+    let (reading, horizon) = look(task, is_idle).await?;
+    let now = task.now();
+    let watches = &mut task.state().watches;
+    if watches.tail.looks.as_mut().is_some_and(|looks| looks.shows_gap(now, reading, &horizon)) {
+        watches.note_gap();
+    }
+    Ok(())
 }
 
 impl Task {
