@@ -17,6 +17,7 @@ from test_export import exported, imported
 
 BRIEF = ("--txn-lifetime", "0.5", "--clock-bound", "1", "--collect-each", "0.05")
 SCRIPT = (*BRIEF, "--retry-window", "5")
+NOT_COLLECTING = "--collect-garbage=false"
 
 
 def store_options(kind, stores):
@@ -88,23 +89,34 @@ def test_a_command_stores_its_default_times_only_in_a_store_without_any(kind, st
 
 
 @pytest.mark.parametrize(
-    ("kind", "delay_s", "how"),
+    ("kind", "how", "pauses_in"),
     [
-        *((kind, 0, how) for kind in SHARED for how in ("", "--ephemeral", "--collect-garbage=false")),
-        ("redis", 0.05, ""),
+        *((kind, how, "") for kind in SHARED for how in ("", "--ephemeral", NOT_COLLECTING)),
+        *(("redis", how, step) for how in ("", NOT_COLLECTING) for step in ("first scan", "clock")),
     ],
 )
-def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(kind, delay_s, how, stores, start):
-    """The pause is short by the sidecar's own clocks and options. With a delay, it begins in the first scan."""
-    url = stores.url(kind)
+def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(
+    kind, how, pauses_in, stores, start
+):
+    """The pause is short by the sidecar's own clocks and options."""
+    url, asks_for_time = stores.url(kind), threading.Event()
     store = options_of(url)
+
+    def hold_back(request):
+        if b"\r\nTIME\r\n" in request:
+            asks_for_time.set()
+        time.sleep(0.05 if pauses_in else 0)
+
     with contextlib.ExitStack() as stack:
-        slow = stack.enter_context(relay(url, lambda _: time.sleep(delay_s)))
+        slow = stack.enter_context(relay(url, hold_back))
         paused = start(*options_of(slow), "--port-offset", free_offset(), *how.split(), name="paused")
         reader = stack.enter_context(aft.Client(paused.ipc))
         reader.put("session", b"admin")
         states = reader.watch(["session"])
         assert next(states) == {"session": b"admin"}
+        if pauses_in == "clock":
+            asks_for_time.clear()
+            assert asks_for_time.wait(60)
         paused.pause()
         command("retention", "--set", *store, *SCRIPT)
         with aft.Client(start(*store, "--ephemeral", *SCRIPT).ipc) as other:

@@ -8,15 +8,6 @@ use std::time::Duration;
 use aft_storage::ClockReading;
 use aft_storage::horizon::LEAD_MIN;
 
-/// A time in which the log may not have been read to its end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Absence {
-    /// It has begun at this time or later.
-    Since(u64),
-    /// The clock could not be read, so any time may have passed.
-    Unknown,
-}
-
 /// All times are by the store's clock, in nanoseconds. They are `None` on a store without a clock.
 #[derive(Default)]
 pub(super) struct Absences {
@@ -33,22 +24,23 @@ impl Absences {
         Self { read_ns, complete_ns: read_ns }
     }
 
-    /// Takes the reading after each try to read a page. Returns the absence that the end of a scan may follow.
+    /// Takes the reading after each try to read a page. If the page ends a scan that may follow an absence, returns a time before
+    /// that absence.
     pub(super) fn note_page(
         &mut self,
         reading: Option<ClockReading>,
         ends_scan: bool,
-    ) -> Option<Absence> {
+    ) -> Option<u64> {
         let (before_ns, now_ns) = (self.read_ns, reading.map(|reading| reading.wall_ns));
         self.read_ns = now_ns.or(before_ns);
         if !ends_scan {
             return None;
         }
-        match (std::mem::replace(&mut self.complete_ns, before_ns), now_ns) {
-            (Some(last), Some(now)) => (Duration::from_nanos(last.abs_diff(now)) > LEAD_MIN)
-                .then_some(Absence::Since(last)),
-            _ => Some(Absence::Unknown),
-        }
+        let began_ns = self.complete_ns.unwrap_or(0);
+        // Without a reading, any time may have passed.
+        let Some(now_ns) = now_ns else { return Some(began_ns) };
+        self.complete_ns = before_ns;
+        (Duration::from_nanos(began_ns.abs_diff(now_ns)) > LEAD_MIN).then_some(began_ns)
     }
 }
 
@@ -86,6 +78,8 @@ mod tests {
         let failing = [(Some(2), false), (Some(4), false), (Some(6), true)];
         assert_eq!(noticed(&failing), [false, false, true]);
         assert_eq!(noticed(&[(None, true), (Some(2), true)]), [true, false]);
-        assert_eq!(Absences::since(None).note_page(None, true), Some(Absence::Unknown));
+        let caught_up = [(Some(60), false), (None, true), (Some(61), true)];
+        assert_eq!(noticed(&caught_up), [false, true, true]);
+        assert_eq!(Absences::since(None).note_page(None, true), Some(0));
     }
 }

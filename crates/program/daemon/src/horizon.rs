@@ -5,7 +5,7 @@ use aft_ops::logging::LogOnChange;
 use aft_storage::horizon::{Horizon, HorizonKeeper, Retention};
 use aft_storage::{ClockReading, Storage, StorageError, clock};
 
-use super::absence::{Absence, Absences};
+use super::absence::Absences;
 use super::worker::{Command, Handle};
 
 /// Reads and raises the horizon when that is due, and tells the node.
@@ -19,8 +19,10 @@ pub(super) struct HorizonLooks {
     absences: Absences,
     /// The beginning of the first absence since the last look, by the store's clock.
     absent_since_ns: Option<u64>,
-    /// Whether the last horizon had marks. A store without a clock has none, and forgets no key.
-    has_marks: bool,
+    /// The last horizon. That of a store without a clock has no marks, and such a store forgets no key.
+    last: Horizon,
+    /// A horizon from before a scan that has lacked no deletion. The last one may have been read after a pause.
+    earlier: Horizon,
     /// Whether the horizon has passed an absence.
     has_passed: bool,
     error_log: LogOnChange<StorageError>,
@@ -37,7 +39,8 @@ impl HorizonLooks {
             logged: own,
             absences: Absences::default(),
             absent_since_ns: None,
-            has_marks: false,
+            last: Horizon::default(),
+            earlier: Horizon::default(),
             has_passed: false,
             error_log,
         }
@@ -48,18 +51,20 @@ impl HorizonLooks {
         let reading = if store.profile().is_shared { store.clock().await } else { None };
         self.absences = Absences::since(reading);
         if let Some(horizon) = self.look(store, reading).await.flatten() {
+            self.earlier = horizon;
             node.start_at_horizon(horizon);
         }
     }
 
     /// Makes a look due after an absence. An operator may have lowered the times, so any absence can outlast a deletion.
     pub(super) fn note_page(&mut self, reading: Option<ClockReading>, ends_scan: bool) {
-        match self.absences.note_page(reading, ends_scan) {
-            Some(Absence::Since(began_ns)) => _ = self.absent_since_ns.get_or_insert(began_ns),
-            Some(Absence::Unknown) if self.has_marks || reading.is_some() => {}
-            Some(Absence::Unknown) | None => return,
+        let has_clock = reading.is_some() || self.last.has_marks();
+        if let Some(began_ns) = self.absences.note_page(reading, ends_scan).filter(|_| has_clock) {
+            self.absent_since_ns.get_or_insert(began_ns);
+            self.keeper.make_due();
+        } else if ends_scan && self.absent_since_ns.is_none() {
+            self.earlier = self.last;
         }
-        self.keeper.make_due();
     }
 
     /// Whether a look since the last call has shown that a deletion may have entered and left the log during an absence.
@@ -94,11 +99,18 @@ impl HorizonLooks {
         let found = self.error_log.note(found)?;
         if let Some(horizon) = &found {
             self.log_longer_times(horizon.retention);
-            self.has_marks = horizon.has_marks();
-            let absent_since_ns = self.absent_since_ns.take();
-            self.has_passed |= absent_since_ns.is_some_and(|ns| horizon.has_passed(ns, self.own));
+            self.judge_absence(*horizon);
         }
         Some(found)
+    }
+
+    fn judge_absence(&mut self, horizon: Horizon) {
+        let last = std::mem::replace(&mut self.last, horizon);
+        let Some(began_ns) = self.absent_since_ns.take() else { return };
+        let has_passed = horizon.has_passed(began_ns, &self.earlier);
+        self.has_passed |= has_passed;
+        // A node that was passed begins anew.
+        self.earlier = if has_passed { horizon } else { last };
     }
 
     /// An operator who has shortened an option would otherwise wonder why the store does not shrink.

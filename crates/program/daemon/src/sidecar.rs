@@ -328,8 +328,12 @@ pub(super) fn serve(
     } else if store.profile().is_shared {
         let each = Some(config.store.anna.cache_report).filter(|each| !each.is_zero());
         let pace = LogPace::new(config);
-        let (position, looks_keys_up) = (log.position, config.garbage.collect_garbage);
-        let following = store_tasks::Following { position, pace, horizon, may_skip, looks_keys_up };
+        // No deletion leaves a store with plain keys.
+        let reloads_when_passed =
+            !config.garbage.collect_garbage && !store.profile().has_plain_keys;
+        let position = log.position;
+        let following =
+            store_tasks::Following { position, pace, horizon, may_skip, reloads_when_passed };
         store_tasks::start(&runtime, &monitored, &handle, following, each);
     }
     let ready = ready(config, admin_address, commits) + &gateway::shown(gateway.as_ref());

@@ -23,14 +23,17 @@ use aft_storage::{LogPosition, LogScope, Storage, end_of_long_log};
 const PLAIN_KEYS_PAUSE: Duration = Duration::from_secs(1);
 const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
 
+/// Most reloads of the log in a row. The horizon would pass each reload of a log that is too long for the store's times.
+const RELOADS_MAX: u32 = 3;
+
 /// How the node follows the commit log.
 pub(super) struct Following {
     /// The position up to which the node has read the log.
     pub(super) position: LogPosition,
     pub(super) pace: LogPace,
     pub(super) horizon: HorizonLooks,
-    /// Whether the node can ask the store for a key. If not, it reads the whole log again when the horizon has passed it.
-    pub(super) looks_keys_up: bool,
+    /// Whether the node reads the whole log again when the horizon has passed it, because it cannot ask the store for a key.
+    pub(super) reloads_when_passed: bool,
     /// Whether the node may go on at the end of a long log after a failover.
     pub(super) may_skip: bool,
 }
@@ -53,11 +56,12 @@ pub(super) fn start(
 }
 
 async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
-    let Following { mut position, mut pace, mut horizon, may_skip, looks_keys_up } = following;
+    let Following { mut position, mut pace, mut horizon, may_skip, reloads_when_passed } =
+        following;
     let MonitoredStore { storage: store, health } = store;
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
-    let (mut scope, mut failovers) = (LogScope::Others, 0);
+    let (mut scope, mut failovers, mut reloads) = (LogScope::Others, 0, 0);
     loop {
         if std::mem::take(&mut begins) {
             worker.begin_reading().await;
@@ -90,9 +94,8 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
             }
             // Without the horizon, the node cannot tell whether the scan lacks a deletion.
             if is_end && horizon.after_scan(&*store, reading, &worker).await {
-                // A reload may take so long that it is passed itself. Another one would fare no better.
-                if horizon.take_has_passed() && !looks_keys_up && matches!(scope, LogScope::Others)
-                {
+                if horizon.take_has_passed() && reloads_when_passed && reloads < RELOADS_MAX {
+                    reloads += 1;
                     tracing::warn!(
                         event = "log.read_again",
                         "this sidecar has not read the store's log for so long that it may lack a deletion; it reads the log again"
@@ -101,7 +104,7 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
                     (position, scope, begins) = (LogPosition::default(), LogScope::All, true);
                     continue;
                 }
-                scope = LogScope::Others;
+                (scope, reloads) = (LogScope::Others, 0);
                 worker.send(Command::LogScanFinished);
             }
         }

@@ -108,11 +108,13 @@ impl Parts {
             }
             Event::StoreClock(reading) => replication.store_clock(turn.now, reading),
             Event::StoreHorizon(horizon) => {
-                if replication.horizon_found(horizon) {
-                    // An answer from before the absence would make a deleted key count as looked up.
-                    reads.store_ops.outdate();
-                }
+                let has_passed = replication.horizon_found(horizon);
                 garbage.horizon_found(turn, replication);
+                if has_passed {
+                    // An answer from before the absence would make a deleted key count as looked up.
+                    reads.store_ops.outdate_look_ups();
+                    transactions.store_ops.outdate_look_ups();
+                }
             }
             Event::LogDamaged => replication.distrust_log(),
             Event::StoreFailedOver => self.begin_history(turn),

@@ -136,6 +136,16 @@ impl<C> StoreOps<C> {
         self.open.values_mut().for_each(|op| op.is_outdated = true);
     }
 
+    /// The same for the open look-ups of latest versions, whose answers may be from before an absence of the node.
+    pub(super) fn outdate_look_ups(&mut self) {
+        for op in self.open.values_mut() {
+            op.is_outdated |= matches!(
+                op.request,
+                StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..)
+            );
+        }
+    }
+
     /// The request, if this is its first result since [`outdate`](Self::outdate).
     pub(super) fn take_outdated(&mut self, id: OpId) -> Option<&StoreRequest> {
         let op = self.open.get_mut(&id)?;

@@ -135,10 +135,13 @@ impl Horizon {
         }
     }
 
-    /// Whether a deletion may have left the store that has entered the log after `time_ns` by the store's clock. `earlier` has the
-    /// times that held back then.
-    pub fn has_passed(&self, time_ns: u64, earlier: Retention) -> bool {
-        self.keys_before > before(time_ns, self.retention.longest(earlier).commit_delay())
+    /// Whether a deletion may have left the store that has entered the log after `time_ns` by the store's clock. `earlier` is a
+    /// horizon from before that time.
+    pub fn has_passed(&self, time_ns: u64, earlier: &Self) -> bool {
+        let delay = self.retention.longest(earlier.retention).commit_delay();
+        // Longer times take no mark back, so the store has gone on refusing these commits.
+        let refused_before = earlier.commits_before.min(self.commits_before);
+        self.keys_before > before(time_ns, delay).max(refused_before)
     }
 
     /// Keeps a sweep below the marks. `is_shared` says whether other processes use the store.

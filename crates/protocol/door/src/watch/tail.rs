@@ -144,6 +144,7 @@ async fn scan(task: &mut Task, poll: Option<Duration>) -> Result<(), Failure> {
         if !take_page(&mut task.state(), report, now_ns)? {
             continue;
         }
+        task.restart_deadline();
         check_horizon(task, began, poll.unwrap_or_default(), is_idle).await?;
         let mut state = task.state();
         let State { watches, ready, hints, now, .. } = &mut *state;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aft_node::Now;
 use aft_storage::ClockReading;
-use aft_storage::horizon::{Horizon, LEAD_MIN, Retention};
+use aft_storage::horizon::{Horizon, LEAD_MIN};
 
 /// By this much a poll may be late, and the store's clock may run faster than this node's between two looks.
 const TOLERANCE: Duration = Duration::from_secs(2);
@@ -15,16 +15,8 @@ const TOLERANCE: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 struct Look {
     at: Now,
-    /// The store's clock, or 0 if it could not be read.
     store_ns: u64,
-    retention: Retention,
-}
-
-impl Look {
-    fn new(at: Now, reading: Option<ClockReading>, horizon: &Horizon) -> Self {
-        let store_ns = reading.map_or(0, |reading| reading.wall_ns);
-        Self { at, store_ns, retention: horizon.retention }
-    }
+    horizon: Horizon,
 }
 
 /// The looks at the horizon since the tail has got its position.
@@ -32,8 +24,10 @@ pub(super) struct Looks {
     last: Look,
     /// The look before it. A freeze may lie between a scan and its look, so only this one is surely older than that scan.
     former: Look,
-    /// When the last complete scan has begun.
+    /// When the last read of the last complete scan has begun.
     scanned: Now,
+    /// The same for the last scan that has needed no look, or has got its look. A pause lasts until that look succeeds.
+    checked: Now,
     /// The longest time since the last look in which the log may not have been read to its end.
     longest_pause: Duration,
 }
@@ -47,8 +41,9 @@ fn between(then: Now, now: Now) -> Duration {
 impl Looks {
     /// Begins with a look before the tail asks for its position.
     pub(super) fn new(now: Now, reading: Option<ClockReading>, horizon: &Horizon) -> Self {
-        let look = Look::new(now, reading, horizon);
-        Self { last: look, former: look, scanned: now, longest_pause: Duration::ZERO }
+        let store_ns = reading.map_or(now.wall_ns, |reading| reading.wall_ns);
+        let look = Look { at: now, store_ns, horizon: *horizon };
+        Self { last: look, former: look, scanned: now, checked: now, longest_pause: Duration::ZERO }
     }
 
     /// Notes a complete scan. Returns whether a look must follow. `planned` is the pause before a poll, and zero for other scans.
@@ -58,10 +53,14 @@ impl Looks {
         planned: Duration,
         look_each: Duration,
     ) -> bool {
-        let pause = between(std::mem::replace(&mut self.scanned, began), ended);
-        self.longest_pause = self.longest_pause.max(pause);
-        self.longest_pause > LEAD_MIN.max(planned + TOLERANCE)
-            || between(self.last.at, ended) >= look_each.max(LEAD_MIN)
+        self.scanned = began;
+        self.longest_pause = self.longest_pause.max(between(self.checked, ended));
+        let is_due = self.longest_pause > LEAD_MIN.max(planned + TOLERANCE)
+            || between(self.last.at, ended) >= look_each.max(LEAD_MIN);
+        if !is_due {
+            self.checked = began;
+        }
+        is_due
     }
 
     /// Notes a look. Returns whether a deletion may have entered and left the log between two scans.
@@ -71,19 +70,31 @@ impl Looks {
         reading: Option<ClockReading>,
         horizon: &Horizon,
     ) -> bool {
-        let look = Look::new(now, reading, horizon);
+        self.checked = self.scanned;
         let Self { last, former, .. } = *self;
-        (self.last, self.former) = (look, last);
-        let by_store = Duration::from_nanos(look.store_ns.abs_diff(last.store_ns));
-        let was_frozen = by_store > now.elapsed.saturating_sub(last.at.elapsed) + TOLERANCE;
-        let has_paused = std::mem::take(&mut self.longest_pause) > LEAD_MIN;
-        (was_frozen || has_paused) && horizon.has_passed(former.store_ns, former.retention)
+        let elapsed = now.elapsed.saturating_sub(last.at.elapsed);
+        // Without a reading, the next look finds a freeze.
+        let estimate_ns = last.store_ns.saturating_add(nanos(elapsed));
+        let store_ns = reading.map_or(estimate_ns, |reading| reading.wall_ns);
+        (self.last, self.former) = (Look { at: now, store_ns, horizon: *horizon }, last);
+        let pause = std::mem::take(&mut self.longest_pause);
+        if Duration::from_nanos(store_ns.abs_diff(estimate_ns)) > TOLERANCE {
+            return horizon.has_passed(former.store_ns, &former.horizon);
+        }
+        // The marks follow the clock. So a pause that they would not pass now was not passed earlier, either.
+        pause > LEAD_MIN
+            && horizon.has_passed(store_ns.saturating_sub(nanos(pause)), &former.horizon)
     }
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use aft_storage::horizon::Retention;
 
     const NOON_S: u64 = 1_800_000_000;
 
@@ -120,6 +131,25 @@ mod tests {
         assert!(has_gap(&[1], 900, 600), "a freeze that no clock of the node shows");
         assert!(!has_gap(&[60], 60, 600), "deletions stay for longer");
         assert!(!has_gap(&[3, 6, 9], 9, 1), "the log was read often enough");
+    }
+
+    #[test]
+    fn neither_shorter_nor_raised_times_of_the_store_make_an_idle_tail_list_again() {
+        let (reading, shorter) = store(0, 60);
+        let retention = Retention { txn_lifetime: seconds(86_400), ..shorter.retention };
+        for retention in [shorter.retention, retention] {
+            let mut looks = Looks::new(own(0), reading, &shorter);
+            let mut horizon = Horizon { retention, ..shorter };
+            for second in (8..600).step_by(8) {
+                if looks.is_due_after((own(second), own(second)), seconds(8), seconds(64)) {
+                    horizon = horizon.advanced(retention, own(second).wall_ns);
+                    assert!(
+                        !looks.shows_gap(own(second), store(second, 60).0, &horizon),
+                        "{second}"
+                    );
+                }
+            }
+        }
     }
 
     #[test]
