@@ -23,9 +23,6 @@ use aft_storage::{LogPosition, LogScope, Storage, end_of_long_log};
 const PLAIN_KEYS_PAUSE: Duration = Duration::from_secs(1);
 const CLEAR_UP_PAUSE: Duration = Duration::from_secs(2);
 
-/// Most reloads of the log in a row. The horizon would pass each reload of a log that is too long for the store's times.
-const RELOADS_MAX: u32 = 3;
-
 /// How the node follows the commit log.
 pub(super) struct Following {
     /// The position up to which the node has read the log.
@@ -61,7 +58,7 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
     let MonitoredStore { storage: store, health } = store;
     let mut error_log = LogOnChange::new("cannot read the commits of other sidecars");
     let mut begins = true;
-    let (mut scope, mut failovers, mut reloads) = (LogScope::Others, 0, 0);
+    let (mut scope, mut failovers) = (LogScope::Others, 0);
     loop {
         if std::mem::take(&mut begins) {
             worker.begin_reading().await;
@@ -94,8 +91,8 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
             }
             // Without the horizon, the node cannot tell whether the scan lacks a deletion.
             if is_end && horizon.after_scan(&*store, reading, &worker).await {
-                if horizon.take_has_passed() && reloads_when_passed && reloads < RELOADS_MAX {
-                    reloads += 1;
+                // A reload may be passed, too. The node then goes on refusing reads, which is better than serving a deleted key.
+                if horizon.take_has_passed() && reloads_when_passed {
                     tracing::warn!(
                         event = "log.read_again",
                         "this sidecar has not read the store's log for so long that it may lack a deletion; it reads the log again"
@@ -104,7 +101,7 @@ async fn follow(store: MonitoredStore, worker: Handle, following: Following) {
                     (position, scope, begins) = (LogPosition::default(), LogScope::All, true);
                     continue;
                 }
-                (scope, reloads) = (LogScope::Others, 0);
+                scope = LogScope::Others;
                 worker.send(Command::LogScanFinished);
             }
         }
