@@ -369,6 +369,10 @@ impl Cluster {
     }
 
     /// The status of a running node.
+    pub fn node(&self, number: usize) -> &Node {
+        self.nodes[number].as_ref().expect("the node runs")
+    }
+
     pub fn status(&self, number: usize) -> Status {
         self.nodes[number].as_ref().expect("a node that lives").status()
     }

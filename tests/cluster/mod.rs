@@ -38,6 +38,7 @@ mod held;
 
 mod attempts;
 mod branches;
+mod carried;
 mod chains;
 mod deadlines;
 mod deleted_keys;

@@ -28,7 +28,14 @@ fn invented(by: usize, names: &[&str]) -> Arc<Commit> {
 fn batch(origin: Origin, commit: Arc<Commit>) -> PeerMessage {
     let commits = vec![commit];
     let wall_ns = 0;
-    PeerMessage::Commits(GossipBatch { origin, first: 1, last: 1, wall_ns, commits })
+    PeerMessage::Commits(GossipBatch {
+        origin,
+        first: 1,
+        last: 1,
+        wall_ns,
+        commits,
+        values: Vec::new(),
+    })
 }
 
 /// A transaction that has written on the first node and migrated to the second one.
@@ -249,7 +256,8 @@ fn a_token_holds_despite_false_gossip_numbers() {
     cluster.write(0, &[("k", "old")]);
     cluster.settle();
     let (origin, commits) = (cluster.origin(0), Vec::new());
-    let many = GossipBatch { origin, first: 1, last: 1 << 62, wall_ns: 0, commits };
+    let many =
+        GossipBatch { origin, first: 1, last: 1 << 62, wall_ns: 0, commits, values: Vec::new() };
     cluster.hear(1, PeerMessage::Commits(many));
     cluster.network(|_, message| !matches!(message, PeerMessage::Commits(_)));
     let token = cluster.write(0, &[("k", "new")]).expect("a token");

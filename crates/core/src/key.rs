@@ -54,6 +54,11 @@ impl Key {
         self.0.starts_with(RESULTS)
     }
 
+    /// Whether Cloudburst's scheduler has made this key for a future: a UUID of version 8, whose third group is `8af7`.
+    pub fn is_future(&self) -> bool {
+        self.0.len() == 36 && self.0.get(13..19) == Some("-8af7-")
+    }
+
     /// The key as it appears in error messages: a long key is cut.
     pub fn abbreviated(&self) -> AbbreviatedKey<'_> {
         AbbreviatedKey(&self.0)

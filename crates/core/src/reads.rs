@@ -424,7 +424,7 @@ impl ReadSet {
     }
 
     /// A key of this commit that was missing or was read at an older version.
-    fn torn_by(&self, commit: &Commit) -> Option<Key> {
+    pub fn torn_by(&self, commit: &Commit) -> Option<Key> {
         let is_torn = |key: &Key| {
             (self.is_absent(key) && self.contradicts(commit, key))
                 || self.pins.get(key).is_some_and(|pin| is_older(pin, &commit.version))

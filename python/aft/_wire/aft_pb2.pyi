@@ -100,6 +100,16 @@ class AftResponse(_message.Message):
     tid: str
     def __init__(self, key: _Optional[str] = ..., found: bool = ..., pointer: _Optional[str] = ..., data: _Optional[bytes] = ..., number: _Optional[int] = ..., tid: _Optional[str] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ...) -> None: ...
 
+class AnnouncedValue(_message.Message):
+    __slots__ = ["position", "record", "value"]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    RECORD_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    position: int
+    record: int
+    value: bytes
+    def __init__(self, record: _Optional[int] = ..., position: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
+
 class ClaimedVersion(_message.Message):
     __slots__ = ["id", "timestamp"]
     ID_FIELD_NUMBER: _ClassVar[int]
@@ -361,6 +371,18 @@ class PackedValue(_message.Message):
     value: bytes
     def __init__(self, position: _Optional[int] = ..., value: _Optional[bytes] = ..., apart: bool = ..., more: _Optional[int] = ...) -> None: ...
 
+class Pin(_message.Message):
+    __slots__ = ["commit", "foreignHash", "foreignTimestamp", "key"]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    FOREIGNHASH_FIELD_NUMBER: _ClassVar[int]
+    FOREIGNTIMESTAMP_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    commit: TransactionRecord
+    foreignHash: int
+    foreignTimestamp: int
+    key: str
+    def __init__(self, key: _Optional[str] = ..., commit: _Optional[_Union[TransactionRecord, _Mapping]] = ..., foreignTimestamp: _Optional[int] = ..., foreignHash: _Optional[int] = ...) -> None: ...
+
 class Precedence(_message.Message):
     __slots__ = ["attempt", "keys", "lastsMs", "node", "ranges", "sinceNs"]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
@@ -500,7 +522,7 @@ class TransactionIdList(_message.Message):
     def __init__(self, ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TransactionList(_message.Message):
-    __slots__ = ["first", "found", "grace", "graced", "incarnation", "last", "load", "origin", "precedence", "protocol", "records", "resend", "wallNs"]
+    __slots__ = ["first", "found", "grace", "graced", "incarnation", "last", "load", "origin", "precedence", "protocol", "records", "resend", "values", "wallNs"]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     FOUND_FIELD_NUMBER: _ClassVar[int]
     GRACED_FIELD_NUMBER: _ClassVar[int]
@@ -513,6 +535,7 @@ class TransactionList(_message.Message):
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     RESEND_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
     WALLNS_FIELD_NUMBER: _ClassVar[int]
     first: int
     found: bool
@@ -526,8 +549,9 @@ class TransactionList(_message.Message):
     protocol: int
     records: _containers.RepeatedCompositeFieldContainer[TransactionRecord]
     resend: bool
+    values: _containers.RepeatedCompositeFieldContainer[AnnouncedValue]
     wallNs: int
-    def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ...) -> None: ...
+    def __init__(self, records: _Optional[_Iterable[_Union[TransactionRecord, _Mapping]]] = ..., origin: _Optional[str] = ..., incarnation: _Optional[str] = ..., first: _Optional[int] = ..., last: _Optional[int] = ..., resend: bool = ..., grace: _Optional[int] = ..., graced: _Optional[int] = ..., wallNs: _Optional[int] = ..., found: bool = ..., protocol: _Optional[int] = ..., load: _Optional[_Union[LoadRequest, _Mapping]] = ..., precedence: _Optional[_Union[Precedence, _Mapping]] = ..., values: _Optional[_Iterable[_Union[AnnouncedValue, _Mapping]]] = ...) -> None: ...
 
 class TransactionRecord(_message.Message):
     __slots__ = ["ageUs", "appeared", "asOfNs", "askedIsolation", "commits", "depth", "error", "expiries", "firstSay", "fresh", "guarded", "hasCommitted", "held", "id", "incarnation", "isolation", "lostUpdate", "missing", "number", "ownReads", "readSet", "reads", "readsFresh", "rememberMs", "replicaId", "scanned", "shown", "status", "storedNs", "timestamp", "visited", "writeSet"]

@@ -4,6 +4,7 @@ mod absences;
 mod locks;
 mod queue;
 mod ranges;
+mod views;
 mod watch;
 
 use aft_sim::{Feature, Flaw, Options, StoreKind};

@@ -5,6 +5,7 @@
 
 mod absence;
 pub mod admin_note;
+mod change_note;
 mod check_ins;
 pub mod child;
 mod clock_behind;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::change_note::ChangeNote;
 use super::check_ins;
 use super::child::Child;
 use super::clock_behind::{self, ClockBehind, NewestOwnCommit};
@@ -274,6 +275,8 @@ pub(super) fn serve(
     let recorders = (history, tracer.map_err(system("a thread for traces"))?);
     let mut worker =
         Worker::new((node, door), frontend, peers, sockets, monitored.clone(), clock, recorders);
+    worker.change_note =
+        ChangeNote::in_directory(&config.serving.ipc_dir, !mode.looks_up_each_read());
     let handle = worker.handle();
     runtime.spawn(feed_watchdog(handle.clone()));
     let members =

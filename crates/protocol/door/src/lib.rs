@@ -19,6 +19,7 @@
 //! - `plan` checks a request, with `caller` for the rights. `codec` and `tokens` are the bytes.
 //! - `transaction` leads a request from its beginning to its end. `attempt` begins and ends attempts, and `steps` reads and
 //!   writes, with `checks`, `counter` and `content_types`.
+//! - `views` has the reads that a client carries. `futures` writes the future of a call without writes.
 //! - `once` stores what took effect under an id, and answers replays. `remembered` keeps ids for longer.
 //! - `locks` has locks, their waiters and their fences.
 //! - `confirmation` checks the reads behind a failure. `advice` says when to try again.
@@ -37,6 +38,7 @@ mod contest;
 mod counter;
 mod door;
 mod failure;
+mod futures;
 mod hints;
 mod lifetimes;
 mod locks;
@@ -51,6 +53,7 @@ mod task;
 pub mod tokens;
 mod transaction;
 mod turns;
+mod views;
 mod watch;
 
 #[allow(clippy::all)]

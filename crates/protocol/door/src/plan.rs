@@ -11,7 +11,8 @@ use crate::config::{NAMES_MAX, REMEMBER_MAX, RESULT_BYTES_MAX, WAIT_MAX};
 use crate::failure::{invalid, refused, too_large};
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
-use crate::{Caller, locks, once, queue, tokens, watch};
+use crate::views::View;
+use crate::{Caller, futures, locks, once, queue, tokens, watch};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
@@ -43,6 +44,7 @@ pub(crate) struct Plan {
     pub(crate) confirms: bool,
     /// For how long the client has held the beginning back.
     pub(crate) age: Duration,
+    pub(crate) view: Option<Box<View>>,
 }
 
 /// What a request is about.
@@ -59,6 +61,8 @@ pub(crate) enum Target {
         keep_open: bool,
     },
     LateResult(StoredResult),
+    /// The plain value of a future.
+    Future(Key, Bytes),
     Queue(queue::Request),
     Lock(locks::Request),
     Watch(watch::Request),
@@ -203,6 +207,13 @@ impl Plan {
         if is_own && (once.id.is_some() || checks_reads || !Step::need_no_attempt(&steps)) {
             target = Target::New(Duration::ZERO);
         }
+        if request.is_future {
+            target = futures::target(&target, &steps, shared)?;
+        }
+        let view = request.view.as_ref().map(|view| {
+            View::of(view, caller, (&target, &steps, &end), (&once, isolation)).map(Box::new)
+        });
+        let view = view.transpose()?;
         // A caller that may only read runs under an id of its own.
         if let Target::Running { attempt, .. } = &target
             && !caller.is_read_only()
@@ -239,6 +250,7 @@ impl Plan {
             is_fresh: request.fresh || needs_latest || is_fenced,
             confirms: request.confirm,
             age: Duration::from_millis(request.age_ms.into()),
+            view,
         })
     }
 

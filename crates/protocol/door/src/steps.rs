@@ -105,6 +105,17 @@ impl Step {
         self.changes().first().map(|change| &change.key)
     }
 
+    /// The key and the value of a put that writes nothing else.
+    pub(crate) fn only_value(&self) -> Option<(&Key, &Bytes)> {
+        let Self::Put(changes) = self else { return None };
+        match &changes[..] {
+            [Change { key, new, keep_ttl: false, content_type: None }] => {
+                (new.lifetime == Lifetime::Unlimited).then_some((key, &new.value))
+            }
+            _ => None,
+        }
+    }
+
     fn changes(&self) -> &[Change] {
         match self {
             Self::Put(changes) => changes,

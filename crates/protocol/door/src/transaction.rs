@@ -13,7 +13,7 @@ use crate::plan::{Commit, End, Once, Plan, Target, name_of};
 use crate::steps::{Step, Work};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
-use crate::{checks, locks, once, queue, remembered, tokens, watch};
+use crate::{checks, futures, locks, once, queue, remembered, tokens, watch};
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, State, TransactResponse};
 use aft_core::{AttemptId, Key, TransactionId};
@@ -130,6 +130,11 @@ impl Request<'_> {
             Target::LateResult(result) => {
                 Box::pin(once::store_late(&self.task, &plan.once, result)).await
             }
+            Target::Future(key, value) => {
+                Box::pin(futures::write(&self.task, key, value)).await?;
+                self.reply.results.push(Default::default());
+                Ok(())
+            }
             Target::Queue(asked) => {
                 self.reply.results.push(Box::pin(queue::serve(&mut self.task, asked)).await?);
                 Ok(())
@@ -238,6 +243,9 @@ impl Request<'_> {
             Found::Aborted | Found::Open => return Err(mismatch()),
         };
         self.reply.id = id;
+        if let Some(view) = &plan.view {
+            Box::pin(view.resume(&self.task, &attempt)).await?;
+        }
         self.name(&attempt);
         // A whole request may be tried again here, and then nothing of it began earlier.
         if !plan.age.is_zero() && !plan.is_whole() {
@@ -454,6 +462,12 @@ impl Request<'_> {
                 Ok(())
             }
             End::None | End::HandOn => {
+                if let Some(view) = &plan.view {
+                    let view = Box::pin(view.after(&self.task, attempt, &plan.steps)).await;
+                    if self.reply.view.insert(view).ends {
+                        return Box::pin(self.leave_reads_to_client(attempt)).await;
+                    }
+                }
                 self.reply.set_state(State::Running);
                 self.left = Some(LeftRunning {
                     attempt: attempt.stored.clone(),
@@ -470,6 +484,15 @@ impl Request<'_> {
                 });
                 Ok(())
             }
+        }
+    }
+
+    /// Ends an attempt whose reads are in the reply. It has written nothing, so the store hears nothing.
+    async fn leave_reads_to_client(&mut self, attempt: &Attempt) -> Result<(), Failure> {
+        (self.reply.attempt, self.reply.id, self.reply.node) = Default::default();
+        match self.task.commit(attempt, &Commit::default(), Isolation::ReadAtomic).await? {
+            Verdict::Committed(_) => Ok(()),
+            Verdict::Aborted(failure) => Err(failure),
         }
     }
 

@@ -171,6 +171,9 @@ impl Parts {
             Event::Continue { request_id, txn, upstream } => {
                 transactions.continue_from(turn, request_id, &txn, upstream);
             }
+            Event::Resume { request_id, txn, reads } => {
+                transactions.resume(turn, request_id, &txn, reads);
+            }
             Event::Errand { request_id, errand, is_idle } => {
                 // No errand waits for a check-in. The reads that follow it do, so both share a round trip.
                 replication.expect_reads(turn.now, is_idle);
@@ -188,9 +191,7 @@ impl Parts {
                 replication.on_gossip(turn, batch);
                 transactions.serve_cumulative_tokens(turn);
             }
-            PeerMessage::ResendRequest(resend) => {
-                replication.gossip.on_resend_request(turn, &resend);
-            }
+            PeerMessage::ResendRequest(resend) => replication.on_resend_request(turn, &resend),
             PeerMessage::RecoveredCommits(found) => replication.on_recovered_commits(turn, found),
             PeerMessage::GraceRequest(request) => {
                 garbage.grace_periods.on_request(turn, replication, request);
@@ -256,7 +257,7 @@ impl Parts {
             Timer::Precedence => {}
             Timer::ReleaseHeld => self.release_held(turn),
             Timer::Held => self.refuse_overdue(turn),
-            Timer::Gossip => transactions.replication.gossip.end_interval(turn),
+            Timer::Gossip => transactions.replication.end_gossip_interval(turn),
             Timer::Heartbeat => transactions.replication.gossip.heartbeat(turn),
             Timer::Collect => {
                 let epochs = &mut transactions.attempts.running.epochs;

@@ -195,6 +195,16 @@ pub enum Event {
         /// Address of the node where the attempt ran before, as that node names itself.
         upstream: Address,
     },
+    /// A client brings the earlier reads of its transaction to an attempt that has just begun. The reply has the form of the
+    /// reply to a continuation.
+    Resume {
+        /// Id of this request.
+        request_id: RequestId,
+        /// The new attempt.
+        txn: AttemptId,
+        /// What the transaction has read so far, on any node.
+        reads: crate::CarriedReads,
+    },
     /// A client merges values of other lattices than last-writer-wins, outside of any transaction.
     Merge {
         /// Id of this request.

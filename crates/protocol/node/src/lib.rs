@@ -76,10 +76,10 @@ pub use errands::{Errand, Report};
 pub use event::{Demands, Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
 pub use mode::Mode;
 pub use peer::{
-    Address, BufferedReadReply, BufferedReadRequest, Finished, ForwardReply, ForwardRequest,
-    GatherReply, GatherRequest, GossipBatch, GraceReply, GraceRequest, Holder, Hop, LoadReply,
-    LoadRequest, MigrationRefusal, MigrationReply, MigrationRequest, Origin, PeerMessage,
-    Precedence, ProbeReply, ProbeRequest, RecoveredCommits, Reliance, RequiredCommit,
+    Address, AnnouncedValue, BufferedReadReply, BufferedReadRequest, Finished, ForwardReply,
+    ForwardRequest, GatherReply, GatherRequest, GossipBatch, GraceReply, GraceRequest, Holder, Hop,
+    LoadReply, LoadRequest, MigrationRefusal, MigrationReply, MigrationRequest, Origin,
+    PeerMessage, Precedence, ProbeReply, ProbeRequest, RecoveredCommits, Reliance, RequiredCommit,
     ResendRequest, SessionToken, TransactionView,
 };
 pub use read_check::{ReadsToCheck, SeenValue};
@@ -89,7 +89,7 @@ pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};
 pub use replication::{GossipCounts, News, OriginStatus};
 pub use status::Status;
-pub use transactions::{PRECEDENCE_MAX, RELIANCE_MAX};
+pub use transactions::{CarriedReads, PRECEDENCE_MAX, RELIANCE_MAX};
 
 /// Time without an event after which the node assumes that the machine has slept. A node with peers handles an event at
 /// least every second.

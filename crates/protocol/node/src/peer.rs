@@ -75,6 +75,19 @@ pub struct GossipBatch {
     pub wall_ns: u64,
     /// The commits. A number without a commit belongs to a commit whose keys were all overwritten by later ones.
     pub commits: Vec<Arc<Commit>>,
+    /// Small values of these commits, for a receiver whose clients wait for them.
+    pub values: Vec<AnnouncedValue>,
+}
+
+/// A value that comes with the announcement of its commit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AnnouncedValue {
+    /// Position of the commit in its batch.
+    pub commit: usize,
+    /// Position of the key in the commit's write set.
+    pub position: usize,
+    /// The value.
+    pub value: bytes::Bytes,
 }
 
 /// Requests commits that did not arrive.

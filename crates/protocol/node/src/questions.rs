@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    Demands, Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal, Reliance, SessionToken,
+    CarriedReads, Demands, Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal,
+    Reliance, SessionToken,
 };
 use aft_core::{AttemptId, Key, Timestamp, TransactionId};
 
@@ -29,6 +30,16 @@ impl Node {
     /// client may learn of the value unless it does.
     pub fn follow(&mut self, now: Now, attempt: &AttemptId, key: Key) -> Option<ReadValue> {
         self.parts.transactions.follow(now.elapsed, attempt, key)
+    }
+
+    /// What an attempt has read of these keys, for its client to carry. `None` if the attempt does not run here.
+    pub fn reads_to_carry(&self, attempt: &AttemptId, keys: Vec<Key>) -> Option<CarriedReads> {
+        self.parts.transactions.reads_to_carry(attempt, keys)
+    }
+
+    /// A number that grows whenever this node may have learned of a version.
+    pub fn versions_learned(&self) -> u64 {
+        self.parts.transactions.replication.learned
     }
 
     /// Whether [`follow`](Self::follow) would return a value for a key.

@@ -35,6 +35,9 @@ impl<K: KeyValue> AnnaStore<K> {
             let (own, at) = (pack::read_only(&batch.commit), batch.commit.version.timestamp);
             return self.settle(&id, &own, Some(at)).await;
         }
+        if let Some(future) = publish::future_of(&batch) {
+            self.kv.look_up(future);
+        }
         let outcome = match self.ids.known(&id) {
             Some(KnownOutcome::Decided(outcome)) => outcome,
             _ => self.propose(&batch).await?,
@@ -46,7 +49,7 @@ impl<K: KeyValue> AnnaStore<K> {
         self.log.mark_decided(writer, took_effect);
         if took_effect && publish::is_urgent(&batch) {
             // After a failure, the node's own request publishes the commit, and reports what is wrong.
-            let _ = self.publish_own(&batch).await;
+            let _ = self.publish_urgent(&batch).await;
         }
         Ok(outcome)
     }

@@ -71,6 +71,10 @@ impl KeyValue for Connection {
         self.client.warm_up(key);
     }
 
+    fn look_up(&self, key: &str) {
+        self.client.prefetch(key);
+    }
+
     fn take_updates(&self) {
         self.client.take_updates();
     }

@@ -58,6 +58,9 @@ pub trait KeyValue: Send + Sync + 'static {
     /// Announces that a key will be used soon. The implementation may look up in advance what it needs for the key.
     fn warm_up(&self, _key: &str) {}
 
+    /// Like [`warm_up`](Self::warm_up), but asks only the routing tier.
+    fn look_up(&self, _key: &str) {}
+
     /// Takes the updates that Anna sends for the keys that this machine reports as cached.
     fn take_updates(&self) {}
 

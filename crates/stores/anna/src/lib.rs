@@ -490,7 +490,11 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         let value = Lattice::from_payload(lattice, payload.clone());
         let value = value.map_err(|error| StorageError::Refused(error.to_string()))?;
         self.foreign.lock().meet();
-        self.kv.put(key.as_str(), value).await
+        match key.is_future() {
+            // The caller may read any replica.
+            true => self.kv.put_everywhere(key.as_str(), value).await,
+            false => self.kv.put(key.as_str(), value).await,
+        }
     }
 
     async fn close(&self) {

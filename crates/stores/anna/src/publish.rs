@@ -74,7 +74,21 @@ pub(super) fn is_urgent(batch: &CommitBatch) -> bool {
     answer_of(batch.commit.keys.iter().zip(&batch.values)).is_some_and(Bytes::is_empty)
 }
 
+/// The key of the future that a commit resolves, if the scheduler has made that key. It is a new name in Anna.
+pub(super) fn future_of(batch: &CommitBatch) -> Option<&str> {
+    let mut keys = batch.commit.keys.iter().map(|written| &written.key);
+    keys.find(|key| key.is_future()).map(Key::as_str)
+}
+
 impl<K: KeyValue> AnnaStore<K> {
+    /// Publishes a commit whose client waits for that. The next maintenance run stores the mark.
+    pub(super) async fn publish_urgent(&self, batch: &CommitBatch) -> Result<(), StorageError> {
+        let values: Vec<_> = batch.commit.keys.iter().zip(&batch.values).collect();
+        self.publish_values(&batch.commit, values).await?;
+        self.log.published(&batch.commit.version.writer, usize::MAX);
+        Ok(())
+    }
+
     /// Publishes a commit of this incarnation, and marks its log entry.
     pub(super) async fn publish_own(&self, batch: &CommitBatch) -> Result<(), StorageError> {
         let values: Vec<_> = batch.commit.keys.iter().zip(&batch.values).collect();

@@ -67,6 +67,7 @@ pub(super) fn of_event(event: &Event) -> &'static str {
         Event::Outcome { .. } => "event: outcome",
         Event::Abort { .. } => "event: abort",
         Event::Continue { .. } => "event: continue",
+        Event::Resume { .. } => "event: resume",
         Event::Favour { .. } => "event: favour",
         Event::Errand { .. } => "event: errand",
         Event::Merge { .. } => "event: merge",

@@ -22,6 +22,8 @@ pub enum Feature {
     Queue,
     /// Nodes and requests are away while the store forgets, and nodes have unequal options.
     Absences,
+    /// Clients carry the reads of their transactions from node to node, under cumulative session tokens.
+    Views,
 }
 
 impl Feature {
@@ -34,7 +36,7 @@ impl Feature {
     }
 
     pub(crate) fn has_doors(self) -> bool {
-        !matches!(self, Self::Ranges | Self::Absences)
+        !matches!(self, Self::Ranges | Self::Absences | Self::Views)
     }
 
     /// The name, as `aft sim --feature` takes it.
@@ -48,6 +50,7 @@ impl Flaw {
     pub(crate) fn feature(self) -> Option<Feature> {
         match self {
             Self::SkipsGreatestKey => Some(Feature::Ranges),
+            Self::DropsPins | Self::DropsTokens => Some(Feature::Views),
             Self::HidesHorizon | Self::TakesLateCommits | Self::KeepsNoTimes => {
                 Some(Feature::Absences)
             }

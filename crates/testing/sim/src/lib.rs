@@ -338,6 +338,10 @@ pub enum Flaw {
     ShowsParts,
     /// A watcher keeps the keys that a new listing lacks.
     KeepsUnlistedKeys,
+    /// A client that carries its reads shows none of them to the next attempt.
+    DropsPins,
+    /// Such a client shows its session tokens only with its first read.
+    DropsTokens,
 }
 
 /// The kinds of stores in a simulation.

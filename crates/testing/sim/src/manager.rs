@@ -79,7 +79,14 @@ impl World<'_> {
             // An empty range of numbers, so that no real commit counts as received.
             let (first, last) = (1, 0);
             let commits = vec![commit];
-            PeerMessage::Commits(GossipBatch { origin, first, last, wall_ns, commits })
+            PeerMessage::Commits(GossipBatch {
+                origin,
+                first,
+                last,
+                wall_ns,
+                commits,
+                values: Vec::new(),
+            })
         };
         self.deliver(to, message);
     }

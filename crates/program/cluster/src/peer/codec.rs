@@ -7,8 +7,8 @@ use prost::Message;
 
 use aft_core::Commit;
 use aft_node::{
-    Address, GossipBatch, GraceReply, GraceRequest, Origin, PeerMessage, RecoveredCommits,
-    ResendRequest,
+    Address, AnnouncedValue, GossipBatch, GraceReply, GraceRequest, Origin, PeerMessage,
+    RecoveredCommits, ResendRequest,
 };
 use aft_storage::{commit_of, record_of};
 use aft_transport::address;
@@ -20,6 +20,8 @@ const COMMITS_MAX: usize = 1_024;
 /// The most keys of all commits in one message. A node sends either one commit with at most this many keys, or several
 /// commits with fewer keys in total.
 const KEYS_MAX: usize = 2 * 65_536;
+/// The most values in one message. A node sends fewer than 1,400.
+const VALUES_MAX: usize = 4_096;
 
 /// The protocol version of this node. docs/formats.md says when to raise it.
 const PROTOCOL: u32 = 1;
@@ -134,7 +136,8 @@ pub(super) fn record_limits(max: usize) -> Vec<FieldLimit> {
 fn list_limits() -> Vec<FieldLimit> {
     let reliance = [5, 6].map(|field| FieldLimit::new(field, aft_node::RELIANCE_MAX));
     let precedence = FieldLimit::new(29, 1).with(reliance.to_vec());
-    vec![FieldLimit::new(1, COMMITS_MAX * 2).with(record_limits(KEYS_MAX)), precedence]
+    let records = FieldLimit::new(1, COMMITS_MAX * 2).with(record_limits(KEYS_MAX));
+    vec![records, precedence, FieldLimit::new(30, VALUES_MAX)]
 }
 
 /// The greatest number that a node can have reached by counting. Sums of a few such numbers do not overflow.
@@ -162,6 +165,7 @@ pub fn encode_commits(batch: &GossipBatch) -> Vec<u8> {
         first: batch.first,
         last: batch.last,
         wall_ns: batch.wall_ns,
+        values: batch.values.iter().map(encode_value).collect(),
         ..TransactionList::default()
     }
     .encode_to_vec()
@@ -261,7 +265,22 @@ pub fn decode_list(message: Bytes) -> Result<PeerMessage, BadMessage> {
     }
     let origin = Origin { node, incarnation };
     let wall_ns = list.wall_ns;
-    Ok(PeerMessage::Commits(GossipBatch { origin, first, last, wall_ns, commits }))
+    let values = list.values.iter().map(decode_value).collect();
+    Ok(PeerMessage::Commits(GossipBatch { origin, first, last, wall_ns, commits, values }))
+}
+
+fn encode_value(announced: &AnnouncedValue) -> aft_wire::AnnouncedValue {
+    aft_wire::AnnouncedValue {
+        record: u32::try_from(announced.commit).unwrap_or(u32::MAX),
+        position: u32::try_from(announced.position).unwrap_or(u32::MAX),
+        value: announced.value.clone(),
+    }
+}
+
+fn decode_value(sent: &aft_wire::AnnouncedValue) -> AnnouncedValue {
+    // A slice would keep the whole message in the cache.
+    let value = Bytes::copy_from_slice(&sent.value);
+    AnnouncedValue { commit: sent.record as usize, position: sent.position as usize, value }
 }
 
 /// Decodes the commits in a list without a sender. Nodes of the original AFT send such lists.
@@ -315,7 +334,8 @@ mod tests {
             decode_list(encode_grace_reply(&answer).into()),
             Ok(PeerMessage::GraceReply(answer))
         );
-        let batch = GossipBatch { origin, first: 3, last: 9, wall_ns: 11, commits };
+        let values = vec![AnnouncedValue { commit: 0, position: 1, value: "v".into() }];
+        let batch = GossipBatch { origin, first: 3, last: 9, wall_ns: 11, commits, values };
         assert_eq!(
             decode_list(encode_recovered_commits(&found).into()),
             Ok(PeerMessage::RecoveredCommits(found.clone()))

@@ -123,6 +123,9 @@ impl Worker {
     ) {
         let connection = client_number(&ReplyTo::Connection(handle));
         let caller = Caller { connection, ..Caller::default() };
+        if request.view.is_some() {
+            self.change_note.begin(self.node.versions_learned());
+        }
         self.take(now, at, caller, request, Route::Socket(handle));
     }
 

@@ -17,6 +17,7 @@ use crossbeam::queue::SegQueue;
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, watch};
 
+use super::change_note::ChangeNote;
 use super::counters::SocketStatus;
 use super::history::HistoryWriter;
 use super::observer::Observer;
@@ -64,7 +65,8 @@ pub(super) struct Worker {
     node: Node,
     door: Door,
     calls: Calls,
-    // Declared before `frontend`: the socket files must be removed before the directory is unlocked.
+    // Declared before `frontend`: these files must be removed before the directory is unlocked.
+    pub(super) change_note: ChangeNote,
     sockets: Sockets,
     frontend: Frontend,
     /// The sockets for other nodes. `None` if this node is not part of a cluster.
@@ -126,6 +128,7 @@ impl Worker {
             node,
             door,
             calls: Calls::new(tracer.is_some()),
+            change_note: ChangeNote::default(),
             frontend,
             peers,
             bad_messages: BadMessageLog::default(),
@@ -467,6 +470,7 @@ impl Worker {
         self.door.before(&self.node, &event);
         self.work.add(work::of_event(&event));
         self.node.handle_in_branch(now, asked_at, branch, event, &mut effects);
+        self.change_note.follow(self.node.versions_learned());
         for effect in effects.drain(..) {
             self.door.after(&effect);
             self.work.add(work::of_effect(&effect));

@@ -12,5 +12,6 @@ mod quotas;
 mod ranges;
 mod rare_orders;
 mod receive;
+mod views;
 mod watch;
 mod workers;

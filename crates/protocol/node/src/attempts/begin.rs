@@ -45,6 +45,7 @@ impl Attempts {
             presumed_forgotten: None,
             remember: Duration::ZERO,
             chained: None,
+            is_resumed: false,
             required: Default::default(),
         };
         self.running.insert(id, attempt);

@@ -74,6 +74,8 @@ pub(crate) struct Attempt {
     pub(crate) remember: Duration,
     /// The key whose chain the attempt has joined, and the commit in flight that it follows.
     pub(crate) chained: Option<(Key, Option<Version>)>,
+    /// Whether the attempt has taken over reads that its client has carried.
+    pub(crate) is_resumed: bool,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.
     pub(crate) required: BTreeMap<TransactionId, RequiredCommit>,
 }

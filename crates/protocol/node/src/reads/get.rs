@@ -393,7 +393,8 @@ impl Reads {
         found: Vec<Option<PlainValue>>,
     ) {
         for (key, plain) in asked.into_iter().zip(found) {
-            if plain.is_none() {
+            // No session token tells of a future that is a plain value.
+            if plain.is_none() && !key.is_future() {
                 self.absent.note(key.clone(), turn.now.elapsed);
             }
             let hash = plain

@@ -16,6 +16,9 @@ use std::time::Duration;
 use foldhash::fast::FixedState;
 
 use super::Replication;
+use super::origin_progress::OriginProgress;
+use super::pushes::small_values;
+use super::values::Values;
 use crate::peer::{
     Address, GossipBatch, Origin, PeerMessage, RecoveredCommits, RequiredCommit, ResendRequest,
     SessionToken,
@@ -28,8 +31,6 @@ use aft_core::{Commit, Key, Map, Set};
 const BATCH_KEYS_MAX: usize = 8_192;
 /// Memory for this node's latest commits, in bytes. They are kept for nodes that missed them.
 const RECENT_BYTES_MAX: usize = 32 << 20;
-/// Most number ranges that are remembered after a gap in one origin's numbers. Commits beyond them are requested again.
-const RANGES_MAX: usize = 1_024;
 /// A node without new commits sends an empty message after this number of gossip intervals.
 const HEARTBEAT_INTERVALS: u32 = 10;
 /// Time between two heartbeats to the listeners. It does not depend on the gossip interval.
@@ -111,57 +112,6 @@ pub struct OriginStatus {
     /// The age includes the difference between the two clocks.
     #[serde(default)]
     pub lag_ms: u64,
-}
-
-/// What this node knows of the commits of one origin.
-#[derive(Debug, Default)]
-struct OriginProgress {
-    /// The commits up to this number have arrived, or are in the store's log.
-    prefix: u64,
-    /// When the first message arrived, if it came too late for some commits. Only the store's log has these commits.
-    left_to_log: Option<Duration>,
-    /// Number ranges that arrived after a gap: first number to last number.
-    beyond: BTreeMap<u64, u64>,
-    /// The greatest commit number of the origin that this node knows of.
-    last: u64,
-    /// When the gap was noticed or its commits were last requested; none without a gap.
-    asked: Option<Duration>,
-    /// When the last message arrived.
-    at: Duration,
-    /// Wall clock of the origin in its last message, in nanoseconds since the Unix epoch; 0 if the message had none.
-    wall_ns: u64,
-    /// See [`OriginStatus::lag_ms`].
-    lag_ms: u64,
-}
-
-impl OriginProgress {
-    fn add(&mut self, first: u64, last: u64) {
-        self.last = self.last.max(last);
-        if first <= last {
-            let end = self.beyond.entry(first).or_insert(last);
-            *end = (*end).max(last);
-        }
-        if self.beyond.len() > RANGES_MAX {
-            self.beyond.pop_last();
-        }
-        while let Some((&first, &last)) = self.beyond.first_key_value() {
-            if first > self.prefix.saturating_add(1) {
-                break;
-            }
-            self.prefix = self.prefix.max(last);
-            self.beyond.pop_first();
-        }
-    }
-
-    /// The first and the last number of the first gap.
-    fn gap(&self) -> Option<(u64, u64)> {
-        if self.prefix >= self.last {
-            return None;
-        }
-        let end =
-            self.beyond.first_key_value().map_or(self.last, |(first, _)| first.saturating_sub(1));
-        Some((self.prefix + 1, end))
-    }
 }
 
 impl Gossip {
@@ -374,8 +324,13 @@ impl Gossip {
         has_read_log_since: impl Fn(Duration) -> bool,
     ) -> bool {
         self.heard.get(origin).is_some_and(|heard| {
-            heard.prefix >= number && heard.left_to_log.is_none_or(has_read_log_since)
+            number < heard.first_lacking() && heard.left_to_log.is_none_or(has_read_log_since)
         })
+    }
+
+    /// Notes that a log scan has ended, which has brought all commits from before `began`.
+    pub(super) fn scanned(&mut self, began: Duration) {
+        self.heard.values_mut().for_each(|heard| heard.thinned.scanned(began));
     }
 
     /// Number of the oldest own commit that this node can send again.
@@ -417,7 +372,7 @@ impl Gossip {
     pub(crate) fn queue(&mut self, turn: &mut Turn<'_>, commit: &Arc<Commit>) -> u64 {
         self.note_own(commit);
         if self.unsent.len() >= self.config.gossip_batch_max || self.unsent_keys >= BATCH_KEYS_MAX {
-            self.send_unsent(turn);
+            self.send_unsent(turn, None);
         }
         self.last
     }
@@ -449,13 +404,14 @@ impl Gossip {
             last: told,
             wall_ns: turn.now.wall_ns,
             commits: Vec::new(),
+            values: Vec::new(),
         };
         self.send_batch(turn, &nothing, &listeners);
         turn.timers.set(turn.now.elapsed + HEARTBEAT_EACH, Timer::Heartbeat);
     }
 
     /// Handles the end of a gossip interval.
-    pub(crate) fn end_interval(&mut self, turn: &mut Turn<'_>) {
+    fn end_interval(&mut self, turn: &mut Turn<'_>, cache: Option<&Values>) {
         self.forget_silent(turn.now.elapsed);
         if !self.has_audience() {
             self.is_running = false;
@@ -464,7 +420,7 @@ impl Gossip {
         self.silent_intervals += 1;
         let is_due = self.silent_intervals >= HEARTBEAT_INTERVALS;
         if is_due || !self.unsent.is_empty() {
-            self.send_unsent(turn);
+            self.send_unsent(turn, cache);
         }
         self.ask_for_gaps(turn);
         turn.timers.set(turn.now.elapsed + self.config.gossip_interval, Timer::Gossip);
@@ -473,11 +429,12 @@ impl Gossip {
     /// Announces all remaining commits at once, because this node is shutting down.
     pub(crate) fn flush(&mut self, turn: &mut Turn<'_>) {
         if !self.unsent.is_empty() {
-            self.send_unsent(turn);
+            self.send_unsent(turn, None);
         }
     }
 
-    fn send_unsent(&mut self, turn: &mut Turn<'_>) {
+    /// With a `cache`, the members also get the small values of the commits.
+    fn send_unsent(&mut self, turn: &mut Turn<'_>, cache: Option<&Values>) {
         self.silent_intervals = 0;
         let unsent = std::mem::take(&mut self.unsent);
         self.unsent_keys = 0;
@@ -488,6 +445,7 @@ impl Gossip {
             last: self.last,
             wall_ns: turn.now.wall_ns,
             commits: unsent,
+            values: Vec::new(),
         };
         // Listeners compare the announcements with the store's log, which contains all commits. So they get the
         // complete batch. They have their own heartbeats and need no empty batch.
@@ -495,10 +453,16 @@ impl Gossip {
             self.send_batch(turn, &batch, &listeners);
         }
         batch.commits = without_overwritten(batch.commits, &self.hasher);
+        batch.values = cache.map(|cache| small_values(cache, &batch.commits)).unwrap_or_default();
         self.send_batch(turn, &batch, &members);
     }
 
-    fn send_batch(&mut self, turn: &mut Turn<'_>, batch: &GossipBatch, receivers: &[Address]) {
+    pub(super) fn send_batch(
+        &mut self,
+        turn: &mut Turn<'_>,
+        batch: &GossipBatch,
+        receivers: &[Address],
+    ) {
         for to in receivers.iter().cloned() {
             self.counts.messages_sent += 1;
             self.counts.commits_sent += batch.commits.len() as u64;
@@ -543,16 +507,21 @@ impl Gossip {
     /// Returns how long the answer is worth a wait before the store is asked, if the origin was asked.
     pub(crate) fn ask_up_to(&self, turn: &mut Turn<'_>, token: &SessionToken) -> Option<Duration> {
         let (origin, last) = token.place.clone().filter(|_| token.is_cumulative())?;
-        let heard = self.heard.get(&origin).filter(|heard| heard.prefix < last)?;
-        let (asker, first) = (self.config.address.clone(), heard.prefix + 1);
+        let heard = self.heard.get(&origin).filter(|heard| heard.first_lacking() <= last)?;
+        let (asker, first) = (self.config.address.clone(), heard.first_lacking());
         let resend = ResendRequest { asker, incarnation: origin.incarnation, first, last };
         turn.send(origin.node, PeerMessage::ResendRequest(resend));
         Some(self.config.peer_timeout / 100)
     }
 
-    pub(crate) fn on_resend_request(&mut self, turn: &mut Turn<'_>, asked: &ResendRequest) {
+    /// The answer to a request for missing commits.
+    pub(super) fn batch_again(
+        &self,
+        turn: &Turn<'_>,
+        asked: &ResendRequest,
+    ) -> Option<GossipBatch> {
         if asked.incarnation != self.config.incarnation || asked.first > asked.last {
-            return;
+            return None;
         }
         // Older commits are in the store's log. The reply covers their numbers, so that the other node does not request
         // them again.
@@ -571,12 +540,15 @@ impl Gossip {
         let last = from - 1 + commits.len() as u64;
         let (origin, first) = (self.config.origin(), asked.first);
         let wall_ns = turn.now.wall_ns;
-        let batch = GossipBatch { origin, first, last, wall_ns, commits };
-        self.send_batch(turn, &batch, std::slice::from_ref(&asked.asker));
+        Some(GossipBatch { origin, first, last, wall_ns, commits, values: Vec::new() })
     }
 }
 
 impl Replication {
+    pub(crate) fn end_gossip_interval(&mut self, turn: &mut Turn<'_>) {
+        self.gossip.end_interval(turn, self.config.plain_keys.then_some(&self.values));
+    }
+
     /// Learns commits that a manager found in the store.
     pub(crate) fn on_recovered_commits(&mut self, turn: &mut Turn<'_>, found: RecoveredCommits) {
         let (counts, commits) = (&mut self.gossip.counts, found.commits.len() as u64);
@@ -604,10 +576,13 @@ impl Replication {
             self.gossip.counts.messages_refused += 1;
             return;
         }
+        self.keep_announced_values(&batch);
         for commit in &batch.commits {
             self.learn_unconfirmed(turn, commit);
         }
-        if (batch.commits.len() as u64) <= batch.last.saturating_sub(batch.first) {
+        let is_thinned =
+            (batch.commits.len() as u64) < (batch.last + 1).saturating_sub(batch.first);
+        if is_thinned {
             // The commits that were left out wrote older versions of the keys in this batch.
             let written = batch.commits.iter().flat_map(|commit| &commit.keys);
             written.for_each(|written| self.index.note_older(&written.key));
@@ -631,6 +606,10 @@ impl Replication {
         });
         heard.at = turn.now.elapsed;
         heard.wall_ns = batch.wall_ns;
+        match is_thinned {
+            true => heard.thinned.add(batch.first.max(heard.prefix + 1), batch.last, heard.at),
+            false => heard.thinned.fill(batch.first, batch.last),
+        }
         heard.add(batch.first, batch.last);
         let times = batch.commits.iter().map(|commit| commit.version.timestamp.0);
         let oldest_ns = times.chain([batch.wall_ns]).filter(|time| *time > 0).min();
@@ -656,27 +635,4 @@ fn without_overwritten(commits: Vec<Arc<Commit>>, hasher: &FixedState) -> Vec<Ar
         live
     };
     commits.into_iter().filter(|commit| live.contains(&commit.version)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_gap_is_found_and_closed() {
-        let mut heard = OriginProgress::default();
-        heard.add(1, 3);
-        assert_eq!((heard.prefix, heard.gap()), (3, None));
-        heard.add(7, 9);
-        heard.add(12, 12);
-        assert_eq!((heard.prefix, heard.gap()), (3, Some((4, 6))));
-        // A heartbeat names the last number that exists.
-        heard.add(21, 20);
-        heard.add(2, 8);
-        assert_eq!((heard.prefix, heard.gap()), (9, Some((10, 11))));
-        heard.add(10, 11);
-        assert_eq!((heard.prefix, heard.gap()), (12, Some((13, 20))));
-        heard.add(13, 20);
-        assert_eq!((heard.prefix, heard.gap()), (20, None));
-    }
 }

@@ -177,6 +177,7 @@ impl Replication {
         }
         self.index.install_latest_version(key, head);
         if let Some(commit) = head {
+            self.learned += 1;
             self.confirm_commit(commit);
             self.follow_clock(turn.now, commit.version.timestamp);
         } else if self.index.known(key).versions.is_empty() {

@@ -39,6 +39,7 @@ impl Replication {
             }
             self.log_scans.completed = Some(began);
             self.log_scans.is_reloading = false;
+            self.gossip.scanned(began);
             self.doubt_before(turn, began);
             if self.config.mode().checks_in() {
                 self.checked_in(turn.now);

@@ -11,8 +11,11 @@ mod latest_versions;
 mod log_scans;
 mod members;
 mod news;
+mod origin_progress;
+mod pushes;
 mod retention;
 mod seen_commits;
+mod thinned;
 mod timestamps;
 mod unconfirmed_commits;
 mod unread_log;
@@ -42,6 +45,7 @@ use log_scans::LogScans;
 pub(crate) use members::SILENT_MAX;
 pub use news::News;
 use news::NewsFeed;
+use pushes::Pushes;
 use seen_commits::SeenCommits;
 use unconfirmed_commits::UnconfirmedCommits;
 use values::Values;
@@ -75,6 +79,9 @@ pub(crate) struct Replication {
     news: NewsFeed,
     without_log: WithoutLog,
     pub(crate) gossip: Gossip,
+    pushes: Pushes,
+    /// See [`Node::versions_learned`](crate::Node::versions_learned).
+    pub(crate) learned: u64,
     /// Sweeps of this node may have deleted outcomes older than this time.
     outcomes_deleted_before: Timestamp,
 }
@@ -100,6 +107,8 @@ impl Replication {
             news: NewsFeed::default(),
             without_log: WithoutLog::default(),
             gossip: Gossip::new(config.clone(), hasher),
+            pushes: Pushes::default(),
+            learned: 0,
             outcomes_deleted_before: Timestamp::default(),
             config,
         };
@@ -114,6 +123,7 @@ impl Replication {
         self.follow_clock(now, commit.version.timestamp);
         let maybe_deleted = self.keys_maybe_dropped(commit);
         self.index.install(commit);
+        self.learned += 1;
         maybe_deleted.into_iter().for_each(|key| self.is_gone(key));
         self.latest_versions.appeared(commit);
     }

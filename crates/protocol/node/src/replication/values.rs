@@ -79,6 +79,11 @@ impl Values {
         self.cache.contains_key(&SlotRef(key, version))
     }
 
+    /// Like [`get`](Self::get), but this does not count as a use of the value.
+    pub(super) fn peek(&self, key: &Key, version: &Version) -> Option<&Bytes> {
+        self.cache.peek(&SlotRef(key, version))
+    }
+
     pub(crate) fn insert(&mut self, key: Key, version: Version, value: Bytes) {
         self.cache.insert(Slot(key, version), value);
     }

@@ -293,6 +293,7 @@ impl Transactions {
                     let token = SessionToken { attempt: txn.clone(), at, place };
                     self.attempts.outcomes.decide(base, Decided::Committed(Some(token)));
                     self.keep_values(turn, &batch);
+                    self.replication.push(turn, &batch.commit, number);
                     AttemptEnd::Committed(batch.commit)
                 };
                 turn.ended(txn, end);

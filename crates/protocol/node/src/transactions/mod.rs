@@ -4,6 +4,7 @@
 mod abort;
 mod attempt_probe;
 mod autocommit;
+mod carried_reads;
 mod chains;
 mod commit;
 mod finish;
@@ -39,6 +40,7 @@ use super::{NodeConfig, RequestId, Turn};
 use aft_core::{IdSource, Key, Map, Set};
 
 use attempt_probe::ProbeRound;
+pub use carried_reads::CarriedReads;
 pub(crate) use peer_calls::{PeerCalls, PeerContinuation};
 pub use precedence::{PRECEDENCE_MAX, RELIANCE_MAX};
 use store_continuation::StoreContinuation;

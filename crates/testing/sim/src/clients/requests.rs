@@ -113,8 +113,19 @@ impl World<'_> {
         txn: AttemptId,
         named: Vec<usize>,
     ) {
-        let addresses = named.iter().map(|named| self.address(*named)).collect();
         let isolation = self.isolation_of(attempt_index);
+        self.ask_commit_at(actor, site, attempt_index, txn, (named, isolation));
+    }
+
+    pub(super) fn ask_commit_at(
+        &mut self,
+        actor: Actor,
+        site: usize,
+        attempt_index: usize,
+        txn: AttemptId,
+        (named, isolation): (Vec<usize>, Isolation),
+    ) {
+        let addresses = named.iter().map(|named| self.address(*named)).collect();
         note_asked(self, actor, attempt_index, site, OperationKind::Commit { named, isolation });
         let isolation = self.spoil_level(attempt_index, isolation);
         let request_id = self.request(site, |request_id| Event::Commit {

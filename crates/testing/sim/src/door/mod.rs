@@ -108,7 +108,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
         Some(Feature::Locks) => holders::set_out(line),
         Some(Feature::Watch) => watch::set_out(line),
         Some(Feature::Queue) => queue::set_out(line),
-        Some(Feature::Ranges | Feature::Absences) | None => {
+        Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
             consumers::set_out(line);
             for _ in 0..options.clients {
@@ -125,7 +125,9 @@ fn finish(options: &Options, audit: Audit) {
         Some(Feature::Locks) => line.spawn(holders::finish(audit)),
         Some(Feature::Watch) => line.spawn(watch::finish(audit)),
         Some(Feature::Queue) => queue::finish(&audit),
-        Some(Feature::Ranges | Feature::Absences) | None => line.spawn(audit.run()),
+        Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => {
+            line.spawn(audit.run())
+        }
     }
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn judge(record: &Record, circumstances: &Circumstances) -> Vec<Viola
         Some(Feature::Locks) => judge.locks(),
         Some(Feature::Watch) => judge.watches(),
         Some(Feature::Queue) => judge.queue(),
-        Some(Feature::Ranges | Feature::Absences) | None => judge.works(),
+        Some(Feature::Ranges | Feature::Absences | Feature::Views) | None => judge.works(),
     }
     judge.violations
 }

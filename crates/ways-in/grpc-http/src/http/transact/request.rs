@@ -314,6 +314,9 @@ impl TryFrom<Transact> for TransactRequest {
             confirm: asked.confirm,
             tries: asked.tries,
             age_ms: asked.age_ms,
+            // Only executors of Cloudburst use these.
+            view: None,
+            is_future: false,
         })
     }
 }

@@ -1,0 +1,105 @@
+//! On Anna, gossip has small values, and a node whose clients wait for this node's commits gets them at once.
+//!
+//! Each call of Cloudburst must read the commits of the calls before it. Otherwise its node would first ask for these commits, and
+//! then ask Anna for their values. ALGORITHM.md says in "Pushed commits" why other stores get no values from a message.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Replication;
+use super::values::Values;
+use crate::Turn;
+use crate::peer::{Address, AnnouncedValue, GossipBatch, ResendRequest};
+use aft_core::Commit;
+
+/// One request for missing commits earns this many pushes. So messages grow with the waits of clients, and not with all commits.
+const PUSHES_PER_REQUEST: u32 = 64;
+/// The pushes that are left end after this time.
+const WANTED_FOR: Duration = Duration::from_secs(10);
+/// The largest value in a message, and the most bytes of all its values.
+const VALUE_BYTES_MAX: usize = 4 << 10;
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+/// For each member that has asked: how many commits it still gets at once, and until when.
+#[derive(Debug, Default)]
+pub(super) struct Pushes(BTreeMap<Address, (u32, Duration)>);
+
+impl Replication {
+    /// Sends commits again that another node lacks.
+    pub(crate) fn on_resend_request(&mut self, turn: &mut Turn<'_>, asked: &ResendRequest) {
+        let Some(mut batch) = self.gossip.batch_again(turn, asked) else { return };
+        if self.config.plain_keys && self.gossip.is_member(&asked.asker) {
+            let until = turn.now.elapsed + WANTED_FOR;
+            self.pushes.0.insert(asked.asker.clone(), (PUSHES_PER_REQUEST, until));
+            batch.values = small_values(&self.values, &batch.commits);
+        }
+        self.gossip.send_batch(turn, &batch, std::slice::from_ref(&asked.asker));
+    }
+
+    /// Announces the latest commit of this node to the members that have asked. Its values must be in the cache.
+    pub(crate) fn push(&mut self, turn: &mut Turn<'_>, commit: &Arc<Commit>, number: u64) {
+        let mut receivers = Vec::new();
+        self.pushes.0.retain(|node, (left, until)| {
+            receivers.extend((turn.now.elapsed < *until).then(|| node.clone()));
+            *left -= 1;
+            *left > 0 && turn.now.elapsed < *until
+        });
+        if receivers.is_empty() {
+            return;
+        }
+        let commits = vec![commit.clone()];
+        let batch = GossipBatch {
+            origin: self.config.origin(),
+            first: number,
+            last: number,
+            wall_ns: turn.now.wall_ns,
+            values: small_values(&self.values, &commits),
+            commits,
+        };
+        self.gossip.send_batch(turn, &batch, &receivers);
+    }
+
+    /// Caches the values of a batch. A value must replace a cached one: the
+    /// scheduler of Cloudburst places calls by the keys that a node has cached.
+    pub(super) fn keep_announced_values(&mut self, batch: &GossipBatch) {
+        if !self.config.plain_keys || !self.gossip.is_member(&batch.origin.node) {
+            return;
+        }
+        for AnnouncedValue { commit, position, value } in &batch.values {
+            let Some(commit) = batch.commits.get(*commit) else { continue };
+            let Some(key) = commit.keys.get(*position).map(|written| &written.key) else {
+                continue;
+            };
+            // A log scan may have brought the commit a moment ago.
+            let versions = self.index.known(key).versions;
+            let before = versions.iter().rfind(|known| known.version != commit.version);
+            let is_replaced = |known: &Arc<Commit>| {
+                known.version < commit.version && self.values.has(key, &known.version)
+            };
+            if before.is_some_and(is_replaced) && !self.values.has(key, &commit.version) {
+                self.values.insert(key.clone(), commit.version.clone(), value.clone());
+            }
+        }
+    }
+}
+
+/// The cached values of commits that fit into a message, those of the newest commit first.
+pub(super) fn small_values(cache: &Values, commits: &[Arc<Commit>]) -> Vec<AnnouncedValue> {
+    let (mut values, mut room) = (Vec::new(), MESSAGE_BYTES_MAX);
+    for (at, commit) in commits.iter().enumerate().rev() {
+        // No node has cached an earlier value of a new key.
+        for (position, written) in commit.keys.iter().enumerate().filter(|(_, w)| !w.fresh) {
+            let value = cache.peek(&written.key, &commit.version);
+            let Some(value) = value.filter(|one| one.len() <= VALUE_BYTES_MAX) else {
+                continue;
+            };
+            let Some(left) = room.checked_sub(value.len() + size_of::<AnnouncedValue>()) else {
+                return values;
+            };
+            room = left;
+            values.push(AnnouncedValue { commit: at, position, value: value.clone() });
+        }
+    }
+    values
+}
