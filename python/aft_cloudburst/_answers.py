@@ -22,32 +22,57 @@ class Answers:
         self._sidecar = sidecar
         self._link = link
 
-    def commit_future(self, transaction: Transaction, key: str, result: bytes) -> None:
-        """Commit a call together with the value of its future."""
+    def commit_future(self, transaction: Transaction, key: str, result: bytes, is_new: bool) -> None:
+        """Commit a call with the value of its future. ``is_new``: no other call can have this key."""
         has_other_writes = transaction.has_written
+        if is_new and not (has_other_writes or transaction.plan.transaction_id):
+            self._put_alone(transaction.plan, key, result)
+            transaction.end("commit")
+            return
         transaction.put(key, result)
-        with self._link.committing(meanwhile=transaction.prepare) as tokens:
+        name, token = self._link.announce(), b""
+        try:
+            transaction.prepare()
+            # The caller finds a future in the store, maybe before this executor knows the outcome.
+            self._link.wait_until_noted(name)
             # Only a caller who repeats the call can ask for the result under another key.
             stored = result if transaction.plan.fingerprint else b""
-            tokens.append(transaction.commit(stored, key, has_other_writes))
+            token = transaction.commit(stored, key, has_other_writes)
+        finally:
+            self._link.tell_outcome(name, token)
+
+    def _put_alone(self, plan: Plan, key: str, result: bytes) -> None:
+        """Write the future of a call without writes. A new try could give it a second value."""
+        try:
+            self._link.tell_commit(self._sidecar.put_future(key, result))
+        except TemporaryError as error:
+            self._put_elsewhere(plan, key, result, error)
+
+    def _put_elsewhere(self, plan: Plan, key: str, value: bytes, error: Exception) -> None:
+        if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value):
+            _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
 
     def commit_for_message(self, transaction: Transaction, result: bytes) -> None:
         """Commit a call whose result goes into a message."""
         is_stored = bool(transaction.plan.transaction_id)
+        # The announcement travels while the sidecar commits.
+        name, token = self._link.announce(), b""
         try:
-            self._link.tell_commit(transaction.commit(result, "", transaction.has_written))
+            token = transaction.commit(result, "", transaction.has_written)
         except OutcomeUnknown:
             if not is_stored:
                 transaction.plan = transaction.plan._replace(unsent_result=encode(result))
             raise
+        finally:
+            self._link.tell_outcome(name, token)
+        self._link.wait_until_noted(name)
 
     def put(self, plan: Plan, key: str, value: bytes) -> None:
         """Write the value of a future on its own. Without a sidecar, another executor does that."""
         try:
             self._link.tell_commit(self._sidecar.put(key, value).token)
         except (TemporaryError, Refused) as error:
-            if isinstance(error, Refused) or not self._link.put_elsewhere(plan.scheduler, key, value):
-                _log.error("the caller gets no answer, because %r cannot be written: %s", key, error)
+            self._put_elsewhere(plan, key, value, error)
 
     def error(self, plan: Plan, text: str, code: Optional[int] = None) -> bytes:
         """Serialize the tuple by which Cloudburst reports an error to a caller."""

@@ -1,7 +1,7 @@
 """A connection to the sidecar's socket ``call``."""
 
+import contextlib
 import os
-import select
 import socket
 import struct
 import threading
@@ -12,6 +12,7 @@ from ._errors import SidecarAway
 _REQUEST = struct.Struct(">IIB")
 _REPLY = struct.Struct(">II")
 _LENGTH_BYTES = 4
+_SHORT_BYTES = 32 << 10
 
 
 class Connection:
@@ -34,37 +35,55 @@ class _Stream:
     def __init__(self, path: str) -> None:
         self._path = path
         self._socket: Optional[socket.socket] = None
+        self._timeout_s = 0.0
         # A function may start threads that share its library.
         self._lock = threading.Lock()
 
     def ask(self, kind: int, message: bytes, timeout_s: float) -> bytes:
         """Return the reply to a request. Raises ``SidecarAway`` if there is no reply."""
+        frame = _REQUEST.pack(_REQUEST.size - _LENGTH_BYTES + len(message), 0, kind) + message
         with self._lock:
             try:
-                return self._exchange(self._connected(timeout_s), kind, message)
+                return self._reply(self._send(frame, timeout_s))
             except OSError as error:
                 self._close()
-                raise SidecarAway(f"no sidecar answers at {self._path}: {error}") from None
+                why = "timed out" if isinstance(error, BlockingIOError) else error
+                raise SidecarAway(f"no sidecar answers at {self._path}: {why}") from None
             except BaseException:
                 self._close()
                 raise
 
-    def _connected(self, timeout_s: float) -> socket.socket:
-        if self._socket is not None and _has_ended(self._socket):
+    def _send(self, frame: bytes, timeout_s: float) -> socket.socket:
+        if self._socket is not None:
+            # A sidecar that has closed the connection has not got the whole request.
+            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                self._set_timeout(self._socket, timeout_s)
+                self._socket.sendall(frame)
+                return self._socket
             self._close()
-        if self._socket is None:
-            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            self._socket.settimeout(timeout_s)
-            self._socket.connect(self._path)
-        if self._socket.gettimeout() != timeout_s:
-            self._socket.settimeout(timeout_s)
+        self._socket, self._timeout_s = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM), 0.0
+        self._socket.setblocking(True)
+        self._set_timeout(self._socket, timeout_s)
+        self._socket.connect(self._path)
+        self._socket.sendall(frame)
         return self._socket
 
+    def _set_timeout(self, stream: socket.socket, timeout_s: float) -> None:
+        """Let the kernel keep the time. Python's own time-out costs a poll before each read and write."""
+        if timeout_s != self._timeout_s:
+            timeval = struct.pack("ll", *divmod(round(timeout_s * 1e6), 10**6))
+            for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):
+                stream.setsockopt(socket.SOL_SOCKET, option, timeval)
+            self._timeout_s = timeout_s
+
     @staticmethod
-    def _exchange(stream: socket.socket, kind: int, message: bytes) -> bytes:
-        stream.sendall(_REQUEST.pack(_REQUEST.size - _LENGTH_BYTES + len(message), 0, kind) + message)
-        length, _ = _REPLY.unpack(_receive(stream, _REPLY.size))
-        return _receive(stream, length - (_REPLY.size - _LENGTH_BYTES))
+    def _reply(stream: socket.socket) -> bytes:
+        # No other reply can follow, so one read takes a short reply whole.
+        reply = stream.recv(_SHORT_BYTES)
+        if len(reply) < _REPLY.size:
+            reply += _receive(stream, _REPLY.size - len(reply))
+        rest = _LENGTH_BYTES + _REPLY.unpack_from(reply)[0] - len(reply)
+        return reply[_REPLY.size :] + _receive(stream, rest) if rest else reply[_REPLY.size :]
 
     def _close(self) -> None:
         if self._socket is not None:
@@ -72,14 +91,7 @@ class _Stream:
             self._socket = None
 
 
-def _has_ended(stream: socket.socket) -> bool:
-    """Whether the sidecar has closed an idle connection: only then is the connection readable."""
-    poll = select.poll()
-    poll.register(stream, select.POLLIN)
-    return bool(poll.poll(0))
-
-
-def _receive(stream: socket.socket, size: int) -> bytes:
+def _receive(stream: socket.socket, size: int) -> bytearray:
     buffer = bytearray(size)
     rest = memoryview(buffer)
     while rest:
@@ -87,4 +99,4 @@ def _receive(stream: socket.socket, size: int) -> bytes:
         if not count:
             raise ConnectionError("the sidecar closed the connection")
         rest = rest[count:]
-    return bytes(buffer)
+    return buffer

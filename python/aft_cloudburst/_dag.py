@@ -4,6 +4,7 @@ import logging
 import time
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
+from ._copies import Copies
 from ._errors import AlreadyCommitted, Hidden, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
 from ._plan import BEGIN, COMMITTED, FAILED, RETRY, RUNNING, STATES, Handover, Plan
@@ -25,16 +26,16 @@ _log = logging.getLogger("aft_cloudburst")
 class _Part:
     """The work of one function for one call."""
 
-    def __init__(self, sidecar: Sidecar, step: Step, triggers: List[Any]) -> None:
+    def __init__(self, sidecar: Sidecar, copies: Copies, step: Step, triggers: List[Any]) -> None:
         self.step = step
         self.name: str = step.schedule.target_function
         # Arguments follow the order of the DAG's connections, and not the order of arrival.
-        self.triggers = [
-            one for source in step.schedule.triggers for one in triggers if one.source == source
-        ]
+        if len(triggers) > 1:
+            triggers = [one for name in step.schedule.triggers for one in triggers if one.source == name]
+        self.triggers = triggers
         self.branches = [Handover.of(trigger) for trigger in self.triggers]
         before = _joined(self.branches)
-        self.transaction = Transaction(sidecar, step.plan, before)
+        self.transaction = Transaction(sidecar, step.plan, before, copies)
         #: Why the function does not run, or has failed.
         self.failure: Optional[Handover] = None if before.state == RUNNING else before
         #: The function's last wait for references.
@@ -67,13 +68,14 @@ class DagCalls:
         self,
         cloudburst: Cloudburst,
         sidecar: Sidecar,
+        copies: Copies,
         functions: Functions,
         sink: Sink,
         watcher: Watcher,
         waiting: Waiting,
     ) -> None:
         self._cloudburst = cloudburst
-        self._sidecar = sidecar
+        self._sidecar, self._copies = sidecar, copies
         self._functions = functions
         self._sink = sink
         self._watcher = watcher
@@ -101,11 +103,9 @@ class DagCalls:
         parts = []
         for schedule, triggers in zip(schedules, trigger_sets):
             step = Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers)
-            has_waited = _name_of(schedule) in self._aside
-            parts.append(
-                self._aside.pop(_name_of(schedule)) if has_waited else self._enter(step, triggers)
-            )
-        results = self._run_batch([part for part in parts if part.failure is None], function, library)
+            waited = self._aside and self._aside.pop(_name_of(schedule), None)
+            parts.append(waited or self._enter(step, triggers))
+        results = self._run_batch(parts, function, library) if batching else {}
         for part in parts:
             try:
                 if part.failure is None and part not in results:
@@ -146,14 +146,14 @@ class DagCalls:
 
     def _enter(self, step: Step, triggers: List[Any]) -> _Part:
         """Merge the branches before a function. The first source may have to begin the attempt."""
-        part, plan = _Part(self._sidecar, step, triggers), step.plan
+        part, plan = _Part(self._sidecar, self._copies, step, triggers), step.plan
         is_first = part.triggers[0].source == BEGIN and part.name not in plan.later_sources
         try:
             if is_first and plan.refusal:
                 raise Refused(plan.refusal)
             if is_first and (plan.transaction_id or plan.has_branches):
                 part.transaction.open()
-            elif part.failure is None:
+            elif part.failure is None and len(part.branches) > 1:
                 part.transaction.join(part.branches)
         except Exception as error:
             part.fail(error)
@@ -164,6 +164,7 @@ class DagCalls:
 
     def _run_batch(self, parts: List[_Part], function: Any, library: Any) -> Dict[_Part, Any]:
         """Run a function once for several calls, if that is possible."""
+        parts = [part for part in parts if part.failure is None]
         if len(parts) < 2:
             return {}
         transactions = [part.transaction for part in parts]

@@ -52,7 +52,7 @@ class Dispatcher:
         self._pushers: Dict[str, Any] = {}
         self._session = Session()
         self.presence = Presence()
-        self._relay = Relay(self._socket, self.presence)
+        self._relay = Relay(self._socket, self.presence, deadline_s)
         self._duplicates = Duplicates(self.presence, deadline_s)
         #: Orders commits and calls.
         self._numbers = itertools.count()
@@ -66,13 +66,22 @@ class Dispatcher:
         self._paused: List[Tuple[float, int, Start]] = []
         threading.Thread(target=self._run, name="aft dispatcher", daemon=True).start()
 
-    def start(self, start: Start, pause_s: float) -> None:
+    def start(self, start: Start, pause_s: float, pushers: Any) -> None:
         """Start a call that reads the writes of all calls that have answered.
 
-        Calls start in their order, through one socket. So a call seldom has to wait for a future.
+        ``pushers`` are Cloudburst's own sockets. Their thread is awake, since it has sent the schedules.
         """
         with self._lock:
-            self._start(start, pause_s)
+            if pause_s > 0 or self._committing or self._held:
+                self._start(start, pause_s)
+                return
+            message = start.make(self._tokens())
+        try:
+            pushers.get(start.endpoint).send(message, zmq.DONTWAIT)
+        except zmq.Again:
+            # The queue of a dead executor is full.
+            with self._lock:
+                self._push(start)
 
     def start_in_turn(
         self, start: Start, pause_s: float, ids: Tuple[str, str], locations: Sequence[str]
@@ -135,10 +144,8 @@ class Dispatcher:
 
     def _handle_arrived(self) -> None:
         # After a stall of this process, an executor whose report is still unread would count as dead.
-        for _ in range(_READ_AT_ONCE):
-            self._handle(*self._socket.recv_multipart())
-            if not self._socket.poll(0):
-                return
+        for frames in itertools.islice(link.receive(self._socket), _READ_AT_ONCE):
+            self._handle(*frames)
 
     def _handle(self, sender: bytes, kind: bytes, name: bytes, *more: bytes) -> None:
         with self._lock:
@@ -181,7 +188,8 @@ class Dispatcher:
         now = time.monotonic()
         while self._untold and next(iter(self._untold.values())) <= now:
             del self._untold[next(iter(self._untold))]
-        return self._session.tokens() + ([UNTOLD] if self._untold else [])
+        tokens = self._session.tokens()
+        return [*tokens, UNTOLD] if self._untold else tokens
 
     def _push(self, start: Start) -> None:
         endpoint = start.endpoint

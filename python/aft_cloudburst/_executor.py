@@ -4,6 +4,7 @@ from argparse import Namespace
 from typing import Any
 
 from ._answers import Answers
+from ._copies import Copies
 from ._dag import DagCalls
 from ._functions import Functions
 from ._link import Link
@@ -36,12 +37,15 @@ def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -
     functions, answers = Functions(cloudburst, store), Answers(cloudburst, sidecar, link)
     cloudburst.call._resolve_ref_normal = functions.references.resolve
     waiting = Waiting(Sidecar(options.ipc_dir), store.deadline_s)
+    copies = Copies(sidecar, options.ipc_dir)
     # The main loop has imported these names, so they are replaced in its module.
     server.exec_function = SingleCalls(
-        cloudburst, store, functions, answers, waiting, conf["ip"]
+        cloudburst, store, copies, functions, answers, waiting, conf["ip"]
     ).execute
     sink = Sink(cloudburst, store, answers)
-    server.exec_dag_function = DagCalls(cloudburst, sidecar, functions, sink, watcher, waiting).execute
+    server.exec_dag_function = DagCalls(
+        cloudburst, sidecar, copies, functions, sink, watcher, waiting
+    ).execute
     # In local mode, Cloudburst would bypass the sidecar.
     server.AnnaTcpClient = lambda *_, **__: store
     server.executor(conf["ip"], conf["mgmt_ip"], schedulers, thread)

@@ -3,19 +3,18 @@
 Each message is a list of frames. The first frame is its kind.
 """
 
-import contextlib
 import logging
 import threading
 import time
 import uuid
-from typing import Any, Callable, Dict, Iterator, List, Sequence, Set
+from typing import Any, Dict, Iterator, List, Sequence, Set
 
 import zmq
 
 #: The port of a scheduler. It follows Cloudburst's own ports.
 PORT = 5012
 
-#: To a scheduler, with a name: a future may resolve any moment, so new calls must read this commit.
+#: To a scheduler, with a name: a caller may get an answer soon, so new calls wait for this commit.
 COMMITTING = b"committing"
 #: To a scheduler, with a name and a session token, which is empty after a failure.
 COMMITTED = b"committed"
@@ -34,6 +33,7 @@ STORED, NOT_STORED, REFUSED = b"stored", b"not stored", b"refused"
 
 #: How long an executor waits for a scheduler.
 _ANSWER_S = 1.0
+_SILENT = "the scheduler %s is silent on port %d, so its calls may miss the latest writes"
 _log = logging.getLogger("aft_cloudburst")
 
 
@@ -83,26 +83,27 @@ class Link:
             with self._lock:
                 name = self._next_name()
                 self._ask(COMMITTED, name, token)
-                self._wait_until_noted(name)
+                self.wait_until_noted(name)
 
-    @contextlib.contextmanager
-    def committing(self, meanwhile: Callable[[], None]) -> Iterator[List[bytes]]:
-        """Announce the commit of a future. The block commits, and adds its token to the list.
-
-        The caller finds a future in the store, maybe before this executor knows the outcome.
-        ``meanwhile`` runs while the announcement is on its way.
-        """
+    def announce(self) -> bytes:
+        """Say that a commit begins, and return its name. `tell_outcome` must follow."""
         with self._lock:
             name = self._next_name()
-        tokens: List[bytes] = []
-        try:
-            with self._lock:
-                self._ask(COMMITTING, name)
-                meanwhile()
-                self._wait_until_noted(name)
-            yield tokens
-        finally:
-            self._tell(COMMITTED, name, b"".join(tokens))
+            self._ask(COMMITTING, name)
+        return name
+
+    def tell_outcome(self, name: bytes, token: bytes) -> None:
+        """Send the session token of an announced commit, or an empty one after a failure."""
+        self._tell(COMMITTED, name, token)
+
+    def wait_until_noted(self, name: bytes) -> None:
+        """Return when all schedulers have the message with this name."""
+        until = time.monotonic() + _ANSWER_S
+        with self._lock:
+            for ip, socket in self._sockets.items():
+                if ip not in self._silent and not _answer(socket, name, until, at=1)[0]:
+                    self._silent.add(ip)
+                    _log.warning(_SILENT, ip, PORT)
 
     def tell_end(self, transaction_id: str, call_id: str) -> None:
         """Tell the schedulers that a call with a caller's id is over."""
@@ -138,19 +139,9 @@ class Link:
                 send(socket, *frames)
 
     def _ask(self, kind: bytes, name: bytes, *more: bytes) -> None:
-        self._silent = {ip for ip in self._silent if not list(receive(self._sockets[ip]))}
+        if self._silent:
+            self._silent = {ip for ip in self._silent if not list(receive(self._sockets[ip]))}
         self._tell(kind, name, *more)
-
-    def _wait_until_noted(self, name: bytes) -> None:
-        until = time.monotonic() + _ANSWER_S
-        for ip, socket in self._sockets.items():
-            if ip not in self._silent and not _answer(socket, name, until, at=1)[0]:
-                self._silent.add(ip)
-                _log.warning(
-                    "the scheduler %s is silent on port %d, so its calls may miss the latest writes",
-                    ip,
-                    PORT,
-                )
 
 
 def _answer(socket: Any, name: bytes, until: float, at: int) -> List[bytes]:

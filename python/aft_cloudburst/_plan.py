@@ -1,14 +1,18 @@
 """What schedulers and executors tell each other about a call, inside Cloudburst's own messages."""
 
+import functools
 import hashlib
 import json
+import pickle
 import time
-from typing import Any, NamedTuple, Optional, Sequence
+from typing import Any, Mapping, NamedTuple, Optional, Sequence
 
 from . import _messages as wire
 from ._retries import pause_s
 
-_PLAN_PREFIX = "aft2:"
+_PLAN_PREFIX, _HANDOVER_PREFIX = "aft2:", b"aft3:"
+#: The newest protocol of pickle that Python 3.6 knows.
+_PICKLE = 4
 
 #: The source of the trigger that starts a source of a DAG.
 BEGIN = "BEGIN"
@@ -57,10 +61,16 @@ class Plan(NamedTuple):
         """The transaction id, without the number that `transaction_id` has appended."""
         return self.transaction_id.rpartition("-")[0] if self.fingerprint else self.transaction_id
 
+    @property
+    def carries_reads(self) -> bool:
+        """Whether the reads travel with the call. Only an attempt keeps old versions for a retry."""
+        return not (self.transaction_id or self.has_branches or self.failures)
+
     def encode(self) -> str:
         return _PLAN_PREFIX + json.dumps(self)
 
     @staticmethod
+    @functools.lru_cache(maxsize=64)
     def decode(text: str) -> Optional["Plan"]:
         """Read a plan. Returns ``None`` for any other text."""
         try:
@@ -102,18 +112,25 @@ class Handover(NamedTuple):
     has_written: bool = False
     #: The reason of a failure. In the state COMMITTED: the stored result, if there is one.
     text: Optional[str] = None
+    #: The writes that no sidecar has yet.
+    writes: Mapping[str, bytes] = {}
+    #: Without an attempt: the pin of each key that the call has read, and when its transaction began.
+    pins: Mapping[str, bytes] = {}
+    began_ns: int = 0
 
     def append_to(self, trigger: Any) -> None:
-        trigger.arguments.values.add(body=json.dumps(self).encode())
+        trigger.arguments.values.add(body=_HANDOVER_PREFIX + pickle.dumps(tuple(self), _PICKLE))
 
     @staticmethod
     def of(trigger: Any) -> "Handover":
         """Read the handover of a trigger. A trigger without one gives the state FAILED."""
-        try:
-            return Handover(*json.loads(trigger.arguments.values[-1].body.decode()))
-        except (IndexError, ValueError, TypeError):
-            why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"
-            return Handover(FAILED, text=why)
+        values = trigger.arguments.values
+        body = values[-1].body if values else b""
+        if body.startswith(_HANDOVER_PREFIX):
+            # Cloudburst unpickles each other argument of the trigger, too.
+            return Handover(*pickle.loads(body[len(_HANDOVER_PREFIX) :]))
+        why = f"start the executor of {trigger.source} with `python -m aft_cloudburst executor`, too"
+        return Handover(FAILED, text=why)
 
 
 class Note(NamedTuple):

@@ -39,6 +39,8 @@ class Presence:
 
     def away(self) -> Dict[Executor, float]:
         """Say for how many seconds each executor without a sidecar has had none."""
+        if not self._away:
+            return {}
         with self._lock:
             return {executor: time.monotonic() - since for executor, since in self._away.items()}
 

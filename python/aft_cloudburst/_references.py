@@ -5,16 +5,15 @@ from collections import OrderedDict
 from typing import Any, Dict, List, NamedTuple, Tuple
 
 from ._errors import MissingReferences
-from ._sidecar import has_value
+from ._sidecar import COMMITS_BEGIN, has_value
 from ._store import Store, lattice_of
 
 #: A smaller value is decoded for each call, so that no call sees what another one has changed in it.
 _KEPT_BYTES_MIN = 64 << 10
 #: The size of all kept values, before they were decoded.
 _BYTES_MAX = 512 << 20
-#: Commits have greater versions. Other programs can write two values with one timestamp.
-_FOREIGN_VERSIONS_END = 10**18
-#: The value of another program is read again after this time, and then whenever its age has doubled.
+#: Other programs can write two values with one timestamp. So such a value is read again after this
+#: time, and then whenever its age has doubled.
 _FOREIGN_KEPT_S = 2.0
 
 #: A key, and whether the function gets the decoded value.
@@ -69,7 +68,7 @@ class References:
         lattice, version, before = lattice_of(entry), entry.timestamp_ns, self._kept.get(name)
         value = self._serializer.load_lattice(lattice) if name[1] else lattice.reveal()
         since = before.since if before and before.version == version else now
-        kept_s = max(_FOREIGN_KEPT_S, now - since) if version < _FOREIGN_VERSIONS_END else float("inf")
+        kept_s = max(_FOREIGN_KEPT_S, now - since) if version < COMMITS_BEGIN else float("inf")
         return _Kept(version, value, entry.ByteSize(), since, now + kept_s)
 
     def _keep(self, name: _Name, one: _Kept) -> None:

@@ -49,7 +49,8 @@ class Job:
 class Relay:
     """The values that are on their way."""
 
-    def __init__(self, socket: Any, presence: Presence) -> None:
+    def __init__(self, socket: Any, presence: Presence, deadline_s: float) -> None:
+        self._unawaited_s = max(_UNAWAITED_S, deadline_s)
         self._socket, self._presence = socket, presence
         self._jobs: Dict[bytes, Job] = {}
 
@@ -59,7 +60,7 @@ class Relay:
 
     def add(self, key: str, value: bytes, is_awaited: bool) -> Job:
         """Add a value."""
-        name, job = uuid.uuid4().bytes, Job(key, value, _AWAITED_S if is_awaited else _UNAWAITED_S)
+        name, job = uuid.uuid4().bytes, Job(key, value, _AWAITED_S if is_awaited else self._unawaited_s)
         self._jobs[name] = job
         if len(self._jobs) > _JOBS_MAX:
             self._end(name)

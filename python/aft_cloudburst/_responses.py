@@ -72,14 +72,21 @@ class _Responses:
 
     def recv(self) -> bytes:
         """Wait for the call's response. Raises ``zmq.Again`` when the time is over."""
+        began = time.monotonic()
+        if self._timeout_s is None:
+            first: bytes = self.socket.recv()
+            if self._is_own(first):
+                return first
         own_ms = self._timeout_s and round(self._timeout_s * 1000)
         timeout_ms = self.socket.getsockopt(zmq.RCVTIMEO) if own_ms is None else int(own_ms)
-        began = time.monotonic()
         while True:
             left_ms = max(0, timeout_ms - round((time.monotonic() - began) * 1000))
             if not self.socket.poll(None if timeout_ms < 0 else left_ms):
                 raise zmq.Again(zmq.EAGAIN)
             response: bytes = self.socket.recv()
-            # An executor without the adapter names no call.
-            if wire.Note.FromString(response).text in ("", self._scheduler.call_id):
+            if self._is_own(response):
                 return response
+
+    def _is_own(self, response: bytes) -> bool:
+        # An executor without the adapter names no call.
+        return wire.Note.FromString(response).text in ("", self._scheduler.call_id)

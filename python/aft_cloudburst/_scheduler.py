@@ -1,8 +1,8 @@
 """The scheduler: gives each call a plan, and each DAG one first source and one last sink."""
 
+import functools
 import hashlib
 import types
-import uuid
 from argparse import Namespace
 from typing import Any, Dict, List, NamedTuple, Optional, Tuple
 
@@ -69,7 +69,7 @@ class _Calls:
     def __init__(
         self, cloudburst: Cloudburst, dispatcher: Dispatcher, ip: str, options: Namespace
     ) -> None:
-        self._messages = cloudburst.messages
+        self._messages, self._trigger_class = cloudburst.messages, cloudburst.messages.DagTrigger
         self._call_dag, self._call_function = cloudburst.server.call_dag, cloudburst.server.call_function
         self._dispatcher = dispatcher
         self._ip = ip
@@ -83,7 +83,7 @@ class _Calls:
         if call.name == PUT_OBJECT:
             socket.send(self._put_object(call).SerializeToString())
             return
-        if self._future_lifetime_s and not call.response_key:
+        if not call.response_key:
             named = self._messages.FunctionCall(response_key=_futures.new_key(self._future_lifetime_s))
             request += named.SerializeToString()
         plan, outbox = Note.of(request).plan._replace(scheduler=self._ip), _Outbox(pushers)
@@ -94,7 +94,7 @@ class _Calls:
         if outbox.last is not None:
             endpoint, message = outbox.last
             start = Start(endpoint, lambda after: message + Note(plan, after).encode())
-            self._dispatcher.start(start, plan.pause_s)
+            self._dispatcher.start(start, plan.pause_s, pushers)
         socket.send(responses[0])
 
     def call_dag(
@@ -106,10 +106,12 @@ class _Calls:
         request_id: Optional[str] = None,
     ) -> Any:
         shape = self._shape(call.name, dags)
-        plan = Plan.decode(call.client_id)
+        plan = Plan.decode(call.client_id) if call.client_id else None
         if plan is None:
             plan = self._first_plan(call, shape.plan)
-            request_id = request_id or self._new_call_id(call)
+            # Without an output key, the id of a call is the key of its future.
+            lifetime_s = None if call.response_address else self._future_lifetime_s
+            request_id = request_id or _futures.new_key(lifetime_s)
             if plan.fingerprint and not self._dispatcher.has_room_for(plan.transaction_id):
                 return self._messages.GenericResponse(error=self._messages.EXECUTION_ERROR)
         else:
@@ -125,33 +127,19 @@ class _Calls:
         )
         if outbox.last is not None:
             endpoint, trigger = outbox.last
-            start = Start(endpoint, lambda after: trigger + self._first_handover(after))
-            self._start(start, plan, plan.call_id or request_id, outbox.first)
+            start = Start(endpoint, lambda after: trigger + _handover(self._trigger_class, *after))
+            if plan.fingerprint:
+                self._start_in_turn(start, plan, plan.call_id or request_id, outbox.first)
+            else:
+                self._dispatcher.start(start, plan.pause_s, pushers)
         if call.response_address:
             # A direct response names its call by this id. An output key may serve many calls.
             response.response_id = request_id
         return response
 
-    def _new_call_id(self, call: Any) -> str:
-        """Without an output key, the id of a call is the key of its future."""
-        if self._future_lifetime_s and not call.response_address:
-            return _futures.new_key(self._future_lifetime_s)
-        return str(uuid.uuid4())
-
-    def _start(self, start: Start, plan: Plan, call_id: str, schedule: bytes) -> None:
-        if plan.fingerprint:
-            locations = list(self._messages.DagSchedule.FromString(schedule).locations.values())
-            self._dispatcher.start_in_turn(
-                start, plan.pause_s, (plan.transaction_id, call_id), locations
-            )
-        else:
-            self._dispatcher.start(start, plan.pause_s)
-
-    def _first_handover(self, after: List[str]) -> bytes:
-        trigger = self._messages.DagTrigger()
-        Handover(after=after).append_to(trigger)
-        encoded: bytes = trigger.SerializeToString()
-        return encoded
+    def _start_in_turn(self, start: Start, plan: Plan, call_id: str, schedule: bytes) -> None:
+        locations = list(self._messages.DagSchedule.FromString(schedule).locations.values())
+        self._dispatcher.start_in_turn(start, plan.pause_s, (plan.transaction_id, call_id), locations)
 
     def _first_plan(self, call: Any, plan: Plan) -> Plan:
         if call.consistency != self._messages.NORMAL:
@@ -199,6 +187,15 @@ class _Calls:
         except (Refused, ValueError) as error:
             return self._messages.GenericResponse(success=False, response_id=f"{STORED_AT}{error}")
         return self._messages.GenericResponse(success=True, response_id=f"{STORED_AT}{timestamp}")
+
+
+@functools.lru_cache(maxsize=1)
+def _handover(trigger_class: Any, *after: str) -> bytes:
+    """Give the bytes that add the first handover to a serialized trigger."""
+    trigger = trigger_class()
+    Handover(after=after).append_to(trigger)
+    encoded: bytes = trigger.SerializeToString()
+    return encoded
 
 
 def _fingerprint(call: Any) -> str:

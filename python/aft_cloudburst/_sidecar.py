@@ -1,6 +1,7 @@
 """The requests to the sidecar, and the meaning of their failures."""
 
 import os
+import time
 from typing import Any, Callable, List, Sequence
 
 from . import _messages as wire
@@ -12,6 +13,12 @@ from ._session import UNTOLD, decode
 _PUT, _TRANSACT = 3, 8
 #: The sidecar answers within 4 s, and a commit within 10 s. A replay may take 4 s more.
 ANSWER_S, OUTCOME_S = 9.0, 15.0
+#: The end of an attempt without effect only frees memory, so its answer is not worth a long wait.
+END_S = 1.0
+#: Commits have at least this version. Cloudburst's own writes have smaller ones.
+COMMITS_BEGIN = 10**18
+#: The sidecar keeps the id that it hands out for longer than this, also with short time-outs.
+_ID_KEPT_S = 1.0
 #: Anna's numbers for a value that the store will never take.
 _ANNA_REFUSALS = (4, 17)
 _BY_CODE = {
@@ -34,6 +41,9 @@ class Sidecar:
         self._connection = Connection(os.path.join(ipc_dir, "call"))
         #: Called when a request finds that the sidecar is away.
         self.on_away: Callable[[], None] = lambda: None
+        self._next_id, self._next_id_until = "", 0.0
+        #: Whether the sidecar has answered with a view. An older one would ignore the pins of a commit.
+        self.knows_views = False
 
     def ask(self, request: Any, timeout_s: float = ANSWER_S) -> Any:
         """Send a ``TransactRequest``. Returns the response, or raises its failure."""
@@ -43,9 +53,20 @@ class Sidecar:
             if response.HasField("error"):
                 raise _error_of(response.error)
         except SidecarAway:
+            self.knows_views = False
             self.on_away()
             raise
+        self.knows_views = self.knows_views or response.HasField("view")
+        if request.wants_id:
+            self._next_id, self._next_id_until = response.next_id, time.monotonic() + _ID_KEPT_S
         return response
+
+    def take_id(self) -> str:
+        """Give a new transaction id whose commit needs no look at the store. Empty if there is none."""
+        if time.monotonic() >= self._next_id_until:
+            self.ask(wire.TransactRequest(wants_id=True))
+        self._next_id_until = 0.0
+        return self._next_id
 
     def get(
         self,
@@ -66,6 +87,13 @@ class Sidecar:
         request = wire.TransactRequest()
         add_change(request.steps.add().put.changes, key, value)
         return self.ask(request, OUTCOME_S)
+
+    def put_future(self, key: str, value: bytes) -> bytes:
+        """Write the future of a call without writes. The session token is empty on Anna."""
+        request = wire.TransactRequest(is_future=True)
+        request.steps.add().put.changes.add(key=key, value=value)
+        token: bytes = self.ask(request, OUTCOME_S).token
+        return token
 
     def merge(self, key: str, lattice_type: int, payload: bytes) -> None:
         """Let the store merge a value, such as a set. The batched request has no step for this."""

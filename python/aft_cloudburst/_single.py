@@ -7,8 +7,10 @@ from typing import Any, Dict, Optional
 import zmq
 
 from ._answers import Answers
+from ._copies import Copies
 from ._errors import AlreadyCommitted, MissingReferences, Refused, TemporaryError
 from ._functions import FUNCTION_ERRORS, Functions, describe
+from ._futures import may_be_plain
 from ._plan import Handover, Note, Plan
 from ._store import Store
 from ._transaction import Transaction
@@ -25,13 +27,14 @@ class SingleCalls:
         self,
         cloudburst: Cloudburst,
         store: Store,
+        copies: Copies,
         functions: Functions,
         answers: Answers,
         waiting: Waiting,
         ip: str,
     ) -> None:
         self._cloudburst = cloudburst
-        self._store = store
+        self._store, self._copies = store, copies
         self._functions = functions
         self._answers = answers
         self._waiting = waiting
@@ -49,7 +52,7 @@ class SingleCalls:
         waited = self._waits.pop(call.response_key, None)
         next_try: Optional[Plan] = plan
         while next_try is not None:
-            transaction = Transaction(self._store.sidecar, next_try, Handover(after=after))
+            transaction = Transaction(self._store.sidecar, next_try, Handover(after=after), self._copies)
             next_try = None
             try:
                 try:
@@ -82,9 +85,8 @@ class SingleCalls:
             transaction.open()
         arguments = self._functions.load(call.arguments.values)
         result = self._functions.run(call.name, function, transaction, arguments, library)
-        self._answers.commit_future(
-            transaction, call.response_key, self._cloudburst.serializer.dump(result)
-        )
+        key, dumped = call.response_key, self._cloudburst.serializer.dump(result)
+        self._answers.commit_future(transaction, key, dumped, may_be_plain(key))
 
     def _wait(
         self, socket: Any, call: Any, note: Note, missing: MissingReferences, waited: Optional[Wait]

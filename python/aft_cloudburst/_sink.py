@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, Sequence
 from . import _messages as wire
 from ._answers import Answers
 from ._errors import Refused, TemporaryError
+from ._futures import may_be_plain
 from ._plan import COMMITTED, RETRY, Handover, Plan
 from ._session import decode
 from ._store import Store
@@ -58,7 +59,9 @@ class Sink:
     def commit(self, step: Step, transaction: Transaction, result: bytes) -> None:
         """Commit the call, and answer it."""
         if step.has_future:
-            self._answers.commit_future(transaction, step.output_key, result)
+            key = step.output_key
+            is_new = key == step.call_id and may_be_plain(key)
+            self._answers.commit_future(transaction, key, result, is_new)
         elif transaction.has_written or step.plan.transaction_id:
             self._answers.commit_for_message(transaction, result)
             self._send(step, result)

@@ -161,8 +161,12 @@ class Cloudburst:
         is_local: bool = True,
         of_scheduler: Sequence[str] = (),
         of_executors: Sequence[str] = (),
+        scheduler_at: str = "",
     ) -> None:
-        """Start Cloudburst. Only in local mode can an executor hold several functions."""
+        """Start Cloudburst. Only in local mode can an executor hold several functions.
+
+        `scheduler_at` is the address under which the executors know the scheduler.
+        """
         conf = {"mgmt_ip": None if is_local else self.ip}
         places = [(self.nodes[thread % 2], thread) for thread in range(executors)]
         self.environment["STANDIN_EXECUTORS"] = " ".join(f"{node.name}:{n}" for node, n in places)
@@ -174,7 +178,7 @@ class Cloudburst:
             [*options, *of_scheduler],
         )
         for node, thread in places:
-            executor = {"scheduler_ips": [self.ip], "thread_id": thread}
+            executor = {"scheduler_ips": [scheduler_at or self.ip], "thread_id": thread}
             self._run(
                 "executor",
                 {**conf, "ip": node.name, "executor": executor},

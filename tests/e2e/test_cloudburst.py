@@ -58,8 +58,8 @@ def assert_uncommitted(cloudburst: Cloudburst, *keys: str) -> None:
         assert node.client.get_many(keys) == dict.fromkeys(keys)
 
 
-def aborts(cloudburst: Cloudburst) -> float:
-    name = 'aft_request_seconds_count{kind="abort"}'
+def requests(cloudburst: Cloudburst, kind: str) -> float:
+    name = f'aft_request_seconds_count{{kind="{kind}"}}'
     return sum(node.daemon.counter(re.escape(name)) for node in cloudburst.nodes)
 
 
@@ -82,11 +82,14 @@ def test_a_single_function_commits_with_its_result(cloudburst: Cloudburst, prefi
 def test_a_function_that_fails_has_no_effect(
     cloudburst: Cloudburst, prefix: str, step: list[object], text: str
 ) -> None:
-    steps, before = [["count", prefix], step], aborts(cloudburst)
+    # So large a value does not wait in the executor.
+    steps = [["count", prefix], ["put", prefix + "large", "x" * (2 << 20)], step]
+    before = requests(cloudburst, "abort")
+    assert text in error_of(cloudburst.result(cloudburst.single([steps[0], step])))
     assert text in error_of(cloudburst.result(cloudburst.single(steps)))
     assert text in error_of(cloudburst.run(cloudburst.dag("ab").call({"a": steps})))
-    assert_uncommitted(cloudburst, prefix)
-    until(lambda: aborts(cloudburst) >= before + 2, PATIENCE_S)
+    assert_uncommitted(cloudburst, prefix, prefix + "large")
+    until(lambda: requests(cloudburst, "abort") >= before + 2, PATIENCE_S)
 
 
 def test_references_are_read_anew_in_each_call(cloudburst: Cloudburst, prefix: str) -> None:
@@ -97,9 +100,9 @@ def test_references_are_read_anew_in_each_call(cloudburst: Cloudburst, prefix: s
 
 
 def test_a_reference_waits_for_its_value(cloudburst: Cloudburst, prefix: str) -> None:
-    before = aborts(cloudburst)
-    future = cloudburst.single([], Reference(prefix))
-    until(lambda: aborts(cloudburst) > before, PATIENCE_S)
+    name, before = cloudburst.function(), requests(cloudburst, "get")
+    future = cloudburst.single([], Reference(prefix), name=name)
+    until(lambda: requests(cloudburst, "get") > before + 3, PATIENCE_S)
     cloudburst.nodes[0].client.put(prefix, dump("late").SerializeToString())
     assert cloudburst.result(future)["inputs"] == ["late"]
 
@@ -316,8 +319,11 @@ def test_a_call_is_retried_after_the_sidecars_were_killed(
         future = cloudburst.single([*count, *waiting])
     try:
         until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
+        failures = cloudburst.logs().count("has failed")
         for node in cloudburst.nodes:
             node.daemon.kill()
+        (tmp_path / "open").touch()
+        until(lambda: cloudburst.logs().count("has failed") > failures, PATIENCE_S)
     finally:
         (tmp_path / "open").touch()
         for node in cloudburst.nodes:

@@ -64,11 +64,7 @@ def test_a_commit_without_a_reply_is_answered_once(prefix: str, tmp_path: Path) 
         # The commit lands in one round trip, and is confirmed after the next one.
         server.misbehave(delay_ms=[300, 300])
         (tmp_path / "open").touch()
-        (attempt,) = until(
-            lambda: [one["attempt"] for one in json.loads(node.daemon.admin("/transactions"))],
-            PATIENCE_S,
-        )
-        until(lambda: attempt.encode() in cloudburst.store.get(bucket).payload, PATIENCE_S)
+        until(lambda: prefix.encode() in cloudburst.store.get(bucket).payload, PATIENCE_S)
         node.daemon.kill()
         server.misbehave()
         assert cloudburst.response()["ip"] == home

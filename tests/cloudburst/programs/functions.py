@@ -58,6 +58,8 @@ def _take_step(library, read, verb, words):
             time.sleep(0.01)
     elif verb == "stop":
         os.kill(words[0], signal.SIGSTOP)
+    elif verb == "go on":
+        os.kill(words[0], signal.SIGCONT)
     elif verb == "raise":
         raise ValueError(words[0])
     elif verb == "exit":

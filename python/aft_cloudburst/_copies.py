@@ -1,0 +1,160 @@
+"""An executor's copies of the keys that it has just read.
+
+While the sidecar learns of no version and the session tokens stay the same, the same get would have the
+same answer. So one get reads all these keys, and its answer serves the calls of the next moments.
+ALGORITHM.md has the argument in "Carried transactions".
+"""
+
+import contextlib
+import os
+import time
+from collections import OrderedDict
+from typing import Any, Dict, Iterable, List, Optional, Sequence, Set
+
+from . import _messages as wire
+from ._errors import Refused, TemporaryError
+from ._sidecar import COMMITS_BEGIN, END_S, Sidecar, add_get, request_after
+
+#: The bytes of this file change before the sidecar shows a new version to any client.
+_NOTE_FILE, _NOTE_BYTES = ".aft.changes", 8
+#: The file of a dead sidecar does not change, so copies end after this time.
+_KEPT_S = 0.05
+#: Copies are made only after this time without a change. Under constant writes, none would be used.
+_QUIET_S = 0.01
+_KEYS_MAX, _UNCOPIED_MAX = 32, 1024
+#: Of a larger value, only the version is kept.
+_VALUE_BYTES_MAX = 64 << 10
+
+
+class Copies:
+    """The lock of the running transaction guards this object."""
+
+    def __init__(self, sidecar: Sidecar, ipc_dir: str) -> None:
+        self._sidecar = sidecar
+        self._path = os.path.join(ipc_dir, _NOTE_FILE)
+        self._file: Optional[int] = None
+        #: The last ``Entry`` of each key that is worth a copy, in the order of their arrival.
+        self._entries: Dict[str, Any] = OrderedDict()
+        #: The keys whose last entry could not be copied. No copies serve a call that has read one.
+        self._uncopied: Set[str] = set()
+        #: The pins of the copies. All come from one get.
+        self._pins: Dict[str, bytes] = {}
+        #: The note and the tokens at the last get of a function, and since when they are the same.
+        self._note = b""
+        self._after: Sequence[str] = ()
+        self._quiet_since = 0.0
+        self._until = 0.0
+
+    def read(
+        self, keys: Sequence[str], known: Dict[str, int], after: Sequence[str], pins: Dict[str, bytes]
+    ) -> Optional[Dict[str, Any]]:
+        """Give the entries of keys, and add their pins to ``pins``. ``None``: ask the sidecar."""
+        now, note = time.monotonic(), self._read_note()
+        if note != self._note or after != self._after:
+            self._note, self._after, self._quiet_since, self._until = note, after, now, 0.0
+            return None
+        if not (now < self._until and self._serve(keys, known, pins)):
+            if now < self._quiet_since + _QUIET_S or not self._may_serve(keys, pins):
+                return None
+            self._make(pins, now)
+            if not self._serve(keys, known, pins):
+                self._quiet_since = now
+                return None
+        for key in keys:
+            pins[key] = self._pins[key]
+        return {key: self._entries[key] for key in keys}
+
+    def note(self, entries: Iterable[Any]) -> None:
+        """Take note of the entries that the sidecar has given to a function."""
+        for entry in entries:
+            if not _may_be_copied(entry):
+                self._leave_out(entry.key)
+            elif entry.key not in self._entries:
+                self._keep(entry)
+
+    def _may_serve(self, keys: Sequence[str], pinned: Iterable[str]) -> bool:
+        return all(key in self._entries for key in keys) and self._uncopied.isdisjoint(pinned)
+
+    def _leave_out(self, key: str) -> None:
+        if len(self._uncopied) >= _UNCOPIED_MAX:
+            self._uncopied.clear()
+        self._uncopied.add(key)
+        self._entries.pop(key, None)
+        self._pins.pop(key, None)
+
+    def _read_note(self) -> bytes:
+        return b"" if self._file is None else os.pread(self._file, _NOTE_BYTES, 0)
+
+    def _serve(self, keys: Sequence[str], known: Dict[str, int], pins: Dict[str, bytes]) -> bool:
+        """Whether the copies have the earlier reads of a transaction, and all that it needs of keys."""
+        for key, pin in pins.items():
+            if self._pins.get(key) != pin:
+                return False
+        for key in keys:
+            if key not in self._pins:
+                return False
+            entry = self._entries[key]
+            if not (entry.HasField("value") or entry.timestamp_ns == known.get(key)):
+                return False
+        return True
+
+    def _make(self, pinned: Iterable[str], now: float) -> None:
+        """Read the keys that functions have read here, and those that the running call has read."""
+        self._pins, keys = {}, list(dict.fromkeys([*self._entries, *pinned]))
+        # The note comes first: a change during the get must end the copies.
+        self._open()
+        self._note = self._read_note()
+        if not self._note or len(keys) > 2 * _KEYS_MAX:
+            return
+        response = self._get(keys)
+        if response is None:
+            self._entries.clear()
+            return
+        for key, entry, pin in zip(keys, response.results[0].entries, response.view.pins):
+            before = self._entries.pop(key, None)
+            if _may_be_copied(entry):
+                is_same = before is not None and before.timestamp_ns == entry.timestamp_ns
+                self._pins[key] = pin
+                self._keep(before if is_same else entry)
+            else:
+                self._leave_out(key)
+        self._until = now + _KEPT_S
+
+    def _get(self, keys: List[str]) -> Any:
+        """Return the response, or ``None``. A function meets a failure again if it concerns its keys."""
+        request = request_after(self._after)
+        request.begin.SetInParent()
+        request.view.ends = True
+        versions = [self._entries[key].timestamp_ns if key in self._entries else 0 for key in keys]
+        add_get(request, keys, versions)
+        with contextlib.suppress(TemporaryError, Refused):
+            response = self._sidecar.ask(request)
+            if response.view.ends:
+                return response
+            self._sidecar.ask(wire.TransactRequest(attempt=response.attempt, abort={}), END_S)
+        return None
+
+    def _keep(self, entry: Any) -> None:
+        self._uncopied.discard(entry.key)
+        # A part of a response would keep the whole response in memory.
+        kept = self._entries[entry.key] = wire.Entry(timestamp_ns=entry.timestamp_ns, key=entry.key)
+        if entry.HasField("value") and entry.ByteSize() < _VALUE_BYTES_MAX:
+            kept.value = entry.value
+        if len(self._entries) > _KEYS_MAX:
+            oldest = next(iter(self._entries))
+            del self._entries[oldest]
+            self._pins.pop(oldest, None)
+
+    def _open(self) -> None:
+        """Open the file again, because each sidecar makes its own."""
+        if self._file is not None:
+            os.close(self._file)
+        try:
+            self._file = os.open(self._path, os.O_RDONLY)
+        except OSError:
+            self._file = None
+
+
+def _may_be_copied(entry: Any) -> bool:
+    """Values of other programs, and values with a lifetime, change without a commit."""
+    return bool(entry.timestamp_ns >= COMMITS_BEGIN and not entry.expires_ms)
