@@ -69,7 +69,7 @@ class _Stream:
         return self._socket
 
     def _set_timeout(self, stream: socket.socket, timeout_s: float) -> None:
-        """Let the kernel keep the time. Python's own time-out costs a poll before each read and write."""
+        """Let the kernel keep the time. Python would poll before each read and write."""
         if timeout_s != self._timeout_s:
             timeval = struct.pack("ll", *divmod(round(timeout_s * 1e6), 10**6))
             for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):

@@ -16,7 +16,7 @@ from aft._wire import anna_pb2 as anna
 from anna import IP, Reader, Server, cpu_seconds, ours, storage
 from daemon import Daemon, until
 from loopback import UNRESOLVABLE
-from wire import ABORTED, COMMITTED, RUNNING, NoAnswer, Raw, tag
+from wire import ABORTED, COMMITTED, RUNNING, Failed, NoAnswer, Raw, tag
 from workload import Workload
 
 pytestmark = ours
@@ -66,6 +66,19 @@ def test_transactions_through_faults(
         server.misbehave()
         work.progress(20)
     judge(work, serve, daemon)
+
+
+def test_a_sidecar_is_not_ready_while_the_routing_knows_no_storage_node(
+    server: Server, serve: Callable[..., Daemon], prefix: str
+) -> None:
+    """A routing node of Anna is like this after its restart."""
+    daemon = serve()
+    server.misbehave(no_servers=True)
+    with Raw(daemon.ipc) as raw, pytest.raises(Failed, match="named no storage server"):
+        raw.get([prefix])
+    until(lambda: "knows no storage node" in daemon.readiness()["checks"]["store"], 60)
+    server.misbehave()
+    until(lambda: daemon.readiness()["ready"], 60)
 
 
 def test_transactions_through_outages(server: Server, serve: Callable[..., Daemon], prefix: str) -> None:

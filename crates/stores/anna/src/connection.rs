@@ -67,6 +67,10 @@ impl KeyValue for Connection {
         self.client.counters().replicas_given_up
     }
 
+    fn empty_routings(&self) -> u64 {
+        self.client.counters().empty_routings
+    }
+
     fn warm_up(&self, key: &str) {
         self.client.warm_up(key);
     }

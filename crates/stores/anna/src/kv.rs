@@ -55,6 +55,11 @@ pub trait KeyValue: Send + Sync + 'static {
         0
     }
 
+    /// How often the routing tier has answered that it knows no storage node.
+    fn empty_routings(&self) -> u64 {
+        0
+    }
+
     /// Announces that a key will be used soon. The implementation may look up in advance what it needs for the key.
     fn warm_up(&self, _key: &str) {}
 

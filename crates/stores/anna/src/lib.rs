@@ -304,7 +304,7 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     fn commit_refusal(&self) -> Option<String> {
-        self.name_conflict().or_else(|| self.outage.lock().cause.clone())
+        self.name_conflict().or_else(|| self.outage.lock().cause())
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {

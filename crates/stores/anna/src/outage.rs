@@ -1,4 +1,4 @@
-//! Finds out whether Anna still serves new names while one of its nodes is dead.
+//! Finds out whether Anna still serves new names while one of its nodes is dead, or after a restart of its routing.
 //!
 //! Anna asks one storage node for the replication factor of a name before it serves that name for the first time. No other node has
 //! this factor. New keys, futures and the ids of callers need new names. So commits can fail while all known names, and with them the logs, can still be read.
@@ -10,6 +10,8 @@ use super::{AnnaStore, names};
 const NAMES: usize = 32;
 const CAUSE: &str = "a storage node of Anna is silent, and Anna does not answer for some new names; new keys and ids of callers \
                      need new names, so start that node, or remove it from Anna's cluster";
+const EMPTY_ROUTING: &str = "Anna's routing knows no storage node, as after its restart; new keys and ids of callers need it, so \
+                             announce the storage nodes to it again";
 
 /// The result of the last probe.
 #[derive(Default)]
@@ -21,10 +23,20 @@ pub(super) struct Outage {
     /// Number of the first name of this round that Anna has not answered.
     next: usize,
     /// Why commits fail. `None` if Anna serves new names.
-    pub(super) cause: Option<String>,
+    cause: Option<String>,
+    /// The count of [`KeyValue::empty_routings`] before the last probe of the routing.
+    empty_routings: u64,
+    /// Number of names that probes of the routing have found. The client remembers their addresses.
+    routed: usize,
+    is_routing_empty: bool,
 }
 
 impl Outage {
+    /// Why commits fail, if they do.
+    pub(super) fn cause(&self) -> Option<String> {
+        self.is_routing_empty.then(|| EMPTY_ROUTING.to_owned()).or_else(|| self.cause.clone())
+    }
+
     /// The round of the probe that is due, if there is one.
     fn next_round(&mut self, silent: u64) -> Option<u64> {
         let has_changed = std::mem::replace(&mut self.silent, silent) != silent && silent > 0;
@@ -36,6 +48,7 @@ impl Outage {
 impl<K: KeyValue> AnnaStore<K> {
     /// Reads new names after a storage thread has fallen silent, until Anna answers for all of them.
     pub(super) async fn probe_new_names(&self) {
+        self.probe_routing().await;
         let Some(round) = self.outage.lock().next_round(self.kv.silent_threads()) else { return };
         let first = self.outage.lock().next;
         // Each unanswered name leaves questions in Anna that wait for the dead node, so the first one ends the probe.
@@ -50,5 +63,23 @@ impl<K: KeyValue> AnnaStore<K> {
         let outage = &mut *self.outage.lock();
         outage.next = 0;
         outage.cause = None;
+    }
+
+    /// Reads a new name after the routing has named no storage node, until it names one.
+    async fn probe_routing(&self) {
+        let before = self.kv.empty_routings();
+        let number = {
+            let outage = &mut *self.outage.lock();
+            let is_unchanged = std::mem::replace(&mut outage.empty_routings, before) == before;
+            if is_unchanged && !outage.is_routing_empty {
+                return;
+            }
+            NAMES + outage.routed
+        };
+        let has_failed = self.kv.get(&names::probe(&self.log.name, 0, number)).await.is_err();
+        let is_empty = has_failed && self.kv.empty_routings() > before;
+        let outage = &mut *self.outage.lock();
+        outage.routed += usize::from(!has_failed);
+        outage.is_routing_empty = is_empty;
     }
 }

@@ -131,6 +131,8 @@ pub struct Counters {
     pub resets: u64,
     /// Number of probes: requests by which the client finds out whether a silent storage thread answers again.
     pub probes: u64,
+    /// Number of answers of the routing tier that it knows no storage server.
+    pub empty_routings: u64,
     /// Number of storage threads that are given up now: they did not answer, and reads do not wait for them.
     pub replicas_given_up: u64,
     /// Number of keys whose addresses are in the cache now.

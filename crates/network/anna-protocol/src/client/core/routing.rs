@@ -332,6 +332,7 @@ impl Core {
         let Some(lookup) = self.lookups.get_mut(&key).filter(|lookup| !lookup.is_pausing) else {
             return;
         };
+        self.counters.empty_routings += 1;
         lookup.no_servers = true;
         lookup.is_pausing = true;
         self.timers.cancel(lookup.timer);
