@@ -8,6 +8,7 @@ from ._copies import Copies
 from ._dag import DagCalls
 from ._functions import Functions
 from ._link import Link
+from ._repairs import repair_empty_receives
 from ._sidecar import Sidecar
 from ._single import SingleCalls
 from ._sink import Sink
@@ -19,6 +20,7 @@ from ._watcher import Watcher
 
 def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's executor."""
+    repair_empty_receives()
     server, own, sidecar = cloudburst.server, conf["executor"], store.sidecar
     schedulers, thread = own["scheduler_ips"], int(own["thread_id"])
     location = f"{conf['ip']}:{thread}"

@@ -37,6 +37,16 @@ def repair_policy() -> None:
     vars(import_module("cloudburst.server.scheduler.policy.default_policy"))["sys_random"] = _Random()
 
 
+def repair_empty_receives() -> None:
+    """Spare pyzmq 17, which Cloudburst pins, a search of the disk for each receive without a message.
+
+    It tries the import of its error as a relative one first. An executor has two such receives a call.
+    """
+    if import_module("zmq").pyzmq_version_info() < (18,):
+        for name in ("zmq", "zmq.error"):
+            sys.modules.setdefault(f"zmq.backend.cython.{name}", import_module(name))
+
+
 class BatchSize:
     """Allows batches only while no call has waited for several triggers on this executor.
 

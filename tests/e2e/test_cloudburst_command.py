@@ -24,6 +24,23 @@ from cloudburst_cluster import (
 from daemon import until
 
 
+@pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
+def test_an_empty_receive_searches_no_module(tmp_path: Path) -> None:
+    program = """
+import contextlib, sys, types, zmq
+from aft_cloudburst._repairs import repair_empty_receives
+sys.meta_path.insert(0, types.SimpleNamespace(find_spec=lambda name, *_: print("search", name)))
+for repair in (print, repair_empty_receives):
+    repair()
+    with contextlib.suppress(zmq.Again), zmq.Context.instance().socket(zmq.PULL) as socket:
+        socket.recv(zmq.DONTWAIT)
+    print("end")
+"""
+    environment = Installation().environment(tmp_path)
+    printed = subprocess.check_output([OLD_PYTHON, "-c", program], env=environment, text=True)
+    assert ["search" in part for part in printed.split("end\n")] == [True, False, False]
+
+
 def refusal(installation: Installation, place: Path, role: str = "executor") -> str:
     done = subprocess.run(
         installation.command(role),
