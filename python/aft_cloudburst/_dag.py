@@ -103,7 +103,7 @@ class DagCalls:
         parts = []
         for schedule, triggers in zip(schedules, trigger_sets):
             step = Step(schedule, Plan.decode(schedule.client_id) or _NO_PLAN, pushers, schedulers)
-            waited = self._aside and self._aside.pop(_name_of(schedule), None)
+            waited = self._aside.pop(_name_of(schedule), None)
             parts.append(waited or self._enter(step, triggers))
         results = self._run_batch(parts, function, library) if batching else {}
         for part in parts:

@@ -159,9 +159,8 @@ class Transaction:
 
     def handover(self) -> Handover:
         """Say how a function goes on from here."""
-        place = self._attempt, self._node
-        carried = self._waiting, self._pins, self._began_ns
-        return Handover(RUNNING, self.after, *place, self.has_written, None, *carried)
+        place = self._attempt, self._node, self.has_written
+        return Handover(RUNNING, self.after, *place, None, self._waiting, self._pins, self._began_ns)
 
     def commit(self, result: bytes, future_key: str, has_other_writes: bool) -> bytes:
         """Commit, and return the session token. Only a call with an id stores ``result``."""
