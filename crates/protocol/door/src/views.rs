@@ -38,7 +38,7 @@ impl View {
         (target, steps, end): (&Target, &[Step], &End),
         (once, isolation): (&Once, Isolation),
     ) -> Result<Self, Failure> {
-        // A pin names all keys of its commit, whoever may read them.
+        // A pin names all keys of its commit, also those that an access token hides.
         if caller.is_remote {
             return Err(invalid("view", "a view is only for the socket `call`"));
         }
