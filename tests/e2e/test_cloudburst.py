@@ -382,7 +382,8 @@ def test_no_error_and_no_fracture_while_sidecars_fail(cloudburst: Cloudburst, pr
 
 
 def test_no_call_is_lost_in_the_batches_of_a_last_sink(cloudburst: Cloudburst, tmp_path: Path) -> None:
-    # Cloudburst gives a function with batching an executor of its own, but the stand-in does not.
+    if cloudburst.installation.path != Installation().path:
+        pytest.skip("Cloudburst lets a function with batching share no executor")
     dag = cloudburst.dag("ac b", batched="c")
     try:
         futures = [cloudburst.submit(dag.call({"c": gate(tmp_path)}))]
