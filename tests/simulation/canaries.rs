@@ -35,6 +35,12 @@ fn values_that_survive_a_loss_and_are_not_read_are_caught() {
     assert_caught("what has survived is read", &options);
 }
 
+#[test]
+fn a_lost_commit_that_no_living_node_has_heard_of_is_caught() {
+    let options = Options { nodes: 2, flaw: Some(Flaw::TrustsWitnesses), ..on_anna() };
+    assert_caught("what has survived is read", &options);
+}
+
 /// Only a node that lags behind a commit reads the plain value of that commit.
 #[test]
 fn published_values_that_look_foreign_are_caught() {

@@ -45,6 +45,7 @@
 //! | `aft~horizon` | the longest times that any sidecar has asked for |
 //! | `aft~format` | the number of this format (the object's timestamp) |
 //! | `aft~changes` | a counter that each writer raises, for idle sidecars (`signal.rs`) |
+//! | `aft~x~<number>` | a witness, whose absence shows a loss of data (`witnesses.rs`) |
 //! | `aft~foreign` | exists if a sidecar has met a value of another program |
 //! | a user key | the newest committed value of the key ([`PublishedForm`]), or a value of another program |
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -85,6 +86,7 @@ mod tombstones;
 mod upgrade;
 mod usage;
 mod values;
+mod witnesses;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -99,7 +101,7 @@ pub use connection::Connection;
 pub use format::check_format;
 pub use inspect::{ids_in, published_value, stored_outcome, stored_values};
 pub use kv::KeyValue;
-pub use names::{RESERVED, is_head, is_promise, outcome_id};
+pub use names::{RESERVED, is_head, is_promise, is_witness, outcome_id};
 pub use plain::{Publication, PublishedForm};
 
 use adopt::Sightings;
@@ -125,6 +127,7 @@ use signal::Signal;
 use sweep::SweepCursor;
 use tombstones::TombstoneList;
 use upgrade::Upgrade;
+use witnesses::Witnesses;
 
 /// Maximum number of concurrent requests to Anna for one request of the node.
 const REQUESTS_AT_ONCE: usize = 256;
@@ -187,6 +190,7 @@ pub struct AnnaStore<K> {
     duties: Option<Mutex<Duties>>,
     outage: Mutex<Outage>,
     losses: Losses,
+    witnesses: Mutex<Witnesses>,
     signal: Signal,
     upgrade: Mutex<Upgrade>,
     tombstones: TombstoneList,
@@ -264,6 +268,7 @@ impl<K: KeyValue> AnnaStore<K> {
             duties: None,
             outage: Mutex::default(),
             losses: Losses::default(),
+            witnesses: Mutex::default(),
             signal: Signal::default(),
             upgrade: Mutex::default(),
             compacting: tokio::sync::Mutex::default(),
@@ -464,7 +469,10 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
     }
 
     async fn maintain(&self) -> Result<(), StorageError> {
-        let signal = self.signal.refresh(&*self.kv);
+        let signal = async {
+            let refreshed = self.signal.refresh(&*self.kv).await;
+            refreshed.and(self.ask_witnesses().await)
+        };
         let (registered, signalled, ()) =
             join3(self.keep_registered(), signal, self.probe_new_names()).await;
         registered?;

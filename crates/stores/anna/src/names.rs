@@ -38,6 +38,7 @@ pub(super) const CHANGES: &str = "aft~changes";
 const OUTCOME: &str = "aft~o~";
 const PROMISE: &str = "aft~b~";
 const HEAD: &str = "aft~h~";
+const WITNESS: &str = "aft~x~";
 /// Number of watermarks for the ids of one period. A raised watermark costs the older running ids of that share a name.
 const WATERMARKS: u64 = 16;
 /// A period has 2^52 ns, about 52 days. An id from a clock that is years ahead must not raise the watermarks of today.
@@ -123,6 +124,16 @@ pub(super) fn lease(node: &str) -> String {
 /// A name under which nothing is ever stored. A read shows whether Anna answers for a new name.
 pub(super) fn probe(log: &LogName, round: u64, number: usize) -> String {
     format!("aft~p~{log}~{round}~{number}")
+}
+
+/// An object that is never deleted, so its absence shows a loss of data.
+pub(super) fn witness(number: u64) -> String {
+    format!("{WITNESS}{number}")
+}
+
+/// Whether this is the name of a witness.
+pub fn is_witness(name: &str) -> bool {
+    name.starts_with(WITNESS)
 }
 
 /// Names a log: the node and the incarnation that write it.

@@ -49,8 +49,8 @@ pub(super) struct Losses {
     is_suspected: AtomicBool,
     /// Whether the logs certainly lack commits.
     lacks_commits: AtomicBool,
-    /// Whether the node was told not to rely on its version index.
-    is_node_told: AtomicBool,
+    /// Whether the node must still be told not to rely on its version index.
+    is_index_in_doubt: AtomicBool,
     is_operator_told: AtomicBool,
     /// The timestamps of commits that a search of all logs has not found.
     lost_commits: Mutex<BTreeSet<u64>>,
@@ -69,8 +69,21 @@ enum Fate {
 impl Losses {
     /// Notes that the logs lack commits. `evidence` says what is missing.
     pub(super) fn note_lost_commits(&self, evidence: &str) {
-        self.lacks_commits.store(true, Ordering::Relaxed);
+        if !self.lacks_commits.swap(true, Ordering::Relaxed) {
+            self.is_index_in_doubt.store(true, Ordering::Relaxed);
+        }
         self.note_loss(evidence);
+    }
+
+    /// Notes that a witness was missing. That proves no loss: Anna may have been moving it to another node.
+    pub(super) fn note_missing_witness(&self) {
+        self.suspect();
+        if !self.is_index_in_doubt.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                event = "anna.witness_missing",
+                "a storage node of Anna has lost objects, or is moving them; each key is looked up in the store before its next read"
+            );
+        }
     }
 
     /// Notes that Anna has lost some object. `evidence` says which one.
@@ -141,8 +154,8 @@ impl<K: KeyValue> AnnaStore<K> {
             page.commits.extend(self.stand_ins_for_ended().await);
         }
         // The node then asks for the latest version of each key, and so finds the commits that lie behind a gap.
-        if scope == LogScope::Others && losses.lacks_commits.load(Ordering::Relaxed) {
-            page.damaged += u64::from(!losses.is_node_told.swap(true, Ordering::Relaxed));
+        if scope == LogScope::Others {
+            page.damaged += u64::from(losses.is_index_in_doubt.swap(false, Ordering::Relaxed));
         }
     }
 

@@ -56,6 +56,11 @@ impl Signal {
         }
     }
 
+    /// The counter as it was read last.
+    pub(super) fn seen(&self) -> u64 {
+        self.seen.load(Ordering::Relaxed)
+    }
+
     /// Wakes this sidecar alone.
     pub(super) fn want_scans(&self) {
         self.wishes.fetch_add(1, Ordering::Relaxed);

@@ -10,10 +10,12 @@ use super::Flaw;
 use super::backend::SimulatedStore;
 use super::history::{Floor, Observation, OperationKind, Value};
 use super::world::{World, decode, key};
-use aft_core::{Key, Timestamp, Version};
+use aft_core::{AttemptId, Key, Timestamp, Version};
 
 /// Time within which a node has registered its log again.
 const MENDED_WITHIN: Duration = Duration::from_secs(12);
+/// Time within which a node has mostly published a commit.
+const PUBLISHED_WITHIN: Duration = Duration::from_millis(20);
 /// Time within which a read is answered.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 /// Number of reads of all keys on one node. The first ones may be refused, or may change what the node knows.
@@ -22,13 +24,18 @@ const READS: usize = 3;
 impl World<'_> {
     pub(super) fn look_after_data_loss(&mut self) {
         let Some(service) = self.service.clone() else { return };
-        let has_other_flaw = self.options.flaw.is_some_and(|flaw| flaw != Flaw::IgnoresSurvivors);
-        if has_other_flaw || !service.lose_data() {
+        let is_about_loss = |flaw| matches!(flaw, Flaw::IgnoresSurvivors | Flaw::TrustsWitnesses);
+        if !self.options.flaw.is_none_or(is_about_loss) || !service.ends_with_loss() {
             return;
         }
         let history = self.history.clone();
         let violations = self.report.violations.len();
         let mut hidden = Vec::new();
+        let has_last_commit = self.rng.bool() && self.commit_unheard();
+        service.lose_data();
+        if has_last_commit {
+            self.restart_one();
+        }
         self.advance(MENDED_WITHIN);
         if let Some(site) = self.remaining_sites().last() {
             hidden.extend(self.hidden_survivors(&*service, *site));
@@ -40,6 +47,15 @@ impl World<'_> {
         self.history = history;
         self.report.violations.truncate(violations);
         hidden.into_iter().for_each(|what| self.broken("what has survived is read", what));
+    }
+
+    /// Lets the node that restarts next commit and publish. Other nodes have mostly not heard of it then.
+    fn commit_unheard(&mut self) -> bool {
+        let site = self.remaining_sites().first().copied();
+        let Some((site, id)) = site.zip(AttemptId::parse("unheard").ok()) else { return false };
+        self.retry(site, &id);
+        self.advance(PUBLISHED_WITHIN);
+        true
     }
 
     /// Reads all keys on a node. Describes each answer that is older than the key's published value.

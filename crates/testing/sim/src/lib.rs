@@ -186,6 +186,8 @@ pub enum Flaw {
     Unmarked,
     /// On Anna, a published value is not used when its commit is lost.
     IgnoresSurvivors,
+    /// On Anna, a witness always seems to be there, so a node misses the loss of a commit that it had not heard of.
+    TrustsWitnesses,
     /// A transaction that migrates to another node loses its read set.
     Amnesic,
     /// The read sets of two branches are not compared when the branches are merged.

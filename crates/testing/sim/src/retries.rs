@@ -53,7 +53,7 @@ impl World<'_> {
     }
 
     /// Retries an attempt's transaction id, with a write. Returns the last reply.
-    fn retry(&mut self, site: usize, attempt: &AttemptId) -> Option<Reply> {
+    pub(super) fn retry(&mut self, site: usize, attempt: &AttemptId) -> Option<Reply> {
         let actor = clients::begin_again(self, site, attempt.transaction_id());
         let reply = self.reply_to(actor)?;
         let Reply::Started(place) = reply else { return Some(reply) };

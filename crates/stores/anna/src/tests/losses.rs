@@ -156,3 +156,28 @@ async fn a_deletion_does_not_take_the_place_of_a_lost_commit() {
     let latest = log(&store).await.into_iter().max_by_key(|one| one.version.clone()).unwrap();
     assert_eq!(value(&store, &latest).await, Some("again".into()));
 }
+
+/// Runs the maintenance for a whole round of the witnesses. Returns whether the next scan makes the node distrust its index.
+async fn distrusts(store: &Store) -> bool {
+    for _ in 0..12 {
+        store.maintain().await.unwrap();
+    }
+    store.commits_since(&LogPosition::default(), LogScope::Others).await.unwrap().damaged > 0
+}
+
+#[tokio::test]
+async fn each_node_learns_of_each_loss_although_another_one_has_mended_the_witnesses() {
+    let kv = Arc::new(Objects::default());
+    let nodes = [open_as(&kv, "a", "1").await, open_as(&kv, "b", "1").await];
+    let (first, second) = tokio::join!(distrusts(&nodes[0]), distrusts(&nodes[1]));
+    assert!(!first && !second, "two nodes that begin a store together see no loss");
+    for (number, lost) in (0..).zip([None, Some("aft~x~63"), Some("aft~x~63"), None]) {
+        let writer = open_as(&kv, "c", &number.to_string()).await;
+        writer.commit(generated(number)).await.unwrap();
+        lost.into_iter().for_each(|name| lose(&kv, name));
+        for node in &nodes {
+            assert_eq!(distrusts(node).await, lost.is_some(), "step {number}");
+            assert!(!has_found_loss(node), "Anna may only have moved the witness");
+        }
+    }
+}

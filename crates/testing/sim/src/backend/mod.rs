@@ -172,10 +172,13 @@ pub(crate) trait SimulatedStore: Send + Sync + 'static {
         None
     }
 
-    /// In some runs, loses all that one storage node keeps, on all replicas. Returns whether it did.
-    fn lose_data(&self) -> bool {
+    /// Draws whether this run ends with a loss of data.
+    fn ends_with_loss(&self) -> bool {
         false
     }
+
+    /// Loses all that one storage node keeps, on all replicas.
+    fn lose_data(&self) {}
 
     /// Damages some of the data that the backend must not rely on. Nodes must never take an older value for the newest one,
     /// and never report a commit as aborted that was acknowledged. `None`: nothing was damaged.

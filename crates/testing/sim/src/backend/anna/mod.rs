@@ -119,8 +119,12 @@ impl SimulatedStore for Anna {
         published_value(key.as_str(), &replicas.reduce(Lattice::merge)?)
     }
 
-    fn lose_data(&self) -> bool {
-        self.cluster.lock().lose_data()
+    fn ends_with_loss(&self) -> bool {
+        self.cluster.lock().ends_with_loss()
+    }
+
+    fn lose_data(&self) {
+        self.cluster.lock().lose_data();
     }
 
     fn take_news(&self) -> News {
@@ -189,6 +193,9 @@ impl KeyValue for Flawed {
     }
 
     async fn get_newest(&self, key: &str) -> Result<Option<Lattice>, StorageError> {
+        if self.flaw == Some(Flaw::TrustsWitnesses) && aft_store_anna::is_witness(key) {
+            return Ok(Some(Lattice::Lww { timestamp: 2, value: "1".into() }));
+        }
         // Only the search for lost data reads users' keys in this way. It would also find a lost latest version.
         let is_substitute = matches!(self.flaw, Some(Flaw::Headless | Flaw::IgnoresSurvivors))
             && !key.starts_with(RESERVED);

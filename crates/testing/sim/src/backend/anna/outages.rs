@@ -121,18 +121,18 @@ impl Cluster {
         self.servers.iter_mut().for_each(|s| s.machine.misbehave(misbehaviour.clone()));
     }
 
-    /// In one of three runs, loses what one of two to five storage nodes would keep if each name had one replica.
-    pub(super) fn lose_data(&mut self) -> bool {
-        if self.rng.u8(0..3) > 0 {
-            return false;
-        }
+    pub(super) fn ends_with_loss(&mut self) -> bool {
+        self.rng.u8(0..3) == 0
+    }
+
+    /// Loses what one of two to five storage nodes would keep if each name had one replica.
+    pub(super) fn lose_data(&mut self) {
         self.news.events.push("anna: a storage node loses data");
         let hasher = FixedState::with_seed(self.rng.u64(..));
         let nodes = self.rng.u64(2..=5);
         let is_lost = |name: &str| hasher.hash_one(name).is_multiple_of(nodes);
         self.hurry();
         self.servers.iter_mut().for_each(|server| server.machine.lose(is_lost));
-        true
     }
 
     /// An operator tells the other servers that this one is gone for good.

@@ -1,0 +1,104 @@
+//! Notices a loss of data that has touched nothing that this sidecar knows.
+//!
+//! A commit can be lost before this sidecar has heard of it, and its writer may be dead. The logs then look whole, while the
+//! published values are newer than the cached ones. So all sidecars share some objects that lie on many storage nodes, and
+//! are never deleted. Each one has a number, the *epoch*. A sidecar that misses a witness writes all of them with a greater
+//! epoch, so the other sidecars learn of the loss, too.
+
+use std::ops::Range;
+
+use super::kv::KeyValue;
+use super::objects::{read_max, write_max};
+use super::{AnnaStore, names, together};
+use aft_storage::StorageError;
+
+/// One of ten storage nodes has a witness with a probability of 99.9 %, and one of twenty with 96 %.
+const WITNESSES: u64 = 64;
+/// Number of witnesses that one maintenance run reads.
+const READ_AT_ONCE: u64 = 8;
+/// Number of runs that read witnesses after a change of the store: one round after the log scans that follow the change.
+const RUNS_AFTER_CHANGE: u64 = 4 + WITNESSES / READ_AT_ONCE;
+/// A lower epoch means that the first sidecar has not written all witnesses yet.
+const FIRST_EPOCH: u64 = 2;
+
+/// What this incarnation knows of the witnesses.
+#[derive(Default)]
+pub(super) struct Witnesses {
+    /// The greatest epoch so far. 0 before the first look.
+    epoch: u64,
+    /// The counter of changes at the last run.
+    changes: u64,
+    runs_left: u64,
+    /// The first witness of the next run.
+    next: u64,
+}
+
+impl Witnesses {
+    /// The witnesses that this run reads. An idle store has no commit that could be missed, so it costs nothing.
+    fn due(&mut self, changes: u64) -> Option<Range<u64>> {
+        if std::mem::replace(&mut self.changes, changes) != changes && self.epoch > 0 {
+            self.runs_left = RUNS_AFTER_CHANGE;
+        }
+        (self.runs_left > 0 || self.epoch == 0).then(|| self.next..self.next + READ_AT_ONCE)
+    }
+
+    fn advance(&mut self, epoch: u64) {
+        self.epoch = epoch;
+        self.runs_left = self.runs_left.saturating_sub(1);
+        self.next = (self.next + READ_AT_ONCE) % WITNESSES;
+    }
+}
+
+impl<K: KeyValue> AnnaStore<K> {
+    /// Reads the next witnesses, if the store has changed lately.
+    pub(super) async fn ask_witnesses(&self) -> Result<(), StorageError> {
+        // Each unanswered name leaves questions in Anna that wait for the dead node.
+        if self.outage.lock().cause().is_some() {
+            return Ok(());
+        }
+        let Some(numbers) = self.witnesses.lock().due(self.signal.seen()) else { return Ok(()) };
+        let known = self.witnesses.lock().epoch;
+        let found = epochs(&*self.kv, numbers).await?;
+        let mut epoch = found.iter().copied().fold(known, u64::max);
+        if known == 0 {
+            // A witness may have been read before the first sidecar wrote it. So a missing one proves nothing yet.
+            self.witnesses.lock().epoch = first_epoch(&*self.kv, epoch).await?;
+            return Ok(());
+        }
+        let is_missing = found.contains(&0);
+        if is_missing || epoch > known {
+            self.losses.note_missing_witness();
+            self.signal.want_scans();
+        }
+        if is_missing {
+            epoch += 1;
+            write_all(&*self.kv, epoch).await?;
+        }
+        self.witnesses.lock().advance(epoch);
+        Ok(())
+    }
+}
+
+/// The epoch of the store. Writes the witnesses if no sidecar has done that. `found` is the greatest epoch of some of them.
+async fn first_epoch(kv: &impl KeyValue, found: u64) -> Result<u64, StorageError> {
+    if found >= FIRST_EPOCH {
+        return Ok(found);
+    }
+    let greatest = epochs(kv, 0..WITNESSES).await?.into_iter().fold(0, u64::max);
+    if greatest < FIRST_EPOCH {
+        write_all(kv, FIRST_EPOCH - 1).await?;
+        write_all(kv, FIRST_EPOCH).await?;
+    }
+    Ok(greatest.max(FIRST_EPOCH))
+}
+
+/// The epoch of each of these witnesses, or 0 for a missing one.
+async fn epochs(kv: &impl KeyValue, numbers: Range<u64>) -> Result<Vec<u64>, StorageError> {
+    let names: Vec<_> = numbers.map(names::witness).collect();
+    together(names.iter().map(|name| read_max(kv, name))).await
+}
+
+async fn write_all(kv: &impl KeyValue, epoch: u64) -> Result<(), StorageError> {
+    let names: Vec<_> = (0..WITNESSES).map(names::witness).collect();
+    together(names.iter().map(|name| write_max(kv, name, epoch))).await.map(drop)
+}
