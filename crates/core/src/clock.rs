@@ -18,6 +18,8 @@ impl Timestamp {
 /// Number of low bits of a timestamp that hold the tag.
 pub const NODE_BITS: u32 = 12;
 const STEP: u64 = 1 << NODE_BITS;
+/// The distance to the next tag of a clock. It is odd, so a tag returns only after all others.
+const TAG_STRIDE: u64 = 1_237;
 
 /// Creates the timestamps of commits.
 #[derive(Debug)]
@@ -43,7 +45,8 @@ impl HybridClock {
     }
 
     /// Returns a timestamp that is greater than `wall_ns` and `above`, and at most `latest`. If `latest` permits, the
-    /// timestamp is also greater than all earlier and observed ones.
+    /// timestamp is also greater than all earlier and observed ones. Otherwise the clock goes back, and takes another tag, so
+    /// that it repeats no timestamp.
     ///
     /// # Errors
     /// If `latest` is too early, the smallest timestamp that is greater than `wall_ns` and `above`.
@@ -54,16 +57,19 @@ impl HybridClock {
         latest: u64,
     ) -> Result<Timestamp, Timestamp> {
         let must = wall_ns.max(above.0);
-        let after = |floor| self.after(floor);
-        let next = [after(must.max(self.last.0)), after(must)].into_iter().find(|n| n.0 <= latest);
-        self.last = next.ok_or_else(|| after(must))?;
+        let forward = after(must.max(self.last.0), self.node_tag);
+        let other_tag = (self.node_tag + TAG_STRIDE) % STEP;
+        let back = after(must, other_tag);
+        if forward.0 <= latest {
+            self.last = forward;
+        } else if self.last.0 <= must {
+            return Err(forward);
+        } else if back.0 <= latest {
+            (self.last, self.node_tag) = (back, other_tag);
+        } else {
+            return Err(back);
+        }
         Ok(self.last)
-    }
-
-    /// The smallest timestamp with this clock's tag that is greater than `floor`.
-    fn after(&self, floor: u64) -> Timestamp {
-        let same_step = (floor & !(STEP - 1)) | self.node_tag;
-        Timestamp(if same_step > floor { same_step } else { same_step.saturating_add(STEP) })
     }
 
     /// Returns a timestamp that is greater than the wall clock and all earlier and observed timestamps.
@@ -72,10 +78,27 @@ impl HybridClock {
     }
 }
 
+/// The smallest timestamp with this tag that is greater than `floor`.
+fn after(floor: u64, tag: u64) -> Timestamp {
+    let same_step = (floor & !(STEP - 1)) | tag;
+    Timestamp(if same_step > floor { same_step } else { same_step.saturating_add(STEP) })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    /// Anna orders the latest versions and the plain values of a key by their timestamps alone.
+    #[test]
+    fn a_clock_that_goes_back_between_commits_above_one_version_repeats_no_timestamp() {
+        let (mut clock, wall, ahead) = (HybridClock::new(7), 10 * STEP, Timestamp(1_000 * STEP));
+        let mut given = std::collections::BTreeSet::new();
+        for _ in 0..1_000 {
+            assert!(given.insert(clock.next_within(wall, ahead, u64::MAX).unwrap()));
+            assert!(given.insert(clock.next_within(wall, Timestamp(0), 2 * wall).unwrap()));
+        }
+    }
 
     proptest! {
         #[test]

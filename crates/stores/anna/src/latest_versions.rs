@@ -10,8 +10,8 @@
 //! is that of the commit, so the newest version stays.
 //!
 //! If two commits have the same timestamp, the object that is written last stays, and this object may name a deleted
-//! version. Therefore the timestamps of two incarnations can only be equal if both have the same tag (see
-//! `HybridClock`).
+//! version. Therefore an incarnation repeats no timestamp, and those of two incarnations can only be equal if both have the
+//! same tag (see `HybridClock`).
 
 use std::sync::Arc;
 
