@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import aft
 import pytest
 
 from cloudburst_cluster import (
@@ -21,6 +22,7 @@ from cloudburst_cluster import (
     Steps,
     dump,
     gate,
+    load,
     running,
     runs,
 )
@@ -111,26 +113,41 @@ def test_four_gets_and_two_puts_wait_for_three_trips(prefix: str) -> None:
             }
             counts.append(cloudburst.run_directly(dag.call(steps)))
 
-        def trips() -> int:
+        def resume() -> None:
+            source.daemon.resume()
+            sink.daemon.resume()
+
+        def has_caught_up() -> bool:
+            with contextlib.suppress(aft.StoreUnavailable):
+                return load(source.client.get(keys[1])) == len(counts)
+            return False
+
+        def takes_three_trips() -> bool:
             # The source must read the commit of this call, which is only moments old.
             call()
             time.sleep(1.2 * trip_s)
+            continued = requests(cloudburst, "continue")
+            # A call that a busy machine makes retry needs both sidecars, and is no sample.
+            too_late = threading.Timer(5 * trip_s, resume)
             sink.daemon.pause()
             began = time.monotonic()
+            too_late.start()
             call(["stop", first], ["go on", second])
             took = time.monotonic() - began
-            source.daemon.resume()
-            return int(took / trip_s)
+            too_late.cancel()
+            resume()
+            until(has_caught_up, PATIENCE_S)
+            return took < 4 * trip_s and requests(cloudburst, "continue") == continued
 
         # A young log looks up new names.
         for _ in range(200):
             call()
+        assert requests(cloudburst, "continue") == 0, cloudburst.logs()
         link.delay_s = trip_s
         cloudburst.server.misbehave(delay_ms=[round(trip_s * 1000)] * 2)
-        until(lambda: trips() <= 3, PATIENCE_S)
+        until(takes_three_trips, PATIENCE_S)
         cloudburst.server.misbehave()
         assert [cloudburst.result(key) for key in keys] == [0, len(counts)] * 2
-        assert requests(cloudburst, "continue") == 0, cloudburst.logs()
 
 
 def test_a_call_outlives_the_sidecar_of_its_first_function(

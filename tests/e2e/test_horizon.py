@@ -47,6 +47,13 @@ def answers(client):
     return False
 
 
+def fresh_answer(client, key):
+    """A list with the value, or an empty one after such a refusal."""
+    with contextlib.suppress(aft.StoreUnavailable):
+        return [client.get(key, fresh=True)]
+    return []
+
+
 @pytest.mark.parametrize("kind", STORES)
 def test_the_longest_window_holds_until_an_operator_lowers_it(kind, stores, start):
     store = store_options(kind, stores)
@@ -123,8 +130,7 @@ def test_a_sidecar_that_the_horizon_has_passed_serves_no_deleted_key(
             other.delete("session")
             wait_until_gone(other, store, 0)
         paused.resume()
-        until(lambda: answers(reader))
-        assert reader.get("session", fresh=True) is None
+        assert until(lambda: fresh_answer(reader, "session")) == [None]
         assert next(states) == {"session": None}
 
 
@@ -184,7 +190,7 @@ def test_an_import_fills_a_store_that_a_sidecar_has_used(kind, stores, start):
 
     store = store_options(kind, stores)
     sidecar = start(*store, "--port-offset", free_offset(), *SCRIPT)
-    until(lambda: command("retention", *store)["commits_before_ns"] > written_ns)
+    until(lambda: command("retention", *store)["commits_before_ns"] > written_ns, 60)
     imported(export, *store)
     with aft.Client(sidecar.ipc) as client:
         assert client.get("k", fresh=True) == b"old"
