@@ -133,6 +133,27 @@ fn what_a_damaged_entry_of_the_log_wrote_is_looked_up() {
     assert_eq!(cluster.read(1, "m"), None);
 }
 
+/// Such a node looks no keys up. Only the store can tell that a lost commit has superseded a cached value.
+#[test]
+fn a_node_that_collects_nothing_fetches_its_values_again_after_a_damaged_entry() {
+    let mut cluster = Cluster::with(1, NodeConfig { collects: false, ..NodeConfig::default() });
+    cluster.write(0, &[("k", "one")]);
+    cluster.settle();
+    let is_cached = |cluster: &mut Cluster| {
+        let txn = cluster.begin(0);
+        cluster.holds_store = true;
+        let request = cluster.send_get(0, &txn, &["k"]);
+        let is_answered = cluster.is_answered(request);
+        cluster.holds_store = false;
+        cluster.release();
+        assert_eq!(cluster.values(request), Ok(vec![some("one")]));
+        is_answered
+    };
+    assert!(is_cached(&mut cluster));
+    cluster.damage_log(0);
+    assert!(!is_cached(&mut cluster));
+}
+
 /// A store loses its most recent changes. The remaining versions can be read at once, even on nodes that know
 /// the lost version.
 #[test]

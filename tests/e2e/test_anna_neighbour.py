@@ -72,4 +72,6 @@ def test_commits_on_the_same_keys_leave_hardly_a_name(
 
     before = write_and_read(range(100))
     assert before > 0
-    assert write_and_read(range(100, 500)) - before < 200, "two names for each commit would be 1,200"
+    # The second node looks the store's 64 witnesses up one after the other.
+    added = write_and_read(range(100, 500)) - before
+    assert added < 200 + 64, "two names for each commit would be 1,200"

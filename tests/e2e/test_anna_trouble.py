@@ -359,7 +359,8 @@ def test_idle_it_asks_little(server: Server, sidecar: Daemon, prefix: str) -> No
     used, asked, begun = cpu_seconds(pid), server.requests(), time.monotonic()
     until(lambda: time.monotonic() > begun + 1.5)
     assert cpu_seconds(pid) - used < 0.15
-    assert server.requests() - asked < 60
+    # After a commit, each maintenance run also reads eight witnesses.
+    assert server.requests() - asked < 60 + 2 * 8
 
 
 def test_waiting_for_the_store_costs_nothing(server: Server, sidecar: Daemon, prefix: str) -> None:

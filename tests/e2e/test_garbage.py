@@ -374,8 +374,8 @@ def test_what_is_overwritten_is_forgotten_on_anna(
     # Outcomes are forgotten as early as possible.
     daemon = serve(*EAGER, *SHORT_ON_ANNA, "--sweep-each", "0.2")
     # Two objects for each key, one for each version, a half-dead log with its parts, and the objects
-    # that describe them all.
-    most = 4 * len(KEYS) + 20
+    # that describe them all. Each store also has 64 witnesses.
+    most = 4 * len(KEYS) + 20 + 64
     for round_ in range(2):
         written = overwrite(client_of(daemon), 500, round_)
         until(lambda: inspect(daemon)["usage"]["superseded"] == 0, 30)

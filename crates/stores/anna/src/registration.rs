@@ -100,6 +100,7 @@ impl<K: KeyValue> AnnaStore<K> {
         }
         if !renewed? {
             self.losses.note_loss("the lease of this sidecar is gone");
+            self.suspect_unheard_commits();
             registration.is_lost.store(true, Ordering::Relaxed);
         }
         if registration.is_lost.load(Ordering::Relaxed) {

@@ -75,8 +75,8 @@ impl Losses {
         self.note_loss(evidence);
     }
 
-    /// Notes that a witness was missing. That proves no loss: Anna may have been moving it to another node.
-    pub(super) fn note_missing_witness(&self) {
+    /// Notes that a witness or the lease was missing. That proves no loss of a commit: Anna may have been moving the object.
+    pub(super) fn doubt_index(&self) {
         self.suspect();
         if !self.is_index_in_doubt.swap(true, Ordering::Relaxed) {
             tracing::warn!(

@@ -56,9 +56,9 @@ impl Signal {
         }
     }
 
-    /// The counter as it was read last.
-    pub(super) fn seen(&self) -> u64 {
-        self.seen.load(Ordering::Relaxed)
+    /// The counter, unless its last read has failed.
+    pub(super) fn seen(&self) -> Option<u64> {
+        self.is_current.load(Ordering::Relaxed).then(|| self.seen.load(Ordering::Relaxed))
     }
 
     /// Wakes this sidecar alone.

@@ -26,6 +26,8 @@ const FIRST_EPOCH: u64 = 2;
 pub(super) struct Witnesses {
     /// The greatest epoch so far. 0 before the first look.
     epoch: u64,
+    /// Number of maintenance runs so far. The node serves after the first one.
+    runs: u64,
     /// The counter of changes at the last run.
     changes: u64,
     runs_left: u64,
@@ -36,7 +38,7 @@ pub(super) struct Witnesses {
 impl Witnesses {
     /// The witnesses that this run reads. An idle store has no commit that could be missed, so it costs nothing.
     fn due(&mut self, changes: u64) -> Option<Range<u64>> {
-        if std::mem::replace(&mut self.changes, changes) != changes && self.epoch > 0 {
+        if std::mem::replace(&mut self.changes, changes) != changes && self.runs > 1 {
             self.runs_left = RUNS_AFTER_CHANGE;
         }
         (self.runs_left > 0 || self.epoch == 0).then(|| self.next..self.next + READ_AT_ONCE)
@@ -52,30 +54,54 @@ impl Witnesses {
 impl<K: KeyValue> AnnaStore<K> {
     /// Reads the next witnesses, if the store has changed lately.
     pub(super) async fn ask_witnesses(&self) -> Result<(), StorageError> {
-        // Each unanswered name leaves questions in Anna that wait for the dead node.
-        if self.outage.lock().cause().is_some() {
+        self.witnesses.lock().runs += 1;
+        // Each unanswered name leaves questions in Anna that wait for the dead node, and delays the next renewal of the lease.
+        let is_served = self.outage.lock().cause().is_none();
+        let Some(changes) = self.signal.seen().filter(|_| is_served) else { return Ok(()) };
+        let Some(numbers) = self.witnesses.lock().due(changes) else { return Ok(()) };
+        let known = self.witnesses.lock().epoch;
+        match known {
+            0 => self.meet_witnesses(numbers).await,
+            _ => self.check_witnesses(numbers, known).await,
+        }
+    }
+
+    /// Learns the epoch. A witness may be read before the first sidecar has written it, so a missing one proves nothing yet.
+    async fn meet_witnesses(&self, numbers: Range<u64>) -> Result<(), StorageError> {
+        if self.kv.is_read_only() {
             return Ok(());
         }
-        let Some(numbers) = self.witnesses.lock().due(self.signal.seen()) else { return Ok(()) };
-        let known = self.witnesses.lock().epoch;
+        let found = epochs(&*self.kv, numbers).await?.into_iter().fold(0, u64::max);
+        let epoch = first_epoch(&*self.kv, found).await?;
+        let witnesses = &mut *self.witnesses.lock();
+        witnesses.epoch = epoch;
+        // The node has served meanwhile, and another sidecar may have mended a loss.
+        if witnesses.runs > 1 && epoch > FIRST_EPOCH {
+            self.suspect_unheard_commits();
+        }
+        Ok(())
+    }
+
+    async fn check_witnesses(&self, numbers: Range<u64>, known: u64) -> Result<(), StorageError> {
         let found = epochs(&*self.kv, numbers).await?;
         let mut epoch = found.iter().copied().fold(known, u64::max);
-        if known == 0 {
-            // A witness may have been read before the first sidecar wrote it. So a missing one proves nothing yet.
-            self.witnesses.lock().epoch = first_epoch(&*self.kv, epoch).await?;
-            return Ok(());
+        // A witness goes back if Anna has restored it, or if a new sidecar has found Anna empty.
+        let is_lost = found.iter().any(|one| *one < known);
+        if is_lost || epoch > known {
+            self.suspect_unheard_commits();
         }
-        let is_missing = found.contains(&0);
-        if is_missing || epoch > known {
-            self.losses.note_missing_witness();
-            self.signal.want_scans();
-        }
-        if is_missing {
+        if is_lost {
             epoch += 1;
             write_all(&*self.kv, epoch).await?;
         }
         self.witnesses.lock().advance(epoch);
         Ok(())
+    }
+
+    /// Makes the node distrust its index with its next log scan.
+    pub(super) fn suspect_unheard_commits(&self) {
+        self.losses.doubt_index();
+        self.signal.want_scans();
     }
 }
 

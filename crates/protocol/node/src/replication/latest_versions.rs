@@ -244,6 +244,9 @@ impl Replication {
         if self.config.collects {
             self.index.mark_all_incomplete();
             self.latest_versions.absent.keep_for(self.config.absent_ttl);
+        } else {
+            // There are no latest versions to look up. The store can still refuse a version that a lost commit has superseded.
+            self.values.clear();
         }
     }
 

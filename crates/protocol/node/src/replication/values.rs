@@ -111,6 +111,10 @@ impl Values {
         self.cache.remove(&SlotRef(key, version));
     }
 
+    pub(super) fn clear(&mut self) {
+        self.cache.clear();
+    }
+
     /// The keys of the cached versions, one entry for each version, at most [`KEYS_TOLD_MAX`].
     pub(crate) fn keys(&self) -> Vec<Key> {
         self.cache.iter().map(|(slot, _)| slot.0.clone()).take(KEYS_TOLD_MAX).collect()

@@ -181,3 +181,17 @@ async fn each_node_learns_of_each_loss_although_another_one_has_mended_the_witne
         }
     }
 }
+
+#[tokio::test]
+async fn a_node_that_meets_the_witnesses_late_learns_of_a_loss_in_between() {
+    let kv = Arc::new(Objects::default());
+    let (other, late) = (open_as(&kv, "a", "1").await, open_as(&kv, "b", "1").await);
+    assert!(!distrusts(&other).await);
+    *kv.unconfirmed.lock() = Some("");
+    late.maintain().await.unwrap_err();
+    *kv.unconfirmed.lock() = None;
+    other.commit(generated(0)).await.unwrap();
+    lose(&kv, "aft~x~1");
+    assert!(distrusts(&other).await);
+    assert!(distrusts(&late).await);
+}
