@@ -359,7 +359,7 @@ def test_idle_it_asks_little(server: Server, sidecar: Daemon, prefix: str) -> No
     used, asked, begun = cpu_seconds(pid), server.requests(), time.monotonic()
     until(lambda: time.monotonic() > begun + 1.5)
     assert cpu_seconds(pid) - used < 0.15
-    # After a commit, each maintenance run also reads eight witnesses.
+    # Eight witnesses are read after each scan of the log.
     assert server.requests() - asked < 60 + 2 * 8
 
 

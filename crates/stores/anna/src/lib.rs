@@ -340,7 +340,10 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
         self.watch(&page.commits, unpublished);
         self.lacks_commits.store(!is_whole, Ordering::Relaxed);
         self.followed.fetch_add(u64::from(page.end), Ordering::Relaxed);
-        self.signal.note_scan(idle_reads);
+        self.signal.note_scan(idle_reads + witnesses::READ_PER_SCAN);
+        if page.end {
+            self.witnesses.lock().note_scan();
+        }
         if lost_buckets > 0 {
             self.losses
                 .note_lost_commits(&format!("{lost_buckets} parts of the commit logs are gone"));

@@ -56,11 +56,6 @@ impl Signal {
         }
     }
 
-    /// The counter, unless its last read has failed.
-    pub(super) fn seen(&self) -> Option<u64> {
-        self.is_current.load(Ordering::Relaxed).then(|| self.seen.load(Ordering::Relaxed))
-    }
-
     /// Wakes this sidecar alone.
     pub(super) fn want_scans(&self) {
         self.wishes.fetch_add(1, Ordering::Relaxed);

@@ -14,10 +14,10 @@ use aft_storage::StorageError;
 
 /// One of ten storage nodes has a witness with a probability of 99.9 %, and one of twenty with 96 %.
 const WITNESSES: u64 = 64;
-/// Number of witnesses that one maintenance run reads.
-const READ_AT_ONCE: u64 = 8;
-/// Number of runs that read witnesses after a change of the store: one round after the log scans that follow the change.
-const RUNS_AFTER_CHANGE: u64 = 4 + WITNESSES / READ_AT_ONCE;
+/// Number of witnesses that are read after one log scan.
+pub(super) const READ_PER_SCAN: u64 = 8;
+/// Most scans whose witnesses are still owed. A maintenance run pays for one, but scans for fresh reads are more frequent.
+const SCANS_OWED_MAX: u64 = 2;
 /// A lower epoch means that the first sidecar has not written all witnesses yet.
 const FIRST_EPOCH: u64 = 2;
 
@@ -28,37 +28,38 @@ pub(super) struct Witnesses {
     epoch: u64,
     /// Number of maintenance runs so far. The node serves after the first one.
     runs: u64,
-    /// The counter of changes at the last run.
-    changes: u64,
-    runs_left: u64,
+    scans_owed: u64,
     /// The first witness of the next run.
     next: u64,
 }
 
 impl Witnesses {
-    /// The witnesses that this run reads. An idle store has no commit that could be missed, so it costs nothing.
-    fn due(&mut self, changes: u64) -> Option<Range<u64>> {
-        if std::mem::replace(&mut self.changes, changes) != changes && self.runs > 1 {
-            self.runs_left = RUNS_AFTER_CHANGE;
-        }
-        (self.runs_left > 0 || self.epoch == 0).then(|| self.next..self.next + READ_AT_ONCE)
+    /// A scan has claimed to have found all commits. That is true only if Anna has lost none.
+    pub(super) fn note_scan(&mut self) {
+        self.scans_owed = SCANS_OWED_MAX.min(self.scans_owed + 1);
+    }
+
+    /// The witnesses that this run reads.
+    fn due(&self) -> Option<Range<u64>> {
+        (self.scans_owed > 0 || self.epoch == 0).then(|| self.next..self.next + READ_PER_SCAN)
     }
 
     fn advance(&mut self, epoch: u64) {
         self.epoch = epoch;
-        self.runs_left = self.runs_left.saturating_sub(1);
-        self.next = (self.next + READ_AT_ONCE) % WITNESSES;
+        self.scans_owed = self.scans_owed.saturating_sub(1);
+        self.next = (self.next + READ_PER_SCAN) % WITNESSES;
     }
 }
 
 impl<K: KeyValue> AnnaStore<K> {
-    /// Reads the next witnesses, if the store has changed lately.
+    /// Reads the next witnesses after a log scan. So a resting sidecar hardly reads any.
     pub(super) async fn ask_witnesses(&self) -> Result<(), StorageError> {
         self.witnesses.lock().runs += 1;
         // Each unanswered name leaves questions in Anna that wait for the dead node, and delays the next renewal of the lease.
-        let is_served = self.outage.lock().cause().is_none();
-        let Some(changes) = self.signal.seen().filter(|_| is_served) else { return Ok(()) };
-        let Some(numbers) = self.witnesses.lock().due(changes) else { return Ok(()) };
+        let is_served = self.signal.current().is_some() && self.outage.lock().cause().is_none();
+        let Some(numbers) = self.witnesses.lock().due().filter(|_| is_served) else {
+            return Ok(());
+        };
         let known = self.witnesses.lock().epoch;
         match known {
             0 => self.meet_witnesses(numbers).await,

@@ -157,12 +157,15 @@ async fn a_deletion_does_not_take_the_place_of_a_lost_commit() {
     assert_eq!(value(&store, &latest).await, Some("again".into()));
 }
 
-/// Runs the maintenance for a whole round of the witnesses. Returns whether the next scan makes the node distrust its index.
+/// Scans for a whole round of the witnesses. Returns whether a scan makes the node distrust its index.
 async fn distrusts(store: &Store) -> bool {
-    for _ in 0..12 {
+    let mut damaged = 0;
+    for _ in 0..10 {
         store.maintain().await.unwrap();
+        let page = store.commits_since(&LogPosition::default(), LogScope::Others).await;
+        damaged += page.unwrap().damaged;
     }
-    store.commits_since(&LogPosition::default(), LogScope::Others).await.unwrap().damaged > 0
+    damaged > 0
 }
 
 #[tokio::test]
@@ -172,8 +175,6 @@ async fn each_node_learns_of_each_loss_although_another_one_has_mended_the_witne
     let (first, second) = tokio::join!(distrusts(&nodes[0]), distrusts(&nodes[1]));
     assert!(!first && !second, "two nodes that begin a store together see no loss");
     for (number, lost) in (0..).zip([None, Some("aft~x~63"), Some("aft~x~63"), None]) {
-        let writer = open_as(&kv, "c", &number.to_string()).await;
-        writer.commit(generated(number)).await.unwrap();
         lost.into_iter().for_each(|name| lose(&kv, name));
         for node in &nodes {
             assert_eq!(distrusts(node).await, lost.is_some(), "step {number}");
@@ -190,7 +191,6 @@ async fn a_node_that_meets_the_witnesses_late_learns_of_a_loss_in_between() {
     *kv.unconfirmed.lock() = Some("");
     late.maintain().await.unwrap_err();
     *kv.unconfirmed.lock() = None;
-    other.commit(generated(0)).await.unwrap();
     lose(&kv, "aft~x~1");
     assert!(distrusts(&other).await);
     assert!(distrusts(&late).await);
