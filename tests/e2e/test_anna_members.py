@@ -13,7 +13,7 @@ import pytest
 from anna import IP, Reader, Server, ours, storage
 from cluster import Cluster
 from daemon import Daemon, until
-from ports import free_anna_offset
+from ports import free_anna_offset, free_offset
 from wire import COMMITTED, Raw
 
 pytestmark = ours
@@ -95,6 +95,26 @@ def test_values_that_survive_an_empty_return_are_read(
         daemon.wait_for_log("anna.data_lost")
         count_to(daemon, store, keys, 1)
     assert read(daemon, keys) == {key: value(key, 1) for key in keys}
+
+
+def test_cached_values_give_way_to_survivors_whose_commits_the_sidecar_has_not_heard_of(
+    members: Members, serve_on: Callable[..., Daemon], start: Callable[..., Daemon]
+) -> None:
+    keys, reader = [f"key {number}" for number in range(40)], serve_on()
+    with Reader(members.first.routing) as store:
+        count_to(reader, store, keys, 1)
+        writer = start(*storage(members.first, "--port-offset", free_offset()), name="writer")
+        reader.pause()
+        count_to(writer, store, keys, 2)
+    writer.kill()
+    members.last.kill()
+    members.last.start()
+    reader.resume()
+    with Reader(members.first.routing) as store:
+        survivors = [key for key in keys if store.published(key)]
+    assert 0 < len(survivors) < len(keys)
+    until(lambda: read(reader, survivors) == {key: value(key, 2) for key in survivors}, PATIENCE_S)
+    until(lambda: read(reader, survivors) and "anna.witness_missing" in reader.logged(), PATIENCE_S)
 
 
 def test_no_value_is_lost_when_a_node_leaves_in_order_and_another_joins(
