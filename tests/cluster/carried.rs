@@ -139,6 +139,26 @@ fn gossip_on_anna_replaces_cached_values() {
 }
 
 #[test]
+fn gossip_has_a_serialized_value_of_4_kb_but_no_large_value() {
+    for (bytes, is_announced) in [(4_200, true), (20_000, false)] {
+        let (mut cluster, value) = (on_anna(), "v".repeat(bytes));
+        cluster.write(0, &[("k", "1")]);
+        cluster.settle();
+        assert_eq!(cluster.read(1, "k"), some("1"));
+        cluster.write(0, &[("k", &value)]);
+        cluster.settle();
+        let txn = cluster.begin(1);
+        cluster.holds_store = true;
+        let get = cluster.send_get(1, &txn, &["k"]);
+        let asked = cluster.take_held();
+        assert_eq!(asked.is_empty(), is_announced, "{bytes}");
+        cluster.put_back(asked);
+        cluster.release();
+        assert_eq!(cluster.values(get), Ok(vec![some(&value)]));
+    }
+}
+
+#[test]
 fn one_request_earns_a_bounded_number_of_pushes_and_only_on_anna() {
     for (mut cluster, expected) in [(on_anna(), 64), (Cluster::new(2), 0)] {
         cluster.settle();

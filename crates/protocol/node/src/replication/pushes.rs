@@ -17,8 +17,9 @@ use aft_core::Commit;
 const PUSHES_PER_REQUEST: u32 = 64;
 /// The pushes that are left end after this time.
 const WANTED_FOR: Duration = Duration::from_secs(10);
-/// The largest value in a message, and the most bytes of all its values.
-const VALUE_BYTES_MAX: usize = 4 << 10;
+/// The largest value in a message: 4 KB, as in the paper, must fit with what a serializer adds.
+const VALUE_BYTES_MAX: usize = 8 << 10;
+/// The most bytes of all values in a message.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 /// For each member that has asked: how many commits it still gets at once, and until when.
