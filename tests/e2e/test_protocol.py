@@ -12,6 +12,7 @@ import pytest
 from aft._wire import aft_pb2 as aft
 from aft._wire import anna_pb2 as anna
 
+from anna import cpu_seconds
 from daemon import Daemon, until
 from wire import ABORTED, COMMITTED, KINDS, RUNNING, Calling, Failed, Raw, lww, response, tag, value_of
 
@@ -136,16 +137,19 @@ def test_missing_keys_say_so_and_may_appear_later(raw: Raw) -> None:
     until(lambda: raw.get("later", tid) == {"later": b"now"})
 
 
-@pytest.mark.timed
 def test_asking_for_a_missing_key_stays_cheap(start: Callable[..., Daemon], speak: Speak) -> None:
     daemon = start()
     with speak(daemon.ipc) as raw:
         tid = raw.start().id
         raw.get("later", tid)
-        before, began = daemon.rss_bytes(), time.monotonic()
+        before, used, times = daemon.rss_bytes(), cpu_seconds(daemon.process.pid), []
         for _ in range(2_000):
+            began = time.monotonic()
             assert raw.get("later", tid) == {"later": None}
-        assert time.monotonic() - began < 10
+            times.append(time.monotonic() - began)
+        assert cpu_seconds(daemon.process.pid) - used < 5
+        # The sidecar holds no answer back. A busy machine only adds time, so the quickest get shows that.
+        assert min(times[1_000:]) < 0.005
         assert daemon.rss_bytes() - before < 32 * MIB
         raw.put({"later": b"now"})
         until(lambda: raw.get("later", tid) == {"later": b"now"})
