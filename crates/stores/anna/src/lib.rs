@@ -305,7 +305,11 @@ impl<K: KeyValue> Storage for AnnaStore<K> {
 
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
         self.signal.announce(&*self.kv);
-        self.commit_batch(batch).await
+        let outcome = self.commit_batch(batch).await?;
+        if let Outcome::Committed(commit) = &outcome {
+            self.remember_ending(commit);
+        }
+        Ok(outcome)
     }
 
     fn commit_refusal(&self) -> Option<String> {

@@ -43,8 +43,10 @@ pub(super) struct Losses {
     /// The greatest timestamp that the first log scan has found. Commits that followed these may have been lost unseen.
     newest_at_start: AtomicU64,
     has_scanned: AtomicBool,
-    /// The deletions and the values with a lifetime that the first log scan has found, until they are checked.
+    /// The deletions and the values with a lifetime that a lost commit may have superseded, until they are checked.
     ended: Mutex<BTreeMap<Key, Version>>,
+    /// All such versions, if the node collects nothing. It then looks no keys up, so each loss must have them checked again.
+    ever_ended: Mutex<BTreeMap<Key, Version>>,
     /// Whether some object was missing, so that each read compares its version with the plain value.
     is_suspected: AtomicBool,
     /// Whether the logs certainly lack commits.
@@ -150,21 +152,47 @@ impl<K: KeyValue> AnnaStore<K> {
         if !losses.has_scanned.fetch_or(page.end, Ordering::Relaxed) {
             page.commits.iter().for_each(|commit| self.note_from_before_start(commit));
         }
+        page.commits.iter().for_each(|commit| self.remember_ending(commit));
         if page.end {
             page.commits.extend(self.stand_ins_for_ended().await);
         }
         // The node then asks for the latest version of each key, and so finds the commits that lie behind a gap.
-        if scope == LogScope::Others {
-            page.damaged += u64::from(losses.is_index_in_doubt.swap(false, Ordering::Relaxed));
+        if scope == LogScope::Others && losses.is_index_in_doubt.swap(false, Ordering::Relaxed) {
+            page.damaged += 1;
+            self.check_ended_again();
         }
     }
 
     fn note_from_before_start(&self, commit: &Commit) {
         self.losses.newest_at_start.fetch_max(commit.version.timestamp.0, Ordering::Relaxed);
+        self.note_ending(commit, &self.losses.ended);
+    }
+
+    /// Takes note of a commit of this node or of another one.
+    pub(super) fn remember_ending(&self, commit: &Commit) {
+        if self.options.collects {
+            return;
+        }
+        self.note_ending(commit, &self.losses.ever_ended);
+        if self.losses.is_suspected() {
+            self.note_ending(commit, &self.losses.ended);
+        }
+    }
+
+    fn check_ended_again(&self) {
+        let all = self.losses.ever_ended.lock().clone();
+        if !all.is_empty() {
+            self.losses.ended.lock().extend(all);
+            self.signal.want_scans();
+        }
+    }
+
+    /// Keeps the newest version that ends, for each published key of a commit.
+    fn note_ending(&self, commit: &Commit, ended: &Mutex<BTreeMap<Key, Version>>) {
         let ending = commit.keys.iter().filter(|written| written.expires != Timestamp::NEVER);
         for WrittenKey { key, .. } in ending {
             if self.options.publication.covers(key) && !futures::is_future(key) {
-                let ended = &mut *self.losses.ended.lock();
+                let ended = &mut *ended.lock();
                 let newest = ended.entry(key.clone()).or_insert_with(|| commit.version.clone());
                 *newest = commit.version.clone().max(newest.clone());
             }

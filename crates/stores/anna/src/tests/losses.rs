@@ -140,14 +140,18 @@ async fn a_gap_in_a_log_makes_the_node_distrust_its_index_once() {
     assert!(has_found_loss(&store));
 }
 
+fn deletion() -> CommitBatch {
+    let mut deletion = batch("deletion", 100, &[("k", Bytes::new())]);
+    let deleted = vec![WrittenKey { expires: Timestamp(0), ..deletion.commit.keys[0].clone() }];
+    deletion.commit = Arc::new(Commit::new(deletion.commit.version.clone(), deleted, "a".into()));
+    deletion
+}
+
 #[tokio::test]
 async fn a_deletion_does_not_take_the_place_of_a_lost_commit() {
     let kv = Arc::new(Objects::default());
     let writer = open_with(&kv, AnnaOptions { bucket_entries: 1, ..options("a", "1") }).await;
-    let mut deletion = batch("deletion", 100, &[("k", Bytes::new())]);
-    let deleted = vec![WrittenKey { expires: Timestamp(0), ..deletion.commit.keys[0].clone() }];
-    deletion.commit = Arc::new(Commit::new(deletion.commit.version.clone(), deleted, "a".into()));
-    for one in [deletion, batch("again", 200, &[("k", "again".into())])] {
+    for one in [deletion(), batch("again", 200, &[("k", "again".into())])] {
         writer.commit(one.clone()).await.unwrap();
         writer.publish_commit(&one).await.unwrap();
     }
@@ -166,6 +170,34 @@ async fn distrusts(store: &Store) -> bool {
         damaged += page.unwrap().damaged;
     }
     damaged > 0
+}
+
+#[tokio::test]
+async fn without_garbage_collection_a_known_deletion_hides_no_survivor() {
+    for is_own in [false, true] {
+        let kv = Arc::new(Objects::default());
+        let store = open_with(&kv, AnnaOptions { collects: false, ..options("b", "1") }).await;
+        let (other, writer) = (open_as(&kv, "c", "1").await, open_as(&kv, "a", "1").await);
+        assert!(!distrusts(&store).await);
+        let deleter = if is_own { &store } else { &other };
+        deleter.commit(deletion()).await.unwrap();
+        assert!(!distrusts(&store).await);
+
+        let again = batch("again", 200, &[("k", "again".into())]);
+        writer.commit(again.clone()).await.unwrap();
+        writer.publish_commit(&again).await.unwrap();
+        lose(&kv, "aft~l~a");
+        lose(&kv, "aft~x~");
+        store.maintain().await.unwrap();
+        let (mut position, mut learned) = (LogPosition::default(), Vec::new());
+        for _ in 0..2 {
+            let page = store.commits_since(&position, LogScope::Others).await.unwrap();
+            learned.extend(page.commits);
+            position = page.next;
+        }
+        let latest = learned.into_iter().max_by_key(|one| one.version.clone()).unwrap();
+        assert_eq!(value(&store, &latest).await, Some("again".into()), "{is_own}");
+    }
 }
 
 #[tokio::test]
