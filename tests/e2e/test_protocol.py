@@ -148,7 +148,7 @@ def test_asking_for_a_missing_key_stays_cheap(start: Callable[..., Daemon], spea
             assert raw.get("later", tid) == {"later": None}
             times.append(time.monotonic() - began)
         assert cpu_seconds(daemon.process.pid) - used < 5
-        # The sidecar holds no answer back. A busy machine only adds time, so the quickest get shows that.
+        # A busy machine only adds time, so the quickest get shows that no answer is held back.
         assert min(times[1_000:]) < 0.005
         assert daemon.rss_bytes() - before < 32 * MIB
         raw.put({"later": b"now"})
