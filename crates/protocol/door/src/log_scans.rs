@@ -82,9 +82,25 @@ impl Task {
             return true;
         }
         let next = self.state().log_scans.started + 1;
+        self.wait_for_scan(next, within).await
+    }
+
+    /// Waits for the end of the log scan that is under way, if there is one. Returns whether one has ended.
+    pub(crate) async fn finish_log_scan(&self) -> bool {
+        let (started, finished) = {
+            let scans = &self.state().log_scans;
+            (scans.started, scans.finished)
+        };
+        // A refresh may follow, and needs time.
+        let deadline = self.asked_at + self.shared.node.request_timeout / 4;
+        let within = deadline.saturating_sub(self.now().elapsed);
+        finished < started && self.wait_for_scan(started, within).await
+    }
+
+    async fn wait_for_scan(&self, number: u64, within: Duration) -> bool {
         self.state().log_scans.waiting.insert(self.id);
         let deadline = self.now().elapsed + within;
-        let is_read = self.wait(deadline, |state| state.log_scans.has_covered(next)).await;
+        let is_read = self.wait(deadline, |state| state.log_scans.has_covered(number)).await;
         let scans = &mut self.state().log_scans;
         scans.waiting.remove(&self.id);
         if scans.waiting.is_empty() {

@@ -29,6 +29,8 @@ pub(super) struct Picks {
     pub(super) count: usize,
     /// Whether the node has read the log since the last pick.
     pub(super) has_scanned: bool,
+    /// Whether this batch has waited for a log scan that may have begun before a pick.
+    pub(super) has_waited: bool,
     /// What the store has not heard yet.
     verdicts: Vec<Verdict>,
 }
