@@ -86,7 +86,9 @@ impl Lone {
 
 fn done(request: StoreRequest) -> StoreResult {
     match request {
-        StoreRequest::Commit(batch) => StoreResult::Decided(Ok(Outcome::Committed(batch.commit))),
+        StoreRequest::Commit(batch, _) => {
+            StoreResult::Decided(Ok(Outcome::Committed(batch.commit)))
+        }
         StoreRequest::Sweep(_) => StoreResult::Swept(Ok(Swept { end: true, ..Swept::default() })),
         StoreRequest::Publish { .. } => StoreResult::Published(Ok(())),
         StoreRequest::SetLatestVersions(_) | StoreRequest::Collect(_) => StoreResult::Done(Ok(())),

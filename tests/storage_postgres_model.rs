@@ -10,7 +10,7 @@ use aft_core::{AttemptId, Key, KeyRange, Timestamp};
 use aft_storage::Usage;
 use aft_storage::horizon::Horizon;
 use aft_store_postgres::call::{
-    Call, Decision, Failure, NewCommit, NewValue, Reply, Server, StoredGuards,
+    Call, Decision, Failure, NewCommit, NewValue, PageCall, Reply, Server, StoredGuards,
 };
 use aft_store_postgres::client::open;
 use aft_store_postgres::log::LogMark;
@@ -187,7 +187,14 @@ impl Calls {
                 // The order among equally old outcomes is not defined, so all of them go at once.
                 outcomes_max: 1_000,
             },
-            13 | 14 => Call::Keys {
+            14 => Call::Page(PageCall {
+                range: self.range(),
+                reverse: number.is_multiple_of(2),
+                keys_max: self.rng.i32(1..8),
+                read_max: self.rng.i32(1..8),
+                bytes_max: self.rng.i64(0..60),
+            }),
+            13 => Call::Keys {
                 range: self.range(),
                 keys_max: self.rng.i32(1..8),
                 reverse: number.is_multiple_of(2),
@@ -247,6 +254,10 @@ fn comparable(answer: Result<Reply, Failure>) -> Result<Reply, Failure> {
         Reply::Latest { mut records, primary, values } => {
             records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
             Reply::Latest { records, primary, values }
+        }
+        Reply::Page { keys, mut records, primary, values } => {
+            records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
+            Reply::Page { keys, records, primary, values }
         }
         Reply::Older { mut records, primary, collected_up_to } => {
             records.iter_mut().flatten().for_each(|found| found.entry = found.entry.map(|_| 0));
@@ -317,11 +328,12 @@ async fn the_model_answers_as_the_server() {
             Ok(Reply::Found(found)) if matches!(call, Call::Keys { .. }) && found.len() > 1 => {
                 "lists"
             }
+            Ok(Reply::Page { keys, .. }) if keys.len() > 1 => "pages",
             _ => "other answers",
         };
         *seen.entry(kind).or_default() += 1;
     }
     assert!(seen["empty pages"] < CALLS / 8, "{seen:?}");
-    let all = seen.len() == 10 && seen.values().all(|count| *count > CALLS / 1_000);
+    let all = seen.len() == 11 && seen.values().all(|count| *count > CALLS / 1_000);
     assert!(all, "each kind of answer occurs: {seen:?}");
 }

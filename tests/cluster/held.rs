@@ -73,9 +73,9 @@ impl Held {
         self.handle(Event::Put { request_id: RequestId(self.tickets), txn: None, writes });
         let mut made = None;
         self.answer(
-            |request| matches!(request, StoreRequest::Commit(_)),
+            |request| matches!(request, StoreRequest::Commit(..)),
             |request| {
-                let StoreRequest::Commit(batch) = request else { unreachable!() };
+                let StoreRequest::Commit(batch, _) = request else { unreachable!() };
                 made = Some(batch.commit.clone());
                 StoreResult::Decided(Ok(Outcome::Committed(batch.commit)))
             },

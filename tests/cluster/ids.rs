@@ -157,7 +157,7 @@ fn has_fast_ballot_right(cluster: &mut Cluster, node: usize, txn: &AttemptId) ->
     cluster.pass(Duration::from_secs(1));
     let held = cluster.take_held();
     let fast_ballot = held.iter().find_map(|(_, _, _, request)| match request {
-        StoreRequest::Commit(batch) => Some(batch.fast_ballot),
+        StoreRequest::Commit(batch, _) => Some(batch.fast_ballot),
         _ => None,
     });
     fast_ballot.expect("a commit")

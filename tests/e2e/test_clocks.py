@@ -6,6 +6,7 @@ the wall clock only, or all clocks.
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -13,8 +14,9 @@ import aft
 import pytest
 
 from anna import Server, storage
+from children import SHARED, Stores, options_of
 from cluster import at, on_this_machine
-from daemon import Daemon, until
+from daemon import BINARY, Daemon, until
 from ministack import CREDENTIALS, S3, DynamoDb
 from ports import free_offset
 from redis_server import Redis
@@ -281,6 +283,31 @@ def test_of_two_nodes_the_one_ahead_yields_and_both_read(
         # The refused commits left nothing behind. Both nodes read the new values.
         until(lambda: not try_to_write(refused, "k", b"2"))
         until(lambda: free.get("k") == {"k": b"2"})
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_child_overwrites_a_version_that_is_ahead_of_all_clocks(
+    start_by: Callable[..., Daemon], wall: Wall, stores: Stores, kind: str
+) -> None:
+    """An import keeps timestamps, so it can bring versions that the store's clock has not reached."""
+    wall.set(50)
+    source, url = start_by(), stores.url(kind)
+    with aft.Client(source.ipc) as client:
+        client.put_many(dict.fromkeys("abc", b"ahead"))
+    export = subprocess.run(
+        [BINARY, "export", "--data-dir", source.data], capture_output=True, check=True
+    )
+    subprocess.run([BINARY, "import", *options_of(url)], input=export.stdout, check=True)
+    # A child follows the timestamps that it has seen, so each write gets a new one.
+    for write in (
+        lambda txn: txn.put("a", b"new"),
+        lambda txn: txn.delete("b"),
+        lambda txn: txn.put_many({"c": b"new", "d": txn.get("d") or b"new"}),
+    ):
+        with aft.start(url, program=BINARY) as client:
+            client.run(write, isolation="update-atomic")
+    with aft.start(url, program=BINARY) as client:
+        assert dict(client.items()) == dict.fromkeys("acd", b"new")
 
 
 def test_a_commit_an_hour_ahead_splits_no_cluster(

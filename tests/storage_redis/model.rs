@@ -102,7 +102,7 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
                 ]
             } else {
                 &[
-                    &f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "0", "-", "+", &g, "",
+                    &f, &v, &time, "1000", "2", "3", since, &w, "0", "1", "2", "-", "+", &g, "",
                     "", "", "0",
                 ]
             },
@@ -149,11 +149,11 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
         ),
         Script::List if a % 2 == 0 => (
             &[outcomes, log, heads, "keys", "indexed", "key"],
-            &["2", "-", &format!("[{f}"), "3", "ZRANGEBYLEX"],
+            &["2", "-", &format!("[{f}"), "3", "ZRANGEBYLEX", "2", "12"],
         ),
         Script::List => (
             &[outcomes, log, heads, "keys", "indexed", "key"],
-            &["2", &format!("({f}"), "-", "3", "ZREVRANGEBYLEX"],
+            &["2", &format!("({f}"), "-", "3", "ZREVRANGEBYLEX", "0", "0"],
         ),
         Script::Page => (&[outcomes, log], &[&(a % 3).to_string(), "3", "30", "writer-1"]),
         Script::Expire => (&[outcomes, late], &[&time, &f, &v, &g, &w]),

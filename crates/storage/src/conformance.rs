@@ -66,6 +66,7 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
     unusual_ids_are_told_apart(&on).await;
     if on.store.profile().lists_keys {
         listing::keys_are_listed_in_order(&on).await;
+        listing::a_page_brings_the_latest_versions_of_its_first_keys(&on).await;
     }
     what_is_missing_is_none(&on).await;
     reads::a_read_of_values_ends_at_its_limit(&on).await;

@@ -23,7 +23,7 @@ pub use aft_core::KeyRange;
 pub use aft_wire::anna::LatticeType;
 pub use garbage::{Garbage, Share, Superseded, Sweep, Swept, Usage};
 pub use guard::{Floors, GuardSupport, Guards};
-pub use listing::KeyPage;
+pub use listing::{Direction, KeyPage, LatestPage, PageRequest};
 pub use lookups::{LatestVersion, LogEnd, OlderVersion, end_of_long_log};
 pub use metric::StoreMetric;
 pub use profile::Profile;
@@ -88,8 +88,9 @@ pub enum StorageError {
     /// never confirmed may still take effect.
     #[error("other transactions have committed newer versions of keys that this commit relies on")]
     Conflict(Vec<Arc<Commit>>),
-    /// The timestamp of the commit is not greater than this one, which a guarded commit has claimed for one of the keys. The
-    /// commit wrote nothing and will write nothing later. The node sends it again with a greater timestamp.
+    /// The timestamp of the commit is not greater than this one, which a guarded commit has claimed for one of the keys, or
+    /// which [one of them has](Storage::commit_as_latest). The commit wrote nothing and will write nothing later. The node sends it
+    /// again with a greater timestamp.
     #[error("another transaction has claimed the keys of this commit up to timestamp {}", .0.0)]
     Stale(Timestamp),
     /// The operation may or may not have taken effect. Repeating the identical operation is safe.
@@ -248,6 +249,15 @@ pub trait Storage: Send + Sync + 'static {
     /// with [`StorageError::Forgotten`].
     async fn commit(&self, batch: CommitBatch) -> Result<Outcome, StorageError>;
 
+    /// Like [`commit`](Self::commit), but returns [`StorageError::Stale`] if a written key has a version whose timestamp is not
+    /// below that of the batch. The error has the greatest such timestamp or floor. Only for stores whose
+    /// [profile](Profile::checks_latest) supports it.
+    ///
+    /// The check belongs to the step that decides the commit, and an existing outcome of the id comes first.
+    async fn commit_as_latest(&self, _batch: CommitBatch) -> Result<Outcome, StorageError> {
+        Err(StorageError::Unsuitable("this store does not compare a commit with its keys".into()))
+    }
+
     /// Returns the outcome of a transaction id, or `None` if the id has no outcome yet. An id without an outcome may
     /// get one at any time, because a commit that was sent earlier may still arrive. Its sender may even be dead by
     /// then.
@@ -304,6 +314,12 @@ pub trait Storage: Send + Sync + 'static {
         max: usize,
     ) -> Result<KeyPage, StorageError> {
         listing::last_keys_by_reading_all(self, range, before, max).await
+    }
+
+    /// Lists keys, and may also bring their [latest versions](Self::read_latest). That saves a node which follows no log a round
+    /// trip. The default brings none.
+    async fn read_page(&self, request: &PageRequest) -> Result<LatestPage, StorageError> {
+        listing::page_without_versions(self, request).await
     }
 
     /// Returns the commits that follow `position` in the log. Their number is bounded. A position is valid only for the

@@ -52,6 +52,9 @@ pub struct Profile {
     /// Whether the store as a rule decides commits in the order of their calls, and takes a commit again that
     /// [came too early](super::Guards::is_exact). A node may then send a commit before the one that it relies on is confirmed.
     pub chains_commits: bool,
+    /// Whether the store has [`commit_as_latest`](super::Storage::commit_as_latest). A node that follows no log then need not look
+    /// up the keys that it overwrites.
+    pub checks_latest: bool,
     /// Whether a node's version index is only a cache: the store finds [older versions](super::Storage::older_versions), and has a
     /// [collector](super::Storage::follow_log) for the garbage that nodes do not see.
     pub index_is_cache: bool,
@@ -72,6 +75,7 @@ impl Default for Profile {
             lists_keys: false,
             guards: GuardSupport::Nothing("this store only keeps commits"),
             chains_commits: false,
+            checks_latest: false,
             index_is_cache: false,
             sweep_interval: SWEEP_INTERVAL,
         }

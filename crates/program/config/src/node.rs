@@ -45,6 +45,7 @@ pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfi
         request_timeout: GIVEN_UP_AFTER,
         guards: guards(config, store),
         chains_commits: store.profile().chains_commits,
+        checks_latest: store.profile().checks_latest,
         lists_keys: store.profile().lists_keys,
         idle_max: config.transactions.txn_timeout,
         lifetime_max: config.transactions.txn_lifetime,

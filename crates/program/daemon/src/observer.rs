@@ -97,7 +97,7 @@ impl Observer {
             Effect::Reply { answer, .. } => {
                 refusal(answer).into_iter().for_each(|why| self.refused(why))
             }
-            Effect::Store { request: StoreRequest::Commit(batch), .. } => {
+            Effect::Store { request: StoreRequest::Commit(batch, _), .. } => {
                 if let Some(since) = self.preparing.remove(&batch.commit.version.writer) {
                     self.counters.commit_prepared(now.elapsed.saturating_sub(since));
                 }

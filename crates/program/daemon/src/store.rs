@@ -56,11 +56,11 @@ const BACKGROUND: [(&str, &str); 4] = [
 
 fn kind_of(request: &StoreRequest) -> usize {
     match request {
-        StoreRequest::Commit(_) => 0,
+        StoreRequest::Commit(..) => 0,
         StoreRequest::SettleAborted(_) => 1,
         StoreRequest::Outcome(_) => 2,
         StoreRequest::Versions(..) => 3,
-        StoreRequest::Keys(..) | StoreRequest::LastKeys(..) => 4,
+        StoreRequest::Keys(..) | StoreRequest::LastKeys(..) | StoreRequest::ReadPage(_) => 4,
         StoreRequest::Plain(_) => 5,
         StoreRequest::Merge(_) => 6,
         StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..) => 7,

@@ -106,6 +106,7 @@ fn of_result(result: &StoreResult) -> usize {
         StoreResult::Versions(Ok(values)) => values.len(),
         StoreResult::Plain(Ok(values)) => values.len(),
         StoreResult::Keys(Ok(page)) => page.keys.len(),
+        StoreResult::Page(Ok(found)) => found.page.keys.len() + found.latest.len(),
         StoreResult::LatestVersions(Ok(heads)) => heads.len(),
         StoreResult::Latest(Ok(heads)) => heads.len(),
         StoreResult::Merged(results) => results.len(),
@@ -124,7 +125,7 @@ pub(super) fn of_effect(effect: &Effect) -> usize {
 
 fn of_store_request(request: &StoreRequest) -> usize {
     match request {
-        StoreRequest::Commit(batch) | StoreRequest::Publish(batch) => batch.values.len(),
+        StoreRequest::Commit(batch, _) | StoreRequest::Publish(batch) => batch.values.len(),
         StoreRequest::Versions(wanted, _) => wanted.len(),
         StoreRequest::Plain(keys)
         | StoreRequest::ReadLatest(keys, _)

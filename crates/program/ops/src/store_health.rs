@@ -144,6 +144,7 @@ impl StoreHealth {
             StoreResult::Outcome(result) => self.count_error(result),
             StoreResult::Versions(result) => self.count_error(result),
             StoreResult::Keys(result) => self.count_error(result),
+            StoreResult::Page(result) => self.count_error(result),
             StoreResult::Plain(result) => self.count_error(result),
             StoreResult::Merged(results) => {
                 results.iter().for_each(|result| self.count_error(result));

@@ -40,6 +40,8 @@ pub struct NodeConfig {
     pub guards: GuardSupport,
     /// Whether updates of one key may go to the store without waiting for each other.
     pub chains_commits: bool,
+    /// Whether the store can refuse a commit that is not above the latest versions of its keys.
+    pub checks_latest: bool,
     /// The most bytes of written keys and values that travel with a transaction to its next node.
     pub carried_bytes_max: usize,
     /// A commit with more keys is only named to the next node of a transaction that has read it.
@@ -214,6 +216,7 @@ impl Default for NodeConfig {
             plain_keys: false,
             guards: GuardSupport::Nothing("the store only keeps commits"),
             chains_commits: false,
+            checks_latest: false,
             carried_bytes_max: 64 << 10,
             told_keys_max: 32,
             lists_keys: false,

@@ -8,7 +8,7 @@ use super::event::{OpId, RequestId};
 use super::peer::{Address, PeerMessage, SessionToken};
 use super::refusal::Refusal;
 use aft_core::{AttemptId, Commit, Key, KeyRange, Timestamp, TransactionId, Version};
-use aft_storage::{CommitBatch, Garbage, LatticeType, Sweep};
+use aft_storage::{CommitBatch, Garbage, LatticeType, PageRequest, Sweep};
 
 /// An order to the driver. The driver must carry out effects in the order given.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ pub enum Effect {
 #[derive(Debug, Clone)]
 pub enum StoreRequest {
     /// Make the writes and the commit record of a transaction durable.
-    Commit(CommitBatch),
+    Commit(CommitBatch, Overwrites),
     /// Settle a transaction id as aborted, unless the id has an outcome.
     SettleAborted(TransactionId),
     /// Look up the outcome of a transaction id.
@@ -62,6 +62,8 @@ pub enum StoreRequest {
     Keys(KeyRange, usize),
     /// List the greatest keys of a range that are less than the given key, at most this number, in descending order.
     LastKeys(KeyRange, Option<Key>, usize),
+    /// List keys in either direction, with the latest versions of the first ones.
+    ReadPage(PageRequest),
     /// Look up the values of plain keys.
     Plain(Vec<Key>),
     /// Merge values of other lattices than last-writer-wins into plain keys.
@@ -84,6 +86,15 @@ pub enum StoreRequest {
     Publish(CommitBatch),
     /// Answer a question of the door.
     Errand(crate::Errand),
+}
+
+/// Who makes sure that a commit is above the versions that it overwrites.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overwrites {
+    /// The node has done so.
+    Known,
+    /// The store [must do so](aft_storage::Storage::commit_as_latest).
+    Unknown,
 }
 
 /// How an attempt ended on this node.

@@ -274,6 +274,8 @@ pub enum StoreResult {
     Versions(Result<Vec<Option<Bytes>>, StorageError>),
     /// Result of [`StoreRequest::Keys`](super::StoreRequest::Keys) and of `LastKeys`.
     Keys(Result<KeyPage, StorageError>),
+    /// Result of [`StoreRequest::ReadPage`](super::StoreRequest::ReadPage).
+    Page(Result<aft_storage::LatestPage, StorageError>),
     /// Result of [`StoreRequest::Plain`](super::StoreRequest::Plain): one value for each key, in order. `None` if the
     /// key has no plain value.
     Plain(Result<Vec<Option<PlainValue>>, StorageError>),
@@ -305,6 +307,7 @@ impl StoreResult {
             Self::Outcome(result) => result.as_ref().err(),
             Self::Versions(result) => result.as_ref().err(),
             Self::Keys(result) => result.as_ref().err(),
+            Self::Page(result) => result.as_ref().err(),
             Self::Plain(result) => result.as_ref().err(),
             Self::LatestVersions(result) => result.as_ref().err(),
             Self::Latest(result) => result.as_ref().err(),

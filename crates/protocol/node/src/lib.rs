@@ -71,7 +71,9 @@ use turn::Turn;
 pub use attempts::{Branch, JOINED_READS_MAX, NODES_MAX, REQUIRED_COMMITS_MAX, TXN_KEYS_MAX};
 pub use config::NodeConfig;
 pub use details::{KnownVersion, RunningTransaction};
-pub use effect::{AttemptEnd, ClientReply, Effect, ReadValue, StoreRequest, ValueSource};
+pub use effect::{
+    AttemptEnd, ClientReply, Effect, Overwrites, ReadValue, StoreRequest, ValueSource,
+};
 pub use errands::{Errand, Report};
 pub use event::{Demands, Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
 pub use mode::Mode;

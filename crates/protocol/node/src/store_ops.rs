@@ -141,7 +141,9 @@ impl<C> StoreOps<C> {
         for op in self.open.values_mut() {
             op.is_outdated |= matches!(
                 op.request,
-                StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..)
+                StoreRequest::LatestVersions(_)
+                    | StoreRequest::ReadLatest(..)
+                    | StoreRequest::ReadPage(_)
             );
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use crate::{Errand, StoreRequest, StoreResult};
+use crate::{Errand, Overwrites, StoreRequest, StoreResult};
 use aft_storage::{Storage, StorageError, horizon};
 
 /// Sends a request to the store and waits for the result.
@@ -13,8 +13,11 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         return failed(&request, &newer.into());
     }
     match request {
-        StoreRequest::Commit(batch) => {
+        StoreRequest::Commit(batch, Overwrites::Known) => {
             StoreResult::Decided(horizon::commit_or_abort(&*store, batch).await)
+        }
+        StoreRequest::Commit(batch, Overwrites::Unknown) => {
+            StoreResult::Decided(horizon::commit_as_latest_or_abort(&*store, batch).await)
         }
         StoreRequest::SettleAborted(id) => StoreResult::Decided(store.settle_aborted(&id).await),
         StoreRequest::Outcome(id) => StoreResult::Outcome(store.outcome(&id).await),
@@ -25,6 +28,7 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         StoreRequest::LastKeys(range, before, max) => {
             StoreResult::Keys(store.last_keys(&range, before.as_ref(), max).await)
         }
+        StoreRequest::ReadPage(request) => StoreResult::Page(store.read_page(&request).await),
         StoreRequest::Plain(keys) => StoreResult::Plain(store.plain_values(&keys).await),
         StoreRequest::Merge(values) => {
             let each = values.iter().map(|(key, lattice, value)| store.merge(key, *lattice, value));
@@ -66,6 +70,7 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::Versions(..)
             | StoreRequest::Keys(..)
             | StoreRequest::LastKeys(..)
+            | StoreRequest::ReadPage(_)
             | StoreRequest::Plain(_)
             | StoreRequest::LatestVersions(_)
             | StoreRequest::ReadLatest(..)
@@ -78,12 +83,13 @@ fn writes(request: &StoreRequest) -> bool {
 pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
     let error = || error.clone();
     match request {
-        StoreRequest::Commit(_) | StoreRequest::SettleAborted(_) => {
+        StoreRequest::Commit(..) | StoreRequest::SettleAborted(_) => {
             StoreResult::Decided(Err(error()))
         }
         StoreRequest::Outcome(_) => StoreResult::Outcome(Err(error())),
         StoreRequest::Versions(..) => StoreResult::Versions(Err(error())),
         StoreRequest::Keys(..) | StoreRequest::LastKeys(..) => StoreResult::Keys(Err(error())),
+        StoreRequest::ReadPage(_) => StoreResult::Page(Err(error())),
         StoreRequest::Plain(_) => StoreResult::Plain(Err(error())),
         StoreRequest::Merge(values) => {
             StoreResult::Merged(values.iter().map(|_| Err(error())).collect())

@@ -21,6 +21,9 @@ pub(super) async fn run(on: &StoreUnderTest) {
     if on.store.profile().chains_commits {
         an_exact_guard_needs_the_version_that_was_read(on).await;
     }
+    if on.store.profile().checks_latest {
+        a_commit_as_the_latest_gets_below_no_version(on).await;
+    }
     if on.store.profile().guards == GuardSupport::KeysAndRanges {
         a_new_key_in_a_checked_range_is_noticed(on).await;
         keys_without_a_value_need_no_guards_in_a_checked_range(on).await;
@@ -43,6 +46,33 @@ fn guarded(
 
 fn conflict(with: &[&CommitBatch]) -> Result<Outcome, StorageError> {
     Err(StorageError::Conflict(with.iter().map(|batch| batch.commit.clone()).collect()))
+}
+
+async fn a_commit_as_the_latest_gets_below_no_version(on: &StoreUnderTest) {
+    let at = start_time(on) + 500_000;
+    let as_latest = async |batch: &CommitBatch| on.store.commit_as_latest(batch.clone()).await;
+    let stale = |after: u64| Err(StorageError::Stale(Timestamp(at + after)));
+    let first = on.batch("top-1", at + 10, &["top/k"]);
+    assert_eq!(as_latest(&first).await, Ok(committed(&first)));
+    on.commit(&on.batch("top-2", at + 20, &["top/l"])).await;
+    for after in [5, 20] {
+        let low = on.batch("top-3", at + after, &["top/k", "top/l", "top/new"]);
+        assert_eq!(as_latest(&low).await, stale(20), "the error has the greatest timestamp");
+    }
+    let high = on.batch("top-3", at + 21, &["top/k", "top/l", "top/new"]);
+    assert_eq!(as_latest(&high).await, Ok(committed(&high)), "the id has stayed open");
+    on.assert_readable(&high).await;
+    assert_eq!(as_latest(&first).await, Ok(committed(&first)), "a repetition finds its outcome");
+
+    on.commit(&guarded(on, on.batch("top-4", at + 30, &["top/m"]), &[("top/k", Some(&high))]))
+        .await;
+    on.commit(&on.batch("top-5", at + 40, &["top/l"])).await;
+    assert_eq!(as_latest(&on.batch("top-6", at + 25, &["top/k"])).await, stale(30), "a floor");
+    let both = on.batch("top-6", at + 25, &["top/k", "top/l"]);
+    assert_eq!(as_latest(&both).await, stale(40), "a floor hides no version above it");
+    let outdated = on.batch("top-6", at + 50, &["top/l"]);
+    let outdated = guarded(on, outdated, &[("top/k", Some(&first))]);
+    assert_eq!(as_latest(&outdated).await, conflict(&[&high]), "guards count, too");
 }
 
 async fn a_commit_that_relies_on_an_old_version_is_refused(on: &StoreUnderTest) {

@@ -1,7 +1,7 @@
 //! Checks for stores that list their keys.
 
 use super::StoreUnderTest;
-use crate::KeyRange;
+use crate::{Direction, KeyRange, LatestPage, PageRequest};
 use aft_core::Key;
 
 pub(super) async fn keys_are_listed_in_order(on: &StoreUnderTest) {
@@ -53,6 +53,39 @@ pub(super) async fn keys_are_listed_in_order(on: &StoreUnderTest) {
             .await;
         let after = KeyRange { after: bound, ..within("list/") };
         descends(on, &after, Some(on.key("list/bc")), &expected, 5).await;
+    }
+}
+
+/// A store may bring no version with a page. Those that it brings must be right.
+pub(super) async fn a_page_brings_the_latest_versions_of_its_first_keys(on: &StoreUnderTest) {
+    let at = 1_790_000_000_000_000_660;
+    let old = on.batch("page-old", at, &["page/a", "page/b", "page/c"]);
+    let new = on.batch("page-new", at + 1, &["page/b", "page/d"]);
+    for batch in [&new, &old] {
+        on.commit(batch).await;
+    }
+    let [a, b, c, d] = [(&old, 0), (&new, 0), (&old, 2), (&new, 1)];
+    let range = KeyRange { prefix: on.key("page/").to_string(), ..KeyRange::default() };
+    for (direction, keys_max, expected, end) in [
+        (Direction::Ascending, 3, vec![a, b, c], false),
+        (Direction::Ascending, 5, vec![a, b, c, d], true),
+        (Direction::Descending(None), 3, vec![d, c, b], false),
+        (Direction::Descending(Some(on.key("page/c"))), 3, vec![b, a], true),
+    ] {
+        let bytes_max = 2 * old.values[0].len();
+        let request = PageRequest { range: range.clone(), direction, keys_max, bytes_max };
+        let LatestPage { page, latest } = on.store.read_page(&request).await.expect("read_page");
+        let keys = expected.iter().map(|(batch, place)| batch.commit.keys[*place].key.clone());
+        assert_eq!((page.keys, page.end), (keys.collect(), end), "{request:?}");
+        assert!(latest.len() <= expected.len(), "a page has no version without its key");
+        let mut bytes = 0;
+        for (found, (batch, place)) in latest.into_iter().zip(expected) {
+            let found = found.expect("a listed key has a version");
+            assert_eq!(found.commit, batch.commit, "{request:?}");
+            assert!(found.value.as_ref().is_none_or(|value| *value == batch.values[place]));
+            bytes += found.value.map_or(0, |value| value.len());
+        }
+        assert!(bytes <= bytes_max, "the values of a page keep its limit");
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{CommitBatch, Storage, StorageError, Sweep};
-use aft_core::{Outcome, Timestamp};
+use aft_core::{Commit, Outcome, Timestamp};
 pub use keeper::{HorizonKeeper, change};
 
 /// Each number of the record has this many digits. So scripts and statements can compare the numbers as texts.
@@ -215,7 +215,24 @@ pub async fn commit_or_abort(
     batch: CommitBatch,
 ) -> Result<Outcome, StorageError> {
     let commit = batch.commit.clone();
-    let refusal = match store.commit(batch).await {
+    abort_if_late(store, &commit, store.commit(batch).await).await
+}
+
+/// The same for [`Storage::commit_as_latest`].
+pub async fn commit_as_latest_or_abort(
+    store: &dyn Storage,
+    batch: CommitBatch,
+) -> Result<Outcome, StorageError> {
+    let commit = batch.commit.clone();
+    abort_if_late(store, &commit, store.commit_as_latest(batch).await).await
+}
+
+async fn abort_if_late(
+    store: &dyn Storage,
+    commit: &Commit,
+    answer: Result<Outcome, StorageError>,
+) -> Result<Outcome, StorageError> {
+    let refusal = match answer {
         Err(refusal @ StorageError::Forgotten(_)) => refusal,
         answer => return answer,
     };

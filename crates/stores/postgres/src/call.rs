@@ -76,6 +76,8 @@ pub enum Call {
         /// Whether the answer has the greatest keys, in descending order.
         reverse: bool,
     },
+    /// Lists keys as [`Call::Keys`] does, and reads the first ones as [`Call::ReadLatest`] does. The answer is [`Reply::Page`].
+    Page(PageCall),
     /// Reads the commits that became visible after `after`, oldest first. The answer is [`Reply::Log`].
     Log {
         /// What the reader has received.
@@ -166,6 +168,21 @@ pub enum Call {
     Usage,
     /// Reads the server's clock and state. The answer is [`Reply::Status`].
     Status,
+}
+
+/// The arguments of [`Call::Page`].
+#[derive(Debug, Clone)]
+pub struct PageCall {
+    /// The range.
+    pub range: TextRange,
+    /// Whether the answer has the greatest keys, in descending order.
+    pub reverse: bool,
+    /// Most keys in the answer.
+    pub keys_max: i32,
+    /// The number of first keys that are read. The others have neither a record nor a value.
+    pub read_max: i32,
+    /// Most bytes in the values.
+    pub bytes_max: i64,
 }
 
 /// A proposal for the outcome of a transaction id.
@@ -277,6 +294,17 @@ pub enum Reply {
         /// The server, if it has synchronous standbys. The standbys may lack the commits.
         primary: Option<Primary>,
         /// One value for each key. `None` if it does not exist or fit.
+        values: Vec<Option<Bytes>>,
+    },
+    /// Keys with their latest versions.
+    Page {
+        /// The whole keys.
+        keys: Vec<Bytes>,
+        /// One record for each key. `None` if the key was not read.
+        records: Vec<Option<StoredRecord>>,
+        /// The server, if it has synchronous standbys. The standbys may lack the commits.
+        primary: Option<Primary>,
+        /// One value for each key. `None` if the key was not read, or if the value does not fit.
         values: Vec<Option<Bytes>>,
     },
     /// The commits that wrote older versions.

@@ -46,9 +46,9 @@ use aft_storage::horizon::Horizon;
 use aft_storage::ready::{Pick, Picked};
 use aft_storage::runtime::Runtime;
 use aft_storage::{
-    ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LogEnd, LogPage, LogPosition,
-    LogScope, OlderVersion, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage,
-    codec, remains, sizes,
+    ClockReading, CommitBatch, Garbage, GuardSupport, KeyPage, LatestPage, LogEnd, LogPage,
+    LogPosition, LogScope, OlderVersion, PageRequest, Profile, Storage, StorageError, StoreMetric,
+    Sweep, Swept, Usage, codec, remains, sizes,
 };
 use aft_wire::TransactionRecord;
 
@@ -61,6 +61,7 @@ mod collector;
 mod gather;
 mod groups;
 mod guards;
+mod listing;
 pub mod log;
 mod lookups;
 pub mod model;
@@ -84,8 +85,6 @@ pub(crate) const FORMAT: i32 = 2;
 const COMMIT_BYTES_MAX: usize = 256 << 20;
 /// Largest number of versions in one call.
 const VERSIONS_AT_ONCE: usize = 500;
-/// Largest number of keys on a page.
-const PAGE_KEYS_MAX: usize = 10_000;
 /// Largest number of commits on a page of the log, apart from late ones.
 const PAGE_COMMITS_MAX: i64 = 1024;
 
@@ -281,23 +280,6 @@ fn check_size(batch: &CommitBatch) -> Result<(), StorageError> {
     Err(StorageError::Unsuitable(why))
 }
 
-impl PostgresStore {
-    async fn page_of_keys(
-        &self,
-        range: TextRange,
-        reverse: bool,
-        max: usize,
-    ) -> Result<KeyPage, StorageError> {
-        let max = max.clamp(1, PAGE_KEYS_MAX);
-        // One key more shows whether the page is the last one.
-        let keys_max = i32::try_from(max + 1).unwrap_or(i32::MAX);
-        let found = self.find(Call::Keys { range, keys_max, reverse }).await?;
-        let end = found.len() <= max;
-        let keys = found.into_iter().flatten().take(max).map(names::parse);
-        Ok(KeyPage { keys: keys.collect::<Result<_, _>>()?, end })
-    }
-}
-
 #[async_trait]
 impl Storage for PostgresStore {
     fn profile(&self) -> Profile {
@@ -386,6 +368,10 @@ impl Storage for PostgresStore {
         max: usize,
     ) -> Result<KeyPage, StorageError> {
         self.page_of_keys(TextRange::of(range).below(before), true, max).await
+    }
+
+    async fn read_page(&self, request: &PageRequest) -> Result<LatestPage, StorageError> {
+        self.page_with_versions(request).await
     }
 
     async fn commits_since(

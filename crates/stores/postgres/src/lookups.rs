@@ -39,10 +39,20 @@ impl PostgresStore {
                 return Err(mismatch());
             };
             room = room.saturating_sub(sizes::total(&values));
-            let found = decode(self.confirmed(records, primary).await?)?.into_iter().zip(values);
-            all.extend(found.map(|(commit, value)| Some(LatestVersion { commit: commit?, value })));
+            all.extend(self.latest_of(records, primary, values).await?);
         }
         Ok(all)
+    }
+
+    /// One latest version for each record, when the standbys have them.
+    pub(crate) async fn latest_of(
+        &self,
+        records: Vec<Option<StoredRecord>>,
+        primary: Option<Primary>,
+        values: Vec<Option<Bytes>>,
+    ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
+        let found = decode(self.confirmed(records, primary).await?)?.into_iter().zip(values);
+        Ok(found.map(|(commit, value)| Some(LatestVersion { commit: commit?, value })).collect())
     }
 
     /// See [`Storage::older_versions`](aft_storage::Storage::older_versions).

@@ -214,3 +214,10 @@ impl<A: FromReply, B: FromReply> FromReply for (A, B) {
         Ok((A::read(a)?, B::read(b)?))
     }
 }
+
+impl<A: FromReply, B: FromReply, C: FromReply> FromReply for (A, B, C) {
+    fn read(reply: Reply) -> Result<Self, Reply> {
+        let [a, b, c] = <[Reply; 3]>::read(reply)?;
+        Ok((A::read(a)?, B::read(b)?, C::read(c)?))
+    }
+}

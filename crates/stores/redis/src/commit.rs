@@ -16,7 +16,7 @@ use super::{
     value_writes,
 };
 use aft_core::{Commit, Outcome, Timestamp, TransactionId};
-use aft_storage::{CommitBatch, Guards, StorageError, codec};
+use aft_storage::{CommitBatch, StorageError, codec};
 
 /// Upper limit for the first number of a log, for the case that the clock is far ahead. Scores of a sorted set are exact
 /// up to twice this number.
@@ -25,14 +25,14 @@ const FIRST_MAX: u64 = 1 << 52;
 const CATCH_UPS_MAX: u32 = 8;
 
 impl RedisStore {
-    /// Commits a batch. The script that decides the commit checks `guards`.
+    /// Commits a batch. The script that decides the commit makes the `checks`.
     pub(super) async fn commit_with(
         &self,
         CommitBatch { commit, values, .. }: &CommitBatch,
-        guards: Option<&Guards>,
+        mut checks: Option<Checks<'_>>,
     ) -> Result<Outcome, StorageError> {
         let id = commit.version.writer.transaction_id();
-        let guards = guards.filter(|guards| !guards.keys.is_empty() || !guards.ranges.is_empty());
+        let guards = checks.as_ref().map(|checks| checks.guards);
         if commit.keys.is_empty() && guards.is_none() {
             let dated = Some(commit.version.timestamp);
             return Ok(self.settle(&id, Outcome::Committed(commit.clone()), dated).await?);
@@ -41,7 +41,6 @@ impl RedisStore {
             // The script looks at the end of the log only.
             self.index_all_keys().await?;
         }
-        let mut checks = guards.map(Checks::of);
         let mut decided = self.decide(&id, commit, values, checks.as_ref()).await;
         for _ in 0..CATCH_UPS_MAX {
             let caught_up = match (decided.as_ref().map_err(|fault| fault.kind), &mut checks) {

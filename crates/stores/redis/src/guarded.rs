@@ -36,7 +36,9 @@ const INDEXED_AT_COMMIT_MAX: usize = 100;
 /// What the script of a guarded commit checks.
 #[derive(Clone)]
 pub(super) struct Checks<'a> {
-    guards: &'a Guards,
+    pub guards: &'a Guards,
+    /// The commit must be above the latest versions of the keys that it writes.
+    is_latest: bool,
     /// The ranges are unchanged up to the log entry with this number, in this history of the server.
     examined: Option<(u64, u64)>,
     /// A key that the sidecar has found new in a range. The script reports the conflict, unless the id has an outcome.
@@ -44,8 +46,15 @@ pub(super) struct Checks<'a> {
 }
 
 impl<'a> Checks<'a> {
-    pub fn of(guards: &'a Guards) -> Self {
-        Self { guards, examined: None, new_key: None }
+    /// `None` if there is nothing to check.
+    pub fn of(guards: &'a Guards) -> Option<Self> {
+        let has_any = !guards.keys.is_empty() || !guards.ranges.is_empty();
+        has_any.then_some(Self { guards, is_latest: false, examined: None, new_key: None })
+    }
+
+    /// The checks of [`commit_as_latest`](aft_storage::Storage::commit_as_latest).
+    pub fn as_latest(guards: &'a Guards) -> Self {
+        Self { guards, is_latest: true, examined: None, new_key: None }
     }
 
     /// Adds the arguments that only guarded commits have.
@@ -57,7 +66,7 @@ impl<'a> Checks<'a> {
         let call = call.arg(self.examined.map(|(entry, _)| entry.to_string()).unwrap_or_default());
         let call = call.arg(names::latest_version(&commit.version));
         let call = call.number(written.len() as u64).number(ranges.len() as u64);
-        let call = call.number((*is_exact).into());
+        let call = call.number(u64::from(*is_exact) + 2 * u64::from(self.is_latest));
         let call = call.args(written.iter().map(|written| written.key.as_str()));
         let call = call.args(ranges.iter().flat_map(listing::bounds));
         let call = call.args(self.new_key.iter().flat_map(|key| [key.as_str(), ""]));

@@ -47,9 +47,9 @@ use aft_storage::original::Newest;
 use aft_storage::ready::{Pick, Picked};
 use aft_storage::runtime::{Runtime, within};
 use aft_storage::{
-    ClockReading, CommitBatch, Garbage, KeyPage, LogEnd, LogPage, LogPosition, LogScope,
-    OlderVersion, PlainValue, Profile, Storage, StorageError, StoreMetric, Sweep, Swept, Usage,
-    codec,
+    ClockReading, CommitBatch, Garbage, Guards, KeyPage, LatestPage, LogEnd, LogPage, LogPosition,
+    LogScope, OlderVersion, PageRequest, PlainValue, Profile, Storage, StorageError, StoreMetric,
+    Sweep, Swept, Usage, codec,
 };
 
 mod claims;
@@ -309,6 +309,7 @@ impl Storage for RedisStore {
             guards: self.guard_support(),
             // Commits that wait for replicas use several connections, on which they overtake each other.
             chains_commits: self.names.partitions().len() == 1 && self.options.wait == 0,
+            checks_latest: index_is_cache,
             index_is_cache,
             sweep_interval: if index_is_cache { SWEEP_INTERVAL } else { usual.sweep_interval },
             ..usual
@@ -319,7 +320,9 @@ impl Storage for RedisStore {
         codec::check(&batch)?;
         check_sizes(&batch)?;
         let Some(claimant) = &self.claimant else {
-            return self.commit_with(&batch, batch.guards.as_deref()).await;
+            return self
+                .commit_with(&batch, batch.guards.as_deref().and_then(guarded::Checks::of))
+                .await;
         };
         // A server that may lose data gets no claims, as it gets no commits.
         if let Some(why) = self.server.refusal() {
@@ -330,6 +333,18 @@ impl Storage for RedisStore {
             self.repair_if_due().await.map_err(|fault| StorageError::Unconfirmed(fault.why))?;
         }
         claimant.commit(self, &batch, self.commit_with(&batch, None)).await
+    }
+
+    async fn commit_as_latest(&self, batch: CommitBatch) -> Result<Outcome, StorageError> {
+        if self.only_partition().is_none() {
+            let why = "in a Redis cluster, no script can compare a commit with its keys";
+            return Err(StorageError::Unsuitable(why.to_owned()));
+        }
+        codec::check(&batch)?;
+        check_sizes(&batch)?;
+        let none = Guards::default();
+        let checks = guarded::Checks::as_latest(batch.guards.as_deref().unwrap_or(&none));
+        self.commit_with(&batch, Some(checks)).await
     }
 
     async fn outcome(&self, id: &TransactionId) -> Result<Option<Outcome>, StorageError> {
@@ -367,6 +382,10 @@ impl Storage for RedisStore {
     ) -> Result<KeyPage, StorageError> {
         let page = self.page_of_keys(listing::Walk::downwards(range, before), max).await;
         Ok(page.map_err(listing::name_permission)?)
+    }
+
+    async fn read_page(&self, request: &PageRequest) -> Result<LatestPage, StorageError> {
+        Ok(self.page_with_versions(request).await?)
     }
 
     async fn commits_since(

@@ -16,9 +16,10 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Command, Fault, FaultKind, Partition, RedisStore, Result, Script};
+use super::lookups::{self, Stored};
+use super::{Command, Fault, FaultKind, NAMES_MAX, Partition, RedisStore, Result, Script};
 use aft_core::{Key, KeyRange};
-use aft_storage::KeyPage;
+use aft_storage::{Direction, KeyPage, LatestPage, PageRequest};
 
 /// Largest number of commits and keys that one script call indexes, in about 10 ms. The server serves no other request during a
 /// call.
@@ -41,6 +42,18 @@ pub(super) struct Walk {
     to: Vec<u8>,
     reverse: bool,
 }
+
+/// How much one call of the script reads.
+#[derive(Clone, Copy, Default)]
+struct Limits {
+    keys: usize,
+    /// The number of first keys that the script looks up, and the bytes of their values.
+    looked_up: usize,
+    bytes: usize,
+}
+
+/// Listed keys, and the look-up of the first ones.
+type Listed = (Vec<String>, Vec<Stored>);
 
 impl Walk {
     pub(super) fn upwards(range: &KeyRange) -> Self {
@@ -84,14 +97,34 @@ impl RedisStore {
 
     /// The first keys of a walk, at most `max`.
     pub(super) async fn page_of_keys(&self, walk: Walk, max: usize) -> Result<KeyPage> {
-        let max = max.max(1);
+        Ok(self.walk(walk, Limits { keys: max, ..Limits::default() }).await?.page)
+    }
+
+    /// See [`Storage::read_page`](aft_storage::Storage::read_page).
+    pub(super) async fn page_with_versions(&self, request: &PageRequest) -> Result<LatestPage> {
+        let PageRequest { range, direction, keys_max: keys, bytes_max: bytes } = request;
+        // The server serves no other request during a script.
+        let limits = Limits { keys: *keys, looked_up: NAMES_MAX.min(*keys), bytes: *bytes };
+        match direction {
+            Direction::Ascending => self.walk(Walk::upwards(range), limits).await,
+            Direction::Descending(before) => {
+                let walk = Walk::downwards(range, before.as_ref());
+                self.walk(walk, limits).await.map_err(name_permission)
+            }
+        }
+    }
+
+    async fn walk(&self, walk: Walk, limits: Limits) -> Result<LatestPage> {
+        let max = limits.keys.max(1);
         // One more key shows whether the range goes on.
-        let mut found = match self.names.partitions() {
+        let (mut found, stored) = match self.names.partitions() {
             [only] => {
                 self.has_listed.store(true, Ordering::Relaxed);
-                self.list(only, &walk, max as u64 + 1).await?
+                self.list(only, &walk, Limits { keys: max + 1, ..limits }).await?
             }
-            _ if self.claimant.is_some() => self.merge_partitions(walk, max + 1).await?,
+            _ if self.claimant.is_some() => {
+                (self.merge_partitions(walk, max + 1).await?, Vec::new())
+            }
             _ => {
                 return Err(Fault::new(
                     FaultKind::Refused,
@@ -105,7 +138,10 @@ impl RedisStore {
             let damaged = |error| Fault::new(FaultKind::Damaged, format!("a listed key: {error}"));
             Key::parse(text).map_err(damaged)
         };
-        Ok(KeyPage { keys: found.iter().map(parse).collect::<Result<_>>()?, end })
+        let keys: Vec<_> = found.iter().map(parse).collect::<Result<_>>()?;
+        // The look-up of a key on its own names what is damaged, and starts its repair.
+        let latest = keys.get(..stored.len()).and_then(|first| lookups::decode(first, stored));
+        Ok(LatestPage { page: KeyPage { keys, end }, latest: latest.unwrap_or_default() })
     }
 
     /// At least the first `wanted` keys of a walk in a cluster, or all of them.
@@ -156,7 +192,7 @@ impl RedisStore {
     /// Adds the keys of new commits, and raises their latest versions.
     pub(super) async fn index_log(&self) -> Result<()> {
         let Some(only) = self.only_partition() else { return Ok(()) };
-        self.list(only, &Walk::everything(), 0).await.map(drop)
+        self.list(only, &Walk::everything(), Limits::default()).await.map(drop)
     }
 
     /// Keeps the set up to date from now on, if the store is large.
@@ -195,32 +231,38 @@ impl RedisStore {
     pub(super) async fn catch_up(&self, calls_max: u64) -> Result<bool> {
         let [only] = self.names.partitions() else { return Ok(true) };
         for _ in 0..calls_max {
-            if self.try_list(only, &Walk::everything(), 0).await?.is_some() {
+            if self.try_list(only, &Walk::everything(), Limits::default()).await?.is_some() {
                 return self.add_versions(calls_max).await;
             }
         }
         Ok(false)
     }
 
-    /// Calls the script until it has added the keys of all commits. Returns the first keys of a walk, at most `max`.
-    async fn list(&self, of: &Partition, walk: &Walk, max: u64) -> Result<Vec<String>> {
+    /// Calls the script until it has added the keys of all commits. Returns the first keys of a walk.
+    async fn list(&self, of: &Partition, walk: &Walk, limits: Limits) -> Result<Listed> {
         loop {
-            if let Some(found) = self.try_list(of, walk, max).await? {
+            if let Some(found) = self.try_list(of, walk, limits).await? {
                 return Ok(found);
             }
         }
     }
 
     /// Calls the script once. Returns `None` if keys of new commits are left to add.
-    async fn try_list(&self, of: &Partition, walk: &Walk, max: u64) -> Result<Option<Vec<String>>> {
+    async fn try_list(
+        &self,
+        of: &Partition,
+        walk: &Walk,
+        limits: Limits,
+    ) -> Result<Option<Listed>> {
         let Partition { outcomes, log, latest_versions, keys, indexed, .. } = of;
         let versions = self.names.versions();
         let names = [outcomes, log, latest_versions, keys, indexed, &versions];
         let names = names.map(String::as_str);
         let call = self.server.call(Script::List, &names).number(INDEXED_AT_ONCE);
-        let call = call.args([&walk.from, &walk.to]).number(max).arg(walk.command());
-        let (is_behind, found) = self.server.ask::<(u64, Vec<String>)>(call).await?;
-        Ok((is_behind == 0).then_some(found))
+        let call = call.args([&walk.from, &walk.to]).number(limits.keys as u64).arg(walk.command());
+        let call = call.number(limits.looked_up as u64).number(limits.bytes as u64);
+        let (is_behind, keys, stored) = self.server.ask::<(u64, _, _)>(call).await?;
+        Ok((is_behind == 0).then_some((keys, stored)))
     }
 }
 

@@ -11,8 +11,8 @@ use super::{NAMES_MAX, Partition, RedisStore, Result, Script, names, outcomes};
 use aft_core::{Commit, Key, Outcome, Version};
 use aft_storage::{LatestVersion, codec};
 
-/// What `latest.lua` returns for one key.
-type Stored = [Option<Bytes>; 3];
+/// What `look_up.lua` returns for one key.
+pub(super) type Stored = [Option<Bytes>; 3];
 
 impl RedisStore {
     /// From now on, each look-up covers every acknowledged commit, for a node that follows no log. Otherwise the stored latest
@@ -68,7 +68,7 @@ impl RedisStore {
 }
 
 /// `None` if a latest version or its record is damaged or missing.
-fn decode(keys: &[Key], stored: Vec<Stored>) -> Option<Vec<Option<LatestVersion>>> {
+pub(super) fn decode(keys: &[Key], stored: Vec<Stored>) -> Option<Vec<Option<LatestVersion>>> {
     let mut commits: BTreeMap<Version, Arc<Commit>> = BTreeMap::new();
     let mut found = Vec::with_capacity(keys.len());
     for (key, [head, outcome, value]) in keys.iter().zip(stored) {

@@ -120,6 +120,7 @@ impl Script {
                 include_str!("lua/names.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/index.lua"),
+                include_str!("lua/look_up.lua"),
                 include_str!("lua/list.lua")
             ),
             Self::Page => include_str!("lua/page.lua"),
@@ -152,6 +153,7 @@ impl Script {
                 include_str!("lua/names.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/index.lua"),
+                include_str!("lua/look_up.lua"),
                 include_str!("lua/latest.lua")
             ),
         }

@@ -124,7 +124,7 @@ fn is_write_of(sender: usize, what: &SimEvent) -> bool {
         SimEvent::Execute { site, call, .. } => {
             *site == sender && matches!(call.request(), Request::Write { .. })
         }
-        SimEvent::Do { site, request: StoreRequest::Commit(_), .. } => *site == sender,
+        SimEvent::Do { site, request: StoreRequest::Commit(..), .. } => *site == sender,
         _ => false,
     }
 }

@@ -7,7 +7,9 @@ use std::borrow::Cow;
 
 use super::fault_profile::StoreFault;
 use aft_core::Map;
-use aft_node::{AttemptEnd, ClientReply, Effect, Event, PeerMessage, StoreRequest, StoreResult};
+use aft_node::{
+    AttemptEnd, ClientReply, Effect, Event, Overwrites, PeerMessage, StoreRequest, StoreResult,
+};
 
 /// Occurrences by kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -126,8 +128,8 @@ fn of_result(result: &StoreResult) -> &'static str {
         StoreResult::Outcome(Ok(Some(_))) => "result: outcome",
         StoreResult::Outcome(Ok(None)) => "result: no outcome",
         StoreResult::Versions(Ok(_)) => "result: versions",
-        StoreResult::Keys(Ok(_)) => "result: keys",
-        StoreResult::Keys(Err(_)) => "result: keys not told",
+        StoreResult::Keys(Ok(_)) | StoreResult::Page(Ok(_)) => "result: keys",
+        StoreResult::Keys(Err(_)) | StoreResult::Page(Err(_)) => "result: keys not told",
         StoreResult::Plain(Ok(_)) => "result: plain",
         StoreResult::LatestVersions(Ok(_)) | StoreResult::Latest(Ok(_)) => "result: heads",
         StoreResult::OlderVersions(Ok(found)) => match found.first() {
@@ -170,12 +172,14 @@ pub(super) fn of_effect(effect: &Effect) -> &'static str {
 
 fn of_store_request(request: &StoreRequest) -> &'static str {
     match request {
-        StoreRequest::Commit(_) => "ask: commit",
+        StoreRequest::Commit(_, Overwrites::Known) => "ask: commit",
+        StoreRequest::Commit(_, Overwrites::Unknown) => "ask: commit as the latest",
         StoreRequest::SettleAborted(_) => "ask: settle",
         StoreRequest::Outcome(_) => "ask: outcome",
         StoreRequest::Versions(..) => "ask: versions",
         StoreRequest::Keys(..) => "ask: keys",
         StoreRequest::LastKeys(..) => "ask: last keys",
+        StoreRequest::ReadPage(_) => "ask: page with versions",
         StoreRequest::Plain(_) => "ask: plain",
         StoreRequest::Merge(_) => "ask: merge",
         StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..) => "ask: heads",

@@ -105,7 +105,8 @@ impl World<'_> {
 
     /// With the flaw `InexactGuards`, a guard passes if the store has only older versions than the one that was read.
     pub(super) fn spoil_guards(&self, request: &mut StoreRequest) {
-        let (Some(Flaw::InexactGuards), StoreRequest::Commit(batch)) = (self.options.flaw, request)
+        let (Some(Flaw::InexactGuards), StoreRequest::Commit(batch, _)) =
+            (self.options.flaw, request)
         else {
             return;
         };

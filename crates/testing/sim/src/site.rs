@@ -232,6 +232,7 @@ impl World<'_> {
                 .map_or(self.faults.has_plain_keys, |store| store.profile().has_plain_keys),
             guards: profile.guards,
             chains_commits: profile.chains_commits,
+            checks_latest: profile.checks_latest,
             carried_bytes_max: if small { 0 } else { 100 },
             told_keys_max: if incarnation.is_multiple_of(2) { 1 } else { 32 },
             lists_keys: profile.lists_keys,

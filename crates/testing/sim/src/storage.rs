@@ -45,7 +45,7 @@ impl World<'_> {
             return self.done(site, self.incarnation(site), op, result, Duration::from_millis(1));
         }
         if self.service.is_some() {
-            if let StoreRequest::Commit(batch) = &request {
+            if let StoreRequest::Commit(batch, _) = &request {
                 self.sent_ids.insert(batch.commit.version.writer.transaction_id());
             }
             return self.with_process(site, |process| process.submit(op, request));
@@ -53,7 +53,7 @@ impl World<'_> {
         let incarnation = self.incarnation(site);
         let longest_us = if self.rng.f64() < self.faults.slow { 8_000_000 } else { 5_000 };
         let fault =
-            self.faults.store_fault(&mut self.rng, matches!(request, StoreRequest::Commit(_)));
+            self.faults.store_fault(&mut self.rng, matches!(request, StoreRequest::Commit(..)));
         let fault = match fault {
             // A store inside the node's process does nothing later on.
             Some(StoreFault::LandsLater) if !self.follows_log() => Some(StoreFault::FailsAfter),
@@ -61,7 +61,7 @@ impl World<'_> {
         };
         let soon = Duration::from_micros(self.rng.u64(50..longest_us));
         if self.options.flaw == Some(Flaw::Boastful)
-            && let StoreRequest::Commit(CommitBatch { commit, .. }) = &request
+            && let StoreRequest::Commit(CommitBatch { commit, .. }, _) = &request
         {
             let result = StoreResult::Decided(Ok(Outcome::Committed(commit.clone())));
             self.done(site, incarnation, op, result, Duration::from_micros(50));
@@ -123,7 +123,7 @@ impl World<'_> {
         let failure = failed(&request, false);
         let mut delay = Duration::from_micros(self.rng.u64(50..5_000));
         let truth = match request {
-            StoreRequest::Commit(mut batch) => {
+            StoreRequest::Commit(mut batch, _) => {
                 if self.options.flaw == Some(Flaw::Unguarded) {
                     batch.guards = None;
                 }
@@ -188,6 +188,7 @@ impl World<'_> {
                 StoreResult::LatestVersions(self.latest_versions(&keys))
             }
             StoreRequest::ReadLatest(..)
+            | StoreRequest::ReadPage(_)
             | StoreRequest::FollowLog(..)
             | StoreRequest::Errand(_) => {
                 unreachable!("the profile of the store in memory offers none of these")

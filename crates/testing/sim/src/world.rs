@@ -377,7 +377,7 @@ impl<'a> World<'a> {
     /// Whether a commit is still on its way to the store. No client may wait for it any more.
     pub(super) fn is_commit_under_way(&self) -> bool {
         self.is_scheduled(|what| {
-            matches!(what, SimEvent::Do { request: StoreRequest::Commit(_), .. })
+            matches!(what, SimEvent::Do { request: StoreRequest::Commit(..), .. })
         })
     }
 

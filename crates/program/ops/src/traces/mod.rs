@@ -119,7 +119,7 @@ impl Tracer {
     pub fn ordered(&mut self, effect: &Effect) {
         match effect {
             Effect::Reply { request_id, answer } => self.answered(*request_id, answer),
-            Effect::Store { op, request: StoreRequest::Commit(batch) } => {
+            Effect::Store { op, request: StoreRequest::Commit(batch, _) } => {
                 let (name, keys) = ("aft.store.commit", batch.commit.keys.len());
                 let span = Span { name, began_ns: wall_ns(), ended_ns: 0, keys, error: None };
                 self.commits.insert(*op, (span, batch.commit.version.writer.clone()));

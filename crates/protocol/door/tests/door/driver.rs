@@ -237,7 +237,7 @@ impl Driver {
                     drop(self.door.single_step_answered(request_id, answer))
                 }
                 Effect::Store { op, request } => {
-                    self.commits += usize::from(matches!(request, StoreRequest::Commit(_)));
+                    self.commits += usize::from(matches!(request, StoreRequest::Commit(..)));
                     self.in_flight.push((op, request));
                 }
                 Effect::Send { message, .. } => self.sent.push(message),

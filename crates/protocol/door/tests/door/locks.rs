@@ -126,7 +126,7 @@ fn a_lease_that_has_ended_during_its_commit_is_not_granted() {
     let short =
         alone(Step::Acquire(v1::Acquire { name, holder, ttl_ms: 100, ..Default::default() }));
     let call = driver.send(1, short.clone());
-    while !driver.in_flight.iter().any(|(_, one)| matches!(one, aft_node::StoreRequest::Commit(_)))
+    while !driver.in_flight.iter().any(|(_, one)| matches!(one, aft_node::StoreRequest::Commit(..)))
     {
         driver.round();
     }

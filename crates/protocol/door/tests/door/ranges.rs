@@ -94,7 +94,7 @@ fn the_pages_of_a_scan_in_reverse_are_guarded_as_one_range() {
 fn guarded(driver: &mut Driver) -> (usize, usize) {
     for _ in 0..100 {
         for (_, request) in &driver.in_flight {
-            if let StoreRequest::Commit(batch) = request {
+            if let StoreRequest::Commit(batch, _) = request {
                 let guards = batch.guards.as_ref().expect("guards");
                 let keys = guards.keys.iter().filter(|(key, _)| !key.is_result());
                 return (keys.count(), guards.ranges.len());

@@ -71,7 +71,7 @@ fn a_message_that_only_seems_missing_is_not_deleted() {
     let emit = v1::Emit { topic: "mail".into(), payload: "hello".into(), ..v1::Emit::default() };
     let emitting = driver.send(1, alone(Step::Emit(emit)));
     let (op, request) = driver.in_flight.pop().expect("the commit of the message");
-    let StoreRequest::Commit(batch) = &request else { panic!("{request:?}") };
+    let StoreRequest::Commit(batch, _) = &request else { panic!("{request:?}") };
     let mut keys = batch.commit.keys.iter().map(|written| written.key.as_str());
     let message = keys.find(|key| key.starts_with(MESSAGES)).expect("a message");
     let id = message.rsplit('/').next().unwrap().to_owned();

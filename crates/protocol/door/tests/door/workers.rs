@@ -139,7 +139,7 @@ fn on_a_store_with_claims_the_deletion_of_a_message_guards_its_acknowledgement()
         driver.scan_log();
         driver.round();
         driver.in_flight.iter().find_map(|(_, request)| match request {
-            StoreRequest::Commit(batch) => {
+            StoreRequest::Commit(batch, _) => {
                 let deletes =
                     batch.commit.keys.iter().any(|one| one.key.as_str().starts_with(MESSAGES));
                 deletes.then(|| batch.guards.clone())

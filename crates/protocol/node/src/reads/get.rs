@@ -335,13 +335,17 @@ impl Reads {
     ) {
         txns.replication.begin_look_up(&keys);
         let within = Some(self.config.time_left(turn.now, get.asked_at));
-        // Values that come along wait in the cache for the choice.
-        let room = self.config.cache_bytes_max.min(BROUGHT_ALONG_BYTES_MAX) as usize;
+        let room = self.room_for_values();
         let request = match self.config.mode().store_answers_alone() && room > 0 {
             true => StoreRequest::ReadLatest(keys, room),
             false => StoreRequest::LatestVersions(keys),
         };
         self.store_ops.send(turn, request, ReadContinuation::LatestVersions { get }, within);
+    }
+
+    /// Most bytes of values that come with a look-up. They wait in the cache for the choice.
+    pub(super) fn room_for_values(&self) -> usize {
+        self.config.cache_bytes_max.min(BROUGHT_ALONG_BYTES_MAX) as usize
     }
 
     /// Handles the latest versions that a get needs.

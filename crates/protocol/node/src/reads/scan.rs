@@ -24,7 +24,7 @@ use crate::replication::Replication;
 use crate::transactions::Transactions;
 use crate::{Now, Refusal, Turn};
 use aft_core::{AttemptId, Commit, Key, ReadSet};
-use aft_storage::KeyPage;
+use aft_storage::{KeyPage, LatestPage};
 
 /// A page ends after this number of keys without a value. The node reads a page in one step, and other requests wait.
 const DELETED_MAX: usize = 16_384;
@@ -111,6 +111,14 @@ impl Scan {
 }
 
 impl Get {
+    fn add_listed(&mut self, mut page: KeyPage) {
+        if let Some(Scan { range, listing: Some(listing), .. }) = self.scan.as_deref_mut() {
+            range.trim(&mut page);
+            listing.is_at_end = page.end;
+        }
+        self.keys.extend(page.keys);
+    }
+
     /// Shortens the page of a scan that has room only for the first `fetched` of the `wanted` values.
     pub(super) fn end_page_early(&mut self, wanted: &[(Key, Arc<Commit>)], fetched: usize) {
         let Some(scan) = self.scan.as_mut().filter(|_| fetched < wanted.len()) else { return };
@@ -182,7 +190,10 @@ impl Reads {
             Some(page) => self.keys_listed(turn, txns, get, page),
             None if self.config.lists_keys => {
                 let within = Some(self.config.time_left(turn.now, get.asked_at));
-                let request = rest.request(wanted);
+                let request = match self.config.mode().looks_up_each_read() {
+                    true => rest.request_with_versions(wanted, self.room_for_values()),
+                    false => rest.request(wanted),
+                };
                 self.store_ops.send(turn, request, ReadContinuation::Keys { get }, within);
             }
             None => turn.reply(get.request_id, ClientReply::Refused(Refusal::NotListed)),
@@ -195,14 +206,27 @@ impl Reads {
         turn: &mut Turn<'_>,
         txns: &mut Transactions,
         mut get: Get,
-        mut page: KeyPage,
+        page: KeyPage,
     ) {
-        if let Some(Scan { range, listing: Some(listing), .. }) = get.scan.as_deref_mut() {
-            range.trim(&mut page);
-            listing.is_at_end = page.end;
-        }
-        get.keys.extend(page.keys);
+        get.add_listed(page);
         self.choose(turn, txns, get);
+    }
+
+    /// The same for a page that brings latest versions. They count as the answer to a look-up.
+    pub(super) fn page_read(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txns: &mut Transactions,
+        mut get: Get,
+        LatestPage { page, latest }: LatestPage,
+    ) {
+        let listed_before = get.keys.len();
+        get.add_listed(page);
+        let asked: Vec<_> =
+            get.keys.iter().skip(listed_before).take(latest.len()).cloned().collect();
+        txns.replication.begin_look_up(&asked);
+        let found = txns.replication.cache_values(&asked, latest);
+        self.latest_versions_found(turn, txns, get, asked, found);
     }
 
     /// Decides where the page of a scan ends, or asks the store for what the decision needs.

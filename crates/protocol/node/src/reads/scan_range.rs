@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 
 use aft_core::{Key, KeyRange, ReadSet, VersionIndex};
-use aft_storage::KeyPage;
+use aft_storage::{Direction, KeyPage, PageRequest};
 
 use crate::StoreRequest;
 
@@ -94,6 +94,15 @@ impl ScanRange {
             true => StoreRequest::LastKeys(self.keys, self.before, max),
             false => StoreRequest::Keys(self.including_before(), max),
         }
+    }
+
+    /// The same with the latest versions, and with values of at most `bytes_max` in all.
+    pub(super) fn request_with_versions(self, keys_max: usize, bytes_max: usize) -> StoreRequest {
+        let (range, direction) = match self.reverse {
+            true => (self.keys, Direction::Descending(self.before)),
+            false => (self.including_before(), Direction::Ascending),
+        };
+        StoreRequest::ReadPage(PageRequest { range, direction, keys_max, bytes_max })
     }
 
     /// Removes the key `before` from the end of a page.

@@ -119,6 +119,9 @@ impl Reads {
             (ReadContinuation::Keys { get }, _, StoreResult::Keys(Ok(page))) => {
                 self.keys_listed(turn, txns, get, page)
             }
+            (ReadContinuation::Keys { get }, _, StoreResult::Page(Ok(page))) => {
+                self.page_read(turn, txns, get, page)
+            }
             (
                 ReadContinuation::Plain { get },
                 StoreRequest::Plain(asked),

@@ -103,7 +103,8 @@ impl Transactions {
 
     /// Makes a commit the end of its chain, if the attempt has joined one. `op` is the commit's request to the store.
     pub(super) fn link(&mut self, now: Duration, op: OpId) {
-        let Some(StoreRequest::Commit(batch)) = self.store_ops.get(op).map(|op| &op.request) else {
+        let Some(StoreRequest::Commit(batch, _)) = self.store_ops.get(op).map(|op| &op.request)
+        else {
             return;
         };
         let version = &batch.commit.version;
@@ -161,7 +162,7 @@ impl Transactions {
         let Some(op) = self.store_ops.get_mut(id) else { return };
         // A delayed copy of the request may still take effect.
         op.failures += 1;
-        if let StoreRequest::Commit(CommitBatch { guards: Some(guards), .. }) = &mut op.request {
+        if let StoreRequest::Commit(CommitBatch { guards: Some(guards), .. }, _) = &mut op.request {
             guards.is_exact = !is_after_confirmed;
         }
         self.ask_again(turn, id);
@@ -175,7 +176,8 @@ impl Transactions {
         error: &StorageError,
     ) -> bool {
         let request = self.store_ops.get(id).map(|op| &op.request);
-        let (Some(StoreRequest::Commit(batch)), StorageError::Conflict(newer)) = (request, error)
+        let (Some(StoreRequest::Commit(batch, _)), StorageError::Conflict(newer)) =
+            (request, error)
         else {
             return false;
         };
@@ -199,7 +201,7 @@ impl Transactions {
     /// Ends a follower without the store's answer: it cannot have taken effect unless the commit before it has.
     fn end_follower(&mut self, turn: &mut Turn<'_>, id: OpId, key: &Key, fate: Fate) {
         let Some(op) = self.store_ops.close(turn, id) else { return };
-        let (StoreContinuation::Commit { attempt }, StoreRequest::Commit(batch)) =
+        let (StoreContinuation::Commit { attempt }, StoreRequest::Commit(batch, _)) =
             (op.continuation, op.request)
         else {
             return;

@@ -18,7 +18,8 @@ use crate::attempts::{Decided, FastBallotRight, Phase, Wants, committed};
 use crate::effect::{AttemptEnd, ClientReply};
 use crate::event::{Isolation, PendingRequest, nanos};
 use crate::peer::{Address, SessionToken};
-use crate::{Now, Refusal, StoreRequest, Turn};
+use crate::{Now, Overwrites, Refusal, StoreRequest, Turn};
+use aft_core::reserved::MESSAGES;
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, Version, Write, WrittenKey};
 use aft_storage::{CommitBatch, Guards, StorageError};
 
@@ -151,9 +152,13 @@ impl Transactions {
             draft.latest_versions.unwrap_or_default().max(self.followed_timestamp(txn)),
         );
         let forgotten = self.keys_to_look_up(turn, &draft, &drawn, guards.as_ref());
-        if !forgotten.is_empty() {
-            return self.look_up_latest_versions_of(turn, txn.clone(), draft, forgotten);
-        }
+        // The store's refusal then serves as the look-up. The second try is not checked, so writers of one key starve no other.
+        let store_checks = self.config.checks_latest && self.config.mode().looks_up_each_read();
+        let overwrites = match forgotten.is_empty() {
+            true => Overwrites::Known,
+            false if store_checks && drawn.is_ok() => Overwrites::Unknown,
+            false => return self.look_up_latest_versions_of(turn, txn.clone(), draft, forgotten),
+        };
         let timestamp = match drawn {
             Ok(timestamp) => timestamp,
             Err(why) => return self.commit_not_made(turn, txn, why),
@@ -170,7 +175,7 @@ impl Transactions {
             .iter()
             .for_each(|w| *self.in_flight_writes.entry(w.key.clone()).or_default() += 1);
         let continuation = StoreContinuation::Commit { attempt: txn.clone() };
-        self.store_ops.send(turn, StoreRequest::Commit(batch), continuation, None);
+        self.store_ops.send(turn, StoreRequest::Commit(batch, overwrites), continuation, None);
         self.link(turn.now.elapsed, *turn.last_op);
     }
 
@@ -200,13 +205,12 @@ impl Transactions {
         if !is_something_ahead || draft.latest_versions.is_some() {
             return Vec::new();
         }
-        // A node without a log would ask for each commit. But the store checks a guarded key itself, and the result of an id
-        // has no rival.
-        let is_exempt = |key: &Key| {
-            self.config.mode().looks_up_each_read()
-                && (key.is_result() || guards.is_some_and(|guards| guards.expected(key).is_some()))
+        // A node without a log would ask for each commit. But the store checks a guarded key itself.
+        let is_exempt = |(key, write): &(Key, Write)| {
+            let is_guarded = guards.is_some_and(|guards| guards.expected(key).is_some());
+            self.config.mode().looks_up_each_read() && (is_guarded || has_no_rival(key, write))
         };
-        let keys = draft.writes.iter().map(|(key, _)| key).filter(|key| !is_exempt(key));
+        let keys = draft.writes.iter().filter(|write| !is_exempt(write)).map(|(key, _)| key);
         keys.filter(|key| self.replication.lacks_latest_version(turn.now.elapsed, key))
             .cloned()
             .collect()
@@ -380,4 +384,9 @@ impl Transactions {
             self.store_ops.send(turn, request, StoreContinuation::Publish, None);
         }
     }
+}
+
+/// Whether no other commit has written a key: it is the result of this id, or a message with a new id.
+fn has_no_rival(key: &Key, write: &Write) -> bool {
+    key.is_result() || key.as_str().starts_with(MESSAGES) && write.expires != Timestamp(0)
 }

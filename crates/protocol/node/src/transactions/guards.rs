@@ -176,7 +176,7 @@ impl Transactions {
         }
         let Some(StoreOp {
             continuation: StoreContinuation::Commit { attempt },
-            request: StoreRequest::Commit(batch),
+            request: StoreRequest::Commit(batch, _),
             last_error,
             ..
         }) = self.store_ops.close(turn, id)

@@ -50,7 +50,7 @@ impl Transactions {
         match (op.continuation, op.request, result) {
             (
                 StoreContinuation::Commit { attempt },
-                StoreRequest::Commit(batch),
+                StoreRequest::Commit(batch, _),
                 StoreResult::Decided(Ok(outcome)),
             ) => self.commit_decided(turn, &attempt, outcome, batch),
             (
@@ -128,7 +128,7 @@ impl Transactions {
         let never_sent = op.failures == 0 && error.is_refusal();
         if let (StoreContinuation::Commit { attempt }, true) = (&op.continuation, never_sent) {
             let attempt = attempt.clone();
-            if let Some(StoreOp { request: StoreRequest::Commit(batch), .. }) =
+            if let Some(StoreOp { request: StoreRequest::Commit(batch, _), .. }) =
                 self.store_ops.close(turn, id)
             {
                 self.end_in_flight_writes(turn, &batch.commit, Fate::Lost);
@@ -145,7 +145,7 @@ impl Transactions {
         let is_forgotten = matches!(error, StorageError::Forgotten(_));
         let is_hopeless = is_forgotten || matches!(error, StorageError::Unsuitable(_));
         let is_over = turn.now.elapsed > op.since + self.config.retry_window;
-        if let StoreRequest::Commit(batch) = &op.request
+        if let StoreRequest::Commit(batch, _) = &op.request
             && (is_over
                 || (is_hopeless
                     && is_old(&self.config, self.replication.not_after(turn.now), batch)))
@@ -199,7 +199,7 @@ impl Transactions {
     fn look_for_late_commit(&mut self, turn: &mut Turn<'_>, id: OpId) {
         let Some(StoreOp {
             continuation: StoreContinuation::Commit { attempt },
-            request: StoreRequest::Commit(batch),
+            request: StoreRequest::Commit(batch, _),
             ..
         }) = self.store_ops.close(turn, id)
         else {

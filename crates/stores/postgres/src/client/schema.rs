@@ -4,7 +4,7 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error};
 
 use super::plans::Planned;
-use super::sql::{PLANNED, PLANNED_LOG};
+use super::sql::PLANNED;
 use super::statements::in_schema;
 pub(crate) use crate::FORMAT;
 
@@ -12,6 +12,8 @@ pub(crate) use crate::FORMAT;
 const SQL: &str = include_str!("../schema.sql");
 /// The ready lists. With the functions of the frequent statements, they are the last step of the amendment.
 const READY: &str = include_str!("../ready.sql");
+/// A store that has this function has the whole amendment.
+const LAST_FUNCTION: &str = PLANNED[PLANNED.len() - 1].name;
 /// Changes the tables of the format before, for the schema `aft`.
 const UPGRADE: &str = include_str!("../upgrade.sql");
 /// Begins the part of [`SQL`] that an upgrade runs as well.
@@ -129,7 +131,7 @@ pub(crate) async fn may_amend(client: &Client, schema: &str) -> Result<Option<bo
         JOIN pg_proc ON pronamespace = n.oid AND proname = 'check_guards'
         WHERE nspname = $1 AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = n.oid AND proname = $2)";
     let rows = client
-        .query_typed(statement, &[(&schema, Type::TEXT), (&PLANNED_LOG.name, Type::TEXT)])
+        .query_typed(statement, &[(&schema, Type::TEXT), (&LAST_FUNCTION, Type::TEXT)])
         .await?;
     rows.first().map(|row| row.try_get(0)).transpose()
 }
@@ -143,7 +145,7 @@ pub(crate) async fn amend(client: &Client, schema: &str) -> Result<(), Error> {
     let turn =
         in_schema("SELECT pg_advisory_xact_lock('aft.store'::regclass::oid::integer, -2);", schema);
     client.batch_execute(&format!("{BESIDE_COMMITS} {turn}")).await?;
-    if has_function(client, schema, PLANNED_LOG.name).await? {
+    if has_function(client, schema, LAST_FUNCTION).await? {
         return Ok(());
     }
     client.batch_execute(&format!("{BESIDE_COMMITS} {turn}\n{}", additions(schema))).await

@@ -313,5 +313,6 @@ fn is_of_client(call: &Call) -> bool {
             | Call::ReadLatest(..)
             | Call::OlderVersions(_)
             | Call::Keys { .. }
+            | Call::Page(_)
     )
 }

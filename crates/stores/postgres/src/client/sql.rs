@@ -171,7 +171,9 @@ pub(super) const OLDER_VERSIONS: &str = concat!(
 );
 const KEYS: &str = "SELECT whole_key FROM aft.list_keys($1, $2, $3)";
 /// The mirror image of the function `list_keys`. It is no function, so that it needs no upgrade of the schema.
-pub(super) const LAST_KEYS: &str = "
+macro_rules! last_keys {
+    () => {
+        "
     WITH RECURSIVE short (key, place) AS (
         (SELECT key, 1 FROM aft.versions WHERE key >= $1 AND key < $2 ORDER BY key DESC LIMIT 1)
         UNION ALL
@@ -180,13 +182,41 @@ pub(super) const LAST_KEYS: &str = "
         ) AS previous
         WHERE short.place < $3
     ), long AS (
-        SELECT DISTINCT ON (substring(long_key FOR 1000), long_key) long_key FROM aft.versions
+        SELECT DISTINCT ON (substring(long_key FOR 1000), long_key) long_key, key FROM aft.versions
         WHERE long_key IS NOT NULL AND long_key >= $1 AND long_key < $2
             AND substring(long_key FOR 1000) >= substring($1 FOR 1000)
             AND substring(long_key FOR 1000) <= substring($2 FOR 1000)
         ORDER BY substring(long_key FOR 1000) DESC, long_key DESC LIMIT $3
     )
-    SELECT key FROM short UNION ALL SELECT long_key FROM long ORDER BY 1 DESC LIMIT $3";
+    SELECT key AS whole_key, key AS name FROM short UNION ALL SELECT long_key, key FROM long ORDER BY 1 DESC LIMIT $3"
+    };
+}
+pub(super) const LAST_KEYS: &str = last_keys!();
+/// The columns of [`READ_LATEST`] for the first `$4` keys of a listing, and then each whole key.
+macro_rules! page {
+    ($listing:expr, $order:literal) => {
+        concat!(
+            "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+            primary_with_standbys!(),
+            ", CASE WHEN sum(octet_length(value)) OVER (ORDER BY place) <= $5 THEN value END, whole_key
+    FROM (SELECT whole_key, name, row_number() OVER (ORDER BY whole_key ",
+            $order,
+            ") AS place FROM ",
+            $listing,
+            " AS listed) AS wanted
+    LEFT JOIN LATERAL (
+        SELECT attempt, value FROM aft.versions WHERE key = wanted.name AND wanted.place <= $4
+        ORDER BY timestamp DESC, attempt DESC LIMIT 1
+    ) AS latest ON true
+    LEFT JOIN LATERAL (
+        SELECT entry, record, write_set FROM aft.outcomes WHERE id = split_part(latest.attempt, '.', 1) COLLATE \"C\" LIMIT 1
+    ) AS outcome ON true
+    ORDER BY place"
+        )
+    };
+}
+const PAGE: &str = page!("aft.list_keys($1, $2, $3)", "ASC");
+const LAST_PAGE: &str = page!(concat!("(", last_keys!(), ")"), "DESC");
 /// The first six columns say what this statement sees. They are on each row, and on a row of their own if there are no
 /// commits. A page ends after 1 MiB of write sets. The last column says whether commits follow that are not on the page.
 const LOG: &str = concat!(
@@ -304,6 +334,8 @@ pub(super) const STATUS: &str = concat!(
 );
 
 const RECORD: &[&str] = &["bytea", "bigint", "bigint"];
+const PAGE_PARAMETERS: &[&str] = &["bytea", "bytea", "integer", "integer", "bigint"];
+const PAGE_COLUMNS: &[&str] = &["bytea", "bigint", "bigint", "bytea", "bytea"];
 
 pub(super) const PLANNED_DECIDE_EXACT: Planned = Planned {
     name: "decide_exactly",
@@ -335,8 +367,11 @@ pub(super) const PLANNED_LOG: Planned = reading(
     &["bigint", "bigint[]", "bigint", "bigint"],
     &["bigint", "bigint", "bigint[]", "boolean", "bigint", "bigint", "bigint", "bytea", "boolean"],
 );
+pub(super) const PLANNED_PAGE: Planned = reading("read_page", PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
+pub(super) const PLANNED_LAST_PAGE: Planned =
+    reading("read_last_page", LAST_PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
 /// All statements that have a function.
-pub(super) const PLANNED: [Planned; 7] = [
+pub(super) const PLANNED: [Planned; 9] = [
     PLANNED_DECIDE_EXACT,
     PLANNED_OUTCOMES,
     PLANNED_VERSIONS,
@@ -344,6 +379,8 @@ pub(super) const PLANNED: [Planned; 7] = [
     PLANNED_READ_LATEST,
     PLANNED_KEYS,
     PLANNED_LOG,
+    PLANNED_PAGE,
+    PLANNED_LAST_PAGE,
 ];
 
 const fn reading(

@@ -18,7 +18,7 @@ use super::decisions::{decide, decide_group};
 use super::fault::{Fault, Remedy};
 use super::horizon::HorizonStatements;
 use super::{ready, sql};
-use crate::call::{Call, Failure, Primary, Reply, Status, StoredRecord};
+use crate::call::{Call, Failure, PageCall, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
 use crate::names::StoredVersion;
 
@@ -44,6 +44,8 @@ pub(crate) struct Statements {
     older_versions: String,
     keys: String,
     last_keys: String,
+    page: String,
+    last_page: String,
     log: String,
     superseded: String,
     collect: String,
@@ -80,6 +82,8 @@ impl Statements {
             older_versions: text(sql::OLDER_VERSIONS),
             keys: sql::PLANNED_KEYS.statement(schema, is_amended),
             last_keys: text(sql::LAST_KEYS),
+            page: sql::PLANNED_PAGE.statement(schema, is_amended),
+            last_page: sql::PLANNED_LAST_PAGE.statement(schema, is_amended),
             log: sql::PLANNED_LOG.statement(schema, is_amended),
             superseded: text(sql::SUPERSEDED),
             collect: text(sql::COLLECT),
@@ -137,6 +141,9 @@ impl Statements {
                 ];
                 let statement = if *reverse { &self.last_keys } else { &self.keys };
                 found(&client.query_typed(statement, &parameters).await?)
+            }
+            Call::Page(call) => {
+                page(client, if call.reverse { &self.last_page } else { &self.page }, call).await
             }
             Call::Log { after, except, commits_max } => {
                 let parameters: [Parameter<'_>; 4] = [
@@ -271,6 +278,21 @@ async fn latest(
     let values = rows.iter().map(|row| bytes(row, 3)).collect::<Result<_, _>>()?;
     let (records, primary) = records(&rows)?;
     Ok(Reply::Latest { records, primary, values })
+}
+
+async fn page(client: &Client, statement: &str, call: &PageCall) -> Result<Reply, Fault> {
+    let parameters: [Parameter<'_>; 5] = [
+        (&&call.range.start[..], Type::BYTEA),
+        (&&call.range.end[..], Type::BYTEA),
+        (&call.keys_max, Type::INT4),
+        (&call.read_max, Type::INT4),
+        (&call.bytes_max, Type::INT8),
+    ];
+    let rows = client.query_typed(statement, &parameters).await?;
+    let column = |place| rows.iter().map(|row| bytes(row, place)).collect::<Result<Vec<_>, _>>();
+    let (values, keys) = (column(3)?, column(4)?.into_iter().flatten().collect());
+    let (records, primary) = records(&rows)?;
+    Ok(Reply::Page { keys, records, primary, values })
 }
 
 async fn older(client: &Client, statement: &str, wanted: &[(Bytes, i64)]) -> Result<Reply, Fault> {

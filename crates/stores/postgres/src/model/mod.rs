@@ -13,9 +13,11 @@ use aft_storage::horizon::Horizon;
 use aft_storage::ready::Lists;
 use aft_storage::{Usage, sizes};
 
-use crate::call::{Call, Decision, Failure, NewValue, Primary, Reply, Status, StoredRecord};
+use crate::call::{
+    Call, Decision, Failure, NewValue, PageCall, Primary, Reply, Status, StoredRecord,
+};
 use crate::log::{LogMark, LogRow};
-use crate::names::StoredVersion;
+use crate::names::{StoredVersion, TextRange};
 use crate::sweep::signed;
 use floors::Floors;
 
@@ -148,13 +150,10 @@ impl Tables {
             Call::ReadLatest(keys, bytes_max) => self.latest(keys, *bytes_max as usize),
             Call::OlderVersions(wanted) => self.older(wanted),
             Call::Keys { range, keys_max, reverse } => {
-                let mut keys: Vec<_> = self.keys_in(range).into_iter().collect();
-                if *reverse {
-                    keys.reverse();
-                }
-                let keys = keys.into_iter().take(*keys_max as usize);
+                let keys = self.first_keys(range, *reverse, *keys_max).into_iter();
                 Reply::Found(keys.map(|(whole_key, _)| Some(whole_key)).collect())
             }
+            Call::Page(call) => self.page(call),
             Call::Log { after, except, commits_max } => self.log(after, *except, *commits_max),
             Call::Superseded { from, before, versions_max } => {
                 self.superseded(from.as_ref(), *before, *versions_max as usize)
@@ -244,6 +243,30 @@ impl Tables {
         match self.latest_records(keys) {
             Reply::Records { records, primary } => {
                 Reply::Latest { records, primary, values: values.collect() }
+            }
+            other => other,
+        }
+    }
+
+    /// Each whole key, with its name.
+    fn first_keys(&self, range: &TextRange, reverse: bool, keys_max: i32) -> Vec<(Bytes, Bytes)> {
+        let mut keys: Vec<_> = self.keys_in(range).into_iter().collect();
+        if reverse {
+            keys.reverse();
+        }
+        keys.truncate(keys_max as usize);
+        keys
+    }
+
+    fn page(&self, call: &PageCall) -> Reply {
+        let (keys, mut names): (Vec<_>, Vec<_>) =
+            self.first_keys(&call.range, call.reverse, call.keys_max).into_iter().unzip();
+        names.truncate(call.read_max as usize);
+        match self.latest(&names, call.bytes_max as usize) {
+            Reply::Latest { mut records, primary, mut values } => {
+                records.resize(keys.len(), None);
+                values.resize(keys.len(), None);
+                Reply::Page { keys, records, primary, values }
             }
             other => other,
         }

@@ -7,7 +7,8 @@
 -- common beginning of the keys of all versions; then the versions.
 -- ARGV: id, outcome, timestamp of the commit, current time in microseconds, most steps of indexing, most floors, the
 -- log entry up to which the caller has checked the ranges or an empty text, the version of the commit, the number of
--- written keys that follow, the number of checked ranges, 1 if a read version may still arrive; then the written keys of a small commit; then the two bounds of
+-- written keys that follow, the number of checked ranges, the sum of 1 if a read version may still arrive and of 2 if the
+-- commit must be above the latest versions of its keys; then the written keys of a small commit; then the two bounds of
 -- each range in the form of `ZRANGEBYLEX`; then the checked keys, each followed by the version that was read. The version is
 -- empty if none was found.
 local found = redis.call('HGET', KEYS[1], ARGV[1])
@@ -26,6 +27,14 @@ if index_log(KEYS[1], KEYS[2], KEYS[6], KEYS[7], KEYS[8], KEYS[9], ARGV[5]) then
 end
 local bounds = redis.call('HGET', KEYS[5], '')
 local floor = floor_above(KEYS[5], bounds, ARGV[3], ARGV[2])
+local may_arrive, is_latest = ARGV[11] % 2 == 1, tonumber(ARGV[11]) >= 2
+if is_latest then
+    local _, written = read_commit(ARGV[2])
+    for _, latest in ipairs(get_fields(KEYS[6], written)) do
+        local timestamp = string.match(latest or '', '^(%d+)/') or ''
+        floor = timestamp >= ARGV[3] and later(floor or '', timestamp) or floor
+    end
+end
 if floor then
     return redis.error_reply('STALE ' .. floor)
 end
@@ -40,7 +49,7 @@ for i, latest in ipairs(get_fields(KEYS[6], checked)) do
     if (latest or '') ~= read then
         if latest and (string.sub(read, 1, 20) < string.sub(latest, 1, 20) or is_older_writer(read, latest)) then
             return redis.error_reply('CONFLICT a key has a newer version')
-        elseif ARGV[11] == '1' then
+        elseif may_arrive then
             refusal = 'EARLY a version that was read has not arrived'
         else
             return redis.error_reply('CONFLICT a version that was read is not there')
@@ -59,7 +68,9 @@ end
 if refusal then
     return redis.error_reply(refusal)
 end
-raise_floors(KEYS[5], bounds, ARGV[3], checked, ranges, tonumber(ARGV[6]))
+if checked[1] or ranges[1] then
+    raise_floors(KEYS[5], bounds, ARGV[3], checked, ranges, tonumber(ARGV[6]))
+end
 if #KEYS == 9 then
     -- A commit without keys gets no log entry.
     redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])

@@ -199,7 +199,7 @@ impl World {
     /// Answers the requests with which a node commits to the store.
     fn serve(&mut self, number: usize, effects: Vec<Effect>) {
         for effect in effects {
-            let Effect::Store { op, request: StoreRequest::Commit(batch) } = effect else {
+            let Effect::Store { op, request: StoreRequest::Commit(batch, _) } = effect else {
                 continue;
             };
             let result = StoreResult::Decided(self.store.commit_now(batch));

@@ -60,7 +60,7 @@ impl World<'_> {
     }
 
     pub(crate) fn spoil_chain(&self, request: &mut StoreRequest) {
-        let StoreRequest::Commit(batch) = request else { return };
+        let StoreRequest::Commit(batch, _) = request else { return };
         let is_of_lock = |key: &Key| key.as_str().starts_with(LOCKS);
         match self.options.flaw {
             Some(Flaw::LooseChains) => drop(batch.guards.take_if(|guards| guards.is_exact)),

@@ -155,7 +155,9 @@ impl Servers {
             }
             (
                 Some(Flaw::ReadsWithoutStandby),
-                Reply::Records { primary, .. } | Reply::Latest { primary, .. },
+                Reply::Records { primary, .. }
+                | Reply::Latest { primary, .. }
+                | Reply::Page { primary, .. },
             ) => *primary = None,
             (Some(Flaw::FollowsWithoutStandby), Reply::Log { primary, .. }) => *primary = None,
             _ => {}
