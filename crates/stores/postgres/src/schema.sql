@@ -80,31 +80,57 @@ BEGIN
 END
 $$;
 
+-- LISTING: an amendment also replaces the next function, whose older form is slower and has the same results.
+
 -- Returns the first keys of a range in order: the name of each key in the table versions, and the whole key.
-CREATE FUNCTION aft.list_keys(range_start bytea, range_end bytea, count_max integer) RETURNS TABLE (name bytea, whole_key bytea)
-LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION aft.list_keys(range_start bytea, range_end bytea, count_max integer)
+RETURNS TABLE (name bytea, whole_key bytea) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    rows_max CONSTANT integer := least(count_max, 1000);
+    short_keys bytea[];
+    has_more boolean;
+    has_long boolean;
 BEGIN
+    -- Most keys have one version, and the next row of an index costs far less than a search.
+    SELECT coalesce(array_agg(DISTINCT key ORDER BY key), '{}'), count(*) = rows_max, (
+        SELECT true FROM aft.versions WHERE long_key IS NOT NULL
+            AND substring(long_key FOR 1000) BETWEEN substring(range_start FOR 1000) AND substring(range_end FOR 1000)
+        ORDER BY substring(long_key FOR 1000) LIMIT 1
+    )
+    INTO short_keys, has_more, has_long
+    FROM (SELECT key FROM aft.versions WHERE key >= range_start AND key < range_end ORDER BY key LIMIT rows_max) AS first;
+
+    IF has_more AND cardinality(short_keys) < count_max THEN
+        -- Each step goes to the next key in the index, however many versions a key has.
+        short_keys := short_keys || ARRAY(
+            WITH RECURSIVE short (key, place) AS (
+                SELECT short_keys[cardinality(short_keys)], cardinality(short_keys)
+                UNION ALL
+                SELECT following.key, short.place + 1 FROM short, LATERAL (
+                    SELECT one.key FROM aft.versions AS one
+                    WHERE one.key > short.key AND one.key < range_end ORDER BY one.key LIMIT 1
+                ) AS following
+                WHERE short.place < count_max
+            )
+            SELECT key FROM short ORDER BY place OFFSET 1
+        );
+    END IF;
+
+    IF has_long IS NULL THEN
+        FOREACH name IN ARRAY short_keys LOOP
+            whole_key := name;
+            RETURN NEXT;
+        END LOOP;
+        RETURN;
+    END IF;
     RETURN QUERY
-    -- Each step goes to the next key in the index, however many versions a key has.
-    WITH RECURSIVE short (key, place) AS (
-        (
-            SELECT one.key, 1 FROM aft.versions AS one
-            WHERE one.key >= range_start AND one.key < range_end ORDER BY one.key LIMIT 1
-        )
-        UNION ALL
-        SELECT following.key, short.place + 1 FROM short, LATERAL (
-            SELECT one.key FROM aft.versions AS one
-            WHERE one.key > short.key AND one.key < range_end ORDER BY one.key LIMIT 1
-        ) AS following
-        WHERE short.place < count_max
-    ), long AS (
+    SELECT short.key, short.key FROM unnest(short_keys) AS short (key)
+    UNION ALL (
         SELECT DISTINCT ON (substring(one.long_key FOR 1000), one.long_key) one.key, one.long_key FROM aft.versions AS one
         WHERE one.long_key IS NOT NULL AND one.long_key >= range_start AND one.long_key < range_end
-            AND substring(one.long_key FOR 1000) >= substring(range_start FOR 1000)
-            AND substring(one.long_key FOR 1000) <= substring(range_end FOR 1000)
+            AND substring(one.long_key FOR 1000) BETWEEN substring(range_start FOR 1000) AND substring(range_end FOR 1000)
         ORDER BY substring(one.long_key FOR 1000), one.long_key LIMIT count_max
     )
-    SELECT short.key, short.key FROM short UNION ALL SELECT long.key, long.long_key FROM long
     ORDER BY 2 LIMIT count_max;
 END
 $$;

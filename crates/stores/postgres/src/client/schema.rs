@@ -20,6 +20,8 @@ const UPGRADE: &str = include_str!("../upgrade.sql");
 const ALSO_IN_UPGRADE: &str = "-- UPGRADE:";
 /// Begins the part of [`SQL`] that amends a store of the same format.
 const AMENDMENT: &str = "-- AMENDMENT:";
+/// Begins the function in [`SQL`] that lists keys.
+const LISTING: &str = "-- LISTING:";
 /// Begins the second step of the amendment.
 const GROUPS: &str = "-- GROUPS:";
 /// Begins a transaction that changes the store beside running commits. They wait while the transaction waits for a lock.
@@ -108,7 +110,9 @@ pub(crate) fn upgrade_sql(schema: &str) -> String {
 /// What version 0.5.0 adds to the format.
 fn additions(schema: &str) -> String {
     let functions: String = PLANNED.iter().map(Planned::definition).collect();
-    in_schema(&format!("\n{READY}\n{functions}"), schema)
+    let from_listing = sql_from(LISTING, schema);
+    let listing = from_listing.split_inclusive("\n$$;\n").next().unwrap_or_default();
+    format!("\n{listing}") + &in_schema(&format!("\n{READY}\n{functions}"), schema)
 }
 
 async fn has_function(client: &Client, schema: &str, name: &str) -> Result<bool, Error> {
@@ -204,5 +208,8 @@ mod tests {
         assert!(sql.contains("ALTER TABLE \"other\".versions ADD COLUMN expires"));
         assert!(sql.contains("FUNCTION \"other\".decide("));
         assert!(!sql.contains("CREATE TABLE \"other\".versions"), "this table is there");
+        let sql = additions("other");
+        assert!(sql.contains("FUNCTION \"other\".list_keys("));
+        assert!(!sql.contains("FUNCTION \"other\".collect("), "the next function stays");
     }
 }

@@ -170,7 +170,7 @@ pub(super) const OLDER_VERSIONS: &str = concat!(
     ORDER BY place"
 );
 const KEYS: &str = "SELECT whole_key FROM aft.list_keys($1, $2, $3)";
-/// The mirror image of the function `list_keys`. It is no function, so that it needs no upgrade of the schema.
+/// Like the function `list_keys`, in descending order. It is no function, so that it needs no upgrade of the schema.
 macro_rules! last_keys {
     () => {
         "
@@ -194,16 +194,13 @@ macro_rules! last_keys {
 pub(super) const LAST_KEYS: &str = last_keys!();
 /// The columns of [`READ_LATEST`] for the first `$4` keys of a listing, and then each whole key.
 macro_rules! page {
-    ($listing:expr, $order:literal) => {
+    ($listing:expr) => {
         concat!(
-            "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, ",
+            "SELECT CASE WHEN row_number() OVER (PARTITION BY entry ORDER BY place) = 1 THEN record || write_set END, entry, (SELECT ",
             primary_with_standbys!(),
-            ", CASE WHEN sum(octet_length(value)) OVER (ORDER BY place) <= $5 THEN value END, whole_key
-    FROM (SELECT whole_key, name, row_number() OVER (ORDER BY whole_key ",
-            $order,
-            ") AS place FROM ",
+            "), CASE WHEN sum(octet_length(value)) OVER (ORDER BY place) <= $5 THEN value END, whole_key FROM ",
             $listing,
-            " AS listed) AS wanted
+            " AS wanted (name, whole_key, place)
     LEFT JOIN LATERAL (
         SELECT attempt, value FROM aft.versions WHERE key = wanted.name AND wanted.place <= $4
         ORDER BY timestamp DESC, attempt DESC LIMIT 1
@@ -215,8 +212,12 @@ macro_rules! page {
         )
     };
 }
-const PAGE: &str = page!("aft.list_keys($1, $2, $3)", "ASC");
-const LAST_PAGE: &str = page!(concat!("(", last_keys!(), ")"), "DESC");
+const PAGE: &str = page!("aft.list_keys($1, $2, $3) WITH ORDINALITY");
+const LAST_PAGE: &str = page!(concat!(
+    "(SELECT name, whole_key, row_number() OVER (ORDER BY whole_key DESC) FROM (",
+    last_keys!(),
+    ") AS listed)"
+));
 /// The first six columns say what this statement sees. They are on each row, and on a row of their own if there are no
 /// commits. A page ends after 1 MiB of write sets. The last column says whether commits follow that are not on the page.
 const LOG: &str = concat!(
