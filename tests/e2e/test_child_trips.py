@@ -59,13 +59,22 @@ def test_a_page_with_values_takes_one_trip(counted, reverse):
     assert list(client.items("page/", reverse=reverse)) == expected
 
 
-def test_only_postgres_is_asked_for_the_keys_that_a_commit_overwrites(counted, kind):
+def test_a_small_commit_on_redis_looks_up_no_key_that_it_overwrites(counted, kind):
     client, trips = counted
     look_up = 1 if kind == "postgres" else 0
     assert trips(lambda: client.put("a", b"new")) == 1 + look_up
     assert trips(lambda: client.run(in_batches)) == 3 + look_up
+    assert trips(lambda: client.run(lambda txn: txn.emit("jobs", b"job") and None)) == 1 + look_up
+    assert trips(lambda: client.put("a", bytes(300_000))) == 2
 
 
-def test_an_emit_takes_one_trip(counted):
-    client, trips = counted
-    assert trips(lambda: client.run(lambda txn: txn.emit("jobs", b"job") and None)) == 1
+def test_the_first_put_of_a_child_waits_for_no_listing(stores):
+    url, requests = stores.url("redis"), []
+    with relay(url, requests.append) as counted:
+        # The first child sends the texts of the scripts.
+        for _ in range(2):
+            with aft.start(counted, program=BINARY) as client:
+                requests.clear()
+                client.put("a", b"new")
+                sent = b"".join(requests)
+    assert b"ZRANGEBYLEX" not in sent[: sent.index(b"new")]

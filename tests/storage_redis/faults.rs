@@ -477,6 +477,8 @@ async fn entries_that_cannot_be_read_hold_up_nothing_else() {
     let keys = new.commit.keys.iter().map(|written| written.key.clone()).collect::<Vec<_>>();
     assert_eq!(next.latest_versions(&keys[..1]).await, Ok(vec![Some(new.commit.clone())]));
     assert!(matches!(next.latest_versions(&keys[1..]).await, Err(StorageError::Damaged(_))));
+    let hidden = next.commit_as_latest(batch("hidden", 2, 7)).await;
+    assert!(matches!(&hidden, Err(StorageError::Refused(why)) if why.contains("damaged")));
 }
 
 #[tokio::test(flavor = "multi_thread")]

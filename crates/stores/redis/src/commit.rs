@@ -37,14 +37,14 @@ impl RedisStore {
             let dated = Some(commit.version.timestamp);
             return Ok(self.settle(&id, Outcome::Committed(commit.clone()), dated).await?);
         }
-        if guards.is_some() {
-            // The script looks at the end of the log only.
+        // The script looks at the end of the log only. Without a log, each read indexes, and so does each other such process.
+        if guards.is_some() && !self.answers_without_log.load(Ordering::Relaxed) {
             self.index_all_keys().await?;
         }
         let mut decided = self.decide(&id, commit, values, checks.as_ref()).await;
         for _ in 0..CATCH_UPS_MAX {
             let caught_up = match (decided.as_ref().map_err(|fault| fault.kind), &mut checks) {
-                (Err(FaultKind::Behind), _) => self.index_new_keys().await,
+                (Err(FaultKind::Behind), _) => self.index_log().await,
                 (Err(FaultKind::Wide), Some(checks)) => {
                     self.examine(checks, commit.version.timestamp).await
                 }

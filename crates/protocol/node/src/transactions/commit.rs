@@ -19,9 +19,11 @@ use crate::effect::{AttemptEnd, ClientReply};
 use crate::event::{Isolation, PendingRequest, nanos};
 use crate::peer::{Address, SessionToken};
 use crate::{Now, Overwrites, Refusal, StoreRequest, Turn};
-use aft_core::reserved::MESSAGES;
 use aft_core::{AttemptId, Commit, Key, Outcome, Timestamp, Version, Write, WrittenKey};
 use aft_storage::{CommitBatch, Guards, StorageError};
+
+/// A commit with more bytes in its values is not worth the risk of being sent twice.
+const CHECKED_BYTES_MAX: usize = 256 << 10;
 
 /// A commit that has no timestamp yet.
 #[derive(Debug)]
@@ -152,11 +154,9 @@ impl Transactions {
             draft.latest_versions.unwrap_or_default().max(self.followed_timestamp(txn)),
         );
         let forgotten = self.keys_to_look_up(turn, &draft, &drawn, guards.as_ref());
-        // The store's refusal then serves as the look-up. The second try is not checked, so writers of one key starve no other.
-        let store_checks = self.config.checks_latest && self.config.mode().looks_up_each_read();
         let overwrites = match forgotten.is_empty() {
             true => Overwrites::Known,
-            false if store_checks && drawn.is_ok() => Overwrites::Unknown,
+            false if drawn.is_ok() && self.lets_store_look_up(&draft) => Overwrites::Unknown,
             false => return self.look_up_latest_versions_of(turn, txn.clone(), draft, forgotten),
         };
         let timestamp = match drawn {
@@ -177,6 +177,15 @@ impl Transactions {
         let continuation = StoreContinuation::Commit { attempt: txn.clone() };
         self.store_ops.send(turn, StoreRequest::Commit(batch, overwrites), continuation, None);
         self.link(turn.now.elapsed, *turn.last_op);
+    }
+
+    /// Whether the store's refusal may serve as the look-up of the written keys. The second try is not checked, so quicker
+    /// writers of a key cannot starve this one.
+    fn lets_store_look_up(&self, draft: &Draft) -> bool {
+        let bytes = || draft.writes.iter().map(|(_, write)| write.value.len()).sum::<usize>();
+        self.config.checks_latest
+            && self.config.mode().looks_up_each_read()
+            && bytes() <= CHECKED_BYTES_MAX
     }
 
     /// Whether an attempt began more than a retry window ago by the wall clock. The elapsed time may stand still in a freeze. Meanwhile
@@ -205,12 +214,13 @@ impl Transactions {
         if !is_something_ahead || draft.latest_versions.is_some() {
             return Vec::new();
         }
-        // A node without a log would ask for each commit. But the store checks a guarded key itself.
-        let is_exempt = |(key, write): &(Key, Write)| {
-            let is_guarded = guards.is_some_and(|guards| guards.expected(key).is_some());
-            self.config.mode().looks_up_each_read() && (is_guarded || has_no_rival(key, write))
+        // A node without a log would ask for each commit. But the store checks a guarded key itself, and the result of an id
+        // has no rival.
+        let is_exempt = |key: &Key| {
+            self.config.mode().looks_up_each_read()
+                && (key.is_result() || guards.is_some_and(|guards| guards.expected(key).is_some()))
         };
-        let keys = draft.writes.iter().filter(|write| !is_exempt(write)).map(|(key, _)| key);
+        let keys = draft.writes.iter().map(|(key, _)| key).filter(|key| !is_exempt(key));
         keys.filter(|key| self.replication.lacks_latest_version(turn.now.elapsed, key))
             .cloned()
             .collect()
@@ -384,9 +394,4 @@ impl Transactions {
             self.store_ops.send(turn, request, StoreContinuation::Publish, None);
         }
     }
-}
-
-/// Whether no other commit has written a key: it is the result of this id, or a message with a new id.
-fn has_no_rival(key: &Key, write: &Write) -> bool {
-    key.is_result() || key.as_str().starts_with(MESSAGES) && write.expires != Timestamp(0)
 }

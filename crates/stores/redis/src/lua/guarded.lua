@@ -31,7 +31,10 @@ local may_arrive, is_latest = ARGV[11] % 2 == 1, tonumber(ARGV[11]) >= 2
 if is_latest then
     local _, written = read_commit(ARGV[2])
     for _, latest in ipairs(get_fields(KEYS[6], written)) do
-        local timestamp = string.match(latest or '', '^(%d+)/') or ''
+        local timestamp = latest and string.match(latest, '^(0%d+)/') or ''
+        if latest and #timestamp ~= 20 then
+            return redis.error_reply('UNWRITTEN the latest version of a written key is damaged')
+        end
         floor = timestamp >= ARGV[3] and later(floor or '', timestamp) or floor
     end
 end
