@@ -145,7 +145,8 @@ impl World<'_> {
 
     /// Now and then freezes an ephemeral node after an event with this weight.
     pub(super) fn freeze_by_platform(&mut self, number: usize, weight: f64) {
-        if !self.is_ephemeral(number) || self.clients.are_stopped() {
+        let is_frozen = self.sites[number].frozen.is_some();
+        if !self.is_ephemeral(number) || is_frozen || self.clients.are_stopped() {
             return;
         }
         let Ephemerals { rng, freeze, .. } = &mut self.ephemerals;

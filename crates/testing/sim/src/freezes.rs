@@ -44,6 +44,9 @@ impl World<'_> {
 
     /// Keeps the events of a frozen node until it goes on.
     pub(super) fn hold_if_frozen(&mut self, mut sim_event: SimEvent) -> Option<SimEvent> {
+        if self.precedes_freeze(&sim_event) {
+            return Some(sim_event);
+        }
         self.read_clock_after_thaw(&mut sim_event);
         let (SimEvent::Arrive { site, .. }
         | SimEvent::Answered { site, .. }
@@ -60,6 +63,16 @@ impl World<'_> {
             }
             None => Some(sim_event),
         }
+    }
+
+    /// A sidecar checks in only once its node knows of that. The simulated backend sends its request also if a freeze has begun
+    /// in the same instant, so the node must learn of the check-in first.
+    fn precedes_freeze(&self, sim_event: &SimEvent) -> bool {
+        let SimEvent::Arrive { site, event: Event::LogScanStarted, .. } = sim_event else {
+            return false;
+        };
+        let last = self.doors.freezes.iter().rfind(|(frozen, _)| frozen == site);
+        self.is_ephemeral(*site) && last.is_some_and(|(_, freeze)| freeze.start == self.elapsed)
     }
 
     /// A sidecar scans the log only once its node knows of the scan. So a scan that begins in a freeze reads the store's clock
