@@ -129,6 +129,20 @@ def test_a_sidecar_that_can_get_no_hints_says_so_and_polls(
         pass_news(sender, *waits, b"second")
 
 
+@pytest.mark.timed
+def test_consumers_keep_their_hints_while_a_daemon_subscribes_to_all_commits(stores, start):
+    url = stores.url("postgres")
+    listeners = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SET tcp_user_timeout%'"
+    with aft.Client(start(*options_of(url)).ipc) as worker, aft.start(url, program=BINARY) as sender:
+        jobs = in_background(worker.consume("jobs", "g", wait=math.inf))
+        until(lambda: stores.postgres.sql(listeners) == "1", 60)
+        # The first commit of another process makes the daemon want to hear of all.
+        sender.run(lambda txn: txn.emit("jobs", b"job"))
+        for count in "21":
+            until(lambda count=count: stores.postgres.sql(listeners) == count, 60)
+        assert jobs.get(timeout=60).payload == b"job"
+
+
 def test_a_sidecar_subscribes_when_hints_become_possible(
     stores: Stores, start: Callable[..., Daemon]
 ) -> None:
