@@ -3,14 +3,16 @@
 //! A request is sent at once if no earlier one is under way. Requests that arrive meanwhile are sent together when the earlier
 //! statement has ended, or after [`WAIT_MAX`]. So a distant server or a blocked statement delays them little.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use aft_storage::StorageError;
-use aft_storage::runtime::{Runtime, within};
+use aft_storage::runtime::Runtime;
 
 /// Longest time for which requests wait for an earlier statement.
 const WAIT_MAX: Duration = Duration::from_millis(3);
@@ -43,6 +45,8 @@ pub(crate) struct Gathering<J: Job> {
     runtime: Arc<dyn Runtime>,
     /// `None` while no task looks after the requests.
     waiting: Mutex<Option<Vec<Waiting<J>>>>,
+    /// Tells that task of a further request.
+    arrival: Notify,
 }
 
 impl<J: Job> std::fmt::Debug for Gathering<J> {
@@ -53,7 +57,7 @@ impl<J: Job> std::fmt::Debug for Gathering<J> {
 
 impl<J: Job> Gathering<J> {
     pub fn new(job: J, runtime: Arc<dyn Runtime>) -> Arc<Self> {
-        Arc::new(Self { job, runtime, waiting: Mutex::default() })
+        Arc::new(Self { job, runtime, waiting: Mutex::default(), arrival: Notify::new() })
     }
 
     pub async fn ask(self: &Arc<Self>, request: J::Request) -> Result<J::Answer, StorageError> {
@@ -66,6 +70,8 @@ impl<J: Job> Gathering<J> {
         };
         if is_first {
             self.runtime.spawn(Box::pin(self.clone().send_all()));
+        } else {
+            self.arrival.notify_one();
         }
         let stopped = |_| Err(StorageError::Unconfirmed("the task was stopped".to_owned()));
         answer.await.unwrap_or_else(stopped)
@@ -78,7 +84,19 @@ impl<J: Job> Gathering<J> {
                 this.job.serve(all).await;
                 drop(serving);
             }));
-            within(&*self.runtime, WAIT_MAX, served).await;
+            select(served, pin!(self.until_others_are_due())).await;
+        }
+    }
+
+    /// Sets its timer only when a request waits, because a short timer costs system calls.
+    async fn until_others_are_due(&self) {
+        let due = self.runtime.since_boot() + WAIT_MAX;
+        while self.waiting.lock().as_ref().is_none_or(Vec::is_empty) {
+            self.arrival.notified().await;
+        }
+        let left = due.saturating_sub(self.runtime.since_boot());
+        if !left.is_zero() {
+            self.runtime.sleep(left).await;
         }
     }
 
