@@ -1,10 +1,16 @@
-"""How often a child of `aft.start` calls its store. With a distant store, that decides a call's time."""
+"""How often a child of `aft.start` or a daemon calls its store. That decides a distant call's time."""
+
+import contextlib
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import aft
 import pytest
 
-from children import SHARED, relay
-from daemon import BINARY
+from children import SHARED, options_of, relay
+from daemon import BINARY, until
+from postgres_server import pgbouncer
 from published import KEYS, in_batches, transfer, transfer_under_an_id
 
 TRIES = 20
@@ -17,22 +23,31 @@ def kind(request):
 
 
 @pytest.fixture
-def counted(kind, stores):
-    """A client, and a function that counts the round trips of some work."""
+def distant(kind, stores):
+    """The URL of a store, and a function that counts the round trips of some work."""
     events = []
-    with (
-        relay(stores.url(kind), lambda _: events.append("?"), lambda _: events.append("!")) as url,
-        aft.start(url, program=BINARY) as client,
-    ):
-        client.put_many(KEYS | PAGE)
 
-        def trips_of(work):
-            events.clear()
-            work()
-            return "".join(events).count("?!")
+    def delay(_):
+        # The requests that a sidecar sends together arrive before the first reply.
+        events.append("?")
+        time.sleep(0.005)
 
+    def trips_of(work):
+        events.clear()
+        work()
+        return "".join(events).count("?!")
+
+    with relay(stores.url(kind), delay, lambda _: events.append("!")) as url:
         # Check-ins and the collector add calls to some tries.
-        yield client, lambda work: min(trips_of(work) for _ in range(TRIES))
+        yield url, lambda work, tries=TRIES: min(trips_of(work) for _ in range(tries))
+
+
+@pytest.fixture
+def counted(distant):
+    url, trips = distant
+    with aft.start(url, program=BINARY) as client:
+        client.put_many(KEYS | PAGE)
+        yield client, trips
 
 
 def test_a_get_takes_one_trip(counted):
@@ -44,6 +59,62 @@ def test_a_transfer_takes_two_trips_and_one_more_for_an_id(counted):
     client, trips = counted
     assert trips(lambda: client.run(transfer, isolation="update-atomic")) == 2
     assert trips(lambda: transfer_under_an_id(client)) == 3
+
+
+def test_named_keys_travel_with_the_id(counted):
+    client, trips = counted
+    until(lambda: trips(lambda: transfer_under_an_id(client, keys=["a", "b"])) == 2, 60)
+
+
+def test_sixteen_threads_share_trips(counted):
+    client, trips = counted
+
+    def update(number):
+        key = f"page/{number:03}"
+        client.run(
+            lambda txn: txn.put(key, txn.get(key)), id=uuid.uuid4().hex, isolation="update-atomic"
+        )
+
+    with ThreadPoolExecutor(16) as threads:
+        assert trips(lambda: list(threads.map(update, range(16))), 5) < 3 * 16
+
+
+def test_a_daemon_asks_only_for_ids_listings_and_commits(distant, start):
+    url, trips = distant
+    with aft.Client(start(*options_of(url)).ipc) as client:
+        client.put_many(KEYS | PAGE)
+        assert trips(lambda: client.get("a")) == 0
+        assert trips(lambda: transfer_under_an_id(client)) <= 2
+        assert trips(lambda: client.run(in_batches)) <= 1
+        assert trips(lambda: list(client.items("page/", limit=20))) <= 1
+
+
+@pytest.mark.parametrize("how", [{}, {"delay": 0.001}, {"key": "k"}], ids=["plain", "delayed", "keyed"])
+def test_a_message_takes_one_trip_to_send_and_two_to_deliver(counted, how):
+    client, trips = counted
+    # The store names such long keys by their hashes.
+    for topic in ("jobs", "t" * 1000):
+        client.declare_group(topic, "g", shared=True)
+
+        def emit(txn, topic=topic):
+            txn.emit(topic, b"job", **how | ({"key": uuid.uuid4().hex} if "key" in how else {}))
+
+        assert trips(lambda: client.run(emit)) == 1
+        with contextlib.closing(client.consume(topic, "g", wait=60)) as messages:
+            assert trips(lambda: next(messages)) <= 2
+
+
+@pytest.mark.parametrize("is_pooled", [False, True])
+def test_postgres_gets_prepared_statements_unless_a_pooler_is_in_between(stores, is_pooled):
+    url, requests = stores.url("postgres"), []
+    if is_pooled:
+        url = stores.stack.enter_context(pgbouncer(stores.postgres))
+    with relay(url, requests.append) as counted, aft.start(counted, program=BINARY) as client:
+        client.put_many(KEYS)
+        for _ in range(TRIES):
+            transfer_under_an_id(client, keys=["a", "b"])
+    texts = b"".join(requests).count(b'SELECT "aft".decide_outcome(')
+    assert (texts > TRIES) == is_pooled
 
 
 @pytest.mark.parametrize("reverse", [False, True])
@@ -64,7 +135,6 @@ def test_a_small_commit_on_redis_looks_up_no_key_that_it_overwrites(counted, kin
     look_up = 1 if kind == "postgres" else 0
     assert trips(lambda: client.put("a", b"new")) == 1 + look_up
     assert trips(lambda: client.run(in_batches)) == 3 + look_up
-    assert trips(lambda: client.run(lambda txn: txn.emit("jobs", b"job") and None)) == 1 + look_up
     assert trips(lambda: client.put("a", bytes(300_000))) == 2
 
 

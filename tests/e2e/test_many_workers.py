@@ -122,6 +122,18 @@ def test_a_lost_ready_list_is_built_anew(kind: str, stores: Stores) -> None:
     assert payloads_of(client) == [b"2", b"3", b"4"]
 
 
+def test_a_daemon_that_has_not_heard_of_a_declaration_leaves_the_ready_list_alone(stores, start):
+    url, made_by = stores.url("postgres"), "SELECT xmin FROM aft.ready WHERE state = 'delayed'"
+    (child,) = children(stores, url, 1)
+    with aft.Client(start(*options_of(url)).ipc) as daemon:
+        child.declare_group("jobs", "g", shared=True)
+        send(child, [b"later"], delay=3600)
+        assert payloads_of(child) == []
+        before = stores.postgres.sql(made_by)
+        assert payloads_of(daemon) == []
+    assert stores.postgres.sql(made_by) == before != ""
+
+
 def test_a_user_who_may_not_create_the_ready_lists_gets_a_queue_and_advice(
     stores: Stores, start: Callable[..., Daemon]
 ) -> None:

@@ -187,16 +187,16 @@ def test_the_owner_amends_a_released_store_for_publications(
     assert server.dump("--schema-only", "--no-privileges") == amended
 
 
+@pytest.mark.parametrize("written", ["k", "other"])
 def test_guarded_commits_read_few_floors_beside_a_long_transaction(
-    serve: Callable[..., Postgres], start: Callable[..., Daemon]
+    serve: Callable[..., Postgres], start: Callable[..., Daemon], written: str
 ) -> None:
     server = serve("autovacuum=off")
     start(*on(server.url, "--create")).kill()
     server.sql("ANALYZE")
     # The transactions are one second apart.
-    guarded = (
-        "SELECT aft.check_guards({}000000000, '{{k}}', NULL, '{{k}}', '{{-1}}', '{{\"\"}}', NULL, NULL);"
-    )
+    reads = "'{{k}}', '{{-1}}', '{{\"\"}}'"
+    guarded = f"SELECT aft.check_guards({{}}000000000, '{{{{{written}}}}}', NULL, {reads}, NULL, NULL);"
     pages = "SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class WHERE relname LIKE 'floors%'"
 
     def pages_after(numbers: range) -> int:
@@ -211,5 +211,8 @@ def test_guarded_commits_read_few_floors_beside_a_long_transaction(
         assert report.stdout.readline() == "1\n"
         early, late = pages_after(range(1, 500)), pages_after(range(500, 3000))
     assert 0 < late <= early + 4
+    if written == "k":
+        versions = "array_agg('k'::bytea), array_agg(n * 1000000000::bigint), array_agg(''::text)"
+        server.sql(f"SELECT aft.collect({versions}) FROM generate_series(1, 3000) AS n")
     # The keys from the byte FD on are records of the store.
     assert server.sql("SELECT count(*) FROM aft.floors WHERE key < '\\xfd'") == "1"

@@ -163,3 +163,21 @@ async fn a_sweep_deletes_floors_in_parts() {
     while !store.sweep(&sweep).await.unwrap().end {}
     assert_eq!(server.sql(left), "100|1");
 }
+
+#[tokio::test]
+async fn the_floors_of_updates_leave_with_their_versions_except_for_the_greatest() {
+    let server = PostgresServer::start(&[]);
+    let store = open_at(&server.url()).await;
+    let first = writing("first", 1, "hot");
+    let links = chain(first.commit.version.clone(), 20);
+    for batch in [first].into_iter().chain(links).chain([writing("blind", 50, "hot")]) {
+        store.commit(batch).await.unwrap();
+    }
+    server.sql("SELECT aft.collect(array_agg(key), array_agg(timestamp), array_agg(attempt)) FROM aft.versions");
+    assert_eq!(server.sql("SELECT count(*) FROM aft.versions"), "1");
+    assert_eq!(server.sql("SELECT floor FROM aft.floors WHERE key = 'hot'"), "21");
+    assert_eq!(
+        store.commit(writing("late", 7, "hot")).await,
+        Err(StorageError::Stale(Timestamp(21)))
+    );
+}

@@ -145,6 +145,10 @@ fn call(script: Script, [a, b, c, d]: [u8; 4]) -> (Vec<String>, Vec<String>) {
                 "2",
                 "99",
                 "0",
+                "1",
+                "2",
+                "12",
+                &g,
             ],
         ),
         Script::List if a % 2 == 0 => (

@@ -322,7 +322,7 @@ pub(super) fn serve(
         store_runtime.spawn(crate::hints::run(store.clone(), handle.clone()));
     }
     if mode.checks_in() {
-        runtime.spawn(check_ins::run(
+        store_runtime.spawn(check_ins::run(
             monitored.clone(),
             handle.clone(),
             horizon,
@@ -391,10 +391,10 @@ pub(super) async fn open_store(
     stores::open_ephemeral(&config.store_config(), background).await
 }
 
-/// A runtime without threads for the client of Redis, which has little work to do. The worker's thread runs the tasks
+/// A runtime without threads for the clients of Redis and PostgreSQL, which have little work to do. The worker's thread runs the tasks
 /// of this runtime, so a value arrives without a switch of threads. Other stores use the common runtime.
 fn runtime_of_store(storage: StorageKind) -> Result<Option<tokio::runtime::Runtime>, SidecarError> {
-    if storage != StorageKind::Redis {
+    if !matches!(storage, StorageKind::Redis | StorageKind::Postgres) {
         return Ok(None);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -63,7 +63,9 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::Keys(..) | StoreRequest::LastKeys(..) | StoreRequest::ReadPage(_) => 4,
         StoreRequest::Plain(_) => 5,
         StoreRequest::Merge(_) => 6,
-        StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..) => 7,
+        StoreRequest::LatestVersions(_)
+        | StoreRequest::ReadLatest(..)
+        | StoreRequest::Errand(Errand::LookUp(..)) => 7,
         StoreRequest::SetLatestVersions(_) => 8,
         StoreRequest::Collect(_) => 9,
         StoreRequest::Sweep(_) => 10,

@@ -48,6 +48,11 @@ impl Contest {
         }
     }
 
+    /// Whether the attempt may have waited for others, so that it must read what they have written.
+    pub(crate) fn has_rivals(&self) -> bool {
+        self.turn.is_some() || self.retry.is_some()
+    }
+
     /// Prepares the commit. The next update of a chain need not wait for the store's answer.
     pub(crate) async fn before_commit(&mut self, task: &Task, plan: &Plan, attempt: &Attempt) {
         if let Some(retry) = &mut self.retry {

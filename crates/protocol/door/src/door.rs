@@ -339,7 +339,7 @@ impl Door {
     pub fn answered(&mut self, request_id: RequestId, answer: ClientReply) {
         let (task, mut state) = (TaskId(request_id.0 & !DOOR_BIT), self.shared.state.lock());
         state.answers.insert(task, Ok(answer));
-        state.ready.push_back(task);
+        state.ready.push_back(task.asker());
     }
 
     /// The next order to the driver, if there is one.

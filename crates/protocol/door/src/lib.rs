@@ -38,6 +38,7 @@ mod contest;
 mod counter;
 mod door;
 mod failure;
+mod first_reads;
 mod futures;
 mod hints;
 mod lifetimes;

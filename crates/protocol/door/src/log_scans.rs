@@ -38,6 +38,11 @@ impl LogScans {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
+    /// Whether a scan is under way or about to begin, as after a hint.
+    pub(crate) fn are_catching_up(&self) -> bool {
+        self.is_urgent || self.finished < self.started
+    }
+
     /// Whether the node knows all commits that were in the store when the scan with this number began.
     fn has_covered(&self, scan: u64) -> bool {
         self.finished >= scan && self.in_flight.values().all(|since| *since > scan)
@@ -81,23 +86,7 @@ impl Task {
         if self.shared.node.mode().looks_up_each_read() {
             return true;
         }
-        let next = self.state().log_scans.started + 1;
-        self.wait_for_scan(next, within).await
-    }
-
-    /// Waits for the end of the log scan that is under way, if there is one. Returns whether one has ended.
-    pub(crate) async fn finish_log_scan(&self) -> bool {
-        let (started, finished) = {
-            let scans = &self.state().log_scans;
-            (scans.started, scans.finished)
-        };
-        // A refresh may follow, and needs time.
-        let deadline = self.asked_at + self.shared.node.request_timeout / 4;
-        let within = deadline.saturating_sub(self.now().elapsed);
-        finished < started && self.wait_for_scan(started, within).await
-    }
-
-    async fn wait_for_scan(&self, number: u64, within: Duration) -> bool {
+        let number = self.state().log_scans.started + 1;
         self.state().log_scans.waiting.insert(self.id);
         let deadline = self.now().elapsed + within;
         let is_read = self.wait(deadline, |state| state.log_scans.has_covered(number)).await;

@@ -22,7 +22,7 @@ use aft_api::v1::Failure;
 use aft_core::timers::Timers;
 use aft_core::{AttemptId, Key, Map};
 use aft_node::{
-    Branch, ClientReply, Errand, Event, NewValue, Node, NodeConfig, Now, ReadValue, Report,
+    Branch, ClientReply, Errand, Event, NewValue, Node, NodeConfig, Now, ReadValue, Reported,
     RequestId, SessionToken,
 };
 
@@ -32,6 +32,16 @@ pub(crate) const DOOR_BIT: u64 = 1 << 62;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct TaskId(pub(crate) u64);
+
+impl TaskId {
+    /// The answer to a task's second question has the number of the task, and this bit.
+    const SECOND_BIT: u64 = 1 << 56;
+
+    /// The task that waits for the answer with this number.
+    pub(crate) fn asker(self) -> Self {
+        Self(self.0 & !Self::SECOND_BIT)
+    }
+}
 
 /// An event on its way to the node.
 pub(crate) struct Question {
@@ -141,10 +151,27 @@ impl Task {
         has_new_id: bool,
         event: impl FnOnce(RequestId) -> Event,
     ) -> impl Future<Output = Answer> {
+        self.ask_under(self.id, has_new_id, event)
+    }
+
+    /// Like [`ask`](Self::ask), beside another question. The task must wait for both answers.
+    pub(crate) fn ask_beside(
+        &self,
+        event: impl FnOnce(RequestId) -> Event,
+    ) -> impl Future<Output = Answer> {
+        self.ask_under(TaskId(self.id.0 | TaskId::SECOND_BIT), false, event)
+    }
+
+    fn ask_under(
+        &self,
+        number: TaskId,
+        has_new_id: bool,
+        event: impl FnOnce(RequestId) -> Event,
+    ) -> impl Future<Output = Answer> {
         let (task, asked_at, branch) = (self.id, self.asked_at, self.branch);
-        let event = event(RequestId(DOOR_BIT | task.0));
+        let event = event(RequestId(DOOR_BIT | number.0));
         self.state().questions.push_back(Question { task, asked_at, branch, event, has_new_id });
-        poll_fn(move |_| self.state().answers.remove(&task).map_or(Poll::Pending, Poll::Ready))
+        poll_fn(move |_| self.state().answers.remove(&number).map_or(Poll::Pending, Poll::Ready))
     }
 
     /// Runs a function on the node, after the events that the door has asked for so far.
@@ -160,7 +187,7 @@ impl Task {
     }
 
     /// Asks the store something that needs no transaction. `is_idle`: the task only polls.
-    pub(crate) async fn errand(&self, errand: Errand, is_idle: bool) -> Result<Report, Failure> {
+    pub(crate) async fn errand(&self, errand: Errand, is_idle: bool) -> Result<Reported, Failure> {
         match self.ask(|request_id| Event::Errand { request_id, errand, is_idle }).await? {
             ClientReply::Report(report) => Ok(*report),
             other => Err(failure_in(other)),

@@ -228,7 +228,7 @@ impl Request<'_> {
             self.reply.id = plan.once.id.clone().unwrap_or_default();
             return self.replay(&name, Some(token)).await;
         }
-        let (id, found) = self.task.begin(plan).await?;
+        let (id, found, early) = self.task.begin_with_reads(plan).await?;
         let attempt = match found {
             Found::Running(attempt) => attempt,
             // The first copy of this request has left nothing to repeat, and reading again does no harm.
@@ -254,6 +254,9 @@ impl Request<'_> {
             self.task.consult(move |_, node| node.backdate(&txn, age)).await;
         }
         self.contest.enter(&self.task, plan, &attempt, true).await;
+        if let Some(early) = early.filter(|_| !self.contest.has_rivals()) {
+            self.task.use_look_up(&attempt, early).await;
+        }
         let mut work = Work::new(&self.task, Some(&attempt.stored));
         if let Some(key) = plan.chained_key(&self.task) {
             let txn = attempt.stored.clone();

@@ -118,7 +118,15 @@ pub struct NodeConfig {
     pub orphans_after: Duration,
 }
 
+/// Most bytes of values that come with a look-up. They are outside of the budget for fetches.
+const BROUGHT_ALONG_BYTES_MAX: u64 = 64 << 10;
+
 impl NodeConfig {
+    /// Most bytes of values that come with a look-up. They wait in the cache for the choice of a version.
+    pub fn room_for_values(&self) -> usize {
+        self.cache_bytes_max.min(BROUGHT_ALONG_BYTES_MAX) as usize
+    }
+
     /// How the node knows the commits of its store.
     pub fn mode(&self) -> Mode {
         match (self.is_ephemeral && self.shares_store, self.index_is_cache) {

@@ -112,6 +112,7 @@ impl Parts {
                 garbage.horizon_found(turn, replication);
                 if has_passed {
                     // An answer from before the absence would make a deleted key count as looked up.
+                    replication.outdate_early_look_ups();
                     reads.store_ops.outdate_look_ups();
                     transactions.store_ops.outdate_look_ups();
                 }
@@ -175,9 +176,10 @@ impl Parts {
                 transactions.resume(turn, request_id, &txn, reads);
             }
             Event::Errand { request_id, errand, is_idle } => {
-                // No errand waits for a check-in. The reads that follow it do, so both share a round trip.
+                // A pick does not wait for a check-in. The reads that follow it do, so both share a round trip.
                 replication.expect_reads(turn.now, is_idle);
-                self.errands.send(turn, transactions.request_timeout(), request_id, errand);
+                let sent = replication.sent_at(turn.now);
+                self.errands.send(turn, transactions.request_timeout(), request_id, errand, sent);
             }
             Event::Merge { request_id, values } => reads.merge(turn, request_id, values),
         }
@@ -232,7 +234,7 @@ impl Parts {
         } else if garbage.store_ops.has(op) {
             garbage.stored(turn, &mut transactions.replication, op, result);
         } else if self.errands.store_ops.has(op) {
-            self.errands.stored(turn, op, result);
+            self.errands.stored(turn, &mut transactions.replication, op, result);
         } else if self.departed.store_ops.has(op) {
             self.departed.stored(turn, transactions, op, result);
         } else if transactions.replication.doubts.has(op) {

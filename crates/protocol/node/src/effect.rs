@@ -155,7 +155,7 @@ pub enum ClientReply {
     /// Answer to a continue, and to a request for precedence: the attempt may go on on this node.
     Continued,
     /// Answer to an errand.
-    Report(Box<crate::Report>),
+    Report(Box<crate::Reported>),
     /// Answer to a get, scan, put, merge or continue: the request was not carried out, for this reason.
     Refused(Refusal),
 }

@@ -74,7 +74,7 @@ pub use details::{KnownVersion, RunningTransaction};
 pub use effect::{
     AttemptEnd, ClientReply, Effect, Overwrites, ReadValue, StoreRequest, ValueSource,
 };
-pub use errands::{Errand, Report};
+pub use errands::{Errand, Report, Reported};
 pub use event::{Demands, Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
 pub use mode::Mode;
 pub use peer::{
@@ -89,7 +89,7 @@ pub use reads::ReadCounts;
 pub use reads::ScanRange;
 pub use reclaiming::GarbageCounts;
 pub use refusal::{Advice, ClockSkew, Refusal};
-pub use replication::{GossipCounts, News, OriginStatus};
+pub use replication::{EarlyLookUp, GossipCounts, News, OriginStatus};
 pub use status::Status;
 pub use transactions::{CarriedReads, PRECEDENCE_MAX, RELIANCE_MAX};
 

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use super::attempts::Phase;
 use super::dispatch::Parts;
-use super::{Branch, ClientReply, Event, OpId, Refusal, StoreResult, Timer, Turn, store_requests};
+use super::{
+    Branch, ClientReply, Errand, Event, OpId, Refusal, StoreResult, Timer, Turn, store_requests,
+};
 use aft_storage::StorageError;
 
 /// Most waiting requests that are handled for one event.
@@ -66,7 +68,8 @@ impl Parts {
         if !may_wait || !self.needs_index(&event) {
             return Some(event);
         }
-        if checks_in {
+        // An early check-in goes behind a call to the store. Otherwise the next call would wait for its connection.
+        if checks_in && !matches!(event, Event::Start { .. } | Event::Put { txn: Some(_), .. }) {
             self.transactions.replication.renew_check_in(turn.now);
         }
         if !self.is_behind(turn) && self.held.is_empty() {
@@ -88,7 +91,8 @@ impl Parts {
         match event {
             // The check-in may find a new history, which would abort the new attempt.
             Event::Start { .. } => self.transactions.mode().checks_in(),
-            Event::Get { txn: None, .. }
+            Event::Errand { errand: Errand::LookUp(..), .. }
+            | Event::Get { txn: None, .. }
             | Event::Scan { txn: None, .. }
             | Event::Put { txn: None, .. } => true,
             Event::Get { txn: Some(txn), .. }
@@ -150,7 +154,8 @@ fn refuse(turn: &mut Turn<'_>, event: &Event, cause: StorageError) {
         Event::Commit { request_id, txn, .. } => {
             turn.reply(*request_id, ClientReply::Undecided { id: txn.to_string(), why });
         }
-        Event::Get { request_id, .. }
+        Event::Errand { request_id, .. }
+        | Event::Get { request_id, .. }
         | Event::Scan { request_id, .. }
         | Event::Put { request_id, .. } => {
             turn.reply(*request_id, ClientReply::Refused(why));

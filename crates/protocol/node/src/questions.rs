@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    CarriedReads, Demands, Isolation, NewValue, Node, NodeConfig, Now, ReadValue, Refusal,
-    Reliance, SessionToken,
+    CarriedReads, Demands, EarlyLookUp, Isolation, NewValue, Node, NodeConfig, Now, ReadValue,
+    Refusal, Reliance, SessionToken,
 };
 use aft_core::{AttemptId, Key, Timestamp, TransactionId};
 
@@ -17,6 +17,18 @@ impl Node {
     /// Notes an id that has just been made from random bits. Its first start on this node needs no look at the store.
     pub fn hand_out(&mut self, now: Now, id: TransactionId) {
         self.parts.transactions.hand_out_id(now.elapsed, id);
+    }
+
+    /// Notes a key that has just been made from random bits. Its first commit on this node overwrites nothing.
+    pub fn note_new_key(&mut self, key: Key) {
+        self.parts.transactions.replication.note_new_key(key);
+    }
+
+    /// Lets the next get of an attempt that has just begun take its latest versions from an early look-up.
+    pub fn use_look_up(&mut self, attempt: &AttemptId, early: EarlyLookUp) {
+        if let Some(attempt) = self.parts.transactions.attempts.get_mut(attempt) {
+            attempt.early_look_up = Some(Box::new(early));
+        }
     }
 
     /// Lets an attempt that has just begun judge lifetimes by an earlier time. Its client has held the beginning back for

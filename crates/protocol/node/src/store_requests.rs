@@ -75,7 +75,9 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::LatestVersions(_)
             | StoreRequest::ReadLatest(..)
             | StoreRequest::OlderVersions(_)
-            | StoreRequest::Errand(Errand::LogEnd | Errand::Log(_) | Errand::Horizon)
+            | StoreRequest::Errand(
+                Errand::LookUp(..) | Errand::LogEnd | Errand::Log(_) | Errand::Horizon
+            )
     )
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StoreUnderTest;
-use crate::ready::{Finding, HISTORY, ListName, Lists, Pick, Picked, Purpose, Verdict};
+use crate::ready::{Finding, HISTORY, ListName, Lists, Pick, Picked, Purpose, ReadsAlong, Verdict};
 use crate::{CommitBatch, clock};
 use aft_core::{Commit, Key, Timestamp};
 
@@ -107,6 +107,27 @@ impl Trial<'_> {
         verdicts
     }
 
+    fn reads(&mut self) -> ReadsAlong {
+        let ids: Vec<_> = (0..self.draw(3)).map(|_| self.id()).collect();
+        let keys = ids.iter().map(|id| Key::parse(&self.request.list.message_key(id)));
+        ReadsAlong {
+            keys: keys.collect::<Result<_, _>>().expect("keys"),
+            messages_max: self.draw(3) as u16,
+            bytes_max: 1 + self.draw(200) as u32,
+        }
+    }
+
+    /// Takes the look-up out of an answer, and compares it with a look-up of its own.
+    async fn check_reads(&self, pick: &Pick, found: &mut Picked) {
+        let (keys, latest): (Vec<_>, Vec<_>) = found.latest.drain(..).unzip();
+        if keys.is_empty() {
+            return;
+        }
+        assert_eq!(Some(&keys), pick.keys_to_read(&found.ids).as_ref());
+        let expected = self.on.store.read_latest(&keys, pick.reads.bytes_max as usize).await;
+        assert_eq!(latest, expected.expect("reading"), "for {keys:?}");
+    }
+
     async fn pick(&mut self) -> Picked {
         self.request.now_ms += self.draw(700);
         let pick = Pick {
@@ -119,6 +140,7 @@ impl Trial<'_> {
             reserved_until_ms: self.request.now_ms + 1_000,
             verdicts: self.verdicts(),
             lanes: vec![LANES[self.draw(2) as usize].to_owned()],
+            reads: self.reads(),
             ..self.request.clone()
         };
         let mut found = self.on.store.pick(&pick).await.expect("picking");
@@ -129,6 +151,7 @@ impl Trial<'_> {
                 found = self.on.store.pick(&pick).await.expect("picking");
             }
         }
+        self.check_reads(&pick, &mut found).await;
         let expected = self.lists.pick(&pick, &|key| self.living.contains(key));
         assert_eq!(found, expected, "after {} draws, for {pick:?}", self.draws);
         self.picked = found.ids.iter().map(|id| (id.clone(), pick.reserved_until_ms)).collect();

@@ -12,6 +12,8 @@
 mod list;
 mod local;
 
+use crate::LatestVersion;
+use aft_core::Key;
 use aft_core::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES};
 
 pub use list::Lists;
@@ -85,6 +87,29 @@ pub struct Pick {
     pub verdicts: Vec<Verdict>,
     /// The lanes that [`Picked::has_successor`] is about.
     pub lanes: Vec<String>,
+    /// What the caller will read next.
+    pub reads: ReadsAlong,
+}
+
+/// A look-up that follows a pick in the same round trip. A store may leave it out.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReadsAlong {
+    /// The keys that do not depend on the picked messages.
+    pub keys: Vec<Key>,
+    /// The look-up also has the [keys](ListName::keys_of) of this number of picked messages.
+    pub messages_max: u16,
+    /// Most bytes in the values.
+    pub bytes_max: u32,
+}
+
+impl Pick {
+    /// The keys of the look-up after these messages were picked, in the order of the store's answer. `None` if one is too long.
+    pub fn keys_to_read(&self, ids: &[String]) -> Option<Vec<Key>> {
+        let first = ids.iter().take(self.reads.messages_max.into());
+        let of_messages =
+            first.flat_map(|id| self.list.keys_of(id)).map(|key| Key::parse(&key).ok());
+        self.reads.keys.iter().cloned().map(Some).chain(of_messages).collect()
+    }
 }
 
 /// Why a picked message was not delivered.
@@ -144,6 +169,8 @@ pub struct Picked {
     pub handled: Vec<String>,
     /// The oldest due message that the group has not handled.
     pub oldest: Option<String>,
+    /// The answer to [`Pick::reads`]: each key with its latest version. Empty if the store has left the look-up out.
+    pub latest: Vec<(Key, Option<LatestVersion>)>,
 }
 
 impl Picked {
@@ -225,6 +252,14 @@ impl ListName {
     /// The key of the group's acknowledgement of a message.
     pub fn acknowledgement_key(&self, id: &str) -> String {
         [ACKNOWLEDGED, &self.topic, folder_of(id), "/", id, "/", &self.group].concat()
+    }
+
+    /// The keys that decide about the delivery of a message: hold, acknowledgement, history and payload.
+    pub fn keys_of(&self, id: &str) -> [String; 4] {
+        let hold = tag(id, 'k').map_or([MESSAGE_HOLD, id], |lane| [LANE_HOLD, lane]).concat();
+        let acknowledgement = self.acknowledgement_key(id);
+        let history = acknowledgement.clone() + HISTORY;
+        [self.hold_key(&hold), acknowledgement, history, self.message_key(id)]
     }
 
     /// The key of a hold of the group.

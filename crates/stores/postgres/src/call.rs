@@ -361,7 +361,16 @@ pub enum Reply {
     /// Where the next part of the floors begins. `None` if the part was the last one.
     Floors(Option<(Bytes, i64)>),
     /// The answer of a ready list.
-    Picked(Picked),
+    Picked {
+        /// The answer without its look-up.
+        picked: Box<Picked>,
+        /// One record for each of [`Pick::keys_to_read`], or none at all. `None` in the place of a key without a version.
+        records: Vec<Option<StoredRecord>>,
+        /// The server, if it has synchronous standbys. The standbys may lack the commits.
+        primary: Option<Primary>,
+        /// One value for each record. `None` if it does not exist or fit.
+        values: Vec<Option<Bytes>>,
+    },
     /// The store lacks the tables of the ready lists.
     NoLists,
     /// Number of entries of each kind.

@@ -1,6 +1,6 @@
 //! A store in PostgreSQL: tables and functions in one schema of a database.
 //!
-//! `schema.sql` has the tables. A commit is one call of the function `decide`, which runs in a database transaction of
+//! `schema.sql` has the tables. A commit is one call of the function `decide_outcome`, which runs in a database transaction of
 //! its own. Commits that wait together share a call of `decide_group` instead. The promises of [`Storage`] rest on that:
 //!
 //! - **One outcome.** The outcomes have the transaction id as their primary key. Of two insertions of the same id, the
@@ -15,7 +15,7 @@
 //!   deleted leaves the log in the same step. A sweep deletes versions that have ended in the same way. Only
 //!   sidecars before 0.4.0 call the function `forget_keys`.
 //! - **Guards.** The first guarded commit of a store sets a mark. From then on, each commit locks its keys in the function
-//!   `check_guards`, and compares its timestamp with the floors of these keys. Without the mark, no commit does that.
+//!   `find_refusal`, and compares its timestamp with the floors of these keys. Without the mark, no commit does that.
 //! - **Ready lists** are the tables and functions of `ready.sql`.
 //!
 //! # Layout

@@ -16,6 +16,8 @@ use aft_storage::runtime::within;
 
 /// The time that a subscription takes beside its statements: for its probe, and until the other sidecars know of it.
 const SUBSCRIBING: Duration = Duration::from_secs(6);
+/// Longest time for which a pick waits until the standbys have what it has read.
+const CONFIRMING_MAX: Duration = Duration::from_millis(250);
 
 /// The lists of this process, while the store lacks the tables for them.
 #[derive(Debug, Default)]
@@ -29,7 +31,17 @@ impl PostgresStore {
         let fallback = &self.local_lists;
         if !fallback.is_used.load(Ordering::Relaxed) {
             match self.server.ask(Call::Pick(Arc::new(pick.clone()))).await? {
-                Reply::Picked(picked) => return Ok(picked),
+                Reply::Picked { picked, records, primary, values } => {
+                    let keys = pick.keys_to_read(&picked.ids).unwrap_or_default();
+                    // The caller must learn of its reserved messages. Its own look-up then reports the failure.
+                    let latest = self.latest_of(records, primary, values);
+                    let latest = within(&*self.server.runtime, CONFIRMING_MAX, latest).await;
+                    let latest = latest.and_then(Result::ok).unwrap_or_default();
+                    return Ok(Picked {
+                        latest: keys.into_iter().zip(latest).collect(),
+                        ..*picked
+                    });
+                }
                 Reply::NoLists if fallback.is_used.swap(true, Ordering::Relaxed) => {}
                 Reply::NoLists => tracing::warn!(
                     event = "store.no_ready_lists",

@@ -92,7 +92,7 @@ BEGIN
             AND (change_group IS NULL OR group_name = decode(change_group, 'escape'))
     LOOP
         INSERT INTO aft.ready_changes (list, kind, name) VALUES (one.list, change_kind, decode(change_name, 'escape'));
-        IF one.used_ms < extract(epoch FROM now()) * 1000 - week_ms THEN
+        IF one.used_ms < date_part('epoch', now()) * 1000 - week_ms THEN
             UPDATE aft.ready_lists SET is_stale = true
             WHERE list = (SELECT list FROM aft.ready_lists WHERE list = one.list FOR UPDATE SKIP LOCKED);
         END IF;
@@ -121,25 +121,22 @@ END
 $$;
 DO $$ BEGIN PERFORM aft.ready_attach(); END $$;
 
+-- The planner puts the next three functions in the place of their calls.
+
 -- The text behind a tag in the id of a message.
-CREATE OR REPLACE FUNCTION aft.ready_tag(message bytea, name text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
-BEGIN
-    IF position('~'::bytea IN message) = 0 THEN
-        RETURN NULL;
-    END IF;
-    RETURN substring(encode(message, 'escape') FROM '~' || name || '([^~]*)(?:~[^~]*)*~[^~]{8}$');
-END
+CREATE OR REPLACE FUNCTION aft.ready_tag(message bytea, name text) RETURNS text LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN message LIKE '%~%' THEN substring(encode(message, 'escape') FROM '~' || name || '([^~]*)(?:~[^~]*)*~[^~]{8}$') END
 $$;
 
-CREATE OR REPLACE FUNCTION aft.ready_has_value(whole_key bytea, now_ms bigint) RETURNS boolean LANGUAGE plpgsql STABLE AS $$
-DECLARE
-    name CONSTANT bytea := CASE WHEN length(whole_key) > 1000 THEN '\xff'::bytea || sha256(whole_key) ELSE whole_key END;
-BEGIN
-    RETURN coalesce((
-        SELECT expires IS NULL OR expires > now_ms * 1000000 FROM aft.versions WHERE key = name
-        ORDER BY "timestamp" DESC, attempt DESC LIMIT 1
-    ), false);
-END
+-- The name of a key in the table versions.
+CREATE OR REPLACE FUNCTION aft.ready_name(whole_key bytea) RETURNS bytea LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN length(whole_key) > 1000 THEN '\xff'::bytea || sha256(whole_key) ELSE whole_key END
+$$;
+
+-- Whether the latest version of a key has a value. No row if the key has no version.
+CREATE OR REPLACE FUNCTION aft.ready_latest(whole_key bytea, now_ms bigint) RETURNS TABLE (has_value boolean) LANGUAGE sql STABLE AS $$
+    SELECT expires IS NULL OR expires > now_ms * 1000000 FROM aft.versions WHERE key = aft.ready_name(whole_key)
+    ORDER BY "timestamp" DESC, attempt DESC LIMIT 1
 $$;
 
 CREATE OR REPLACE FUNCTION aft.ready_first(its_list text, its_lane text) RETURNS bytea LANGUAGE plpgsql STABLE AS $$
@@ -172,39 +169,49 @@ BEGIN
 END
 $$;
 
--- Makes the entry of a message fit its keys. The keys count, and not the order of their changes.
-CREATE OR REPLACE FUNCTION aft.ready_examine(its aft.ready_lists, message bytea, now_ms bigint) RETURNS void
+-- Makes the entries of different messages fit their keys. The keys count, and not the order of their changes.
+CREATE OR REPLACE FUNCTION aft.ready_examine_all(its aft.ready_lists, messages bytea[], now_ms bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     handled_for_ms CONSTANT bigint := 10000;
-    is_delayed CONSTANT boolean := aft.ready_tag(message, 'd') IS NOT NULL;
-    path CONSTANT bytea := its.topic || CASE WHEN is_delayed THEN '.delayed/'::bytea ELSE '/'::bytea END || message;
-    entry record;
-    is_listed boolean;
+    one record;
+    -- The new messages without a tag. They depend on no other one, so one statement adds them.
+    plain bytea[];
 BEGIN
-    IF aft.ready_tag(message, 'o') <> its.list THEN
-        RETURN;
-    END IF;
-    SELECT state, lane INTO entry FROM aft.ready WHERE list = its.list AND id = message;
-    is_listed := coalesce(entry.state <> 'handled', false);
-    IF NOT aft.ready_has_value('_aft\056messages/'::bytea || path, now_ms) THEN
-        DELETE FROM aft.ready WHERE list = its.list AND id = message;
-    ELSIF aft.ready_has_value('_aft\056acknowledged/'::bytea || path || '/'::bytea || its.group_name, now_ms) THEN
-        IF is_listed THEN
+    FOR one IN
+        SELECT message, entry.state, entry.lane,
+            (SELECT has_value FROM aft.ready_latest('_aft\056messages/' || path, now_ms)) AS is_stored,
+            (SELECT has_value FROM aft.ready_latest('_aft\056acknowledged/' || path || '/' || its.group_name, now_ms)) AS is_handled
+        FROM (
+            SELECT message, its.topic || CASE WHEN aft.ready_tag(message, 'd') IS NULL THEN '/'::bytea ELSE '.delayed/' END || message
+            FROM (SELECT unnest(messages)) AS given (message) OFFSET 0
+        ) AS named (message, path)
+        LEFT JOIN LATERAL (SELECT state, lane FROM aft.ready WHERE list = its.list AND id = message OFFSET 0) AS entry ON true
+    LOOP
+        IF one.is_stored IS NOT TRUE THEN
+            CONTINUE WHEN one.state IS NULL;
+            DELETE FROM aft.ready WHERE list = its.list AND id = one.message;
+        ELSIF one.state <> 'handled' THEN
+            CONTINUE WHEN one.is_handled IS NOT TRUE;
             UPDATE aft.ready SET state = 'handled', at_ms = now_ms + handled_for_ms, lane = NULL
-            WHERE list = its.list AND id = message;
+            WHERE list = its.list AND id = one.message;
+        ELSIF one.is_handled OR aft.ready_tag(one.message, 'o') <> its.list THEN
+            CONTINUE;
+        ELSIF one.state IS NULL AND one.message NOT LIKE '%~%' THEN
+            plain := array_append(plain, one.message);
+        ELSIF aft.ready_tag(one.message, 'd') IS NOT NULL THEN
+            INSERT INTO aft.ready (list, id, state, at_ms)
+            VALUES (its.list, one.message, 'delayed', coalesce(substring(encode(one.message, 'escape') FROM '^[0-9]{14}')::bigint, 0) + 1)
+            ON CONFLICT (list, id) DO UPDATE SET state = excluded.state, at_ms = excluded.at_ms;
+        ELSE
+            PERFORM aft.ready_join(its, one.message);
         END IF;
-    ELSIF is_listed THEN
-        RETURN;
-    ELSIF is_delayed THEN
-        INSERT INTO aft.ready (list, id, state, at_ms)
-        VALUES (its.list, message, 'delayed', coalesce(substring(encode(message, 'escape') FROM '^[0-9]{14}')::bigint, 0) + 1)
-        ON CONFLICT (list, id) DO UPDATE SET state = excluded.state, at_ms = excluded.at_ms;
-    ELSE
-        PERFORM aft.ready_join(its, message);
-    END IF;
-    IF entry.lane IS NOT NULL THEN
-        PERFORM aft.ready_wake(its.list, aft.ready_first(its.list, entry.lane), '{behind}');
+        IF one.lane IS NOT NULL THEN
+            PERFORM aft.ready_wake(its.list, aft.ready_first(its.list, one.lane), '{behind}');
+        END IF;
+    END LOOP;
+    IF plain IS NOT NULL THEN
+        INSERT INTO aft.ready (list, id, state, at_ms) SELECT its.list, unnest(plain), 'free', 0 ON CONFLICT DO NOTHING;
     END IF;
 END
 $$;
@@ -215,9 +222,9 @@ DECLARE
     is_lane CONSTANT boolean := substring(name FOR 2) = 'k/'::bytea;
     rest CONSTANT bytea := substring(name FROM 3);
     message CONSTANT bytea := CASE WHEN is_lane THEN aft.ready_first(its.list, encode(rest, 'escape')) ELSE rest END;
-    slash CONSTANT bytea := '/';
+    hold CONSTANT bytea := '_aft\056groups/.state/' || its.topic || '/' || its.group_name || '/' || name;
 BEGIN
-    IF aft.ready_has_value('_aft\056groups/.state/'::bytea || its.topic || slash || its.group_name || slash || name, now_ms) THEN
+    IF has_value FROM aft.ready_latest(hold, now_ms) THEN
         UPDATE aft.ready SET state = 'held' WHERE list = its.list AND id = message AND (state || '') = 'reserved';
     ELSIF is_lane THEN
         PERFORM aft.ready_wake(its.list, message, '{reserved,held}');
@@ -229,39 +236,41 @@ $$;
 CREATE OR REPLACE FUNCTION aft.ready_catch_up(its aft.ready_lists, now_ms bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     steps_max CONSTANT integer := 1000;
-    prefix CONSTANT bytea := '_aft\056messages/'::bytea || its.topic;
-    steps integer := 0;
-    last_key bytea;
-    one record;
+    steps integer;
+    keys bytea[];
+    messages bytea[];
+    histories bytea[];
+    holds bytea[];
+    changed bytea;
+    ignored text;
 BEGIN
     IF its.unfilled IS NOT NULL THEN
         -- An escaped topic has no dot, so this range has its two folders and nothing else.
-        FOR last_key IN SELECT whole_key FROM aft.list_keys(its.unfilled, prefix || '0'::bytea, steps_max) LOOP
-            steps := steps + 1;
-            PERFORM aft.ready_examine(its, decode(split_part(encode(last_key, 'escape'), '/', 3), 'escape'), now_ms);
-        END LOOP;
-        UPDATE aft.ready_lists SET unfilled = CASE WHEN steps = steps_max THEN last_key || '\x00'::bytea END
-        WHERE list = its.list;
-        IF steps = steps_max THEN
+        SELECT array_agg(whole_key), array_agg(decode(split_part(encode(whole_key, 'escape'), '/', 3), 'escape'))
+        INTO keys, messages FROM aft.list_keys(its.unfilled, '_aft\056messages/' || its.topic || '0', steps_max);
+        ignored := aft.ready_examine_all(its, messages, now_ms);
+        UPDATE aft.ready_lists SET unfilled = keys[steps_max] || '\x00'::bytea WHERE list = its.list;
+        IF cardinality(keys) = steps_max THEN
             RETURN false;
         END IF;
     END IF;
     -- The changes come after the listing, so they have each message that has committed behind its position.
-    steps := 0;
-    FOR one IN
-        WITH taken AS (
-            DELETE FROM aft.ready_changes
-            WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.ready_changes WHERE list = its.list ORDER BY number LIMIT steps_max))
-            RETURNING kind, name
-        )
-        SELECT kind, name, count(*) AS times FROM taken GROUP BY kind, name ORDER BY kind, name
-    LOOP
-        steps := steps + one.times;
-        CASE one.kind
-            WHEN 1 THEN PERFORM aft.ready_examine(its, one.name, now_ms);
-            WHEN 2 THEN PERFORM aft.ready_wake(its.list, one.name, '{reserved,held,paused}');
-            ELSE PERFORM aft.ready_examine_hold(its, one.name, now_ms);
-        END CASE;
+    WITH taken AS (
+        DELETE FROM aft.ready_changes
+        WHERE ctid = ANY (ARRAY(SELECT ctid FROM aft.ready_changes WHERE list = its.list ORDER BY number LIMIT steps_max))
+        RETURNING kind, name
+    )
+    SELECT count(*), array_agg(DISTINCT name) FILTER (WHERE kind = 1), array_agg(name) FILTER (WHERE kind = 2),
+        array_agg(name) FILTER (WHERE kind = 3)
+    INTO steps, messages, histories, holds FROM taken;
+    IF messages IS NOT NULL THEN
+        ignored := aft.ready_examine_all(its, messages, now_ms);
+    END IF;
+    FOREACH changed IN ARRAY coalesce(histories, '{}') LOOP
+        ignored := aft.ready_wake(its.list, changed, '{reserved,held,paused}');
+    END LOOP;
+    FOREACH changed IN ARRAY coalesce(holds, '{}') LOOP
+        ignored := aft.ready_examine_hold(its, changed, now_ms);
     END LOOP;
     RETURN steps < steps_max;
 END
@@ -303,7 +312,7 @@ DECLARE
     );
 BEGIN
     IF finding = 'gone' THEN
-        PERFORM aft.ready_examine(its, message, now_ms);
+        PERFORM aft.ready_examine_all(its, ARRAY[message], now_ms);
     END IF;
     IF is_unchanged AND finding IN ('gone', 'free') THEN
         PERFORM aft.ready_wake(its.list, message, '{reserved,held}');
@@ -343,18 +352,22 @@ DECLARE
     back_max_ms CONSTANT bigint := 60000;
     caller CONSTANT name := CASE current_setting('role') WHEN 'none' THEN session_user ELSE current_setting('role') END;
     its aft.ready_lists;
+    first_end_ms bigint;
+    is_any_paused boolean;
+    is_any_reserved boolean;
+    ignored text;
 BEGIN
     IF NOT has_table_privilege(caller, 'aft.versions'::regclass::oid, 'INSERT') THEN
         RAISE EXCEPTION 'only a user who may write the store may use its ready lists' USING ERRCODE = 'insufficient_privilege';
     END IF;
     -- A crash loses the end of all writes. The list then fits the commits that are left, so the reply need not wait for the disk.
-    PERFORM set_config('synchronous_commit', 'off', true),
-        pg_advisory_xact_lock('aft.ready'::regclass::oid::integer, hashtext(its_list));
+    ignored := set_config('synchronous_commit', 'off', true);
     is_behind := purpose <> 'drop';
     -- Commits wait for the new trigger, and a new list would wait for them. So this call ends here.
     IF is_behind AND aft.ready_attach() THEN
         RETURN;
     END IF;
+    ignored := pg_advisory_xact_lock('aft.ready'::regclass::oid::integer, hashtext(its_list));
     SELECT * INTO its FROM aft.ready_lists WHERE list = its_list AND NOT is_stale;
     IF purpose = 'drop' THEN
         PERFORM aft.ready_drop(its_list, now_ms);
@@ -374,10 +387,20 @@ BEGIN
     FOR place IN 1 .. cardinality(judged) LOOP
         PERFORM aft.ready_obey(its, judged[place], tickets[place], findings[place], ends_ms[place], now_ms);
     END LOOP;
-    is_behind := NOT aft.ready_end_waits(its, now_ms);
-    IF is_behind THEN
-        RETURN;
-    ELSIF purpose = 'inspect' THEN
+    -- The second pass comes after waits have ended, which is rare.
+    FOR pass IN 1 .. 2 LOOP
+        SELECT min(first.at_ms), bool_or(waiting.state = 'paused'), bool_or(waiting.state = 'reserved')
+        INTO first_end_ms, is_any_paused, is_any_reserved
+        FROM (SELECT unnest('{delayed,reserved,held,paused}'::text[])) AS waiting (state), LATERAL (
+            SELECT at_ms FROM aft.ready WHERE state = waiting.state AND list = its_list ORDER BY at_ms, id LIMIT 1
+        ) AS first;
+        EXIT WHEN (first_end_ms <= now_ms) IS NOT TRUE;
+        IF NOT aft.ready_end_waits(its, now_ms) THEN
+            RETURN;
+        END IF;
+    END LOOP;
+    is_behind := false;
+    IF purpose = 'inspect' THEN
         oldest := (
             SELECT id FROM (
                 (SELECT id FROM aft.ready WHERE state = 'free' AND list = its_list ORDER BY at_ms, id LIMIT 1)
@@ -394,15 +417,14 @@ BEGIN
     SELECT
         ARRAY(SELECT id FROM aft.ready WHERE state = 'free' AND list = its_list ORDER BY at_ms, id LIMIT count_max + 1),
         ARRAY(SELECT id FROM aft.ready WHERE state = 'handled' AND list = its_list AND at_ms <= now_ms ORDER BY at_ms, id LIMIT 256),
-        min(first.at_ms), bool_or(waiting.state = 'paused'), bool_or(waiting.state = 'reserved'),
-        EXISTS (
+        first_end_ms, is_any_paused, is_any_reserved
+    INTO ids, handled, next_ms, has_paused, has_reserved;
+    IF cardinality(lanes) > 0 THEN
+        has_successor := EXISTS (
             SELECT FROM unnest(lanes) AS held (name)
             WHERE (SELECT true FROM aft.ready WHERE lane = held.name AND list = its_list ORDER BY lane, list, id OFFSET 1 LIMIT 1)
-        )
-    INTO ids, handled, next_ms, has_paused, has_reserved, has_successor
-    FROM unnest('{delayed,reserved,held,paused}'::text[]) AS waiting (state), LATERAL (
-        SELECT at_ms FROM aft.ready WHERE state = waiting.state AND list = its_list ORDER BY at_ms, id LIMIT 1
-    ) AS first;
+        );
+    END IF;
     has_more := cardinality(ids) > count_max;
     ids := ids[1:count_max];
     FOR place IN 1 .. cardinality(handled) LOOP
@@ -414,6 +436,46 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION aft.note_ready_change, aft.ready_tag, aft.ready_has_value, aft.ready_first, aft.ready_wake,
-    aft.ready_join, aft.ready_examine, aft.ready_examine_hold, aft.ready_catch_up, aft.ready_end_waits, aft.ready_obey,
-    aft.ready_attach, aft.ready_drop, aft.pick TO PUBLIC;
+-- Calls the function pick, and then looks up the keys that `Pick::keys_to_read` names. Returns a row for each key, with the
+-- columns of the function read_latest. The last row has the answer of the pick. The look-up has the privileges of the caller.
+CREATE OR REPLACE FUNCTION aft.pick_and_read(
+    its_list text, its_topic bytea, its_group bytea, purpose text, as_shared boolean, now_ms bigint,
+    count_max integer, reserved_until_ms bigint, judged bytea[], tickets bigint[], findings text[], ends_ms bigint[], lanes text[],
+    names bytea[], messages_max integer, bytes_max bigint
+) RETURNS TABLE (
+    found_record bytea, found_entry bigint, found_on bigint, found_value bytea,
+    is_behind boolean, ids bytea[], has_more boolean, has_paused boolean, has_reserved boolean,
+    has_successor boolean, next_ms bigint, handled bytea[], oldest bytea
+) LANGUAGE plpgsql AS $$
+DECLARE
+    picked record := aft.pick($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13);
+    slash CONSTANT bytea := '/';
+    message bytea;
+    path bytea;
+    whole_key bytea;
+BEGIN
+    FOREACH message IN ARRAY coalesce(picked.ids[1:messages_max], '{}') LOOP
+        path := its_topic || CASE WHEN aft.ready_tag(message, 'd') IS NULL THEN slash ELSE '.delayed/' END || message;
+        FOREACH whole_key IN ARRAY ARRAY[
+            '_aft\056groups/.state/' || its_topic || slash || its_group
+                || coalesce('/k/' || decode(aft.ready_tag(message, 'k'), 'escape'), '/m/' || message),
+            '_aft\056acknowledged/' || path || slash || its_group,
+            '_aft\056acknowledged/' || path || slash || its_group || '.deliveries',
+            '_aft\056messages/' || path
+        ] LOOP
+            names := array_append(names, aft.ready_name(whole_key));
+        END LOOP;
+    END LOOP;
+    IF cardinality(names) > 0 THEN
+        FOR found_record, found_entry, found_on, found_value IN SELECT * FROM aft.read_latest(names, bytes_max) LOOP
+            RETURN NEXT;
+        END LOOP;
+    END IF;
+    RETURN QUERY SELECT NULL::bytea, NULL::bigint, NULL::bigint, NULL::bytea, picked.is_behind, picked.ids, picked.has_more,
+        picked.has_paused, picked.has_reserved, picked.has_successor, picked.next_ms, picked.handled, picked.oldest;
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION aft.note_ready_change, aft.ready_tag, aft.ready_name, aft.ready_latest, aft.ready_first, aft.ready_wake,
+    aft.ready_join, aft.ready_examine_all, aft.ready_examine_hold, aft.ready_catch_up, aft.ready_end_waits, aft.ready_obey,
+    aft.ready_attach, aft.ready_drop, aft.pick, aft.pick_and_read TO PUBLIC;

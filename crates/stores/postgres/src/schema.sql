@@ -135,42 +135,6 @@ BEGIN
 END
 $$;
 
--- Deletes versions that a newer version supersedes, and the write sets and log entries of commits without any other
--- version. Returns the numbers of both.
-CREATE FUNCTION aft.collect(
-    old_keys bytea[], old_timestamps bigint[], old_attempts text[], OUT versions_deleted bigint, OUT records_deleted bigint
-) LANGUAGE plpgsql SET lock_timeout = '2s' AS $$
-BEGIN
-    -- A lost deletion is repeated by a sweep, so the reply need not wait for the disk.
-    PERFORM set_config('synchronous_commit', 'off', true);
-    -- All processes lock the commits in the same order, so they do not block each other.
-    PERFORM FROM aft.outcomes
-    WHERE id IN (SELECT split_part(attempt, '.', 1) COLLATE "C" FROM unnest(old_attempts) AS old (attempt))
-    ORDER BY id FOR NO KEY UPDATE;
-    WITH deleted AS (
-        DELETE FROM aft.versions AS one
-        USING unnest(old_keys, old_timestamps, old_attempts) AS old (key, "timestamp", attempt)
-        WHERE one.key = old.key AND one."timestamp" = old."timestamp" AND one.attempt = old.attempt COLLATE "C"
-            -- The server may have lost the newer version that the caller knows.
-            AND EXISTS (
-                SELECT FROM aft.versions AS newer
-                WHERE newer.key = one.key AND (newer."timestamp", newer.attempt) > (one."timestamp", one.attempt)
-            )
-        RETURNING one.attempt
-    ), changed AS (
-        UPDATE aft.outcomes SET
-            versions = versions - less.count,
-            entry = CASE WHEN versions > less.count THEN entry END,
-            write_set = CASE WHEN versions > less.count THEN write_set END
-        FROM (SELECT split_part(attempt, '.', 1) COLLATE "C" AS id, count(*)::integer FROM deleted GROUP BY 1) AS less
-        WHERE outcomes.id = less.id
-        RETURNING outcomes.versions
-    )
-    SELECT (SELECT count(*) FROM deleted), (SELECT count(*) FROM changed WHERE versions = 0)
-    INTO versions_deleted, records_deleted;
-END
-$$;
-
 -- AMENDMENT: a store that version 0.2.0 has made gets everything from here on. That version works with these changes.
 
 -- A publication refuses deletions from a table whose rows it cannot name. The bounds are too long for a primary key.
@@ -205,60 +169,71 @@ $$;
 -- The function has the privileges of its caller. Users of the store have no grant for it.
 GRANT EXECUTE ON FUNCTION aft.raise_floors TO PUBLIC;
 
+-- COMMITS: an amendment also replaces the next functions. Their older forms are slower, and take the same locks.
+--
+-- Starting a statement costs more than its few rows do. So these functions assign the result of a call in place of PERFORM, and
+-- call unnest in the list of a SELECT, where it stores no rows.
+
 -- Checks whether a commit may take effect now, and raises the floors of what the commit relies on. Returns NULL, or why the
 -- commit must not take effect:
 --
 -- - 1, and the greatest floor of the written keys: the commit is not above this floor.
 -- - 2, and some keys with their sizes: they have newer versions than those that the transaction has read.
+-- - 2 alone, only if is_exact: the store lacks a version that the transaction has read, and has no newer one.
 --
 -- Each of read_keys has the timestamp and the attempt of the version that the transaction has read: -1 and '' if it has
 -- found none. In the ranges, no other key may have a value.
 --
 -- While another program keeps a transaction open, all replaced floors stay in the indexes. So each statement reads an index from
 -- the greatest floor down, and stops early. Planning costs more than running, so each statement is planned once in a session.
--- The settings and the subqueries keep that plan from reading all rows of a table that is still small.
-CREATE OR REPLACE FUNCTION aft.check_guards(
+-- The caller's settings and the subqueries keep that plan from reading all rows of a table that is still small.
+CREATE OR REPLACE FUNCTION aft.find_refusal(
     committed_at bigint, new_keys bytea[], new_long_keys bytea[],
-    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
-) RETURNS bytea LANGUAGE plpgsql
-SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[], is_exact boolean
+) RETURNS bytea LANGUAGE plpgsql AS $$
 DECLARE
     one_second CONSTANT bigint := 1000000000;
     store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
-    lock_count CONSTANT integer := cardinality(new_keys) + coalesce(cardinality(read_keys), 0);
-    has_ranges CONSTANT boolean := coalesce(cardinality(range_starts), 0) > 0;
+    is_large CONSTANT boolean := cardinality(new_keys || read_keys) > 256;
+    latest_at bigint;
+    latest_attempt text COLLATE "C";
+    ignored text;
     greatest_floor bigint;
     range_floor bigint;
     newer_keys bytea[];
 BEGIN
     -- The locks last until the end of the transaction. Commits that write a key exclude each other, and those that rely on
     -- the key. So each of the statements below sees all commits that matter.
-    IF has_ranges OR lock_count > 256 THEN
+    IF cardinality(range_starts) > 0 OR is_large THEN
         -- The server has room for a few thousand locks only, so one lock stands for all keys.
-        PERFORM pg_advisory_xact_lock(store_lock);
+        ignored := pg_advisory_xact_lock(store_lock);
     ELSE
-        -- The function decide holds the shared lock of the store. All commits lock their keys in the same order.
-        PERFORM CASE WHEN is_written THEN pg_advisory_xact_lock(key_lock) ELSE pg_advisory_xact_lock_shared(key_lock) END
+        -- The caller holds the shared lock of the store. All commits lock their keys in the same order.
+        PERFORM CASE WHEN key = ANY (new_keys) THEN pg_advisory_xact_lock(key_lock) ELSE pg_advisory_xact_lock_shared(key_lock) END
         FROM (
-            SELECT hashtextextended(encode(used.key, 'hex'), store_lock), bool_or(used.to_write)
-            FROM (SELECT unnest(new_keys), true UNION ALL SELECT unnest(read_keys), false) AS used (key, to_write)
-            GROUP BY 1 ORDER BY 1 OFFSET 0
-        ) AS locks (key_lock, is_written);
+            SELECT key, hashtextextended(encode(key, 'hex'), store_lock) FROM (SELECT unnest(new_keys || read_keys)) AS keys (key)
+            ORDER BY 2 OFFSET 0
+        ) AS locks (key, key_lock);
     END IF;
 
-    SELECT (
-        SELECT max((SELECT floor FROM aft.floors WHERE key = written.key AND floor >= committed_at ORDER BY floor DESC LIMIT 1))
-        FROM unnest(new_keys) AS written (key)
-    ), (
-        SELECT floor FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC LIMIT 1
-    ), ARRAY(
-        SELECT read.key FROM unnest(read_keys, read_timestamps, read_attempts) AS read (key, "timestamp", attempt)
-        WHERE (
-            SELECT true FROM aft.versions AS later WHERE later.key = read.key
-                AND (later."timestamp", later.attempt) > (read."timestamp", read.attempt COLLATE "C")
-            LIMIT 1
-        )
-    ) INTO greatest_floor, range_floor, newer_keys;
+    FOR place IN 1 .. coalesce(cardinality(read_keys), 0) LOOP
+        SELECT "timestamp", attempt INTO latest_at, latest_attempt FROM aft.versions WHERE key = read_keys[place]
+        ORDER BY "timestamp" DESC, attempt DESC LIMIT 1;
+        CONTINUE WHEN coalesce(latest_at, -1) = read_timestamps[place] AND coalesce(latest_attempt, '') = read_attempts[place];
+        IF (latest_at, latest_attempt) > (read_timestamps[place], read_attempts[place] COLLATE "C") THEN
+            newer_keys := array_append(newer_keys, read_keys[place]);
+        ELSIF is_exact THEN
+            RETURN '\x02';
+        END IF;
+    END LOOP;
+
+    -- Few commits meet a floor, and a look for any one is cheaper than a look for the greatest one.
+    SELECT floor INTO greatest_floor FROM aft.floors WHERE key = ANY (new_keys) AND floor >= committed_at;
+    IF FOUND THEN
+        SELECT max((SELECT floor FROM aft.floors WHERE key = written.key ORDER BY floor DESC LIMIT 1))
+        INTO greatest_floor FROM unnest(new_keys) AS written (key);
+    END IF;
+    SELECT floor INTO range_floor FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC;
     IF range_floor IS NOT NULL THEN
         -- If many ranges were listed after the commit has drawn its timestamp, they count for all keys.
         WITH recent AS (SELECT * FROM aft.range_floors WHERE floor >= committed_at ORDER BY floor DESC LIMIT 257)
@@ -272,7 +247,7 @@ BEGIN
         RETURN '\x01'::bytea || int8send(greatest_floor);
     END IF;
 
-    IF has_ranges THEN
+    IF cardinality(range_starts) > 0 THEN
         newer_keys := newer_keys || ARRAY(
             SELECT listed.name
             FROM unnest(range_starts, range_ends) AS ranges (range_start, range_end),
@@ -293,8 +268,11 @@ BEGIN
         );
     END IF;
 
-    IF cardinality(read_keys) > 0 THEN
-        PERFORM aft.raise_floors(read_keys, array_fill(committed_at, ARRAY[cardinality(read_keys)]));
+    IF cardinality(read_keys) > 0 AND NOT is_large AND read_keys <@ new_keys THEN
+        -- The commit is above all floors of these keys. The function collect deletes the lower ones, many at a time.
+        INSERT INTO aft.floors (key, floor) SELECT unnest(read_keys), committed_at ON CONFLICT DO NOTHING;
+    ELSIF cardinality(read_keys) > 0 THEN
+        ignored := aft.raise_floors(read_keys, array_fill(committed_at, ARRAY[cardinality(read_keys)]));
     END IF;
     FOR place IN 1 .. coalesce(cardinality(range_starts), 0) LOOP
         -- A sweep deletes the older floors of the range.
@@ -315,27 +293,28 @@ $$;
 -- Decides the outcome of a transaction id, unless it has one. Returns NULL if this call decided, or else the outcome.
 --
 -- If a commit must not take effect because of guards, the answer says why. The first byte tells such an answer from an
--- outcome: 0 if the caller must call enable_guards first, or the answers of check_guards.
+-- outcome: 0 if the caller must call enable_guards first, or the answers of find_refusal.
 --
 -- For ABORTED, committed_at and all arguments behind it are NULL. new_expiries and new_long_keys are NULL if they would
--- contain nothing else. The arguments from read_keys on are those of check_guards, and NULL for a commit without guards.
-CREATE OR REPLACE FUNCTION aft.decide(
+-- contain nothing else. The arguments from read_keys on are those of find_refusal, and NULL for a commit without guards.
+CREATE OR REPLACE FUNCTION aft.decide_outcome(
     new_id text, id_made_at bigint, new_record bytea,
     committed_at bigint, new_write_set bytea, new_writer bigint, new_attempt text,
     new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
-    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[], is_exact boolean
 ) RETURNS bytea LANGUAGE plpgsql SET lock_timeout = '2s'
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     store_lock CONSTANT bigint := 'aft.store'::regclass::oid::bigint;
     day CONSTANT bigint := 86400000000000;
-    now_at CONSTANT bigint := extract(epoch FROM clock_timestamp()) * 1000000000;
+    now_at CONSTANT bigint := (date_part('epoch', clock_timestamp()) * 1000000000)::bigint;
     -- A node whose clock is far ahead must not keep its outcomes for years.
     recorded_at CONSTANT bigint := least(coalesce(committed_at, now_at), now_at + day / 24);
     key_count CONSTANT integer := coalesce(cardinality(new_keys), 0);
     found_outcome bytea;
     is_late boolean;
-    must_check boolean := false;
+    must_check boolean;
+    ignored text;
     refusal bytea;
 BEGIN
     -- The steps below need a new snapshot for each statement.
@@ -343,19 +322,21 @@ BEGIN
         RAISE EXCEPTION 'the transaction isolation is not "read committed"; run ALTER ROLE % SET default_transaction_isolation = ''read committed''', current_user
             USING ERRCODE = 'feature_not_supported';
     END IF;
-    -- An acknowledged outcome must be durable, even if the server's default is faster.
-    IF current_setting('synchronous_commit') = 'off' THEN
-        PERFORM set_config('synchronous_commit', 'on', true);
+    -- An acknowledged outcome must be on the disks of the server and of its synchronous standbys, even if the default is faster.
+    IF current_setting('synchronous_commit') <> 'remote_apply' THEN
+        ignored := set_config('synchronous_commit', 'on', true);
     END IF;
+    -- A warning is the only sign of a canceled wait for the standbys.
+    ignored := set_config('client_min_messages', 'warning', true);
 
-    -- The lock comes before the transaction has a number; see decide_group. It is the one that check_guards needs.
+    -- The lock comes before the transaction has a number; see decide_group. It is the one that find_refusal needs.
     IF key_count + coalesce(cardinality(read_keys), 0) > 256 OR cardinality(range_starts) > 0 THEN
         SELECT has_guards INTO must_check FROM aft.store;
     END IF;
     IF must_check THEN
-        PERFORM pg_advisory_xact_lock(store_lock);
+        ignored := pg_advisory_xact_lock(store_lock);
     ELSE
-        PERFORM pg_advisory_xact_lock_shared(store_lock);
+        ignored := pg_advisory_xact_lock_shared(store_lock);
     END IF;
 
     -- If another transaction is inserting the same id, this waits for its end.
@@ -383,8 +364,8 @@ BEGIN
         RAISE EXCEPTION 'the outcome of the id may be forgotten' USING ERRCODE = 'LATE1';
     END IF;
     IF must_check AND committed_at IS NOT NULL THEN
-        refusal := aft.check_guards(
-            committed_at, new_keys, new_long_keys, read_keys, read_timestamps, read_attempts, range_starts, range_ends
+        refusal := aft.find_refusal(
+            committed_at, new_keys, new_long_keys, read_keys, read_timestamps, read_attempts, range_starts, range_ends, is_exact
         );
     ELSIF read_keys IS NOT NULL THEN
         refusal := '\x00';
@@ -396,9 +377,74 @@ BEGIN
         RETURN refusal;
     END IF;
     INSERT INTO aft.versions (key, "timestamp", attempt, value, expires, long_key)
-    SELECT written.key, committed_at, new_attempt, written.value, written.expires, written.long_key
-    FROM unnest(new_keys, new_values, new_expiries, new_long_keys) AS written (key, value, expires, long_key);
+    SELECT unnest(new_keys), committed_at, new_attempt, unnest(new_values), unnest(new_expiries), unnest(new_long_keys);
     RETURN NULL;
+END
+$$;
+GRANT EXECUTE ON FUNCTION aft.find_refusal, aft.decide_outcome TO PUBLIC;
+
+-- The same two functions as versions before 0.5.0 know them.
+CREATE OR REPLACE FUNCTION aft.check_guards(
+    committed_at bigint, new_keys bytea[], new_long_keys bytea[],
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
+) RETURNS bytea LANGUAGE plpgsql
+SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    RETURN aft.find_refusal($1, $2, $3, $4, $5, $6, $7, $8, false);
+END
+$$;
+CREATE OR REPLACE FUNCTION aft.decide(
+    new_id text, id_made_at bigint, new_record bytea,
+    committed_at bigint, new_write_set bytea, new_writer bigint, new_attempt text,
+    new_keys bytea[], new_values bytea[], new_expiries bigint[], new_long_keys bytea[],
+    read_keys bytea[], read_timestamps bigint[], read_attempts text[], range_starts bytea[], range_ends bytea[]
+) RETURNS bytea LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN aft.decide_outcome($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, false);
+END
+$$;
+
+-- Deletes versions that a newer version supersedes, and the write sets and log entries of commits without any other
+-- version. Returns the numbers of both.
+CREATE OR REPLACE FUNCTION aft.collect(
+    old_keys bytea[], old_timestamps bigint[], old_attempts text[], OUT versions_deleted bigint, OUT records_deleted bigint
+) LANGUAGE plpgsql SET lock_timeout = '2s' SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    -- A lost deletion is repeated by a sweep, so the reply need not wait for the disk.
+    PERFORM set_config('synchronous_commit', 'off', true);
+    -- All processes lock the commits in the same order, so they do not block each other.
+    PERFORM FROM aft.outcomes
+    WHERE id IN (SELECT split_part(attempt, '.', 1) COLLATE "C" FROM unnest(old_attempts) AS old (attempt))
+    ORDER BY id FOR NO KEY UPDATE;
+    WITH deleted AS (
+        DELETE FROM aft.versions AS one
+        USING unnest(old_keys, old_timestamps, old_attempts) AS old (key, "timestamp", attempt)
+        WHERE one.key = old.key AND one."timestamp" = old."timestamp" AND one.attempt = old.attempt COLLATE "C"
+            -- The server may have lost the newer version that the caller knows.
+            AND EXISTS (
+                SELECT FROM aft.versions AS newer
+                WHERE newer.key = one.key AND (newer."timestamp", newer.attempt) > (one."timestamp", one.attempt)
+            )
+        RETURNING one.attempt
+    ), changed AS (
+        UPDATE aft.outcomes SET
+            versions = versions - less.count,
+            entry = CASE WHEN versions > less.count THEN entry END,
+            write_set = CASE WHEN versions > less.count THEN write_set END
+        FROM (SELECT split_part(attempt, '.', 1) COLLATE "C" AS id, count(*)::integer FROM deleted GROUP BY 1) AS less
+        WHERE outcomes.id = less.id
+        RETURNING outcomes.versions
+    )
+    SELECT (SELECT count(*) FROM deleted), (SELECT count(*) FROM changed WHERE versions = 0)
+    INTO versions_deleted, records_deleted;
+    -- The floor that an update has set leaves with its version, unless it is still the greatest one of the key.
+    DELETE FROM aft.floors WHERE ctid = ANY (ARRAY(
+        SELECT own.ctid FROM unnest(old_keys, old_timestamps) AS old (key, "timestamp"), LATERAL (
+            SELECT ctid FROM aft.floors WHERE key = old.key AND floor = old."timestamp"
+                AND floor < (SELECT floor FROM aft.floors WHERE key = old.key ORDER BY floor DESC LIMIT 1)
+            FOR UPDATE SKIP LOCKED
+        ) AS own
+    ));
 END
 $$;
 
@@ -478,7 +524,7 @@ $$;
 -- commits have the same id, and none relies on a range. A commit relies on a key that an earlier one writes only if it has read
 -- that version; then `follows` has the place of the earlier commit. It writes a key on which an earlier one relies only above that one.
 --
--- Returns an answer for each commit: NULL if this call decided, an answer of check_guards, or 3 if the caller must ask the
+-- Returns an answer for each commit: NULL if this call decided, an answer of find_refusal, or 3 if the caller must ask the
 -- function decide. Returns NULL and does nothing if other commits keep the store busy.
 --
 -- Each written key and each read key has the place of its commit, from 1, in written_by or read_by. A read version that must_exist

@@ -4,11 +4,12 @@
 //! messages of older versions of aft, too.
 
 use super::listing::INDEXED_AT_ONCE;
-use super::{Fault, FaultKind, FromReply, RedisStore, Reply, Result, Script};
+use super::{Fault, FaultKind, FromReply, RedisStore, Reply, Result, Script, lookups};
+use aft_core::Key;
 use aft_storage::ready::{Pick, Picked};
 
-/// The numbers, the picked messages, the handled ones, and the oldest one.
-type Answer = [Reply; 4];
+/// The numbers, the picked messages, the handled ones, the oldest one, and the look-up.
+type Answer = [Reply; 5];
 
 impl RedisStore {
     pub(super) async fn pick_from_list(&self, pick: &Pick) -> Result<Picked> {
@@ -31,21 +32,29 @@ impl RedisStore {
         let call = call.args([&pick.list.digest, &pick.list.topic, &pick.list.group]);
         let call = call.arg(pick.purpose.name()).number(pick.is_shared.into()).number(pick.now_ms);
         let call = call.number(pick.limit.into()).number(pick.reserved_until_ms);
-        let call = call.number(pick.lanes.len() as u64).args(&pick.lanes);
+        let reads = &pick.reads;
+        let call = call.number(pick.lanes.len() as u64).number(reads.keys.len() as u64);
+        let call = call.number(reads.messages_max.into()).number(reads.bytes_max.into());
+        let call = call.args(&pick.lanes).args(reads.keys.iter().map(Key::as_str));
         let call = pick.verdicts.iter().fold(call, |call, verdict| {
             let (finding, until_ms) = verdict.finding.parts();
             call.arg(&verdict.id).number(verdict.ticket).arg(finding).number(until_ms)
         });
-        decode(self.server.ask(call).await?)
+        decode(pick, self.server.ask(call).await?)
     }
 }
 
-fn decode([numbers, ids, handled, oldest]: Answer) -> Result<Picked> {
+fn decode(pick: &Pick, [numbers, ids, handled, oldest, stored]: Answer) -> Result<Picked> {
     let [is_behind, has_more, has_paused, has_reserved, has_successor, next_ms] =
         <[u64; 6]>::of(numbers)?;
+    let ids = Vec::of(ids)?;
+    let keys = pick.keys_to_read(&ids).unwrap_or_default();
+    // A look-up of its own names what is damaged.
+    let latest = lookups::decode(&keys, Vec::of(stored)?).unwrap_or_default();
     Ok(Picked {
+        latest: keys.into_iter().zip(latest).collect(),
         is_behind: is_behind > 0,
-        ids: Vec::of(ids)?,
+        ids,
         has_more: has_more > 0,
         has_paused: has_paused > 0,
         has_reserved: has_reserved > 0,

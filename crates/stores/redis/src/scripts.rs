@@ -144,6 +144,7 @@ impl Script {
                 include_str!("lua/record.lua"),
                 include_str!("lua/index.lua"),
                 include_str!("lua/ended.lua"),
+                include_str!("lua/look_up.lua"),
                 include_str!("lua/ready_list.lua"),
                 include_str!("lua/pick.lua")
             ),

@@ -15,7 +15,7 @@ use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::v1::{self, Failure, TransactRequest};
 use aft_core::{AttemptId, Key};
-use aft_node::{Demands, Isolation, NewValue, ReadValue, Refusal};
+use aft_node::{Demands, EarlyLookUp, Isolation, NewValue, ReadValue, Refusal};
 use aft_storage::GuardSupport;
 
 /// How often a change is tried after conflicts, and after other aborts.
@@ -72,6 +72,18 @@ impl Tries {
         self.contest.enter(task, &serializable(task)?, attempt, true).await;
         // A conflict shows only the commits in the way, and the node may lack many more.
         task.refresh().await
+    }
+
+    /// Lets the next read use an early look-up. A try that has waited for its turn reads what is stored now.
+    pub(super) async fn use_look_up(
+        &mut self,
+        task: &Task,
+        early: Option<EarlyLookUp>,
+    ) -> Result<(), Failure> {
+        if let Some(early) = early.filter(|_| self.attempt.is_none()) {
+            task.use_look_up(self.attempt.insert(begin(task).await?), early).await;
+        }
+        Ok(())
     }
 
     /// Reads keys for the decision. A node that looks up each read does so in the attempt of the commit, and asks for no key twice.

@@ -60,7 +60,9 @@ pub(super) async fn run(mut task: Task, group: Group) {
             continue;
         }
         if let Some(until) = next_round {
-            wait(&task, &group, until).await;
+            let rare =
+                finder.idle.as_ref().map_or(RARE_LOOK, |idle| idle.pause_at(task.now().elapsed));
+            wait(&task, &group, until, rare).await;
         }
     }
     let mut state = task.state();
@@ -71,15 +73,15 @@ pub(super) async fn run(mut task: Task, group: Group) {
 }
 
 /// Waits for a reason for the next round. A store that is away is one: the consumers must learn of that.
-async fn wait(task: &Task, group: &Group, until: Duration) {
+async fn wait(task: &Task, group: &Group, until: Duration, rare: Duration) {
     let has_news = |state: &State| state.queues.has_news(group);
     if !task.shared.node.mode().hears_of_commits() {
-        task.wait_for_news(until, RARE_LOOK, has_news).await;
+        task.wait_for_news(until, rare, has_news).await;
         return;
     }
     loop {
         let look_at = until.min(task.now().elapsed + STUCK_AFTER);
-        let has_news = task.wait_for_news(look_at, RARE_LOOK, has_news).await;
+        let has_news = task.wait_for_news(look_at, rare, has_news).await;
         if has_news || look_at == until || task.state().is_log_stuck() {
             return;
         }
@@ -100,7 +102,13 @@ fn next_batch(queue: &mut Queue) -> Option<Batch> {
         }
         ends += if is_new { waiting.call.reports.ends() } else { 0 };
         let takes = waiting.call.limit > 0 && !waiting.is_abandoned;
-        tickets.push(Ticket { task: *task, call: waiting.call.clone(), is_new, takes });
+        tickets.push(Ticket {
+            task: *task,
+            call: waiting.call.clone(),
+            is_new,
+            takes,
+            until: waiting.until,
+        });
     }
     let departures = std::mem::take(&mut queue.departures);
     if tickets.is_empty() && departures.is_empty() {

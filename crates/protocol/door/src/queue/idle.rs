@@ -3,7 +3,7 @@
 //! A round reads the group's keys. But if nothing has stirred the group since a round that found nothing, a look at the ready list
 //! tells whether the next round could have another result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::group::Group;
@@ -13,12 +13,12 @@ use super::{NS_PER_MS, time};
 use crate::task::Task;
 use aft_storage::hints::Reach;
 
-/// The pause between two looks while hints arrive. Clients send a new request each 5 s.
+/// The pause between two looks while hints arrive.
 pub(super) const RARE_LOOK: Duration = Duration::from_secs(10);
 /// A round comes at least so often, and finds what the list does not show, such as a new declaration.
 const ROUND_EACH: Duration = Duration::from_secs(120);
-/// The request that continues a wait needs no look of its own if the last one is so young.
-const LOOK_COUNTS_FOR: Duration = Duration::from_millis(250);
+/// Clients split a long wait into requests of this length.
+const REQUEST_WAIT: Duration = Duration::from_secs(5);
 
 /// What the last round has left, if it had nothing for anybody.
 pub(super) struct Idle {
@@ -28,6 +28,8 @@ pub(super) struct Idle {
     /// A request that would wait beyond this time needs a round, which renews its lease and the lifetime of its group.
     renewal_at: Duration,
     looked_at: Duration,
+    /// The consumers whose last requests have ended without a look.
+    put_off: BTreeSet<String>,
 }
 
 impl Idle {
@@ -48,7 +50,7 @@ impl Idle {
             batch.tickets.iter().find(|one| outcome.consumers.contains(&one.call.consumer));
         let renewal_at = match active {
             Some(one) if one.is_new => {
-                now + Duration::from_millis(one.call.lease_ms.into()) * 2 / 3
+                now + Duration::from_millis(one.call.lease_ms.into()) * 9 / 10
             }
             None if batch.tickets.iter().any(|one| one.is_new) => now + ROUND_EACH,
             _ => earlier.map_or(now, |earlier| earlier.renewal_at),
@@ -56,7 +58,13 @@ impl Idle {
         let takers =
             batch.tickets.iter().map(|one| (one.call.consumer.clone(), one.call.connection));
         let outcome = Outcome { replies: Vec::new(), ..outcome.clone() };
-        Some(Self { takers: takers.collect(), outcome, renewal_at, looked_at: now })
+        Some(Self {
+            takers: takers.collect(),
+            outcome,
+            renewal_at,
+            looked_at: now,
+            put_off: BTreeSet::new(),
+        })
     }
 
     /// The outcome of a batch, unless it needs a round.
@@ -80,14 +88,36 @@ impl Idle {
         {
             return None;
         }
-        let continues = batch.tickets.iter().all(|ticket| ticket.is_new)
-            && now < self.looked_at + LOOK_COUNTS_FOR
-            && task.state().hints.arrive_for(Reach::Work);
-        if !continues && !self.list_is_empty(task, group, picks).await {
+        // Only a look can say that no message has come. But the client may be told to ask again, though not twice in a row.
+        let ending: Vec<_> = batch.tickets.iter().filter(|ticket| ticket.until <= now).collect();
+        let can_ask_again = |ticket: &&Ticket| {
+            let call = &ticket.call;
+            call.wait == REQUEST_WAIT && !call.is_receive && !self.put_off.contains(&call.consumer)
+        };
+        let can_put_off = now < self.looked_at + RARE_LOOK
+            && task.state().hints.arrive_for(Reach::Work)
+            && ending.iter().all(can_ask_again);
+        if !can_put_off && !self.list_is_empty(task, group, picks).await {
             return None;
         }
-        let replies = batch.tickets.iter().map(|_| Reply::default()).collect();
-        Some(Outcome { replies, ..self.outcome.clone() })
+        for name in ending.iter().map(|ticket| &ticket.call.consumer) {
+            _ = if can_put_off {
+                self.put_off.insert(name.clone())
+            } else {
+                self.put_off.remove(name)
+            };
+        }
+        let reply = |ticket: &Ticket| Reply {
+            is_unfinished: can_put_off && ticket.until <= now,
+            ..Reply::default()
+        };
+        Some(Outcome { replies: batch.tickets.iter().map(reply).collect(), ..self.outcome.clone() })
+    }
+
+    /// The time until the next look, while hints arrive.
+    pub(super) fn pause_at(&self, now: Duration) -> Duration {
+        // The end of the second request comes a little late, and must not need a look of its own.
+        (self.looked_at + RARE_LOOK + REQUEST_WAIT / 10).saturating_sub(now)
     }
 
     async fn list_is_empty(&mut self, task: &Task, group: &Group, picks: &mut Picks) -> bool {

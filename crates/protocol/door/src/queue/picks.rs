@@ -1,17 +1,17 @@
 //! Takes messages from the store's [ready list](aft_storage::ready) of a group, for the requests of one batch.
 //!
-//! A pick only proposes messages. The round reads their keys, and its commit guards them.
+//! A pick only proposes messages. The round reads their keys, which the pick brings along, and its commit guards them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::group::Group;
-use super::round::Batch;
+use super::round::{Batch, reads_along};
 use super::{NS_PER_MS, ids, time};
 use crate::failure::mismatch;
 use crate::task::Task;
 use aft_api::v1::Failure;
-use aft_node::{Errand, Report};
+use aft_node::{EarlyLookUp, Errand, Report, Reported};
 use aft_storage::ready::{Finding, ListName, Pick, Picked, Purpose, Verdict};
 
 /// The longest reservation. If this node dies before its commit, others get the messages after this time.
@@ -29,8 +29,8 @@ pub(super) struct Picks {
     pub(super) count: usize,
     /// Whether the node has read the log since the last pick.
     pub(super) has_scanned: bool,
-    /// Whether this batch has waited for a log scan that may have begun before a pick.
-    pub(super) has_waited: bool,
+    /// What has come along with the last pick, until the round reads.
+    pub(super) early: Option<EarlyLookUp>,
     /// What the store has not heard yet.
     verdicts: Vec<Verdict>,
 }
@@ -45,7 +45,7 @@ impl Group {
     /// The oldest due message that the group has not handled, or else the present time. `None` if no ready list tells.
     pub(super) async fn head_ns(&self, task: &Task) -> Option<u64> {
         let now_ns = time(task).await.ok().filter(|_| task.shared.node.has_ready_lists())?;
-        let picked = ask(task, self.pick(Purpose::Inspect, now_ns), false).await.ok()?;
+        let (picked, _) = ask(task, self.pick(Purpose::Inspect, now_ns), false).await.ok()?;
         let head_ns = picked.oldest.map_or(now_ns, |id| ids::due_ns(&id).min(now_ns));
         (!picked.is_behind).then_some(head_ns)
     }
@@ -58,9 +58,13 @@ impl Group {
     }
 }
 
-async fn ask(task: &Task, pick: Pick, is_idle: bool) -> Result<Picked, Failure> {
+async fn ask(
+    task: &Task,
+    pick: Pick,
+    is_idle: bool,
+) -> Result<(Picked, Option<EarlyLookUp>), Failure> {
     match task.errand(Errand::Pick(Arc::new(pick)), is_idle).await? {
-        Report::Picked(picked) => Ok(picked),
+        Reported { report: Report::Picked(picked), early } => Ok((picked, early)),
         _ => Err(mismatch()),
     }
 }
@@ -107,6 +111,7 @@ impl Picks {
         pick.limit = u32::try_from(limit).unwrap_or(u32::MAX);
         pick.reserved_until_ms = pick.now_ms + reserved_ms;
         pick.lanes = lanes.into_iter().map(str::to_owned).collect();
+        pick.reads = reads_along(task, group, batch, self)?;
         let ticket = pick.reserved_until_ms;
         let mut picked = self.send(task, group, pick, false).await?;
         self.tickets.extend(picked.ids.drain(..).map(|id| (id, ticket)));
@@ -162,13 +167,14 @@ impl Picks {
     }
 
     async fn send(
-        &self,
+        &mut self,
         task: &Task,
         group: &Group,
         pick: Pick,
         is_idle: bool,
     ) -> Result<Picked, Failure> {
-        let mut picked = ask(task, pick, is_idle).await?;
+        let (mut picked, early) = ask(task, pick, is_idle).await?;
+        self.early = early;
         // The node that has handled these may have ended before it removed them.
         task.state().queues.untidy.note(&group.topic, std::mem::take(&mut picked.handled));
         Ok(picked)

@@ -101,6 +101,8 @@ impl Step {
                 let tags = Tags { due_ns, lane: emit.lane.as_deref(), ..Tags::default() };
                 result.message_id = ids::new_id(task, &tags).await;
                 let key = message_key(&emit.topic, &result.message_id)?;
+                let new = key.clone();
+                task.consult(move |_, node| node.note_new_key(new)).await;
                 writes.push((key, emit.payload.clone().into()));
             }
             Self::Cancel(key) => {

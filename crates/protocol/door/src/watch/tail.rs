@@ -17,7 +17,7 @@ use aft_storage::horizon::Horizon;
 use aft_storage::{ClockReading, LogPosition};
 
 /// The pause between two reads of the log while hints arrive.
-const RARE_LOOK: Duration = Duration::from_secs(8);
+const RARE_LOOK: Duration = Duration::from_secs(10);
 /// The longest time between two looks at the horizon.
 const HORIZON_EACH_MAX: Duration = Duration::from_secs(64);
 /// The pause after a read has failed.
@@ -135,7 +135,8 @@ async fn scan(task: &mut Task, poll: Option<Duration>) -> Result<(), Failure> {
             let tail = &state.watches.tail;
             (tail.position.clone(), tail.gaps, is_poll && state.hints.arrive_for(Reach::Commits))
         };
-        let report = task.errand(position.map_or(Errand::LogEnd, Errand::Log), is_idle).await?;
+        let report =
+            task.errand(position.map_or(Errand::LogEnd, Errand::Log), is_idle).await?.report;
         let now_ns = task.check_tail().await;
         if task.state().watches.tail.gaps != gaps {
             continue;
@@ -180,14 +181,14 @@ fn take_page(state: &mut State, report: Report, now_ns: [u64; 2]) -> Result<bool
             page.commits.iter().for_each(|commit| watches.note(commit));
             (Some(page.next), page.end)
         }
-        Report::Picked(_) | Report::Horizon(..) => return Err(mismatch()),
+        Report::Picked(_) | Report::Latest(_) | Report::Horizon(..) => return Err(mismatch()),
     };
     (watches.tail.position, watches.tail.read_at_ns) = (next, now_ns);
     Ok(is_end)
 }
 
 async fn look(task: &Task, is_idle: bool) -> Result<(Option<ClockReading>, Horizon), Failure> {
-    match task.errand(Errand::Horizon, is_idle).await? {
+    match task.errand(Errand::Horizon, is_idle).await?.report {
         Report::Horizon(reading, horizon) => Ok((reading, horizon)),
         _ => Err(mismatch()),
     }

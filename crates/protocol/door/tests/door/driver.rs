@@ -191,6 +191,11 @@ impl Driver {
         self.store.clone()
     }
 
+    pub fn hints_arrive(&mut self) {
+        self.door.hints_arrive(Some(aft_storage::hints::Reach::Work));
+        self.serve_door();
+    }
+
     pub fn close(&mut self, connection: u64) {
         self.door.closed(connection);
         self.serve_door();

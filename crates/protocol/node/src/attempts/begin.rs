@@ -46,6 +46,7 @@ impl Attempts {
             remember: Duration::ZERO,
             chained: None,
             is_resumed: false,
+            early_look_up: None,
             required: Default::default(),
         };
         self.running.insert(id, attempt);

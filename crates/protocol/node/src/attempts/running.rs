@@ -16,6 +16,7 @@ use crate::effect::ClientReply;
 use crate::event::{Demands, Isolation, RequestId};
 use crate::peer::{Holder, Origin, RequiredCommit};
 use crate::refusal::Refusal;
+use crate::replication::EarlyLookUp;
 use aft_core::timers::TimerId;
 use aft_core::{
     AttemptId, Key, Map, ReadSet, Timestamp, TransactionId, Version, Write, WriteBuffer,
@@ -76,6 +77,8 @@ pub(crate) struct Attempt {
     pub(crate) chained: Option<(Key, Option<Version>)>,
     /// Whether the attempt has taken over reads that its client has carried.
     pub(crate) is_resumed: bool,
+    /// See [`Node::use_look_up`](crate::Node::use_look_up).
+    pub(crate) early_look_up: Option<Box<EarlyLookUp>>,
     /// Commits that the attempt must be able to read on every node, by the transaction id of the commit.
     pub(crate) required: BTreeMap<TransactionId, RequiredCommit>,
 }

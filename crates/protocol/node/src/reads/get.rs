@@ -25,11 +25,7 @@ use crate::replication::Replication;
 use crate::transactions::Transactions;
 use crate::{Refusal, StoreRequest, Turn};
 use aft_core::{AttemptId, Commit, Key, Map, ReadSet, Timestamp, Version, Write};
-use aft_storage::PlainValue;
-use aft_storage::StorageError;
-
-/// Most bytes of values that come with a look-up. They are outside of the budget for fetches.
-const BROUGHT_ALONG_BYTES_MAX: u64 = 64 << 10;
+use aft_storage::{LatestVersion, PlainValue, StorageError};
 
 /// A get that has not chosen its versions yet.
 #[derive(Debug)]
@@ -180,10 +176,14 @@ impl Reads {
         txn: Option<AttemptId>,
         keys: Vec<Key>,
     ) {
-        match self.admit(turn, txns, request_id, txn, keys) {
-            Ok(get) => self.choose(turn, txns, get),
-            Err(why) => turn.reply(request_id, ClientReply::Refused(why)),
-        }
+        let early = txn.as_ref().and_then(|txn| txns.attempts.get_mut(txn)?.early_look_up.take());
+        let get = match self.admit(turn, txns, request_id, txn, keys) {
+            Ok(get) => get,
+            Err(why) => return turn.reply(request_id, ClientReply::Refused(why)),
+        };
+        let Some(early) = early else { return self.choose(turn, txns, get) };
+        let (asked, latest) = txns.replication.answers_in(turn.now, *early, &get.keys, get.as_of);
+        self.latest_versions_brought(turn, txns, get, asked, latest);
     }
 
     /// Begins a request that reads keys, if its transaction may read now.
@@ -335,7 +335,7 @@ impl Reads {
     ) {
         txns.replication.begin_look_up(&keys);
         let within = Some(self.config.time_left(turn.now, get.asked_at));
-        let room = self.room_for_values();
+        let room = self.config.room_for_values();
         let request = match self.config.mode().store_answers_alone() && room > 0 {
             true => StoreRequest::ReadLatest(keys, room),
             false => StoreRequest::LatestVersions(keys),
@@ -343,9 +343,18 @@ impl Reads {
         self.store_ops.send(turn, request, ReadContinuation::LatestVersions { get }, within);
     }
 
-    /// Most bytes of values that come with a look-up. They wait in the cache for the choice.
-    pub(super) fn room_for_values(&self) -> usize {
-        self.config.cache_bytes_max.min(BROUGHT_ALONG_BYTES_MAX) as usize
+    /// Handles latest versions that have come with another call. They count as the answer to a look-up.
+    pub(super) fn latest_versions_brought(
+        &mut self,
+        turn: &mut Turn<'_>,
+        txns: &mut Transactions,
+        get: Get,
+        asked: Vec<Key>,
+        latest: Vec<Option<LatestVersion>>,
+    ) {
+        txns.replication.begin_look_up(&asked);
+        let found = txns.replication.cache_values(&asked, latest);
+        self.latest_versions_found(turn, txns, get, asked, found);
     }
 
     /// Handles the latest versions that a get needs.

@@ -191,7 +191,7 @@ impl Reads {
             None if self.config.lists_keys => {
                 let within = Some(self.config.time_left(turn.now, get.asked_at));
                 let request = match self.config.mode().looks_up_each_read() {
-                    true => rest.request_with_versions(wanted, self.room_for_values()),
+                    true => rest.request_with_versions(wanted, self.config.room_for_values()),
                     false => rest.request(wanted),
                 };
                 self.store_ops.send(turn, request, ReadContinuation::Keys { get }, within);
@@ -212,7 +212,7 @@ impl Reads {
         self.choose(turn, txns, get);
     }
 
-    /// The same for a page that brings latest versions. They count as the answer to a look-up.
+    /// The same for a page that brings latest versions.
     pub(super) fn page_read(
         &mut self,
         turn: &mut Turn<'_>,
@@ -224,9 +224,7 @@ impl Reads {
         get.add_listed(page);
         let asked: Vec<_> =
             get.keys.iter().skip(listed_before).take(latest.len()).cloned().collect();
-        txns.replication.begin_look_up(&asked);
-        let found = txns.replication.cache_values(&asked, latest);
-        self.latest_versions_found(turn, txns, get, asked, found);
+        self.latest_versions_brought(turn, txns, get, asked, latest);
     }
 
     /// Decides where the page of a scan ends, or asks the store for what the decision needs.

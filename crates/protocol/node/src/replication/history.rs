@@ -21,6 +21,7 @@ impl Replication {
         self.superseded = SeenCommits::new(self.config.gossip_recent_max, hasher);
         self.log_scans = LogScans::reloading(now);
         self.horizon.forget_marks();
+        self.outdate_early_look_ups();
         self.news.note_gap();
         if self.config.mode().looks_up_each_read() {
             self.forget_index(hasher);

@@ -3,6 +3,7 @@
 
 mod absent;
 mod clocks;
+mod early_look_ups;
 mod forgotten_keys;
 mod gossip;
 mod history;
@@ -35,6 +36,8 @@ use aft_core::{Commit, HybridClock, Key, Timestamp, VersionIndex};
 pub(crate) use crate::event::nanos;
 pub(crate) use absent::Absent;
 use clocks::Clocks;
+pub use early_look_ups::EarlyLookUp;
+pub(crate) use early_look_ups::{EARLY_FOR, Sent};
 use forgotten_keys::ForgottenKeys;
 pub(crate) use forgotten_keys::{CommitStanding, Forgotten, Unproven};
 use gossip::Gossip;
@@ -78,6 +81,8 @@ pub(crate) struct Replication {
     log_scans: LogScans,
     news: NewsFeed,
     without_log: WithoutLog,
+    /// Grows with each new history of the store, and each time that the horizon has passed this node.
+    era: u64,
     pub(crate) gossip: Gossip,
     pushes: Pushes,
     /// See [`Node::versions_learned`](crate::Node::versions_learned).
@@ -106,6 +111,7 @@ impl Replication {
             log_scans: LogScans::default(),
             news: NewsFeed::default(),
             without_log: WithoutLog::default(),
+            era: 0,
             gossip: Gossip::new(config.clone(), hasher),
             pushes: Pushes::default(),
             learned: 0,

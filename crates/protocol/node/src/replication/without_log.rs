@@ -4,6 +4,7 @@
 //! Two things that a log scan would tell are still needed: the store's clock, and whether the store has begun a new history. A
 //! *check-in* brings both. Requests wait for one if the node may have been frozen since the last.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -17,7 +18,7 @@ const COUNTS_FOR: Duration = Duration::from_secs(1);
 /// A request asks for the next check-in this early, so that the requests of a busy node never wait for one.
 const RENEWED_AFTER: Duration = Duration::from_millis(500);
 /// A node that only polls checks in so often. That is how it learns of a failover, and of a pause that no clock of its own shows.
-const IDLE_RENEWED_AFTER: Duration = Duration::from_secs(30);
+const IDLE_RENEWED_AFTER: Duration = Duration::from_secs(120);
 /// A check-in that took longer does not count. The node may have been frozen between the store's answer and the event.
 const TAKES_MAX: Duration = Duration::from_secs(10);
 /// After this number of events, the index is emptied as soon as no read is open.
@@ -26,6 +27,8 @@ const EVENTS_MAX: u32 = 4_096;
 const VERSIONS_MAX: usize = 8_192;
 /// At this multiple of either number, open reads do not matter. They keep their own copy of what they have looked up.
 const OVERDUE: u32 = 4;
+/// Most entries of [`WithoutLog::new_keys`]. A commit looks further ones up.
+const NEW_KEYS_MAX: usize = 1_024;
 
 /// The state of a node that follows no log.
 #[derive(Debug, Default)]
@@ -36,6 +39,8 @@ pub(super) struct WithoutLog {
     began: Option<Now>,
     /// Number of events since the index was empty.
     events: u32,
+    /// Keys that the door has made from random bits, until a commit writes them.
+    new_keys: BTreeSet<Key>,
 }
 
 impl WithoutLog {
@@ -46,7 +51,7 @@ impl WithoutLog {
 }
 
 /// A freeze may show on only one of the two clocks.
-fn is_younger(then: Now, now: Now, age: Duration) -> bool {
+pub(super) fn is_younger(then: Now, now: Now, age: Duration) -> bool {
     now.elapsed < then.elapsed + age && now.wall_ns.abs_diff(then.wall_ns) < nanos(age)
 }
 
@@ -58,6 +63,25 @@ impl Replication {
         self.index.note_unread_log(Timestamp::LAST);
         self.latest_versions.absent.keep_for(Duration::ZERO);
         self.without_log.events = 0;
+        self.without_log.new_keys.clear();
+    }
+
+    /// See [`Node::note_new_key`](crate::Node::note_new_key).
+    pub(crate) fn note_new_key(&mut self, key: Key) {
+        let keys = &mut self.without_log.new_keys;
+        if self.config.mode().looks_up_each_read() && keys.len() < NEW_KEYS_MAX {
+            keys.insert(key);
+        }
+    }
+
+    /// Whether no commit can have written a key.
+    pub(crate) fn is_new_key(&self, key: &Key) -> bool {
+        self.without_log.new_keys.contains(key)
+    }
+
+    /// Notes that a commit of a key is on its way to the store.
+    pub(crate) fn note_sent(&mut self, key: &Key) {
+        self.without_log.new_keys.remove(key);
     }
 
     /// Counts an event, and keeps the version index small. Nothing else removes its entries.

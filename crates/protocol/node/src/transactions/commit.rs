@@ -169,11 +169,10 @@ impl Transactions {
         let version = Version { timestamp, writer: txn.clone() };
         let batch = self.batch(version, draft.fast_ballot, draft.writes.into_iter());
         let batch = CommitBatch { guards: guards.map(Box::new), ..batch };
-        batch
-            .commit
-            .keys
-            .iter()
-            .for_each(|w| *self.in_flight_writes.entry(w.key.clone()).or_default() += 1);
+        for written in &batch.commit.keys {
+            *self.in_flight_writes.entry(written.key.clone()).or_default() += 1;
+            self.replication.note_sent(&written.key);
+        }
         let continuation = StoreContinuation::Commit { attempt: txn.clone() };
         self.store_ops.send(turn, StoreRequest::Commit(batch, overwrites), continuation, None);
         self.link(turn.now.elapsed, *turn.last_op);
@@ -214,11 +213,12 @@ impl Transactions {
         if !is_something_ahead || draft.latest_versions.is_some() {
             return Vec::new();
         }
-        // A node without a log would ask for each commit. But the store checks a guarded key itself, and the result of an id
-        // has no rival.
+        // A node without a log would ask for each commit. But the store checks a guarded key itself, and neither the result of
+        // an id nor a new message has a rival.
         let is_exempt = |key: &Key| {
+            let has_no_rival = key.is_result() || self.replication.is_new_key(key);
             self.config.mode().looks_up_each_read()
-                && (key.is_result() || guards.is_some_and(|guards| guards.expected(key).is_some()))
+                && (has_no_rival || guards.is_some_and(|guards| guards.expected(key).is_some()))
         };
         let keys = draft.writes.iter().map(|(key, _)| key).filter(|key| !is_exempt(key));
         keys.filter(|key| self.replication.lacks_latest_version(turn.now.elapsed, key))

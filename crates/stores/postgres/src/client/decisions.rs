@@ -4,19 +4,19 @@ use std::iter::repeat_n;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 
 use super::fault::{Fault, Remedy};
+use super::prepared::Frequent;
 use super::statements::{Parameter, bytes, only};
 use crate::call::{Decision, Failure, NewCommit, NewValue, Reply, StoredGuards};
 
 /// The answer of the function `decide_group` for a commit about which only the function `decide` can tell.
 const ASK_ALONE: &[u8] = &[3];
 
-/// Calls the function `decide`.
+/// Calls the function `decide_outcome`, or `decide`.
 pub(super) async fn decide(
-    client: &Client,
+    client: Frequent<'_>,
     statement: &str,
     decision: &Decision,
 ) -> Result<Reply, Fault> {
@@ -47,7 +47,7 @@ pub(super) async fn decide(
 
 /// Calls the function `decide_group`.
 pub(super) async fn decide_group(
-    client: &Client,
+    client: Frequent<'_>,
     statement: &str,
     group: &[Arc<Decision>],
 ) -> Result<Reply, Fault> {

@@ -9,19 +9,20 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use tokio::time::{sleep, timeout};
-use tokio_postgres::Client;
 use tokio_postgres::types::Type;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::PostgresServer;
 use super::fault::Fault;
+use super::prepared::Frequent;
 use super::session::Session;
 use super::statements::in_schema;
 use crate::call::{Call, Decision, Failure, Reply, Server};
 use aft_storage::hints::{Hint, Reach};
 
-const NOTIFY: &str = "SELECT pg_notify(channel, $2) FROM unnest($1) AS channel
-    WHERE set_config('synchronous_commit', 'off', true) <> ''";
+/// Sends a text on one channel or two.
+const NOTIFY: &str = "SELECT set_config('synchronous_commit', 'off', true), pg_notify($1, $3),
+    CASE WHEN $2 <> $1 THEN pg_notify($2, $3) END";
 /// A subscriber to all commits holds this lock, which the status of each sidecar tries to take.
 const FOLLOW: &str = "SELECT pg_advisory_lock_shared('aft.store'::regclass::oid::integer, -1)";
 /// The server keeps all notifications for a frozen listener. This ends its session when the socket is full.
@@ -54,12 +55,12 @@ impl Channels {
     }
 
     /// Sends a hint without subjects.
-    pub async fn probe(&self, client: &Client, reach: Reach) -> Result<Reply, Fault> {
+    pub async fn probe(&self, client: Frequent<'_>, reach: Reach) -> Result<Reply, Fault> {
         notify(client, &[self.name(reach)], &Hint::default().encode(0)).await.map(|()| Reply::Done)
     }
 
     /// Sends the hint of a call, if somebody may want it. A needless hint does no harm, so the commit need not have taken effect.
-    pub async fn announce(&self, client: &Client, call: &Call) {
+    pub async fn announce(&self, client: Frequent<'_>, call: &Call) {
         let decisions = match call {
             Call::Decide(decision) => std::slice::from_ref(decision),
             Call::DecideGroup(group) => &group[..],
@@ -89,8 +90,11 @@ fn hint_of(decision: &Decision) -> Hint {
     }))
 }
 
-async fn notify(client: &Client, channels: &[String], text: &str) -> Result<(), Fault> {
-    client.query_typed(NOTIFY, &[(&channels, Type::TEXT_ARRAY), (&text, Type::TEXT)]).await?;
+async fn notify(client: Frequent<'_>, channels: &[String], text: &str) -> Result<(), Fault> {
+    let (first, last) = (channels.first(), channels.last());
+    client
+        .query_typed(NOTIFY, &[(&first, Type::TEXT), (&last, Type::TEXT), (&text, Type::TEXT)])
+        .await?;
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::{Either, join, join4, select};
 use futures_util::stream::BoxStream;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -27,7 +28,10 @@ mod open;
 mod parameters;
 mod password_file;
 mod plans;
+mod poolers;
+mod prepared;
 mod ready;
+mod riders;
 mod schema;
 mod search;
 mod session;
@@ -40,19 +44,26 @@ pub use address::{Address, UrlError};
 pub use open::{ConnectOptions, OpenError, open, open_ephemeral, open_to_read, probe};
 
 use fault::{Fault, Remedy};
+use prepared::Frequent;
+use riders::{Request, Seat};
 use session::Session;
 use sessions::Sessions;
 use statements::Statements;
 
 /// After this time without an answer, a statement makes room for others.
 const OVERDUE: Duration = Duration::from_secs(3);
+/// A commit with more bytes is encoded on a thread of its own, because the runtime's thread may also serve clients.
+const SMALL_BYTES_MAX: usize = 1 << 20;
 
 /// A PostgreSQL server with the store's tables.
 #[derive(Clone)]
 pub struct PostgresServer(Arc<Connected>);
 
 struct Connected {
+    /// The runtime in which the store was opened. It serves all connections, so a call from its thread needs no other one.
+    runtime: Handle,
     sessions: Sessions,
+    seat: Seat,
     /// The statements for a store without the amendment, and with it.
     statements: [Statements; 2],
     is_amended: AtomicBool,
@@ -69,9 +80,9 @@ impl fmt::Debug for PostgresServer {
 #[async_trait]
 impl Server for PostgresServer {
     async fn run(&self, call: Call, send_within: Duration) -> Result<Reply, Failure> {
-        let (sender, reply) = oneshot::channel();
+        let (caller, reply) = oneshot::channel();
         // In a task of its own, because a session is only free again when its statement has ended.
-        tokio::spawn(self.0.clone().serve(call, send_within, sender));
+        self.0.runtime.spawn(self.0.clone().serve(Request { call, caller }, send_within));
         reply.await.unwrap_or_else(|_| Err(Failure::Unknown("the task was stopped".to_owned())))
     }
 
@@ -81,19 +92,15 @@ impl Server for PostgresServer {
 }
 
 impl Connected {
-    async fn serve(
-        self: Arc<Self>,
-        call: Call,
-        send_within: Duration,
-        caller: oneshot::Sender<Result<Reply, Failure>>,
-    ) {
+    async fn serve(self: Arc<Self>, request: Request, send_within: Duration) {
+        let Some(Request { call, caller }) = self.seat.try_to_ride(request) else { return };
         let _counted = self.sessions.count(&call);
         let ready = async {
             let admission = self.sessions.admit(&call).await;
             let place = self.sessions.place(&call).await;
             (admission, place, self.sessions.take().await)
         };
-        let (_admission, mut place, session) = match timeout(send_within, ready).await {
+        let (_admission, place, session) = match timeout(send_within, ready).await {
             Ok((admission, place, Ok(session))) => (admission, place, session),
             Ok((.., Err(failure))) => return drop(caller.send(Err(failure))),
             Err(_) => {
@@ -103,11 +110,27 @@ impl Connected {
                 return drop(caller.send(Err(Failure::NotDone(why))));
             }
         };
+        let is_large = call.bytes() > SMALL_BYTES_MAX;
+        let running = Box::pin(self.clone().use_session(session, place, Request { call, caller }));
+        if !is_large {
+            return running.await;
+        }
+        // The runtime drops this task before its timers end, and the thread must not outlive those.
+        let (_lives, ended) = oneshot::channel::<()>();
+        let thread = move || drop(Handle::current().block_on(select(ended, running)));
+        let _ = self.runtime.spawn_blocking(thread).await;
+    }
+
+    async fn use_session(
+        self: Arc<Self>,
+        session: Session,
+        mut place: Option<OwnedSemaphorePermit>,
+        request: Request,
+    ) {
         // A caller that has given up wants nothing sent any more.
-        if !caller.is_closed() {
-            let answer = self.answer(&session, &call, &mut place).await;
-            // The caller may have given up.
-            let _ = caller.send(answer);
+        if !request.caller.is_closed() {
+            let running = pin!(self.run_with_rider(&session, request));
+            self.make_room_if_overdue(running, &mut place).await;
         }
         let has_spare = self.sessions.give_back(session);
         // Only now, or the next call would find no idle session and make one too many.
@@ -118,29 +141,45 @@ impl Connected {
         }
     }
 
-    /// Waits for the end of the statement, or for another primary. `place` is the statement's place among the sessions.
-    async fn answer(
-        &self,
-        session: &Session,
-        call: &Call,
-        place: &mut Option<OwnedSemaphorePermit>,
-    ) -> Result<Reply, Failure> {
-        let running = pin!(async {
-            tokio::select! {
-                biased;
-                answer = self.run_and_repair(session, call) => answer,
-                () = self.sessions.until_replaced(session) => Err(Fault::replaced()),
-                () = self.sessions.until_presumed_dead(session, call) => Err(Fault::silent()),
-            }
+    /// Runs a call, and one that [rides](riders) with it.
+    async fn run_with_rider(&self, session: &Session, Request { call, caller }: Request) {
+        // Other sidecars have sessions for both calls. And the explicit transactions of two calls must not mix.
+        let may_share = self.sessions.is_ephemeral && session.is_read_committed;
+        let (ride, rider) = self.seat.offer(Some(&call).filter(|_| may_share));
+        let own = pin!(async {
+            let answer = self.answer(session, &call, &call).await;
+            drop(ride);
+            // The caller may have given up.
+            let _ = caller.send(answer);
         });
-        let answer = match select(running, pin!(sleep(OVERDUE))).await {
-            Either::Left((answer, _)) => answer,
-            Either::Right((_, running)) => {
-                if let Some(overdue) = self.sessions.place_for_overdue() {
-                    *place = Some(overdue);
-                }
-                running.await
+        let other = async {
+            let Some(rider) = rider.await else { return };
+            let _ = rider.caller.send(Box::pin(self.answer(session, &rider.call, &call)).await);
+        };
+        join(own, other).await;
+    }
+
+    /// Waits for statements. `place` is their place among the sessions.
+    async fn make_room_if_overdue(
+        &self,
+        running: impl Future<Output = ()>,
+        place: &mut Option<OwnedSemaphorePermit>,
+    ) {
+        if let Either::Right((_, running)) = select(pin!(running), pin!(sleep(OVERDUE))).await {
+            if let Some(overdue) = self.sessions.place_for_overdue() {
+                *place = Some(overdue);
             }
+            running.await;
+        }
+    }
+
+    /// Waits for the end of the statement, or for another primary. The `first` call in the session says how long that may take.
+    async fn answer(&self, session: &Session, call: &Call, first: &Call) -> Result<Reply, Failure> {
+        let answer = tokio::select! {
+            biased;
+            answer = self.run_and_repair(session, call) => answer,
+            () = self.sessions.until_replaced(session) => Err(Fault::replaced()),
+            () = self.sessions.until_presumed_dead(session, first) => Err(Fault::silent()),
         };
         let reply = answer.map_err(|Fault { failure, remedy }| {
             if remedy == Remedy::Reconnect {
@@ -157,15 +196,15 @@ impl Connected {
 
     /// Runs a call. If the call fails because the tables were copied from another server, prepares its repetition.
     async fn run_and_repair(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
+        let was_amended = self.is_amended.load(Ordering::Relaxed);
         let answer = self.run_read_committed(session, call).await;
         if answer.as_ref().is_err_and(|fault| fault.remedy == Remedy::RaiseLogBase) {
             schema::raise_log_base(&session.client, &self.schema).await?;
         }
         match answer {
             // An older dump may have been restored. The plain statements work there, too.
-            Err(Fault { failure, remedy: Remedy::DoWithoutFunctions })
-                if self.is_amended.swap(false, Ordering::Relaxed) =>
-            {
+            Err(Fault { failure, remedy: Remedy::DoWithoutFunctions }) if was_amended => {
+                self.is_amended.store(false, Ordering::Relaxed);
                 Err(Fault {
                     failure: Failure::NotDone(failure.text().to_owned()),
                     remedy: Remedy::Nothing,
@@ -183,13 +222,14 @@ impl Connected {
     /// pass a pooler.
     async fn run_read_committed(&self, session: &Session, call: &Call) -> Result<Reply, Fault> {
         let client = &session.client;
+        let frequent = Frequent { client, prepared: session.prepared.as_ref() };
         if let Call::Probe(reach) = call {
-            return self.channels.probe(client, *reach).await;
+            return self.channels.probe(frequent, *reach).await;
         }
         let statements = &self.statements[usize::from(self.is_amended.load(Ordering::Relaxed))];
         // The client sends requests in the order of their first polls.
-        let (statement, hint) =
-            (statements.run(client, call), self.channels.announce(client, call));
+        let statement = pin!(statements.run(frequent, call));
+        let hint = pin!(self.channels.announce(frequent, call));
         if session.is_read_committed {
             return join(statement, hint).await.0;
         }

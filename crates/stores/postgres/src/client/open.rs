@@ -201,7 +201,9 @@ pub async fn open_to_read(options: &ConnectOptions) -> Result<PostgresServer, Op
 
 fn server(sessions: Sessions, schema: &str, is_amended: bool) -> PostgresServer {
     PostgresServer(Arc::new(Connected {
+        runtime: tokio::runtime::Handle::current(),
         sessions,
+        seat: Default::default(),
         statements: [false, true].map(|is_amended| Statements::new(schema, is_amended)),
         is_amended: is_amended.into(),
         channels: Channels::new(schema),

@@ -1,7 +1,7 @@
 //! Makes functions of the frequent statements, so that the server plans each of them once in a session.
 //!
-//! Planning such a statement costs several times as much as running it. Prepared statements would save that, too. But behind a
-//! pooler, the name of one may lead to the statement of another program. A function keeps its plan behind any pooler.
+//! Planning such a statement costs several times as much as running it. A function keeps its plan behind any pooler, and has
+//! settings of its own for that plan. Without a pooler, the call of the function is [prepared](super::prepared), too.
 
 use super::statements::in_schema;
 
@@ -9,7 +9,7 @@ use super::statements::in_schema;
 const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqscan = off \
     SET enable_bitmapscan = off SET jit = off";
 
-/// A statement, and the function that stands for it. Other versions of aft may call the function, so a changed statement needs a
+/// A statement that only reads, and the function that stands for it. Other versions of aft may call the function, so a changed statement needs a
 /// new name.
 pub(super) struct Planned {
     pub name: &'static str,
@@ -17,8 +17,6 @@ pub(super) struct Planned {
     /// The types of the parameters, and of the columns.
     pub parameters: &'static [&'static str],
     pub columns: &'static [&'static str],
-    /// Whether the statement only reads. It then sees the snapshot of the call.
-    pub is_stable: bool,
 }
 
 impl Planned {
@@ -28,10 +26,9 @@ impl Planned {
         let columns = self.columns.iter().enumerate().map(|(at, kind)| format!("c{at} {kind}"));
         let columns = columns.collect::<Vec<_>>().join(", ");
         let parameters = self.parameters.join(", ");
-        let volatility = if self.is_stable { "STABLE" } else { "VOLATILE" };
         format!(
             "CREATE OR REPLACE FUNCTION aft.{name}({parameters}) RETURNS TABLE ({columns})\n\
-             LANGUAGE plpgsql {volatility} {SETTINGS} AS $$\nBEGIN\n    RETURN QUERY {text};\nEND\n$$;\n\
+             LANGUAGE plpgsql STABLE {SETTINGS} AS $$\nBEGIN\n    RETURN QUERY {text};\nEND\n$$;\n\
              GRANT EXECUTE ON FUNCTION aft.{name} TO PUBLIC;\n"
         )
     }

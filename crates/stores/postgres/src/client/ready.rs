@@ -1,24 +1,30 @@
-//! The parameters and the answer of the function `pick`.
+//! The parameters and the answer of the function `pick_and_read`.
 
+use tokio_postgres::Row;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Row};
 
 use super::fault::Fault;
-use super::statements::{Parameter, only};
+use super::prepared::Frequent;
+use super::statements::{Parameter, bytes, records, slices};
 use crate::call::Reply;
+use crate::names;
 use aft_storage::ready::{Pick, Picked};
 
-pub(super) const PICK: &str =
-    "SELECT * FROM aft.pick($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
+pub(super) const PICK: &str = "SELECT * FROM aft.pick_and_read($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)";
 
-pub(super) async fn pick(client: &Client, statement: &str, pick: &Pick) -> Result<Reply, Fault> {
+pub(super) async fn pick(
+    client: Frequent<'_>,
+    statement: &str,
+    pick: &Pick,
+) -> Result<Reply, Fault> {
     let verdicts = || pick.verdicts.iter();
     let judged: Vec<_> = verdicts().map(|verdict| verdict.id.as_bytes()).collect();
     let tickets: Vec<_> = verdicts().map(|verdict| verdict.ticket.cast_signed()).collect();
     let findings: Vec<_> = verdicts().map(|verdict| verdict.finding.parts().0).collect();
     let ends: Vec<_> = verdicts().map(|one| one.finding.parts().1.cast_signed()).collect();
     let limit = i32::try_from(pick.limit).unwrap_or(i32::MAX - 1);
-    let parameters: [Parameter<'_>; 13] = [
+    let keys: Vec<_> = pick.reads.keys.iter().map(names::key).collect();
+    let parameters: [Parameter<'_>; 16] = [
         (&pick.list.digest, Type::TEXT),
         (&pick.list.topic.as_bytes(), Type::BYTEA),
         (&pick.list.group.as_bytes(), Type::BYTEA),
@@ -32,8 +38,15 @@ pub(super) async fn pick(client: &Client, statement: &str, pick: &Pick) -> Resul
         (&findings, Type::TEXT_ARRAY),
         (&ends, Type::INT8_ARRAY),
         (&pick.lanes, Type::TEXT_ARRAY),
+        (&slices(&keys), Type::BYTEA_ARRAY),
+        (&i32::from(pick.reads.messages_max), Type::INT4),
+        (&i64::from(pick.reads.bytes_max), Type::INT8),
     ];
-    picked(&only(client.query_typed(statement, &parameters).await?)?).map(Reply::Picked)
+    let mut rows = client.query_typed(statement, &parameters).await?;
+    let picked = Box::new(picked(&rows.pop().ok_or_else(|| Fault::unexpected("no row"))?)?);
+    let values = rows.iter().map(|row| bytes(row, 3)).collect::<Result<_, _>>()?;
+    let (records, primary) = records(&rows)?;
+    Ok(Reply::Picked { picked, records, primary, values })
 }
 
 /// The function leaves out what it has not looked at.
@@ -54,5 +67,6 @@ fn picked(row: &Row) -> Result<Picked, Fault> {
         next_ms: row.try_get::<_, Option<i64>>("next_ms")?.map(i64::cast_unsigned),
         handled: ids("handled")?,
         oldest: row.try_get::<_, Option<&[u8]>>("oldest")?.map(text),
+        latest: Vec::new(),
     })
 }

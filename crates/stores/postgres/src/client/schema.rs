@@ -22,6 +22,8 @@ const ALSO_IN_UPGRADE: &str = "-- UPGRADE:";
 const AMENDMENT: &str = "-- AMENDMENT:";
 /// Begins the function in [`SQL`] that lists keys.
 const LISTING: &str = "-- LISTING:";
+/// Begins the functions in [`SQL`] that decide one outcome, or delete garbage.
+const COMMITS: &str = "-- COMMITS:";
 /// Begins the second step of the amendment.
 const GROUPS: &str = "-- GROUPS:";
 /// Begins a transaction that changes the store beside running commits. They wait while the transaction waits for a lock.
@@ -112,7 +114,9 @@ fn additions(schema: &str) -> String {
     let functions: String = PLANNED.iter().map(Planned::definition).collect();
     let from_listing = sql_from(LISTING, schema);
     let listing = from_listing.split_inclusive("\n$$;\n").next().unwrap_or_default();
-    format!("\n{listing}") + &in_schema(&format!("\n{READY}\n{functions}"), schema)
+    let from_commits = sql_from(COMMITS, schema);
+    let commits = from_commits.split(GROUPS).next().unwrap_or_default();
+    format!("\n{listing}\n{commits}") + &in_schema(&format!("\n{READY}\n{functions}"), schema)
 }
 
 async fn has_function(client: &Client, schema: &str, name: &str) -> Result<bool, Error> {
@@ -210,6 +214,7 @@ mod tests {
         assert!(!sql.contains("CREATE TABLE \"other\".versions"), "this table is there");
         let sql = additions("other");
         assert!(sql.contains("FUNCTION \"other\".list_keys("));
-        assert!(!sql.contains("FUNCTION \"other\".collect("), "the next function stays");
+        assert!(sql.contains("FUNCTION \"other\".decide_outcome("));
+        assert!(!sql.contains("ALTER TABLE \"other\".range_floors"), "an earlier step has that");
     }
 }

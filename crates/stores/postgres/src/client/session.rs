@@ -11,6 +11,8 @@ use futures_util::future::select;
 use tokio::sync::{mpsc, oneshot};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, Socket};
 
+use super::poolers;
+use super::prepared::Prepared;
 use super::sql::ABOUT_SERVER;
 use super::tls::{Encrypted, MakeTls};
 use crate::call::Primary;
@@ -42,6 +44,8 @@ pub(super) struct Peer {
 /// A session with a server.
 pub(super) struct Session {
     pub client: Client,
+    /// `None` behind a pooler.
+    pub prepared: Option<Prepared>,
     pub peer: Peer,
     pub is_standby: bool,
     pub is_read_only: bool,
@@ -75,6 +79,7 @@ impl Session {
         });
         let row = client.query_typed_one(ABOUT_SERVER, &[]).await?;
         Ok(Self {
+            prepared: poolers::is_direct(&client, row.try_get(4)?).await.then(Prepared::default),
             client,
             peer: Peer { server: Primary(row.try_get(0)?), route },
             is_standby: row.try_get(1)?,

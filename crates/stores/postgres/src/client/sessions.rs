@@ -5,7 +5,7 @@
 //! standby that must confirm them.
 //!
 //! An ephemeral sidecar has one session for all calls, since there may be thousands of such sidecars. It opens spare ones while the
-//! requests of its clients stand in line, and soon closes them again.
+//! requests of its clients stand in line, and soon closes them again. A small call may [ride](super::riders) with a read.
 //!
 //! A statement that has no answer for long gives its place in the share to another one, and waits on. The number of
 //! statements that wait on is bounded, too: a blocked server does not collect more and more sessions. No statement is
@@ -74,7 +74,7 @@ struct Searched {
 pub(super) struct Sessions {
     pub search: Search,
     /// Whether the process may be frozen.
-    is_ephemeral: bool,
+    pub is_ephemeral: bool,
     /// The server that the last new session has reached.
     primary: Mutex<Option<Peer>>,
     /// Held during a search that began because a server was silent.
@@ -209,7 +209,8 @@ impl Sessions {
             match idle {
                 Some((session, _)) if session.client.is_closed() => {}
                 Some((session, _)) => return Ok(session),
-                None => return self.connect_for_call().await,
+                // The box keeps the large state of a new connection out of each call's task.
+                None => return Box::pin(self.connect_for_call()).await,
             }
         }
     }
@@ -280,7 +281,7 @@ impl Sessions {
         let mut pause = SILENCE.0;
         loop {
             sleep(pause).await;
-            pause = match self.search_again(silent.peer.route).await {
+            pause = match Box::pin(self.search_again(silent.peer.route)).await {
                 Some(found) if found != silent.peer => return,
                 Some(_) => (pause * 2).min(SILENCE.1),
                 None => SEARCH_PAUSE,

@@ -65,15 +65,12 @@ pub(super) const ABOUT_SERVER: &str = concat!(
     "SELECT ",
     primary!(),
     ", pg_is_in_recovery(), current_setting('transaction_read_only')::boolean,
-        current_setting('transaction_isolation') = 'read committed'"
+        current_setting('transaction_isolation') = 'read committed', pg_backend_pid()"
 );
-pub(super) const DECIDE: &str = concat!(
-    "SELECT aft.decide($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16) WHERE ",
-    waits_for_standbys!()
-);
-/// For a commit that relies on versions: the server must have them. The function `decide`, which older sidecars share, looks only
-/// for newer ones. A version with a value stays until a newer one has arrived.
-const DECIDE_EXACT: &str = concat!(
+pub(super) const DECIDE: &str = "SELECT aft.decide_outcome($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, true)";
+/// The same for a store without the amendment. The server must have the versions on which the commit relies, and the function
+/// `decide` looks only for newer ones. A version with a value stays until a newer one has arrived.
+pub(super) const DECIDE_UNAMENDED: &str = concat!(
     "SELECT CASE WHEN EXISTS (SELECT FROM aft.outcomes WHERE id = $1) OR NOT EXISTS (
         SELECT FROM unnest($12, $13, $14) AS read (key, timestamp, attempt)
         WHERE read.attempt <> '' AND (
@@ -323,7 +320,7 @@ pub(super) const USAGE: &str = "
     ) AS of_outcomes, (
         SELECT (pg_total_relation_size('aft.versions') + pg_total_relation_size('aft.outcomes'))::bigint AS bytes
     ) AS of_files";
-pub(super) const STATUS: &str = concat!(
+const STATUS: &str = concat!(
     "SELECT (extract(epoch FROM clock_timestamp()) * 1000000000)::bigint, pg_is_in_recovery(),
         current_setting('transaction_read_only')::boolean, NOT current_setting('fsync')::boolean,
         coalesce((SELECT format FROM aft.store), 0)::bigint, coalesce((SELECT log_base FROM aft.store), 0) + ",
@@ -338,16 +335,6 @@ const RECORD: &[&str] = &["bytea", "bigint", "bigint"];
 const PAGE_PARAMETERS: &[&str] = &["bytea", "bytea", "integer", "integer", "bigint"];
 const PAGE_COLUMNS: &[&str] = &["bytea", "bigint", "bigint", "bytea", "bytea"];
 
-pub(super) const PLANNED_DECIDE_EXACT: Planned = Planned {
-    name: "decide_exactly",
-    text: DECIDE_EXACT,
-    parameters: &[
-        "text", "bigint", "bytea", "bigint", "bytea", "bigint", "text", "bytea[]", "bytea[]",
-        "bigint[]", "bytea[]", "bytea[]", "bigint[]", "text[]", "bytea[]", "bytea[]",
-    ],
-    columns: &["bytea"],
-    is_stable: false,
-};
 pub(super) const PLANNED_OUTCOMES: Planned =
     reading("read_outcomes", OUTCOMES, &["text[]"], &["bytea", "bigint", "bigint", "text"]);
 pub(super) const PLANNED_VERSIONS: Planned =
@@ -371,9 +358,14 @@ pub(super) const PLANNED_LOG: Planned = reading(
 pub(super) const PLANNED_PAGE: Planned = reading("read_page", PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
 pub(super) const PLANNED_LAST_PAGE: Planned =
     reading("read_last_page", LAST_PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
+pub(super) const PLANNED_STATUS: Planned = reading(
+    "read_status",
+    STATUS,
+    &[],
+    &["bigint", "boolean", "boolean", "boolean", "bigint", "bigint", "boolean", "boolean"],
+);
 /// All statements that have a function.
 pub(super) const PLANNED: [Planned; 9] = [
-    PLANNED_DECIDE_EXACT,
     PLANNED_OUTCOMES,
     PLANNED_VERSIONS,
     PLANNED_LATEST_VERSIONS,
@@ -382,6 +374,7 @@ pub(super) const PLANNED: [Planned; 9] = [
     PLANNED_LOG,
     PLANNED_PAGE,
     PLANNED_LAST_PAGE,
+    PLANNED_STATUS,
 ];
 
 const fn reading(
@@ -390,5 +383,5 @@ const fn reading(
     parameters: &'static [&'static str],
     columns: &'static [&'static str],
 ) -> Planned {
-    Planned { name, text, parameters, columns, is_stable: true }
+    Planned { name, text, parameters, columns }
 }

@@ -1,14 +1,13 @@
 //! Runs the statement of each call, and converts its parameters and rows.
 //!
-//! Every statement is sent without a name and with the types of its parameters. So a call takes one round trip, and
-//! leaves nothing behind in the session. Poolers may therefore serve each call by another session. The frequent statements call
-//! [functions with their plans](super::plans).
+//! A statement is sent with the types of its parameters, so a call takes one round trip. Behind a pooler, it leaves nothing in the
+//! session, so another session may serve the next call. The frequent statements call [functions with their plans](super::plans).
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Row, SimpleQueryMessage};
+use tokio_postgres::{Row, SimpleQueryMessage};
 
 use aft_core::{AttemptId, TransactionId};
 use aft_storage::Usage;
@@ -17,6 +16,7 @@ use super::collector::CollectorStatements;
 use super::decisions::{decide, decide_group};
 use super::fault::{Fault, Remedy};
 use super::horizon::HorizonStatements;
+use super::prepared::Frequent;
 use super::{ready, sql};
 use crate::call::{Call, Failure, PageCall, Primary, Reply, Status, StoredRecord};
 use crate::log::{LogMark, LogRow};
@@ -31,8 +31,8 @@ pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 /// The statements for one schema.
 #[derive(Debug)]
 pub(crate) struct Statements {
+    is_amended: bool,
     decide: String,
-    decide_exact: String,
     decide_aborted: String,
     decide_group: String,
     confirm: String,
@@ -69,8 +69,8 @@ impl Statements {
     pub fn new(schema: &str, is_amended: bool) -> Self {
         let text = |text| in_schema(text, schema);
         Self {
-            decide: text(sql::DECIDE),
-            decide_exact: sql::PLANNED_DECIDE_EXACT.statement(schema, is_amended),
+            is_amended,
+            decide: text(if is_amended { sql::DECIDE } else { sql::DECIDE_UNAMENDED }),
             decide_aborted: text(sql::DECIDE_ABORTED),
             decide_group: text(sql::DECIDE_GROUP),
             confirm: text(sql::CONFIRM),
@@ -94,16 +94,33 @@ impl Statements {
             horizon: HorizonStatements::new(schema),
             pick: is_amended.then(|| text(ready::PICK)),
             usage: text(sql::USAGE),
-            status: text(sql::STATUS),
+            status: sql::PLANNED_STATUS.statement(schema, is_amended),
         }
     }
 
     /// Runs a call. Reads the server's messages to their end, because the server commits after it has sent the rows.
-    pub async fn run(&self, client: &Client, call: &Call) -> Result<Reply, Fault> {
+    pub async fn run(&self, session: Frequent<'_>, call: &Call) -> Result<Reply, Fault> {
+        // The server would keep a plan that it has made for small tables, so only calls of functions are prepared.
+        let is_function = match call {
+            Call::Decide(decision) => decision.commit.is_some(),
+            Call::Keys { reverse, .. } => !reverse,
+            Call::DecideGroup(_)
+            | Call::Outcomes(_)
+            | Call::Versions(..)
+            | Call::LatestVersions(_)
+            | Call::ReadLatest(..)
+            | Call::Page(_)
+            | Call::Log { .. }
+            | Call::Pick(_)
+            | Call::Status => true,
+            _ => false,
+        };
+        let prepared = session.prepared.filter(|_| is_function && self.is_amended);
+        self.send(Frequent { prepared, ..session }, call).await
+    }
+
+    async fn send(&self, client: Frequent<'_>, call: &Call) -> Result<Reply, Fault> {
         match call {
-            Call::Decide(decision) if decision.must_exist(&[]).any(|must| must) => {
-                decide(client, &self.decide_exact, decision).await
-            }
             Call::Decide(decision) if decision.commit.is_none() => {
                 decide(client, &self.decide_aborted, decision).await
             }
@@ -113,7 +130,7 @@ impl Statements {
                 client.query_typed(&self.enable_guards, &[]).await?;
                 Ok(Reply::Done)
             }
-            Call::Confirm => confirmed(&client.simple_query(&self.confirm).await?),
+            Call::Confirm => confirmed(&client.client.simple_query(&self.confirm).await?),
             Call::Outcomes(ids) => {
                 let ids: Vec<_> = ids.iter().map(TransactionId::as_str).collect();
                 let rows = client.query_typed(&self.outcomes, &[(&ids, Type::TEXT_ARRAY)]).await?;
@@ -193,17 +210,19 @@ impl Statements {
                 floors(&client.query_typed(&self.forget_floors, &parameters).await?)
             }
             Call::SupersededOf { keys, before, versions_max } => {
-                self.collector.superseded_of(client, keys, before, versions_max).await
+                self.collector.superseded_of(client.client, keys, before, versions_max).await
             }
             Call::ForgetKeysOf { attempts, ended_before } => {
-                self.collector.forget_keys_of(client, attempts, ended_before).await
+                self.collector.forget_keys_of(client.client, attempts, ended_before).await
             }
-            Call::CollectorState => self.collector.state(client).await,
+            Call::CollectorState => self.collector.state(client.client).await,
             Call::ReplaceCollectorState { old, new } => {
-                self.collector.replace_state(client, old, new).await
+                self.collector.replace_state(client.client, old, new).await
             }
-            Call::Horizon => self.horizon.read(client).await,
-            Call::ReplaceHorizon { old, new } => self.horizon.replace(client, old, new).await,
+            Call::Horizon => self.horizon.read(client.client).await,
+            Call::ReplaceHorizon { old, new } => {
+                self.horizon.replace(client.client, old, new).await
+            }
             Call::Pick(pick) => match &self.pick {
                 Some(statement) => ready::pick(client, statement, pick).await,
                 None => Ok(Reply::NoLists),
@@ -236,7 +255,7 @@ pub(super) fn slices(of: &[Bytes]) -> Vec<&[u8]> {
 
 /// Runs a statement about versions, whose parameters are their keys, timestamps and attempts, and a number.
 async fn version_query(
-    client: &Client,
+    client: Frequent<'_>,
     statement: &str,
     versions: &[StoredVersion],
     number: &i64,
@@ -267,7 +286,7 @@ fn confirmed(messages: &[SimpleQueryMessage]) -> Result<Reply, Fault> {
 }
 
 async fn latest(
-    client: &Client,
+    client: Frequent<'_>,
     statement: &str,
     keys: &[Bytes],
     bytes_max: &i64,
@@ -280,7 +299,7 @@ async fn latest(
     Ok(Reply::Latest { records, primary, values })
 }
 
-async fn page(client: &Client, statement: &str, call: &PageCall) -> Result<Reply, Fault> {
+async fn page(client: Frequent<'_>, statement: &str, call: &PageCall) -> Result<Reply, Fault> {
     let parameters: [Parameter<'_>; 5] = [
         (&&call.range.start[..], Type::BYTEA),
         (&&call.range.end[..], Type::BYTEA),
@@ -295,7 +314,11 @@ async fn page(client: &Client, statement: &str, call: &PageCall) -> Result<Reply
     Ok(Reply::Page { keys, records, primary, values })
 }
 
-async fn older(client: &Client, statement: &str, wanted: &[(Bytes, i64)]) -> Result<Reply, Fault> {
+async fn older(
+    client: Frequent<'_>,
+    statement: &str,
+    wanted: &[(Bytes, i64)],
+) -> Result<Reply, Fault> {
     let keys: Vec<&[u8]> = wanted.iter().map(|(key, _)| &key[..]).collect();
     let bounds: Vec<i64> = wanted.iter().map(|(_, bound)| *bound).collect();
     let parameters: [Parameter<'_>; 2] = [(&keys, Type::BYTEA_ARRAY), (&bounds, Type::INT8_ARRAY)];
@@ -306,7 +329,7 @@ async fn older(client: &Client, statement: &str, wanted: &[(Bytes, i64)]) -> Res
 }
 
 /// The record for each row. Rows with the same log entry share the record of the first one.
-fn records(rows: &[Row]) -> Result<(Vec<Option<StoredRecord>>, Option<Primary>), Fault> {
+pub(super) fn records(rows: &[Row]) -> Result<(Vec<Option<StoredRecord>>, Option<Primary>), Fault> {
     let (mut records, mut primary) = (Vec::with_capacity(rows.len()), None);
     let mut of_entry = HashMap::new();
     for row in rows {

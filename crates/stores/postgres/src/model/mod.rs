@@ -319,9 +319,6 @@ impl Tables {
         if let Some(there) = self.outcome(&decision.id) {
             return Ok(Reply::Outcome(Some(there)));
         }
-        if self.is_early(decision, &[]) {
-            return Ok(Reply::Overtaken(Vec::new()));
-        }
         let commit = decision.commit.as_ref();
         let made = decision.id.created_ns().and_then(|made| i64::try_from(made).ok());
         let is_late = |at: i64| at < self.late_before && self.late_before <= now_ns;
@@ -331,6 +328,9 @@ impl Tables {
         }
         if decision.guards().is_some() && !self.floors.is_enabled {
             return Ok(Reply::NoGuards);
+        }
+        if self.is_early(decision, &[]) {
+            return Ok(Reply::Overtaken(Vec::new()));
         }
         if let Some(refusal) = commit.and_then(|commit| self.refusal(commit)) {
             return Ok(refusal);

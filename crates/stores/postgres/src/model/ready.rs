@@ -36,6 +36,14 @@ impl Tables {
             let now_ns = pick.now_ms.cast_signed().saturating_mul(1_000_000);
             latest.is_some_and(|(_, stored)| stored.expires.is_none_or(|end| end > now_ns))
         };
-        Reply::Picked(lists.pick(pick, &has_value))
+        let picked = Box::new(lists.pick(pick, &has_value));
+        let keys = pick.keys_to_read(&picked.ids).unwrap_or_default();
+        let named: Vec<_> = keys.iter().map(names::key).collect();
+        match self.latest(&named, pick.reads.bytes_max as usize) {
+            Reply::Latest { records, primary, values } => {
+                Reply::Picked { picked, records, primary, values }
+            }
+            other => other,
+        }
     }
 }

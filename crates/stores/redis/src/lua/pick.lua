@@ -1,16 +1,20 @@
 -- Serves a request to a ready list. All lists first take in the commits that are new in the log, also those of older releases.
 --
--- Returns four lists: the numbers (1 if the list is behind, has more, has a paused message, has a reserved one, has a successor;
--- the next time or 0), the picked messages, the handled ones, and the oldest one.
+-- Returns five lists: the numbers (1 if the list is behind, has more, has a paused message, has a reserved one, has a successor;
+-- the next time or 0), the picked messages, the handled ones, the oldest one, and the result of `look_up`.
 --
 -- KEYS: outcomes, log, latest versions, all keys, the number of the last indexed log entry, the common beginning of the keys of all
 -- versions, sequence, the common beginning of the keys of the lists.
 -- ARGV: most steps, digest, topic, group, purpose, 1 if shared, the time, most messages, the end of the reservation, the number of
--- lanes; then the lanes; then four words for each verdict: id, ticket, finding, time.
+-- lanes, the number of keys to read, most messages to read, most bytes of values; then the lanes; then the keys; then four words
+-- for each verdict: id, ticket, finding, time.
 local LISTS, TOPICS, INDEXED, CURSOR = KEYS[8] .. 'lists', KEYS[8] .. 'topics', KEYS[8] .. 'indexed', KEYS[8] .. 'cursor'
 local USE_STEP_MS, BACK_MAX_MS, WEEK_MS = 30000, 60000, 604800000
 local most, digest, purpose, is_shared, now_ms = tonumber(ARGV[1]), ARGV[2], ARGV[5], ARGV[6] == '1', tonumber(ARGV[7])
-local BEHIND, NOTHING = {{1, 0, 0, 0, 0, 0}, {}, {}, {}}, {{0, 0, 0, 0, 0, 0}, {}, {}, {}}
+local LANES_START = 14
+local lanes_end = LANES_START - 1 + ARGV[10]
+local keys_end = lanes_end + ARGV[11]
+local BEHIND, NOTHING = {{1, 0, 0, 0, 0, 0}, {}, {}, {}, {}}, {{0, 0, 0, 0, 0, 0}, {}, {}, {}, {}}
 
 local ended = {}
 local function has_value(key)
@@ -151,7 +155,23 @@ local function fill(list)
     return list.unfilled ~= ''
 end
 
-local function take(list, count, lanes_end)
+-- Looks up the keys that `Pick::keys_to_read` names.
+local function read_along(list, ids)
+    local keys = {unpack(ARGV, lanes_end + 1, keys_end)}
+    for place = 1, math.min(#ids, tonumber(ARGV[12])) do
+        local id = ids[place]
+        local lane = tag(id, 'k')
+        local path = list.topic .. (tag(id, 'd') and '.delayed/' or '/') .. id
+        local acknowledgement = '_aft.acknowledged/' .. path .. '/' .. list.group
+        table.insert(keys, '_aft.groups/.state/' .. list.topic .. '/' .. list.group .. (lane and '/k/' .. lane or '/m/' .. id))
+        table.insert(keys, acknowledgement)
+        table.insert(keys, acknowledgement .. '.deliveries')
+        table.insert(keys, '_aft.messages/' .. path)
+    end
+    return keys[1] and look_up(KEYS[1], KEYS[3], KEYS[6], keys, tonumber(ARGV[13])) or {}
+end
+
+local function take(list, count)
     local ids, numbers = due(list, 'free', 0, count + 1), NOTHING[1]
     numbers[2] = ids[count + 1] and 1 or 0
     ids[count + 1] = nil
@@ -162,7 +182,7 @@ local function take(list, count, lanes_end)
             numbers[6] = numbers[6] == 0 and at_ms or math.min(numbers[6], at_ms)
         end
     end
-    for place = 11, lanes_end do
+    for place = LANES_START, lanes_end do
         numbers[5] = (numbers[5] == 1 or in_lane(list, ARGV[place], 2)) and 1 or 0
     end
     local handled = due(list, 'handled', now_ms, 256)
@@ -172,7 +192,7 @@ local function take(list, count, lanes_end)
     for _, id in ipairs(list.is_shared and ids or {}) do
         set(list, id, 'reserved', tonumber(ARGV[9]))
     end
-    return {numbers, ids, handled, {}}
+    return {numbers, ids, handled, {}, read_along(list, ids)}
 end
 
 local function serve()
@@ -193,8 +213,7 @@ local function serve()
     if list.unfilled ~= '' and fill(list) or catch_up() then
         return BEHIND
     end
-    local lanes_end = 10 + ARGV[10]
-    for i = lanes_end + 1, #ARGV, 4 do
+    for i = keys_end + 1, #ARGV, 4 do
         obey(list, ARGV[i], tonumber(ARGV[i + 1]), ARGV[i + 2], tonumber(ARGV[i + 3]), now_ms, has_value)
     end
     if end_waits(list, now_ms, most) then
@@ -208,7 +227,7 @@ local function serve()
         list.used_ms = now_ms
         write_list(list)
     end
-    return take(list, tonumber(ARGV[8]), lanes_end)
+    return take(list, tonumber(ARGV[8]))
 end
 
 -- A server with full memory lets a script continue if the script's first write is a deletion. No digest is empty.

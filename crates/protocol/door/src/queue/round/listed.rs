@@ -100,13 +100,8 @@ impl Round<'_> {
         // The list is up to date, and the index of this node may not be. So a message may only seem gone, held or paused.
         let may_lag = !self.task.shared.node.mode().looks_up_each_read();
         if may_lag && !self.finder.picks.has_scanned && !self.listed.findings.is_empty() {
-            // The hint of a new message has also begun a log scan, which usually brings the message.
-            let picks = &mut self.finder.picks;
-            if std::mem::replace(&mut picks.has_waited, true) || !self.task.finish_log_scan().await
-            {
-                self.task.refresh().await?;
-                picks.has_scanned = true;
-            }
+            self.task.refresh().await?;
+            self.finder.picks.has_scanned = true;
             return Ok(Next::Again(None));
         }
         let Some(wanted) = self.listed.wanted else { return Ok(Next::Commit) };

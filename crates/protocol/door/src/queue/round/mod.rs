@@ -32,6 +32,7 @@ use deliveries::Budget;
 use listed::{Listed, Next};
 use messages::Progress;
 use stored::Stored;
+pub(super) use stored::reads_along;
 
 /// How often a consumer renews the lifetime of its group.
 const RENEWED_EACH: Duration = Duration::from_secs(3_600);
@@ -61,6 +62,8 @@ pub(super) struct Ticket {
     pub(super) is_new: bool,
     /// The request waits for messages.
     pub(super) takes: bool,
+    /// The end of that wait.
+    pub(super) until: Duration,
 }
 
 /// What a round has for one request.
@@ -184,7 +187,7 @@ pub(super) async fn run(
         if let Some(count) = wanted {
             finder.picks.pick(task, group, batch, count).await?;
         }
-        let stored = read(task, group, &finder.picks, batch, tries).await?;
+        let stored = read(task, group, &mut finder.picks, batch, tries).await?;
         let is_shared = Some(stored.declaration.shared);
         if std::mem::replace(&mut finder.picks.is_shared, is_shared) != is_shared {
             // The list of the other kind of group is of no use.
@@ -210,17 +213,23 @@ struct Again(Option<usize>);
 async fn read(
     task: &Task,
     group: &Group,
-    picks: &Picks,
+    picks: &mut Picks,
     batch: &Batch,
     tries: &mut Tries,
 ) -> Result<Stored, Failure> {
+    let early = picks.early.take();
     tries.prepare(task).await?;
+    tries.use_look_up(task, early).await?;
     let stored = Stored::read(task, group, batch, picks, tries).await?;
     let may_lag = task.shared.node.shares_store && task.shared.node.mode().hears_of_commits();
     let may_mislead = batch.new_calls().any(|call| stored.may_mislead(task, call));
     // Without the log, an empty result says nothing. But reports and renewals must not wait for the log.
-    let is_blind = batch.has_taker() && !batch.has_reports() && task.state().is_log_stuck();
-    if !may_lag || !may_mislead && !is_blind {
+    let may_wait = batch.has_taker() && !batch.has_reports();
+    let is_blind = may_wait && task.state().is_log_stuck();
+    // A node that has not heard of a shared group's declaration would replace the group's ready list with each pick.
+    let is_first = task.shared.node.has_ready_lists() && picks.is_shared.is_none();
+    let may_lack_declaration = may_wait && is_first && !stored.declaration.shared;
+    if !may_lag || !(may_mislead || is_blind || may_lack_declaration) {
         return Ok(stored);
     }
     task.refresh().await?;

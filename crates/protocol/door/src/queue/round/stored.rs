@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::{Batch, RENEWED_EACH, Round};
 use crate::failure::mismatch;
+use crate::first_reads::EARLY_KEYS_MAX;
 use crate::queue::change::{Tries, has_guards};
 use crate::queue::group::{GROUP_LIFETIME, Group, Receipt, message_key};
 use crate::queue::holds::holder_in;
@@ -20,6 +21,7 @@ use crate::task::Task;
 use aft_api::v1::Failure;
 use aft_core::Key;
 use aft_node::{NewValue, ReadValue};
+use aft_storage::ready::ReadsAlong;
 
 /// The most messages whose keys the first read of a round brings.
 const READ_AHEAD_MAX: usize = 16;
@@ -47,11 +49,10 @@ impl Stored {
         picks: &Picks,
         tries: &mut Tries,
     ) -> Result<Self, Failure> {
-        let keys = vec![group.key()?, group.declaration_key()?, group.state_key()?];
         if task.shared.node.mode().looks_up_each_read() {
-            tries.read(task, [keys.clone(), expected_keys(group, batch, picks)?].concat()).await?;
+            tries.read(task, expected_keys(group, batch, picks)?).await?;
         }
-        let reads = tries.read(task, keys).await?;
+        let reads = tries.read(task, group_keys(group)?).await?;
         let [own, declared, state] = <[ReadValue; 3]>::try_from(reads).map_err(|_| mismatch())?;
         let state_record: GroupState = record_in(state.value.as_ref());
         let mut stored = Self {
@@ -156,7 +157,29 @@ impl Stored {
     }
 }
 
-/// The keys that the usual round reads or writes, beside those of the group. A node that looks up each read gets all in one trip.
+/// What the next pick brings along for the round. A node that follows the log needs only messages that its index may still lack.
+pub(in crate::queue) fn reads_along(
+    task: &Task,
+    group: &Group,
+    batch: &Batch,
+    picks: &Picks,
+) -> Result<ReadsAlong, Failure> {
+    let node = &task.shared.node;
+    let mut keys = match node.mode().looks_up_each_read() {
+        true => expected_keys(group, batch, picks)?,
+        false if batch.is_stirred && task.state().log_scans.are_catching_up() => Vec::new(),
+        false => return Ok(ReadsAlong::default()),
+    };
+    keys.truncate(EARLY_KEYS_MAX);
+    let bytes_max = u32::try_from(node.room_for_values()).unwrap_or(u32::MAX);
+    Ok(ReadsAlong { keys, messages_max: READ_AHEAD_MAX as u16, bytes_max })
+}
+
+fn group_keys(group: &Group) -> Result<Vec<Key>, Failure> {
+    Ok(vec![group.key()?, group.declaration_key()?, group.state_key()?])
+}
+
+/// The keys that the usual round reads or writes. A node that looks up each read gets all in one trip.
 fn expected_keys(group: &Group, batch: &Batch, picks: &Picks) -> Result<Vec<Key>, Failure> {
     let mut keys: Vec<_> = batch.consumers().map(|name| group.consumer_key(name)).collect();
     let ending = batch.new_calls().flat_map(|call| {
@@ -169,7 +192,7 @@ fn expected_keys(group: &Group, batch: &Batch, picks: &Picks) -> Result<Vec<Key>
         // The round reads the payload of a message that it has handed out only to see whether a transaction has dealt with it.
         keys.extend(picks.tickets.contains_key(id).then(|| message_key(&group.topic, id)));
     }
-    keys.into_iter().collect()
+    group_keys(group)?.into_iter().map(Ok).chain(keys).collect()
 }
 
 impl Round<'_> {

@@ -157,6 +157,7 @@ impl Servers {
                 Some(Flaw::ReadsWithoutStandby),
                 Reply::Records { primary, .. }
                 | Reply::Latest { primary, .. }
+                | Reply::Picked { primary, .. }
                 | Reply::Page { primary, .. },
             ) => *primary = None,
             (Some(Flaw::FollowsWithoutStandby), Reply::Log { primary, .. }) => *primary = None,
