@@ -16,11 +16,12 @@ from benchmark.figure import Figure, Results, lines_of
 PAGE = "docs/performance.md"
 PICTURE = "docs/pictures/performance.svg"
 
-HEADLINES = {
-    "paper": "Two writes and four reads on Redis, from Python: {own}, and {peer} without guarantees.",
-    "paper-far": "The same with Redis 0.5 ms away: {own}, and {peer} without guarantees.",
-    "transfer": "A transfer that takes effect once: {own}, and {peer} with `WATCH` and `MULTI`.",
-}
+HEADLINES = (
+    ("distant-redis", 0, "A transfer that takes effect once, on Redis: {}, and {} with `WATCH`."),
+    ("distant-postgres", 0, "The same on PostgreSQL: {}, and {} in pipelined SQL."),
+    ("distant-postgres", 4, "One get on PostgreSQL: {}, and {} in SQL."),
+)
+"""Each has a row, the place of a figure in that row, and a text."""
 
 
 def write(root: Path, results: Results, program: str) -> None:
@@ -53,9 +54,9 @@ def _score(figure: Figure) -> str:
 
 
 def _headlines(results: Results) -> Iterator[str]:
-    for name, text in HEADLINES.items():
-        for figure in results["all"].get(name, ()):
-            yield "- " + text.format(own=figure.amount(figure.own), peer=figure.amount(figure.peer))
+    for name, place, text in HEADLINES:
+        for figure in results["all"].get(name, [])[place : place + 1]:
+            yield "- " + text.format(figure.amount(figure.own), figure.amount(figure.peer))
 
 
 def _machine(program: str) -> str:

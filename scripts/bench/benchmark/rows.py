@@ -8,6 +8,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 from benchmark import cold_start, memory, on_disk, on_redis, waits, ways_in
 from benchmark.distant_calls import distant_postgres, distant_redis
+from benchmark.distant_garbage import child_garbage
 from benchmark.distant_workers import workers_postgres, workers_redis
 from benchmark.figure import Figure
 from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis
@@ -45,6 +46,7 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
         distant_postgres,
         workers_postgres,
         workers_redis,
+        child_garbage,
         pile_postgres,
         pile_redis,
         memory.key_memory,
@@ -52,7 +54,7 @@ ROWS: dict[str, Callable[[Rig], list[Figure]]] = {
     )
 }
 
-UNTIMED = ("anomalies", "key-memory", "freed-memory")
+UNTIMED = ("anomalies", "child-garbage", "key-memory", "freed-memory")
 """These rows measure no time, so one number of cores is enough."""
 
 
