@@ -27,7 +27,8 @@ const PROGRESS_EACH: Duration = Duration::from_millis(200);
 /// If the command is interrupted, run it again with the same directory. It keeps the values that it has copied. No sidecar
 /// starts on an unfinished copy. Run the command as the sidecar's user or as root.
 ///
-/// The command also copies a shared store, if no transaction commits meanwhile: see aft export.
+/// The command also copies a shared store, if no transaction commits meanwhile. That copy lacks the outcomes of ids whose values
+/// were all replaced, so their retries take effect again. To restore it, pipe aft export of the copy into aft import.
 #[derive(Args)]
 #[command(after_long_help = BACKUP_EXAMPLES, mut_args(store::hide_unrelated))]
 pub struct BackupArgs {

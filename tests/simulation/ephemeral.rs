@@ -4,8 +4,14 @@ use aft_sim::{Flaw, Options, StoreKind};
 
 use super::assert_caught;
 
-/// Number of seeds on each store.
-const SEEDS: u64 = 6;
+/// Least and greatest number of seeds on each store. The further ones run until all [`FAULTS`] have happened.
+const SEEDS: (u64, u64) = (6, 60);
+const FAULTS: [&str; 4] = [
+    "ephemeral: a copy of the snapshot starts",
+    "ephemeral: the elapsed time stands still",
+    "ephemeral: the wall clock stands still",
+    "door: ephemeral: is frozen",
+];
 
 fn on(store: StoreKind) -> Options {
     Options { store, nodes: 3, ephemeral: true, ..Options::default() }
@@ -15,18 +21,16 @@ fn on(store: StoreKind) -> Options {
 fn frozen_copies_of_one_snapshot_keep_all_promises() {
     for store in [StoreKind::Postgres, StoreKind::Redis] {
         let mut total = aft_sim::Report::default();
-        for seed in 0..SEEDS {
+        for seed in 0..SEEDS.1 {
+            if seed >= SEEDS.0 && FAULTS.iter().all(|kind| total.counts.of(kind) > 0) {
+                break;
+            }
             let report = aft_sim::run(seed, &on(store));
             assert_eq!(report.violations, [], "seed {seed} on {store:?}");
             total.add(&report);
         }
         assert!(total.commits > 0 && total.messages > 0, "{total:?}");
-        for kind in [
-            "ephemeral: a copy of the snapshot starts",
-            "ephemeral: the elapsed time stands still",
-            "ephemeral: the wall clock stands still",
-            "door: ephemeral: is frozen",
-        ] {
+        for kind in FAULTS {
             assert!(total.counts.of(kind) > 0, "never happened on {store:?}: {kind}");
         }
         assert!(total.counts.of("door: ask: page with versions") > 0, "{:?}", total.counts);

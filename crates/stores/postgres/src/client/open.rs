@@ -71,7 +71,7 @@ pub enum OpenError {
     },
     /// The tables do not exist.
     #[error(
-        "the database at {address} has no tables of aft in the schema {schema:?}. Start one sidecar with --create as a user who may create them, or run these statements, and grant the privileges of docs/stores/postgres.md:\n\n{sql}"
+        "the database at {address} has no tables of aft in the schema {schema:?}. Start one sidecar with --create as a user who may create them, or run these statements, and grant the privileges of docs/stores/postgres.md:\n\n{sql}\n-- The database has no tables of aft. Run the statements above, or give --create to a sidecar or to aft import."
     )]
     Missing {
         /// The servers, without passwords.
