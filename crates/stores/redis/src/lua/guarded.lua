@@ -29,7 +29,7 @@ local bounds = redis.call('HGET', KEYS[5], '')
 local floor = floor_above(KEYS[5], bounds, ARGV[3], ARGV[2])
 local may_arrive, is_latest = ARGV[11] % 2 == 1, tonumber(ARGV[11]) >= 2
 if is_latest then
-    local _, written = read_commit(ARGV[2])
+    local written = ARGV[9] ~= '0' and {unpack(ARGV, 12, 11 + ARGV[9])} or select(2, read_commit(ARGV[2]))
     for _, latest in ipairs(get_fields(KEYS[6], written)) do
         local timestamp = latest and string.match(latest, '^(0%d+)/') or ''
         if latest and #timestamp ~= 20 then
