@@ -113,7 +113,7 @@ jobs:
       - uses: actions/checkout@v7.0.1
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: scripts/release
-      - run: git clone . "$RUNNER_TEMP/again" && "$RUNNER_TEMP/again/scripts/release"
+      - run: git clone . "$RUNNER_TEMP/again" && AFT_PROFILES=$PWD/target/profiles "$RUNNER_TEMP/again/scripts/release"
       - run: diff target/dist/SHA256SUMS "$RUNNER_TEMP/again/target/dist/SHA256SUMS"
       - run: sudo scripts/check-release
 
