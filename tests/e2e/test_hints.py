@@ -170,3 +170,20 @@ def test_a_broken_subscription_is_made_again(kind: str, stores: Stores) -> None:
         for news in (b"first", b"second"):
             until(break_subscription, 60)
             pass_news(sender, *waits, news)
+
+
+def test_an_idle_child_does_not_keep_looking_for_garbage(stores):
+    requests, flags = [], ["--collect-each", "100ms"]
+    with (
+        relay(stores.url("redis"), requests.append) as counted,
+        aft.start(counted, program=BINARY, flags=flags) as client,
+    ):
+        client.put("k", b"v")
+
+        def is_silent():
+            # With these flags, a step of the collector is due each second.
+            requests.clear()
+            time.sleep(3)
+            return not requests
+
+        until(is_silent, 30)

@@ -380,7 +380,10 @@ impl GarbageCollector {
         let Some(steps) = self.collector.as_mut().filter(is_due) else { return };
         // The node may have been frozen, and must compare its clock first. The end of the check-in starts the step.
         if replication.lacks_check_in(now) {
-            return replication.renew_check_in(now);
+            if !steps.may_rest(now.elapsed) {
+                replication.renew_check_in(now);
+            }
+            return;
         }
         if replication.clock_off(now).is_some() {
             return self.swept(turn, replication, Upkeep::FollowLog, None);

@@ -20,6 +20,9 @@ const SWEEP_PAUSES: u32 = 9;
 /// Longest pause between the start of a node and an overdue sweep. Meanwhile the node learns of the others, and so of its share.
 const FIRST_PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// A rest lasts for this part of a transaction's lifetime. Garbage waits for a whole one anyway.
+const REST_PART: u32 = 5;
+
 /// When the steps of the sweep are due.
 #[derive(Debug)]
 pub(super) struct Sweeps {
@@ -35,6 +38,8 @@ pub(super) struct Sweeps {
     may_forget_from: Duration,
     /// Number of steps that have failed since the last successful one.
     failures: u32,
+    /// See [`may_rest`](Self::may_rest). Zero unless the last step has left no work.
+    rests_until: Duration,
     /// The latest step was allowed to delete outcomes older than this time.
     outcomes_before: Timestamp,
 }
@@ -51,6 +56,7 @@ impl Sweeps {
             first_pause,
             may_forget_from,
             failures: 0,
+            rests_until: Duration::ZERO,
             outcomes_before,
         }
     }
@@ -81,6 +87,11 @@ impl Sweeps {
         self.next = self.next.map(|next| next.min(now));
     }
 
+    /// Whether a step that is due can wait for the check-in of a request. So idle nodes, of which there may be many, rarely ask.
+    pub(super) fn may_rest(&self, now: Duration) -> bool {
+        now < self.rests_until
+    }
+
     pub(super) fn is_due(&self, now: Duration) -> bool {
         self.asked.is_none() && self.next.is_some_and(|next| now >= next)
     }
@@ -94,6 +105,7 @@ impl Sweeps {
     /// Returns the time of the next step if the sweep goes on after a short pause.
     pub(super) fn step_ended(&mut self, now: Duration, swept: Option<Swept>) -> Option<Duration> {
         let took = self.asked.take().map_or(Duration::ZERO, |at| now.saturating_sub(at));
+        self.rests_until = Duration::ZERO;
         let Some(swept) = swept else {
             let pause = FAILURE_PAUSE * 2_u32.saturating_pow(self.failures);
             self.failures += 1;
@@ -102,6 +114,7 @@ impl Sweeps {
         };
         self.failures = 0;
         if swept.end {
+            self.rests_until = now + self.config.lifetime_max / REST_PART;
             // A node that is replaced daily may have no other chance to let outcomes be forgotten.
             let early = Some(self.may_forget_from).filter(|from| *from > now);
             self.next = Some((now + self.each).min(early.unwrap_or(Duration::MAX)));
