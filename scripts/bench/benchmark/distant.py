@@ -32,11 +32,11 @@ class Distant:
             for number in (1, 2):
                 self.sql().execute(f"CREATE DATABASE kind{number}")
         base = self.url.removesuffix("/postgres") + ("/kind" if self.is_postgres else "/")
-        self.urls = {CHILD: f"{base}1", PERMANENT: f"{base}2"}
+        self._urls = {CHILD: f"{base}1", PERMANENT: f"{base}2"}
 
     def client(self, kind: str) -> aft.Client:
         """Start a further sidecar."""
-        url = self.urls[kind]
+        url = self._urls[kind]
         if kind == CHILD:
             return self.rig.enter_context(aft.start(url, program=self.rig.program, deadline=60))
         store = "postgres" if self.is_postgres else "redis"

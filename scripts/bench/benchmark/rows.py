@@ -8,9 +8,9 @@ from concurrent.futures import ProcessPoolExecutor
 
 from benchmark import cold_start, memory, on_disk, on_redis, waits, ways_in
 from benchmark.distant_calls import distant_postgres, distant_redis
-from benchmark.distant_garbage import child_garbage
 from benchmark.distant_workers import workers_postgres, workers_redis
 from benchmark.figure import Figure
+from benchmark.garbage import child_garbage
 from benchmark.queues import pile_postgres, pile_redis, queue_postgres, queue_redis
 from benchmark.rig import Rig
 from benchmark.timing import FORK, Effort

@@ -10,8 +10,7 @@ import aft
 import psycopg
 from redis import Redis
 
-from benchmark import work
-from benchmark.distant import CHILD, Distant
+from benchmark import servers, work
 from benchmark.figure import Figure
 from benchmark.rig import Rig
 
@@ -20,10 +19,10 @@ FLAGS = ["--txn-lifetime=2s", "--txn-timeout=2s", "--clock-bound=1s", "--retry-w
 """With these times, a version is garbage some seconds after its successor."""
 
 
-def _stored_commits(store: Distant) -> int:
-    if not store.is_postgres:
-        return int(Redis.from_url(store.urls[CHILD]).zcard("aft:{0}:log"))
-    with psycopg.connect(store.urls[CHILD]) as database:
+def _stored_commits(url: str) -> int:
+    if url.startswith("redis"):
+        return int(Redis.from_url(url).zcard("aft:{0}:log"))
+    with psycopg.connect(url) as database:
         return sum(count for (count,) in database.execute("SELECT count(entry) FROM aft.outcomes"))
 
 
@@ -38,17 +37,18 @@ def _overwrite(client: aft.Client, seconds: float) -> int:
 
 
 def _figures(rig: Rig, name: str) -> list[Figure]:
-    store, seconds = Distant(rig, name), rig.effort.settle_s
+    url = rig.redis() if name == "Redis" else rig.enter_context(servers.postgres())
+    seconds = rig.effort.settle_s
     clients = [
-        rig.enter_context(aft.start(store.urls[CHILD], program=rig.program, flags=FLAGS, deadline=60))
+        rig.enter_context(aft.start(url, program=rig.program, flags=FLAGS, deadline=60))
         for _ in range(CHILDREN if seconds else 1)
     ]
     made, figures = 0, []
     with ThreadPoolExecutor(CHILDREN) as pool:
         for half in (1, 2):
             made += sum(pool.map(lambda client: _overwrite(client, seconds), clients))
-            title = store.title(f"stored commits after {half * seconds:g} s of overwrites", CHILD)
-            figures.append(Figure(title, "", _stored_commits(store), "all commits", made))
+            title = f"commits in {name} after {half * seconds:g} s of overwrites by children"
+            figures.append(Figure(title, "", _stored_commits(url), "all commits", made))
     return figures
 
 
