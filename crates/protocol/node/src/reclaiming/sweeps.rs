@@ -87,7 +87,7 @@ impl Sweeps {
         self.next = self.next.map(|next| next.min(now));
     }
 
-    /// Whether a step that is due can wait for the check-in of a request. So idle nodes, of which there may be many, rarely ask.
+    /// Whether a step that is due can wait for the check-in of a request. That spares the store the calls of idle nodes.
     pub(super) fn may_rest(&self, now: Duration) -> bool {
         now < self.rests_until
     }
