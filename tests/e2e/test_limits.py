@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -112,16 +113,18 @@ def test_large_values_hold_nobody_up(start: Callable[..., Daemon]) -> None:
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(kind(daemon.ipc)) for kind in (Raw, Calling) for _ in range(30)]
         clients[0].write({"large": value})
-        for client in clients:
+        together = threading.Barrier(len(clients), timeout=60)
+
+        def reply_of(client: Raw) -> bytes:
             request = client.request("get", None)
             request.tuples.add(key="large")
+            together.wait()
             client.send("get", request.SerializeToString())
+            return client.receive("get", 60)
 
-        def has_got_value(client: Raw) -> bool:
-            answer = response(client.receive("get", 60))
-            return anna.LWWValue.FromString(answer.tuples[0].payload).value == value
-
-        # All read at once, because the sidecar drops a client that leaves its reply unread for long.
+        # The sidecar drops a client that leaves its reply unread for long, so the threads only read.
         with ThreadPoolExecutor(len(clients)) as threads:
-            assert all(threads.map(has_got_value, clients))
+            replies = list(threads.map(reply_of, clients))
+    for reply in replies:
+        assert anna.LWWValue.FromString(response(reply).tuples[0].payload).value == value
     assert daemon.counter("aft_round_units_most") <= ROUND_UNITS

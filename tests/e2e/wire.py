@@ -224,7 +224,7 @@ class Calling(Raw):
         data = bytearray()
         while len(data) < count:
             try:
-                some = self.stream.recv(count - len(data))
+                some = self.stream.recv(min(count - len(data), 1 << 18))
             except TimeoutError:
                 raise NoAnswer from None
             if not some:

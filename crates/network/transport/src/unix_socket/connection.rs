@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use rustix::event::epoll::EventFlags;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use smallvec::SmallVec;
 
 use super::super::MessageParts;
@@ -192,6 +193,13 @@ impl Connection {
     /// Whether the connection waits for the client to read a reply or to finish sending a request.
     pub(super) fn is_waiting(&self, body_bytes_max: usize) -> bool {
         !self.answers.is_empty() || self.read_buffer.is_unfinished(body_bytes_max)
+    }
+
+    /// Whether the client has made room for its replies, or has sent more of its request.
+    pub(super) fn waits_for_server(&self) -> bool {
+        let wanted = if self.answers.is_empty() { PollFlags::IN } else { PollFlags::OUT };
+        let mut polled = [PollFd::new(&self.stream, wanted)];
+        poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents() == wanted
     }
 
     /// The number of replies that wait for the client.

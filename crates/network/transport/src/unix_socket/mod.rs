@@ -280,6 +280,13 @@ impl UnixServer {
         let mut signalled = std::mem::take(&mut self.signalled);
         let now = self.elapsed;
         let queued_before = self.queued_bytes;
+        if queued_before > WRITTEN_AT_ONCE {
+            // Not all may get their turn, and epoll would report the same ones first again.
+            signalled.sort_by_key(|source| match source {
+                Source::Connection(id) => self.stall_deadline(id),
+                _ => None,
+            });
+        }
         for source in signalled.drain(..) {
             match source {
                 Source::Connection(id)
@@ -461,12 +468,16 @@ impl UnixServer {
         }
     }
 
-    /// Closes the connections on which no byte has moved for too long.
+    /// Closes the connections whose clients have moved no byte for too long.
     fn close_stalled(&mut self) {
         let given_up = |id: &&u64| self.stall_deadline(id).is_some_and(|at| at <= self.elapsed);
         for id in self.waiting.iter().filter(given_up).copied().collect::<Vec<_>>() {
-            let queued = self.connections.get(&id).map_or(0, Connection::queued);
-            self.drops.stalled += queued as u64;
+            let Some(connection) = self.connections.get_mut(&id) else { continue };
+            if connection.waits_for_server() {
+                connection.last_progress = self.elapsed;
+                continue;
+            }
+            self.drops.stalled += connection.queued() as u64;
             self.close(id);
         }
         let next = self.waiting.iter().filter_map(|id| self.stall_deadline(id)).min();

@@ -225,6 +225,59 @@ fn while_this_process_stands_still_nobody_is_given_up() {
     assert_eq!((sockets.unix_clients(), sockets.next_tick()), (1, Some(4 * stalled_max)));
 }
 
+/// A client whose reply is far larger than the buffer of its socket.
+fn with_large_reply(sockets: &mut Sockets, path: &Path) -> UnixStream {
+    let mut stream = UnixStream::connect(path).unwrap();
+    stream.write_all(&request(1, GET, b"k").unwrap()).unwrap();
+    stream.set_nonblocking(true).unwrap();
+    let handle = next_request(sockets).handle;
+    sockets.reply(&ReplyTo::Connection(handle), vec![0; 4 << 20], None);
+    stream
+}
+
+/// Reads all bytes that have arrived, and returns their number.
+fn drain(stream: &mut UnixStream) -> usize {
+    let mut bytes = Vec::new();
+    assert_eq!(stream.read_to_end(&mut bytes).unwrap_err().kind(), ErrorKind::WouldBlock);
+    bytes.len()
+}
+
+#[test]
+fn a_client_that_waits_for_a_slow_server_is_not_given_up() {
+    let place = tempfile::tempdir().unwrap();
+    let limits = OutboxLimits::default();
+    let stalled_max = limits.stalled_max;
+    let (mut sockets, path) = bound(&place, limits);
+    let mut writer = UnixStream::connect(&path).unwrap();
+    writer.write_all(&[0, 0, 1, 0, 1, 1]).unwrap();
+    while sockets.next_tick().is_none() {
+        look(&mut sockets);
+    }
+    let mut reader = with_large_reply(&mut sockets, &path);
+    writer.write_all(&[1]).unwrap();
+    drain(&mut reader);
+    sockets.tick(stalled_max);
+    assert_eq!(sockets.unix_clients(), 2);
+    look(&mut sockets);
+    sockets.tick(2 * stalled_max);
+    assert_eq!(sockets.unix_clients(), 0, "now the clients have stalled");
+}
+
+#[test]
+fn large_replies_are_written_in_turns() {
+    let place = tempfile::tempdir().unwrap();
+    let (mut sockets, path) = bound(&place, OutboxLimits::default());
+    let mut readers: Vec<_> = (0..30).map(|_| with_large_reply(&mut sockets, &path)).collect();
+    let first: Vec<_> = readers.iter_mut().map(drain).collect();
+    let mut later = vec![0; readers.len()];
+    for round in 1..=first.iter().sum::<usize>().div_ceil(WRITTEN_AT_ONCE) + 1 {
+        sockets.tick(Duration::from_millis(round as u64));
+        look(&mut sockets);
+        later.iter_mut().zip(&mut readers).for_each(|(bytes, reader)| *bytes += drain(reader));
+    }
+    assert!(!later.contains(&0), "{later:?}");
+}
+
 #[test]
 fn half_a_request_is_waited_for_as_long() {
     let place = tempfile::tempdir().unwrap();
