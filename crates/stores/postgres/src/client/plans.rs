@@ -9,11 +9,13 @@ use super::statements::in_schema;
 const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqscan = off \
     SET enable_bitmapscan = off SET jit = off";
 
-/// A statement that only reads, and the function that stands for it. Other versions of aft may call the function, so a changed statement needs a
+/// A statement that only reads, and the function that stands for it. Other versions of aft may call the function, so other results need a
 /// new name.
 pub(super) struct Planned {
     pub name: &'static str,
     pub text: &'static str,
+    /// A block that the function runs first. It returns some rows, and changes the parameters so that the statement has the others.
+    pub start: &'static str,
     /// The types of the parameters, and of the columns.
     pub parameters: &'static [&'static str],
     pub columns: &'static [&'static str],
@@ -22,13 +24,13 @@ pub(super) struct Planned {
 impl Planned {
     /// The statement that makes the function.
     pub fn definition(&self) -> String {
-        let Self { name, text, .. } = self;
+        let Self { name, text, start, .. } = self;
         let columns = self.columns.iter().enumerate().map(|(at, kind)| format!("c{at} {kind}"));
         let columns = columns.collect::<Vec<_>>().join(", ");
         let parameters = self.parameters.join(", ");
         format!(
             "CREATE OR REPLACE FUNCTION aft.{name}({parameters}) RETURNS TABLE ({columns})\n\
-             LANGUAGE plpgsql STABLE {SETTINGS} AS $$\nBEGIN\n    RETURN QUERY {text};\nEND\n$$;\n\
+             LANGUAGE plpgsql STABLE {SETTINGS} AS $$\nBEGIN\n{start}    RETURN QUERY {text};\nEND\n$$;\n\
              GRANT EXECUTE ON FUNCTION aft.{name} TO PUBLIC;\n"
         )
     }

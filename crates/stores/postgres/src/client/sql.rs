@@ -355,7 +355,10 @@ pub(super) const PLANNED_LOG: Planned = reading(
     &["bigint", "bigint[]", "bigint", "bigint"],
     &["bigint", "bigint", "bigint[]", "boolean", "bigint", "bigint", "bigint", "bytea", "boolean"],
 );
-pub(super) const PLANNED_PAGE: Planned = reading("read_page", PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
+pub(super) const PLANNED_PAGE: Planned = Planned {
+    start: include_str!("page_start.sql"),
+    ..reading("read_page", PAGE, PAGE_PARAMETERS, PAGE_COLUMNS)
+};
 pub(super) const PLANNED_LAST_PAGE: Planned =
     reading("read_last_page", LAST_PAGE, PAGE_PARAMETERS, PAGE_COLUMNS);
 pub(super) const PLANNED_STATUS: Planned = reading(
@@ -383,5 +386,5 @@ const fn reading(
     parameters: &'static [&'static str],
     columns: &'static [&'static str],
 ) -> Planned {
-    Planned { name, text, parameters, columns }
+    Planned { name, text, start: "", parameters, columns }
 }
