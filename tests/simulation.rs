@@ -19,6 +19,8 @@ use aft_sim::{Counts, Options, Report, StoreKind};
 const CANARY_SEEDS: u64 = 150;
 /// The same number for a fault that shows in only one or two seeds of a hundred.
 const RARE_CANARY_SEEDS: u64 = 600;
+/// The search for a canary's fault begins with these seeds. A line that is missing or outdated costs only time.
+const CATCHING_SEEDS: &str = include_str!("simulation/catching-seeds.txt");
 
 /// Number of seeds without `AFT_SIM_SEEDS`. `scripts/test --all` runs a share of them.
 const ALL_SEEDS: u64 = 500;
@@ -116,8 +118,12 @@ fn assert_caught(promise: &str, options: &Options) {
 }
 
 fn assert_caught_within(seeds: u64, promise: &str, options: &Options) {
-    let caught = |seed| {
-        aft_sim::run(seed, options).violations.iter().any(|broken| broken.promise == promise)
+    let caught = |seed: &u64| {
+        aft_sim::run(*seed, options).violations.iter().any(|broken| broken.promise == promise)
     };
-    assert!((0..seeds).any(caught), "not caught in {seeds} seeds: {promise}");
+    let canary = format!("{:?} on {:?}, {promise}: ", options.flaw.unwrap(), options.store);
+    let noted = CATCHING_SEEDS.lines().filter_map(|line| line.strip_prefix(&canary)?.parse().ok());
+    let found = noted.filter(|seed| *seed < seeds).chain(0..seeds).find(caught);
+    let seed = found.unwrap_or_else(|| panic!("not caught in {seeds} seeds: {promise}"));
+    println!("caught: {canary}{seed}");
 }
