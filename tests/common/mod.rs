@@ -35,3 +35,10 @@ pub const DATE_NS: u64 = 784_111_777_000_000_000;
 pub fn is_about_then(wall_ns: Option<u64>) -> bool {
     wall_ns.is_some_and(|shown| (DATE_NS..DATE_NS + 60_000_000_000).contains(&shown))
 }
+
+/// A test that pairs each request with each answer runs one pair in this number. `scripts/test --all` sets it.
+#[cfg(any(feature = "dynamodb", feature = "s3"))]
+pub fn one_pair_in() -> usize {
+    let every = std::env::var("AFT_TEST_EVERY").map_or(Ok(1), |text| text.parse());
+    every.ok().filter(|every| *every > 0).expect("AFT_TEST_EVERY is a number from 1")
+}

@@ -246,7 +246,7 @@ async fn one_answer(case: Case, busy: Arc<Semaphore>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_answer_to_every_request_leads_to_a_true_report() {
-    let cases = cases();
+    let cases: Vec<_> = cases().into_iter().step_by(crate::common::one_pair_in()).collect();
     let count = cases.len();
     let busy = Arc::new(Semaphore::new(BUSY));
     let trials = cases.into_iter().map(|case| tokio::spawn(one_answer(case, busy.clone())));

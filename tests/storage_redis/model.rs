@@ -199,7 +199,7 @@ fn normal(reply: Reply) -> Reply {
 struct Pair {
     runtime: Runtime,
     real: std::sync::Arc<dyn Connection>,
-    server: RedisServer,
+    _server: RedisServer,
     model: Server,
 }
 
@@ -212,13 +212,19 @@ impl Pair {
         let to = Target { topology: Topology::One, purpose: Purpose::Read, timeout };
         let connecting = address.connect(to);
         let real = runtime.block_on(connecting).expect("a connection");
-        Self { runtime, real, server, model: Server::default() }
+        Self { runtime, real, _server: server, model: Server::default() }
     }
 
     fn on_real(&self, words: &[String]) -> Reply {
         let command = Command::default().args(words);
         let replies = self.runtime.block_on(self.real.send(&[command]));
         replies.expect("replies").pop().expect("a reply")
+    }
+
+    /// Executes a command that only the real server knows.
+    fn set_up(&self, words: &[&str]) {
+        let reply = self.on_real(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
+        assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply:?}");
     }
 
     fn on_model(&mut self, words: &[String]) -> Reply {
@@ -240,12 +246,12 @@ impl Pair {
         match kind {
             COMMANDS => {
                 self.model.settings().is_full = is_on;
-                self.server.cli(&["CONFIG", "SET", "maxmemory", if is_on { "1" } else { "0" }]);
+                self.set_up(&["CONFIG", "SET", "maxmemory", if is_on { "1" } else { "0" }]);
             }
             kind if kind == COMMANDS + 1 => {
                 self.model.settings().is_replica = is_on;
                 let master = if is_on { ["127.0.0.1", "1"] } else { ["NO", "ONE"] };
-                self.server.cli(&["REPLICAOF", master[0], master[1]]);
+                self.set_up(&["REPLICAOF", master[0], master[1]]);
             }
             _ => {
                 let script = Script::ALL[usize::from(kind) % Script::ALL.len()];
@@ -278,9 +284,9 @@ impl Pair {
     }
 
     fn clear(&mut self) {
-        self.server.cli(&["REPLICAOF", "NO", "ONE"]);
-        self.server.cli(&["CONFIG", "SET", "maxmemory", "0"]);
-        self.server.cli(&["FLUSHALL"]);
+        self.set_up(&["REPLICAOF", "NO", "ONE"]);
+        self.set_up(&["CONFIG", "SET", "maxmemory", "0"]);
+        self.set_up(&["FLUSHALL"]);
         self.model = Server::default();
         self.model.settings().wall_ns = clock::wall_ns();
     }

@@ -262,6 +262,7 @@ async fn one_answer(kind: Kind, fate: Fate, is_once: bool) {
 /// Each fate of each kind of request. With `every` above 1, the kinds share the fates, and each kind gets one
 /// fate in `every`.
 fn trials(every: usize) -> impl Iterator<Item = (Kind, Fate)> {
+    let every = every * crate::common::one_pair_in();
     let all = KINDS.into_iter().enumerate().flat_map(move |(at, kind)| {
         let fates = fates().into_iter().skip(at % every).step_by(every);
         fates.map(move |fate| (kind, fate))
