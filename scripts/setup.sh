@@ -244,6 +244,9 @@ need_redis() {
 need_postgres() {
     local found package
     command -v psql >/dev/null || need_packages postgresql-client
+    # Debian's psql is a script in Perl that takes longer than most statements of the tests.
+    found=$(find /usr/lib/postgresql -name psql 2>/dev/null | sort -V | tail -n 1) || true
+    if [ -n "$found" ]; then mkdir -p "$target/bin" && ln -sf "$found" "$target/bin"; fi
     if command -v initdb >/dev/null && command -v postgres >/dev/null; then return; fi
     mkdir -p "$target/bin" "$target/postgresql"
     found=$(find /usr/lib/postgresql "$target/postgresql" -name initdb 2>/dev/null | sort -V | tail -n 1) || true

@@ -5,6 +5,7 @@ turns of a crowd take many seconds on a busy machine, so their upkeep is subtrac
 """
 
 import contextlib
+import os
 import re
 import subprocess
 import time
@@ -50,6 +51,9 @@ MARGIN = 1.5
 
 
 class Instructions:
+    #: `.ci/run` optimizes more than a plain debug build does.
+    SHARE = 0.6 if os.environ.get("CARGO_PROFILE_DEV_OPT_LEVEL") == "2" else 1
+
     def __init__(self, place):
         self.file, self.dumps = place / "profile", 0
         # Valgrind would take long to read the debug information.
@@ -74,6 +78,7 @@ class Instructions:
 
 
 class SystemCalls:
+    SHARE = 1
     #: Most machines read their clocks without a call. The other two depend on how threads meet.
     IGNORED = frozenset(["clock_gettime", "futex", "sched_yield"])
 
@@ -127,7 +132,7 @@ def test_a_transaction_costs_no_more_than_usual(row, kind, launch, start, stores
                 work(client)
             return meter.since_last_call(daemon, client) / IN_A_TURN
 
-        assert_is_usual(USUAL[row][kind is SystemCalls], cost_of_a_turn)
+        assert_is_usual(USUAL[row][kind is SystemCalls] * kind.SHARE, cost_of_a_turn)
 
 
 def has_only_latest_versions(redis):
@@ -161,4 +166,4 @@ def test_a_transaction_in_a_crowd_costs_no_more_than_usual(row, kind, launch, st
             cost, seconds = cost_and_seconds(crowd)
             return (cost - upkeep * seconds / idle_s) / IN_A_CROWDED_TURN
 
-        assert_is_usual(USUAL_IN_A_CROWD[row][kind is SystemCalls], cost_of_a_turn)
+        assert_is_usual(USUAL_IN_A_CROWD[row][kind is SystemCalls] * kind.SHARE, cost_of_a_turn)

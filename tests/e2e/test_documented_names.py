@@ -22,7 +22,7 @@ TEXTS = [
     "cluster/prometheus/alerts.yaml",
 ]
 #: The programs beside the daemon that have options or variables.
-PROGRAMS = ("scripts/**/*", "cluster/scripts/*", "python/aft*/**/*.py", "python/tools/*")
+PROGRAMS = (".ci/*", "scripts/**/*", "cluster/scripts/*", "python/aft*/**/*.py", "python/tools/*")
 #: Options of cargo and curl that the pages name without their program.
 FOREIGN_OPTIONS = {"--features", "--path-as-is"}
 #: Ports that the pages choose for their examples, and the ports of other programs.

@@ -93,7 +93,7 @@ impl VersionEncoder {
         self.pair.value = value.clone();
         // The encoding cannot fail, because a vector grows as needed.
         let encoded = self.pair.encode(buffer);
-        debug_assert!(encoded.is_ok());
+        assert!(encoded.is_ok());
     }
 }
 

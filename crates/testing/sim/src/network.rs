@@ -112,6 +112,6 @@ impl World<'_> {
 
 /// The name of a node.
 pub(super) fn address(number: usize) -> Address {
-    debug_assert!(number < site::SITES_MAX);
+    assert!(number < site::SITES_MAX);
     format!("10.0.0.{}", number + 1).into()
 }

@@ -45,10 +45,10 @@ impl Embedded {
         let drive = Drive::new(seed, options.flaw);
         // Without faults, the files of an empty store can always be created.
         let created = SimTables::create(&drive);
-        debug_assert!(created.is_ok(), "{created:?}");
+        assert!(created.is_ok(), "{created:?}");
         let machine = SimMachine { drive: drive.clone(), tables: Arc::default() };
         let created = EmbeddedStore::create_on(&machine);
-        debug_assert!(created.is_ok(), "{created:?}");
+        assert!(created.is_ok(), "{created:?}");
         drive.begin_faults(options.fair);
         Self { drive, tables: machine.tables }
     }
