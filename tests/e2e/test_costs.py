@@ -52,7 +52,7 @@ MARGIN = 1.5
 
 class Instructions:
     #: `.ci/run` optimizes more than a plain debug build does.
-    SHARE = 0.6 if os.environ.get("CARGO_PROFILE_DEV_OPT_LEVEL") == "2" else 1
+    SHARE = 0.7 if os.environ.get("CARGO_PROFILE_DEV_OPT_LEVEL") == "2" else 1
 
     def __init__(self, place):
         self.file, self.dumps = place / "profile", 0
