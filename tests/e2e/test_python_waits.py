@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import signal
 import subprocess
@@ -193,3 +194,39 @@ def test_holders_on_two_nodes_lose_no_update_and_a_watch_sees_whole_ones(peers):
         timer.cancel()
     assert [one.result() for one in workers] == [None] * 4
     assert (seen[-1], seen, tokens) == (20, sorted(seen), sorted(set(tokens)))
+
+
+def jobs_around_a_close(worker, other, moment):
+    """Close the worker as a signal handler would: at the call or return with this number.
+
+    Gives the messages of both clients, or ``None`` if the worker has its second one before.
+    """
+    loop, moments = worker.consume("jobs", "workers"), itertools.count()
+    seen = [next(loop)]
+
+    def close_in_time(*_):
+        if next(moments) == moment:
+            worker.close()
+            seen.extend(other.consume("jobs", "workers"))
+
+    sys.setprofile(close_in_time)
+    try:
+        second = next(loop, None)
+    finally:
+        sys.setprofile(None)
+    seen += filter(None, [second, *loop, *other.consume("jobs", "workers")])
+    return seen if next(moments) > moment else None
+
+
+def test_closing_a_client_at_any_moment_costs_no_job(daemon):
+    with aft.Client(daemon.ipc) as client:
+        client.declare_group("jobs", "workers", shared=True, deliveries_max=1, dead_letter_topic="dead")
+        for moment in itertools.count():
+            client.run(lambda txn: [txn.emit("jobs", payload) for payload in (b"1", b"2")])
+            with aft.Client(daemon.ipc) as worker:
+                seen = jobs_around_a_close(worker, client, moment)
+            if seen is None:
+                break
+            assert sorted(message.payload for message in seen) == [b"1", b"2"], moment
+            assert client.groups("jobs")[0].dead_letters == 0, moment
+    assert moment > 20

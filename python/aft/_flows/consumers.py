@@ -160,7 +160,7 @@ class Consumer:
         self._pid = pid()
         self._name = os.urandom(16).hex()
         self._stop: Stop | None = None
-        self._is_renewing = False
+        self._is_renewing = self._is_interrupting = False
 
     def _step(self) -> v1.Step:
         loop = self._loop
@@ -199,10 +199,13 @@ class Consumer:
         while True:
             step.consume.handled[:], step.consume.holding[:] = self._handled, self._holding()
             try:
-                result = yield from line.ask(step, wait)
+                result = yield from line.ask(step, wait, self._interrupt if self._is_bound else None)
             except Closed:
                 return None
             self._handled = []
+            if self._is_bound and line.waits.is_closed:
+                # The interruption may have given this reply's message back. Otherwise `leave` does.
+                return None
             self._note_ended(result.ended)
             if result.lost and not loop.held_max:
                 _telemetry.logger().warning("%s has lost a message, which comes again", loop.what)
@@ -216,6 +219,27 @@ class Consumer:
                 if not wait.left_s:
                     return None
                 yield from line.idle(wait)
+
+    def _interrupt(self) -> None:
+        """End the wait by a request. A broken connection would count as the death of the consumer."""
+        if not self._is_interrupting:
+            self._is_interrupting = True
+            try:
+                self._renewing.repeat(self._end_wait, 0.0)
+            except RuntimeError:
+                # Python starts no thread while it exits.
+                self._line.transport.interrupt()
+
+    def _end_wait(self) -> Flow[None]:
+        step = self._step()
+        # This request may overtake the loop's own one. Then the client interrupts again.
+        step.consume.handled[:], step.consume.closes = self._handled, True
+        try:
+            yield from retries.ask(Request(steps=[step]), LAST_WORD_S)
+        except AftError:
+            self._line.transport.interrupt()
+        finally:
+            self._is_interrupting = False
 
     def _renew(self, closes: bool = False) -> Flow[float | None]:
         if self._use not in self._line.waits.uses:

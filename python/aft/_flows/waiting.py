@@ -10,7 +10,7 @@ from aft import _telemetry
 from aft._flows import retries
 from aft._flows.settings import Settings
 from aft._protocol.flow import Flow, Poll, Reply, Request
-from aft._transport.background import Waits
+from aft._transport.background import Stop, Waits
 from aft._transport.driver import Transport
 from aft._wire import v1_pb2 as v1
 from aft.errors import (
@@ -81,13 +81,16 @@ class Line:
         #: For how long the last request could wait, in seconds.
         self.waited_s = 0.0
 
-    def ask(self, step: v1.Step, wait: Wait) -> Flow[v1.StepResult]:
-        """Take a step that has ``wait_ms``. An outage is outlasted until the end of ``wait``."""
+    def ask(self, step: v1.Step, wait: Wait, interrupt: Stop | None = None) -> Flow[v1.StepResult]:
+        """Take a step that has ``wait_ms``. An outage is outlasted until the end of ``wait``.
+
+        Closing the client calls ``interrupt``, or else breaks the connection.
+        """
         settings = self.settings
         restart_until = wait_until = None
         while True:
             try:
-                reply = yield from self._send(step, wait.request_ms)
+                reply = yield from self._send(step, wait.request_ms, interrupt)
             except AftError as error:
                 if error.reason == "contended":
                     # No outage: other consumers of the group were faster, and the store works.
@@ -110,13 +113,13 @@ class Line:
             if wait.begins_again:
                 wait.begin()
 
-    def _send(self, step: v1.Step, wait_ms: int) -> Flow[Reply]:
+    def _send(self, step: v1.Step, wait_ms: int, interrupt: Stop | None) -> Flow[Reply]:
         getattr(step, str(step.WhichOneof("step"))).wait_ms = wait_ms
         request, session = Request(steps=[step]), self.settings.session
         if session.news is not session.seen:
             request.MergeFromString(session.fields(self.transport.is_local))
         self.sent_s, self.waited_s = self.settings.clock(), wait_ms / 1000
-        with self.waits.interrupted_by(self.transport.interrupt):
+        with self.waits.interrupted_by(interrupt or self.transport.interrupt):
             if self.waits.is_closed:
                 raise Closed
             try:
