@@ -7,6 +7,7 @@ import math
 import queue
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterable
 
 import aft
@@ -130,17 +131,27 @@ def test_a_sidecar_that_can_get_no_hints_says_so_and_polls(
 
 
 @pytest.mark.timed
-def test_consumers_keep_their_hints_while_a_daemon_subscribes_to_all_commits(stores, start):
+def test_consumers_have_hints_before_other_sidecars_know_of_their_new_daemon(stores, start):
     url = stores.url("postgres")
-    listeners = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SET tcp_user_timeout%'"
-    with aft.Client(start(*options_of(url)).ipc) as worker, aft.start(url, program=BINARY) as sender:
-        jobs = in_background(worker.consume("jobs", "g", wait=math.inf))
-        until(lambda: stores.postgres.sql(listeners) == "1", 60)
-        # The first commit of another process makes the daemon want to hear of all.
-        sender.run(lambda txn: txn.emit("jobs", b"job"))
-        for count in "21":
-            until(lambda count=count: stores.postgres.sql(listeners) == count, 60)
-        assert jobs.get(timeout=60).payload == b"job"
+
+    def is_quick():
+        daemon = start(*options_of(url), name=(topic := uuid.uuid4().hex[:8]))
+        with aft.Client(daemon.ipc) as worker:
+            # A commit of another process makes the daemon want to hear of all.
+            sender.declare_group(topic, "g", shared=True)
+            worker.get("any", fresh=True)
+            jobs, began = in_background(worker.consume(topic, "g", wait=math.inf)), time.monotonic()
+            for _ in range(5):
+                time.sleep(0.05)
+                sender.run(lambda txn: txn.emit(topic, b"job"))
+                assert jobs.get(timeout=60).payload == b"job"
+            seconds = time.monotonic() - began
+        daemon.kill()
+        # The other sidecars have 2.5 s to learn of a subscriber.
+        return seconds < 1.5
+
+    with aft.start(url, program=BINARY) as sender:
+        until(is_quick, 30)
 
 
 def test_a_sidecar_subscribes_when_hints_become_possible(

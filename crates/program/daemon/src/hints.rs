@@ -27,35 +27,25 @@ pub(super) async fn run(store: Arc<dyn Storage>, worker: Handle) {
     let mut wishes = worker.hint_wishes();
     let mut error_log = LogOnChange::new("cannot subscribe to the hints of the store");
     let mut unsuitable_pause = UNSUITABLE_PAUSE;
-    // The subscription for an earlier wish serves until the next one has begun, which may take seconds.
-    let mut current: Option<(Hints, Reach)> = None;
     loop {
         let wanted = *wishes.borrow_and_update();
         let listening = async {
-            let Some(reach) = wanted else {
-                end(&mut current, &worker);
-                return std::future::pending().await;
-            };
-            let mut subscribing = store.subscribe(reach);
-            let subscribed = tokio::select! {
-                subscribed = &mut subscribing => subscribed,
-                () = pass_on(&mut current, &worker) => subscribing.await,
-            };
-            end(&mut current, &worker);
-            if let Err(StorageError::Unsuitable(why)) = subscribed {
-                return Err(why);
-            }
-            if let Some(hints) = error_log.note(subscribed) {
-                current = Some((hints.fuse().boxed(), reach));
-                worker.send(Command::HintsArrive(Some(reach)));
-                pass_on(&mut current, &worker).await;
+            let Some(reach) = wanted else { return std::future::pending().await };
+            match store.subscribe(reach).await {
+                Err(StorageError::Unsuitable(why)) => return Err(why),
+                subscribed => {
+                    if let Some(hints) = error_log.note(subscribed) {
+                        pass_on(hints, reach, &worker).await;
+                    }
+                }
             }
             sleep(RETRY_PAUSE).await;
             Ok(())
         };
         tokio::select! {
-            changed = wishes.changed() => if changed.is_err() {
-                return;
+            changed = wishes.changed() => match changed {
+                Ok(()) => worker.send(Command::HintsArrive(None)),
+                Err(_) => return,
             },
             listened = listening => if let Err(why) = listened {
                 if unsuitable_pause == UNSUITABLE_PAUSE {
@@ -72,19 +62,14 @@ pub(super) async fn run(store: Arc<dyn Storage>, worker: Handle) {
 }
 
 /// Returns when the subscription has ended.
-async fn pass_on(subscription: &mut Option<(Hints, Reach)>, worker: &Handle) {
-    let Some((hints, reach)) = subscription else { return };
+async fn pass_on(hints: Hints, reach: Reach, worker: &Handle) {
+    worker.send(Command::HintsArrive(Some(reach)));
+    let mut hints = hints.fuse();
     while let Some(mut hint) = hints.next().await {
         let waiting = std::iter::from_fn(|| hints.next().now_or_never().flatten());
         waiting.take(MERGED_MAX).for_each(|other| hint.merge(other));
         worker.send(Command::Hint(hint));
-        sleep(if *reach == Reach::Work { WORK_PAUSE } else { COMMITS_PAUSE }).await;
+        sleep(if reach == Reach::Work { WORK_PAUSE } else { COMMITS_PAUSE }).await;
     }
-    end(subscription, worker);
-}
-
-fn end(subscription: &mut Option<(Hints, Reach)>, worker: &Handle) {
-    if subscription.take().is_some() {
-        worker.send(Command::HintsArrive(None));
-    }
+    worker.send(Command::HintsArrive(None));
 }

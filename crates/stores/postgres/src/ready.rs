@@ -14,7 +14,7 @@ use aft_storage::hints::{Hint, Hints, Reach};
 use aft_storage::ready::{LocalLists, Pick, Picked};
 use aft_storage::runtime::within;
 
-/// The time that a subscription takes beside its statements: for its probe, and until the other sidecars know of it.
+/// The time that a subscription takes beside its statements, for its probe.
 const SUBSCRIBING: Duration = Duration::from_secs(6);
 /// Longest time for which a pick waits until the standbys have what it has read.
 const CONFIRMING_MAX: Duration = Duration::from_millis(250);

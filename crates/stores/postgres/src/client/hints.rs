@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_postgres::types::Type;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -31,6 +31,8 @@ const END_IF_FROZEN: &str = "SET tcp_user_timeout = '60s'";
 const PROBE_WITHIN: Duration = Duration::from_secs(3);
 /// Each sidecar that commits has read the status within this time.
 const FOLLOWER_KNOWN_WITHIN: Duration = Duration::from_millis(2_500);
+/// Until then, a subscriber to all commits looks this often.
+const LOOK_EACH: Duration = Duration::from_millis(250);
 
 /// The channels of one store.
 pub(super) struct Channels {
@@ -98,6 +100,29 @@ async fn notify(client: Frequent<'_>, channels: &[String], text: &str) -> Result
     Ok(())
 }
 
+/// The session of a subscription.
+struct Listener {
+    session: Session,
+    /// The channel of [`Reach::Work`].
+    work: String,
+    /// Until this time, other sidecars may not know that all commits are wanted. They send on `work` in any case.
+    known_at: Option<Instant>,
+}
+
+impl Listener {
+    /// The next text. Hints without subjects stand in for those that are not sent yet.
+    async fn next(&mut self) -> Option<String> {
+        let Some(known_at) = self.known_at else { return self.session.notifications.recv().await };
+        if Instant::now() >= known_at {
+            self.known_at = None;
+            self.session.client.batch_execute(&format!("UNLISTEN {}", self.work)).await.ok()?;
+        } else if let Ok(text) = timeout(LOOK_EACH, self.session.notifications.recv()).await {
+            return text;
+        }
+        Some(Hint::default().encode(0))
+    }
+}
+
 impl PostgresServer {
     /// The texts of the hints, from a session of their own.
     pub(super) async fn listen(
@@ -105,8 +130,8 @@ impl PostgresServer {
         reach: Reach,
     ) -> Result<stream::BoxStream<'static, String>, Failure> {
         let mut session = self.0.sessions.connect().await?;
-        let channel = self.0.channels.name(reach);
-        let listening = session.client.batch_execute(&format!("LISTEN {channel}")).await;
+        let [work, own] = [Reach::Work, reach].map(|reach| self.0.channels.name(reach));
+        let listening = session.client.batch_execute(&format!("LISTEN {work}; LISTEN {own}")).await;
         listening.map_err(|error| Fault::from(error).failure)?;
         if !self.gets_hints(&mut session, reach).await? {
             // A pooler would leave the subscription on a connection that other clients use.
@@ -118,12 +143,9 @@ impl PostgresServer {
         settings.extend((reach == Reach::Commits).then(|| in_schema(FOLLOW, &self.0.schema)));
         let set = session.client.batch_execute(&settings.join("; ")).await;
         set.map_err(|error| Fault::from(error).failure)?;
-        if reach == Reach::Commits {
-            sleep(FOLLOWER_KNOWN_WITHIN).await;
-        }
-        let next =
-            async |mut session: Session| Some((session.notifications.recv().await?, session));
-        Ok(stream::unfold(session, next).boxed())
+        let known_at = (reach == Reach::Commits).then(|| Instant::now() + FOLLOWER_KNOWN_WITHIN);
+        let next = async |mut listener: Listener| Some((listener.next().await?, listener));
+        Ok(stream::unfold(Listener { session, work, known_at }, next).boxed())
     }
 
     /// Finds out whether hints arrive, with one from another session.
