@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import aft
+import psycopg
 import pytest
 
 from children import SHARED, Stores
-from daemon import BINARY
+from daemon import BINARY, until
 from releases import RELEASES, git
 
 MONTH_MS = 30 * 86_400_000
@@ -41,6 +43,20 @@ def test_the_queue_goes_on_after_a_dump_without_lists_is_restored_in_place(store
     assert stores.postgres.sql("SELECT count(*) FROM aft.versions") == "0"
     after = started(stores, url)
     assert [passes(after), passes(after), passes(after, "other")] == [True] * 3
+
+
+def test_the_first_consumer_adds_the_trigger_and_holds_up_no_commit_during_a_vacuum(stores):
+    url = stores.url("postgres")
+    sender, worker = started(stores, url), started(stores, url)
+    triggers = "SELECT count(*) FROM pg_trigger WHERE tgname = 'ready_change'"
+    waits = "SELECT string_agg(DISTINCT mode, ' ') FROM pg_locks WHERE NOT granted"
+    with ThreadPoolExecutor() as pool, psycopg.connect(url) as vacuum:
+        vacuum.execute("LOCK TABLE aft.versions IN SHARE UPDATE EXCLUSIVE MODE")
+        first = pool.submit(lambda: next(worker.consume("jobs", "g", wait=60)))
+        until(lambda: stores.postgres.sql(waits) == "ShareUpdateExclusiveLock", 60)
+        sender.run(lambda txn: txn.emit("jobs", b"early"))
+        assert stores.postgres.sql(triggers) == "0"
+    assert (first.result().payload, stores.postgres.sql(triggers)) == (b"early", "1")
 
 
 def test_a_user_who_could_dump_the_store_still_can_when_it_has_lists(stores: Stores) -> None:

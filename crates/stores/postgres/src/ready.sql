@@ -61,8 +61,9 @@ BEGIN
     END LOOP;
 END $$;
 
+-- The functions that commit have made the settings for the plans.
 CREATE OR REPLACE FUNCTION aft.note_ready_change() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
-SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
+SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     week_ms CONSTANT bigint := 604800000;
     parts CONSTANT text[] := string_to_array(encode(coalesce(NEW.long_key, NEW.key), 'escape'), '/');
@@ -101,13 +102,15 @@ BEGIN
 END
 $$;
 
--- Creates the trigger if it is missing, and returns whether it was. A restore of a dump without ready lists replaces the table
--- versions, and leaves the lists alone: they would never hear of a message again.
+-- Creates the trigger if it is missing, and returns whether it was. It costs each commit time, so a store without consumers has none.
+-- A restore of a dump without ready lists also takes the trigger away, and leaves the lists alone.
 CREATE OR REPLACE FUNCTION aft.ready_attach() RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change') THEN
         RETURN false;
     END IF;
+    -- This waits for a VACUUM. Commits would stand in line behind the wait of the next statement, but not behind this one.
+    LOCK TABLE aft.versions IN SHARE UPDATE EXCLUSIVE MODE;
     BEGIN
         CREATE TRIGGER ready_change AFTER INSERT ON aft.versions FOR EACH ROW
         WHEN (NEW.key >= '_aft\056a'::bytea AND NEW.key < '_aft\056n'::bytea OR NEW.long_key IS NOT NULL)
@@ -119,7 +122,6 @@ BEGIN
     RETURN true;
 END
 $$;
-DO $$ BEGIN PERFORM aft.ready_attach(); END $$;
 
 -- The planner puts the next three functions in the place of their calls.
 
