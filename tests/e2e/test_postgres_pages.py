@@ -1,4 +1,4 @@
-"""The function `read_page` walks the index at first, and then searches. Both parts make one page."""
+"""The functions that read in loops. `read_page` walks the index at first, and then searches."""
 
 import itertools
 
@@ -41,3 +41,16 @@ def test_a_page_has_each_key_once_however_many_versions_it_has(stores):
         assert_all_pages(database, values)
         client.put(LONG, b"long")
         assert_all_pages(database, values | {LONG: b"long"})
+
+
+def test_a_look_up_answers_in_the_order_of_its_keys_and_sends_a_long_record_once(stores):
+    url, wide = stores.url("postgres"), [f"wide/{number}" for number in range(100)]
+    with aft.start(url, program=BINARY) as client, psycopg.connect(url, autocommit=True) as database:
+        client.put_many(dict.fromkeys([*wide, "a"], b"old"))
+        client.put("a", b"new")
+        keys = [b"wide/7", b"missing", b"a", b"wide/3", b"a"]
+        rows = database.execute("SELECT c0, c1, c3 FROM aft.read_latest(%s, 9)", (keys,)).fetchall()
+    records, entries, values = zip(*rows, strict=True)
+    assert values == (b"old", None, b"new", b"old", None)
+    assert (entries[1], entries[3], entries[4]) == (None, entries[0], entries[2])
+    assert (b"wide/3" in records[0], b"wide/3" in records[2], records[3]) == (True, False, None)

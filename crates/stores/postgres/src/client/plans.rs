@@ -14,23 +14,35 @@ const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqs
 pub(super) struct Planned {
     pub name: &'static str,
     pub text: &'static str,
-    /// A block that the function runs first. It returns some rows, and changes the parameters so that the statement has the others.
-    pub start: &'static str,
+    pub body: Body,
     /// The types of the parameters, and of the columns.
     pub parameters: &'static [&'static str],
     pub columns: &'static [&'static str],
 }
 
+/// How a function finds the rows of its statement.
+pub(super) enum Body {
+    Statement,
+    /// This block returns some rows, and changes the parameters so that the statement has the others.
+    BlockAndStatement(&'static str),
+    Block(&'static str),
+}
+
 impl Planned {
     /// The statement that makes the function.
     pub fn definition(&self) -> String {
-        let Self { name, text, start, .. } = self;
+        let Self { name, text, .. } = self;
+        let body = match self.body {
+            Body::Statement => format!("    RETURN QUERY {text};\n"),
+            Body::BlockAndStatement(block) => format!("{block}    RETURN QUERY {text};\n"),
+            Body::Block(block) => block.to_owned(),
+        };
         let columns = self.columns.iter().enumerate().map(|(at, kind)| format!("c{at} {kind}"));
         let columns = columns.collect::<Vec<_>>().join(", ");
         let parameters = self.parameters.join(", ");
         format!(
             "CREATE OR REPLACE FUNCTION aft.{name}({parameters}) RETURNS TABLE ({columns})\n\
-             LANGUAGE plpgsql STABLE {SETTINGS} AS $$\nBEGIN\n{start}    RETURN QUERY {text};\nEND\n$$;\n\
+             LANGUAGE plpgsql STABLE {SETTINGS} AS $$\nBEGIN\n{body}END\n$$;\n\
              GRANT EXECUTE ON FUNCTION aft.{name} TO PUBLIC;\n"
         )
     }

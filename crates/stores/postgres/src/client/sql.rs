@@ -1,7 +1,7 @@
 //! The SQL of each call, for the schema `aft`.
 
 use super::horizon::id_is_above_horizon;
-use super::plans::Planned;
+use super::plans::{Body, Planned};
 
 /// An expression for the [`Primary`](crate::call::Primary).
 macro_rules! primary {
@@ -341,12 +341,15 @@ pub(super) const PLANNED_VERSIONS: Planned =
     reading("read_versions", VERSIONS, &["bytea[]", "bigint[]", "text[]", "bigint"], &["bytea"]);
 pub(super) const PLANNED_LATEST_VERSIONS: Planned =
     reading("read_latest_records", LATEST_VERSIONS, &["bytea[]"], RECORD);
-pub(super) const PLANNED_READ_LATEST: Planned = reading(
-    "read_latest",
-    READ_LATEST,
-    &["bytea[]", "bigint"],
-    &["bytea", "bigint", "bigint", "bytea"],
-);
+pub(super) const PLANNED_READ_LATEST: Planned = Planned {
+    body: Body::Block(include_str!("read_latest.sql")),
+    ..reading(
+        "read_latest",
+        READ_LATEST,
+        &["bytea[]", "bigint"],
+        &["bytea", "bigint", "bigint", "bytea"],
+    )
+};
 pub(super) const PLANNED_KEYS: Planned =
     reading("read_keys", KEYS, &["bytea", "bytea", "integer"], &["bytea"]);
 pub(super) const PLANNED_LOG: Planned = reading(
@@ -356,7 +359,7 @@ pub(super) const PLANNED_LOG: Planned = reading(
     &["bigint", "bigint", "bigint[]", "boolean", "bigint", "bigint", "bigint", "bytea", "boolean"],
 );
 pub(super) const PLANNED_PAGE: Planned = Planned {
-    start: include_str!("page_start.sql"),
+    body: Body::BlockAndStatement(include_str!("page_start.sql")),
     ..reading("read_page", PAGE, PAGE_PARAMETERS, PAGE_COLUMNS)
 };
 pub(super) const PLANNED_LAST_PAGE: Planned =
@@ -386,5 +389,5 @@ const fn reading(
     parameters: &'static [&'static str],
     columns: &'static [&'static str],
 ) -> Planned {
-    Planned { name, text, start: "", parameters, columns }
+    Planned { name, text, body: Body::Statement, parameters, columns }
 }
