@@ -20,6 +20,9 @@ use aft_node::NewValue;
 
 /// The pause between two rounds of tidying, unless a log scan makes it.
 const TIDY_EACH: Duration = Duration::from_secs(1);
+/// With fewer messages than this, a node with ready lists makes up to this number of pauses.
+const TIDY_MESSAGES_MIN: usize = 16;
+const TIDY_PAUSES_MAX: usize = 4;
 /// Tidying is given up if the log cannot be read for this time. The next consumer finds the messages again.
 const LOG_WAIT_MAX: Duration = Duration::from_secs(600);
 /// About the most keys in one commit that removes messages.
@@ -162,7 +165,19 @@ pub(super) async fn tidy(mut task: Task, topic: String) {
         // Such a store may answer at once, and each message would get a commit of its own. If this node ends during the pause, the
         // ready list names the messages to another one.
         if task.shared.node.has_ready_lists() && !task.state().queues.untidy.walks(&topic) {
-            task.wait(task.now().elapsed + TIDY_EACH, |_| false).await;
+            gather(&task, &topic).await;
+        }
+    }
+}
+
+/// Pauses until the messages are worth a commit, or no further ones come.
+async fn gather(task: &Task, topic: &str) {
+    let mut before = 0;
+    for _ in 0..TIDY_PAUSES_MAX {
+        task.wait(task.now().elapsed + TIDY_EACH, |_| false).await;
+        let count = task.state().queues.untidy.of(topic).ids.len();
+        if count == std::mem::replace(&mut before, count) || count >= TIDY_MESSAGES_MIN {
+            break;
         }
     }
 }
