@@ -104,6 +104,15 @@ def test_a_message_takes_one_trip_to_send_and_two_to_deliver(counted, how):
             assert trips(lambda: next(messages)) <= 2
 
 
+@pytest.mark.timed
+def test_a_short_job_of_a_backlog_takes_one_trip(counted):
+    client, trips = counted
+    client.declare_group("jobs", "g", shared=True)
+    client.run(lambda txn: [txn.emit("jobs", b"job") for _ in range(1000)] and None)
+    with contextlib.closing(client.consume("jobs", "g")) as messages:
+        until(lambda: trips(lambda: [next(messages) for _ in range(3)]) == 3, 60)
+
+
 @pytest.mark.parametrize("is_pooled", [False, True])
 def test_postgres_gets_prepared_statements_unless_a_pooler_is_in_between(stores, is_pooled):
     url, requests = stores.url("postgres"), []

@@ -13,7 +13,7 @@ import aft
 import pytest
 
 from children import SHARED, Stores, options_of, relay
-from daemon import BINARY, Daemon
+from daemon import BINARY, Daemon, until
 
 
 def children(stores: Stores, url: str, count: int) -> list[aft.Client]:
@@ -175,3 +175,38 @@ def test_the_end_of_a_delivery_outlasts_an_outage_or_is_called_unknown(end, stor
         stores.redis.start()
         ended.result()
         assert client.groups("jobs")[0].backlog == (end is aft.Client.fail)
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize("key", [False, True], ids=["plain", "keyed"])
+def test_one_pick_serves_several_short_jobs_unless_they_have_keys(key, stores):
+    url, requests = stores.url("redis"), []
+    (client,) = children(stores, stores.stack.enter_context(relay(url, requests.append)), 1)
+    client.declare_group("jobs", "g", shared=True)
+    jobs = [b"%d" % number for number in range(100)]
+
+    def picks_for_all():
+        client.run(
+            lambda txn: [txn.emit("jobs", job, key=job.decode() if key else None) for job in jobs]
+        )
+        requests.clear()
+        assert payloads_of(client) == jobs
+        return b"".join(requests).count(b"\r\ntake\r\n")
+
+    if key:
+        assert picks_for_all() >= len(jobs)
+    else:
+        until(lambda: 0 < picks_for_all() < len(jobs) / 3, 60)
+
+
+@pytest.mark.parametrize("kind", SHARED)
+def test_a_long_job_after_short_ones_keeps_no_other_message_from_the_group(kind, stores):
+    slow, other = children(stores, stores.url(kind), 2)
+    slow.declare_group("jobs", "g", shared=True)
+    jobs = [b"%02d" % number for number in range(40)]
+    for count in (17, 20):
+        send(slow, jobs)
+        loop = slow.consume("jobs", "g")
+        messages = [*itertools.islice(loop, count), *other.consume("jobs", "g")]
+        assert sorted((one.payload, one.deliveries) for one in messages) == [(job, 1) for job in jobs]
+        assert list(loop) == []

@@ -31,6 +31,12 @@ impl Node {
         }
     }
 
+    /// Adds the newer versions that this node knows to an early look-up. A later request may then use it, but only for a decision
+    /// that its commit guards: other nodes may have changed the keys.
+    pub fn update_look_up(&self, early: EarlyLookUp) -> EarlyLookUp {
+        self.parts.transactions.replication.update_look_up(early)
+    }
+
     /// Lets an attempt that has just begun judge lifetimes by an earlier time. Its client has held the beginning back for
     /// `age`, until the first read.
     pub fn backdate(&mut self, attempt: &AttemptId, age: Duration) {

@@ -6,6 +6,8 @@ use super::MESSAGES_MAX;
 use super::change::{Tries, unconfirmed};
 use super::group::Group;
 use super::idle::{Idle, RARE_LOOK};
+use super::picks::Picks;
+use super::prefetch::SHORT_JOB;
 use super::registry::{Binding, Departure, Queue, Waiting};
 use super::request::{Call, LOOP};
 use super::round::{self, Batch, Finder, Outcome, Reply, Ticket};
@@ -47,6 +49,7 @@ pub(super) async fn run(mut task: Task, group: Group) {
     loop {
         let Some(batch) = next_batch(task.state().queues.of(&group)) else { break };
         task.restart_deadline();
+        finder.picks.prefetch.begin_batch(task.now().elapsed);
         let outcome = serve(&task, &group, &mut finder, &batch).await;
         let has_looked = outcome.is_ok() && batch.has_taker();
         let next_round = match outcome {
@@ -55,7 +58,7 @@ pub(super) async fn run(mut task: Task, group: Group) {
         };
         task.restart_deadline();
         if task.shared.node.has_ready_lists() {
-            finder.picks.end_batch(&task, &group).await;
+            end_picks(&task, &group, &mut finder.picks, has_looked && next_round.is_none()).await;
         } else if has_looked && second_pass(&task, &group, &mut finder).await {
             continue;
         }
@@ -70,6 +73,20 @@ pub(super) async fn run(mut task: Task, group: Group) {
     queue.finder = Some(finder);
     queue.dispatcher = None;
     queue.is_served = false;
+}
+
+/// Gives back what a batch has not used. If all its consumers have their answers, prefetched messages wait for the next request.
+async fn end_picks(task: &Task, group: &Group, picks: &mut Picks, has_served_all: bool) {
+    if has_served_all {
+        picks.end_batch(task, group).await;
+        let until = task.now().elapsed + SHORT_JOB;
+        if picks.prefetch.is_empty() || task.wait(until, |state| state.queues.has_work(group)).await
+        {
+            return;
+        }
+    }
+    picks.cancel_prefetch();
+    picks.end_batch(task, group).await;
 }
 
 /// Waits for a reason for the next round. A store that is away is one: the consumers must learn of that.

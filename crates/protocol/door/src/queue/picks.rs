@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::group::Group;
+use super::prefetch::Prefetch;
+use super::request::Call;
 use super::round::{Batch, reads_along};
 use super::{NS_PER_MS, ids, time};
 use crate::failure::mismatch;
@@ -31,6 +33,7 @@ pub(super) struct Picks {
     pub(super) has_scanned: bool,
     /// What has come along with the last pick, until the round reads.
     pub(super) early: Option<EarlyLookUp>,
+    pub(super) prefetch: Prefetch,
     /// What the store has not heard yet.
     verdicts: Vec<Verdict>,
 }
@@ -69,14 +72,23 @@ async fn ask(
     }
 }
 
+fn takers(batch: &Batch) -> impl Iterator<Item = &Call> {
+    batch.tickets.iter().filter(|ticket| ticket.takes).map(|ticket| &*ticket.call)
+}
+
+/// A reservation must not outlast the delivery, or the message would come again too late.
+fn reserved_ms(batch: &Batch) -> u64 {
+    let ends = takers(batch).flat_map(|call| [call.lease_ms, call.job_timeout_ms]);
+    ends.filter(|ms| *ms > 0).map(u64::from).fold(RESERVED_MS, u64::min)
+}
+
 impl Picks {
     /// The number of messages that a batch will probably take, if a pick can come before its round. That saves a read.
     pub(super) fn expected_of(&self, task: &Task, group: &Group, batch: &Batch) -> Option<usize> {
         let is_shared = self.is_shared.filter(|_| self.count == 0 && batch.has_taker())?;
         let committed = task.state().queues.of(group).committed.len();
-        let takers = batch.tickets.iter().filter(|ticket| ticket.takes);
-        let wanted = takers.map(|ticket| {
-            let (call, holding) = (&ticket.call, ticket.call.reports.holding.len());
+        let wanted = takers(batch).map(|call| {
+            let holding = call.reports.holding.len();
             match (is_shared, call.held_max) {
                 // Such a list also names the messages that are held.
                 (false, _) => call.limit + holding + call.reports.ends(),
@@ -87,8 +99,32 @@ impl Picks {
         Some(wanted.sum())
     }
 
-    /// Asks for this number of further messages.
+    /// Gets this number of further messages: prefetched ones, and the rest from the store.
     pub(super) async fn pick(
+        &mut self,
+        task: &Task,
+        group: &Group,
+        batch: &Batch,
+        wanted: usize,
+    ) -> Result<(), Failure> {
+        let now_ms = time(task).await? / NS_PER_MS;
+        let may_prefetch = self.is_shared == Some(true) && reserved_ms(batch) == RESERVED_MS;
+        if !may_prefetch || !self.prefetch.is_fresh(now_ms) {
+            self.cancel_prefetch();
+        }
+        let prefetched = self.prefetch.take(wanted);
+        let missing = wanted - prefetched.len();
+        self.tickets.extend(prefetched);
+        self.has_scanned = false;
+        if wanted > 0 && missing == 0 {
+            self.count += 1;
+            self.early = self.prefetch.look_up(task).await;
+            return Ok(());
+        }
+        self.pick_in_store(task, group, batch, missing).await
+    }
+
+    async fn pick_in_store(
         &mut self,
         task: &Task,
         group: &Group,
@@ -99,27 +135,32 @@ impl Picks {
         // Without reservations, each pick begins at the oldest message again. So it also finds one that has committed late.
         let limit =
             if is_shared { wanted } else { wanted + std::mem::take(&mut self.tickets).len() };
-        let calls =
-            || batch.tickets.iter().filter(|ticket| ticket.takes).map(|ticket| &ticket.call);
-        let pools = calls().filter(|call| call.held_max > 0 && is_shared);
+        if limit == 0 {
+            // A pool has no room. The list must say whether a message waits.
+            self.cancel_prefetch();
+        }
+        let pools = takers(batch).filter(|call| call.held_max > 0 && is_shared);
         let held = pools.flat_map(|call| &call.reports.holding);
         let lanes: BTreeSet<_> = held.filter_map(|receipt| ids::lane(&receipt.id)).collect();
-        // A reservation must not outlast the delivery, or the message would come again too late.
-        let ends = calls().flat_map(|call| [call.lease_ms, call.job_timeout_ms]);
-        let reserved_ms = ends.filter(|ms| *ms > 0).map(u64::from).fold(RESERVED_MS, u64::min);
         let mut pick = self.request(task, group).await?;
-        pick.limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        pick.reserved_until_ms = pick.now_ms + reserved_ms;
+        pick.limit = u32::try_from(limit + self.prefetch.size()).unwrap_or(u32::MAX);
+        pick.reserved_until_ms = pick.now_ms + reserved_ms(batch);
         pick.lanes = lanes.into_iter().map(str::to_owned).collect();
         pick.reads = reads_along(task, group, batch, self)?;
         let ticket = pick.reserved_until_ms;
         let mut picked = self.send(task, group, pick, false).await?;
+        self.prefetch.keep(&mut picked, self.early.as_ref(), limit, ticket);
         self.tickets.extend(picked.ids.drain(..).map(|id| (id, ticket)));
         // A list that is being built takes many calls, and none of them is a search.
         self.count += usize::from(!picked.is_behind || self.count == 0);
         self.last = Some(picked);
-        self.has_scanned = false;
         Ok(())
+    }
+
+    /// Lets the next call to the store give the prefetched messages back.
+    pub(super) fn cancel_prefetch(&mut self) {
+        let free = |(id, ticket)| Verdict { id, ticket, finding: Finding::Free };
+        self.verdicts.extend(self.prefetch.cancel().into_iter().map(free));
     }
 
     /// Whether the list has nothing for a consumer. That takes one call to the store, and no read.
@@ -155,7 +196,9 @@ impl Picks {
                 failure.detail
             );
         }
-        *self = Self { is_shared: self.is_shared, ..Self::default() };
+        let mut prefetch = std::mem::take(&mut self.prefetch);
+        prefetch.end_batch(task.now().elapsed);
+        *self = Self { is_shared: self.is_shared, prefetch, ..Self::default() };
     }
 
     async fn request(&mut self, task: &Task, group: &Group) -> Result<Pick, Failure> {

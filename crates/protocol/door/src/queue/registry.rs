@@ -168,6 +168,11 @@ impl Queues {
         self.groups.get(group).is_some_and(|queue| queue.has_news)
     }
 
+    pub(super) fn has_work(&self, group: &Group) -> bool {
+        let has_work = |queue: &Queue| !queue.waiting.is_empty() || !queue.departures.is_empty();
+        self.groups.get(group).is_some_and(has_work)
+    }
+
     pub(super) fn take_arrivals(&mut self, group: &Group) -> Arrivals {
         std::mem::take(&mut self.of(group).arrivals)
     }
@@ -220,7 +225,9 @@ impl State {
         };
         queue.waiting.insert(task, waiting);
         queue.used_at = now;
-        queue.wake(&mut self.ready);
+        // A dispatcher with prefetched messages sleeps through all other news.
+        queue.has_news = true;
+        self.ready.extend(queue.dispatcher);
         if !std::mem::replace(&mut queue.is_served, true) {
             self.queues.without_dispatcher.push(group.clone());
         }

@@ -22,7 +22,7 @@ pub(crate) struct Sent {
     era: u64,
 }
 
-/// The answer to an early look-up. Only the request that has asked may [use](crate::Node::use_look_up) it.
+/// The answer to an early look-up. It is up to date only for the request that has asked.
 #[derive(Debug, Clone)]
 pub struct EarlyLookUp {
     sent: Sent,
@@ -66,6 +66,18 @@ impl Replication {
             }
         }
         None
+    }
+
+    /// See [`Node::update_look_up`](crate::Node::update_look_up).
+    pub(crate) fn update_look_up(&self, mut early: EarlyLookUp) -> EarlyLookUp {
+        for (key, latest) in &mut early.latest {
+            if let Some(commit) = self.newest_confirmed(key)
+                && latest.as_ref().is_none_or(|old| old.commit.version < commit.version)
+            {
+                *latest = Some(LatestVersion { commit, value: None });
+            }
+        }
+        early
     }
 
     /// Those of these keys that an early look-up answers, and their latest versions. The read judges lifetimes at `as_of`.

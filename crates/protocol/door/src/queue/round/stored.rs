@@ -157,7 +157,8 @@ impl Stored {
     }
 }
 
-/// What the next pick brings along for the round. A node that follows the log needs only messages that its index may still lack.
+/// What the next pick brings along for the round. A node that follows the log needs only messages that its index may
+/// still lack, and the payloads of prefetched ones.
 pub(in crate::queue) fn reads_along(
     task: &Task,
     group: &Group,
@@ -165,9 +166,10 @@ pub(in crate::queue) fn reads_along(
     picks: &Picks,
 ) -> Result<ReadsAlong, Failure> {
     let node = &task.shared.node;
+    let may_lag = batch.is_stirred && task.state().log_scans.are_catching_up();
     let mut keys = match node.mode().looks_up_each_read() {
         true => expected_keys(group, batch, picks)?,
-        false if batch.is_stirred && task.state().log_scans.are_catching_up() => Vec::new(),
+        false if may_lag || picks.prefetch.size() > 0 => Vec::new(),
         false => return Ok(ReadsAlong::default()),
     };
     keys.truncate(EARLY_KEYS_MAX);

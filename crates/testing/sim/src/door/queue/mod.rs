@@ -37,7 +37,14 @@ pub(super) fn set_out(line: &Line) {
         for is_shared in [false, true] {
             declare(&line, is_shared).await;
         }
+        let has_backlog = line.chance(25);
+        if has_backlog {
+            senders::send_backlog(&line).await;
+        }
         for group in 0..line.record(|record| record.queue.groups.len()) {
+            if has_backlog {
+                line.spawn(workers::hurry(line.clone(), group));
+            }
             (0..WORKERS_OF_A_GROUP).for_each(|_| line.spawn(workers::work(line.clone(), group)));
         }
         (0..SENDERS).for_each(|_| line.spawn(senders::send(line.clone())));

@@ -14,6 +14,7 @@ use crate::door::requests::with_steps;
 use crate::world::EPOCH_NS;
 
 const MESSAGES: usize = 6;
+pub(super) const BACKLOG: usize = 30;
 /// Number of requests for one commit.
 const TRIES: usize = 3;
 
@@ -28,7 +29,7 @@ pub(super) async fn send(line: Line) {
             line.ask(line.any_site(), request).await;
             continue;
         }
-        let (fate, last) = commit(&line, format!("emit {number}"), Step::Emit(emit)).await;
+        let (fate, last) = commit(&line, format!("emit {number}"), [Step::Emit(emit)]).await;
         line.record(|record| record.queue.messages[number].emit = fate);
         if let Some(last) = last.filter(|_| is_delayed && line.chance(40)) {
             line.spawn(cancel(line.clone(), number, last));
@@ -36,7 +37,29 @@ pub(super) async fn send(line: Line) {
     }
 }
 
-/// Adds a message to the record. Returns its number and its step.
+/// Commits many messages without key and delay at once.
+pub(super) async fn send_backlog(line: &Line) {
+    let numbers = [(); BACKLOG].map(|()| add(line, "", None));
+    let emits = numbers.map(|number| {
+        let payload = number.to_string().into();
+        Step::Emit(Emit { topic: TOPIC.to_owned(), payload, ..Emit::default() })
+    });
+    let (fate, _) = commit(line, "backlog".to_owned(), emits).await;
+    for number in numbers {
+        line.record(|record| record.queue.messages[number].emit = fate);
+    }
+}
+
+/// Adds a message to the record, and returns its number.
+fn add(line: &Line, key: &'static str, due: Option<Duration>) -> usize {
+    line.record(|record| {
+        let (emit, cancel) = (Fate::Unasked, Fate::Unasked);
+        record.queue.messages.push(Message { key, due, emit, cancel, cancelled_id: String::new() });
+        record.queue.messages.len() - 1
+    })
+}
+
+/// Makes up a message. Returns its number and its step.
 fn draw(line: &Line) -> (usize, Emit) {
     let key = line.rng().choice(["", "a", "a", "b"]).unwrap_or_default();
     let dice = line.rng().u32(..100);
@@ -46,11 +69,7 @@ fn draw(line: &Line) -> (usize, Emit) {
         _ => None,
     };
     let due = delay.map(|delay| line.now() + delay);
-    let number = line.record(|record| {
-        let (emit, cancel) = (Fate::Unasked, Fate::Unasked);
-        record.queue.messages.push(Message { key, due, emit, cancel, cancelled_id: String::new() });
-        record.queue.messages.len() - 1
-    });
+    let number = add(line, key, due);
     let in_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or_default();
     let (delay_ms, at_ms) = match line.chance(70) {
         true => (delay.map_or(0, in_ms), 0),
@@ -68,20 +87,24 @@ async fn cancel(line: Line, number: usize, emitted: Exchange) {
     // An early cancellation can reach a node before the news of its message.
     line.pause(if line.chance(50) { 0..2 } else { 0..2_500 }).await;
     let cancel = Cancel { topic: TOPIC.to_owned(), message_id: result.message_id.clone() };
-    let (fate, _) = commit(&line, format!("cancel {number}"), Step::Cancel(cancel)).await;
+    let (fate, _) = commit(&line, format!("cancel {number}"), [Step::Cancel(cancel)]).await;
     line.record(|record| {
         let message = &mut record.queue.messages[number];
         (message.cancel, message.cancelled_id) = (fate, result.message_id.clone());
     });
 }
 
-/// Commits one step under an id. Also returns the exchange that has confirmed the commit.
-pub(super) async fn commit(line: &Line, id: String, step: Step) -> (Fate, Option<Exchange>) {
+/// Commits steps under an id. Also returns the exchange that has confirmed the commit.
+pub(super) async fn commit<const N: usize>(
+    line: &Line,
+    id: String,
+    steps: [Step; N],
+) -> (Fate, Option<Exchange>) {
     let request = TransactRequest {
         begin: Some(Begin::default()),
         once: Some(Once { id, ..Once::default() }),
         end: Some(End::Commit(Commit::default())),
-        ..with_steps([step])
+        ..with_steps(steps)
     };
     let mut fate = Fate::Asked(line.now());
     for _ in 0..TRIES {

@@ -53,6 +53,6 @@ async fn wake(line: Line) {
     // The shortest pauses meet the consumer's first look, or its subscription.
     line.pause(if line.chance(50) { 0..30 } else { 30..6_000 }).await;
     let emit = Step::Emit(Emit { topic: TOPIC.to_owned(), ..Emit::default() });
-    let (fate, _) = senders::commit(&line, "alarm".to_owned(), emit).await;
+    let (fate, _) = senders::commit(&line, "alarm".to_owned(), [emit]).await;
     line.record(|record| record.queue.alarm.emit = fate);
 }

@@ -8,6 +8,7 @@ use aft_api::v1::transact_request::End;
 use aft_api::v1::{self, Ack, Begin, Commit, Consume, State, StepResult, TransactRequest};
 
 use super::record::{Delivery, Fate, Group, Span};
+use super::senders::BACKLOG;
 use super::{TOPIC, millis};
 use crate::clock::EXACT_TO;
 use crate::door::line::Line;
@@ -20,13 +21,15 @@ const ROUNDS: usize = 14;
 /// difference between two right clocks.
 const DRAINED_AFTER: Duration = Duration::from_secs(45);
 /// The requests of the last consumer. With their pauses, they take longer than nodes remember a wrong clock.
-const LAST_REQUESTS_MAX: usize = 100;
+const LAST_REQUESTS_MAX: usize = 100 + BACKLOG;
 
 /// One consumer, from its first request to its end.
 pub(super) struct Worker {
     line: Line,
     group: usize,
     site: usize,
+    /// The chance that a request goes to any node.
+    moves_percent: u32,
     number: usize,
     lease: Duration,
     /// The `held_max` of a pool, which reports no message that a transaction has acknowledged. Otherwise 0.
@@ -73,6 +76,24 @@ pub(super) async fn work(line: Line, group: usize) {
     worker.close().await;
 }
 
+/// Works through a backlog with mostly short jobs on one node, which therefore picks messages ahead.
+pub(super) async fn hurry(line: Line, group: usize) {
+    let mut worker = Worker::new(&line, group, line.any_site());
+    worker.moves_percent = 8;
+    for _ in 0..BACKLOG {
+        worker.ask(Consume { limit: 1, wait_ms: 100, ..worker.step() }).await;
+        let Some(next) = worker.next_to_handle() else { continue };
+        let dice = line.rng().u32(..100);
+        match dice {
+            0..5 => worker.handle_all().await,
+            5..15 => worker.report(next, Report::Failed),
+            15..35 if worker.in_record(|group| group.has_guards) => worker.ack(next).await,
+            _ => worker.report(next, Report::Handled),
+        }
+    }
+    worker.close().await;
+}
+
 impl Worker {
     pub(super) fn new(line: &Line, group: usize, site: usize) -> Self {
         let number = line.record(|record| {
@@ -81,7 +102,16 @@ impl Worker {
         });
         let lease = Duration::from_millis(line.rng().u64(400..3_000));
         let held_max = if line.chance(25) { 2 } else { 0 };
-        Self { line: line.clone(), group, site, number, lease, held_max, held: Vec::new() }
+        Self {
+            line: line.clone(),
+            group,
+            site,
+            moves_percent: 30,
+            number,
+            lease,
+            held_max,
+            held: Vec::new(),
+        }
     }
 
     /// Handles all messages that are left, on one node.
@@ -136,7 +166,7 @@ impl Worker {
 
     /// Returns whether the request has succeeded.
     async fn ask(&mut self, step: Consume) -> bool {
-        if self.line.chance(30) {
+        if self.line.chance(self.moves_percent) {
             self.site = self.line.any_site();
         }
         let exchange = self.line.ask(self.site, with_steps([Step::Consume(step)])).await;

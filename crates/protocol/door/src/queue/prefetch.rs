@@ -1,0 +1,94 @@
+//! Picks messages ahead for consumers that work through a backlog of short jobs, so that a message costs only its round's commit.
+//!
+//! Such a message is only reserved. A later round guards its keys like those of any other. A message with a key is never
+//! kept: an earlier one of its lane could come back meanwhile.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::ids;
+use super::picks::RESERVED_MS;
+use crate::task::Task;
+use aft_node::EarlyLookUp;
+use aft_storage::ready::Picked;
+
+/// A longer job ends the prefetch, and other nodes can have the messages.
+pub(super) const SHORT_JOB: Duration = Duration::from_millis(50);
+/// Short jobs use up this number of messages within half of their reservation.
+const MESSAGES_MAX: usize = 7;
+
+/// The id of a message, and the end of its reservation.
+type Reserved = (String, u64);
+
+#[derive(Default)]
+pub(super) struct Prefetch {
+    messages: VecDeque<Reserved>,
+    /// The keys of the group and of these messages, as the pick has brought them along.
+    look_up: Option<EarlyLookUp>,
+    /// The number of batches in a row that have followed a short job.
+    streak: usize,
+    /// Whether the last pick has left messages, and has found none with a key.
+    has_backlog: bool,
+    served_at: Duration,
+}
+
+impl Prefetch {
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// The number of messages that the next pick brings beyond the wanted ones.
+    pub(super) fn size(&self) -> usize {
+        (self.streak / 2).min(MESSAGES_MAX)
+    }
+
+    pub(super) fn begin_batch(&mut self, now: Duration) {
+        let goes_on = self.has_backlog && now < self.served_at + SHORT_JOB;
+        self.streak = if goes_on { self.streak.saturating_add(1) } else { 0 };
+    }
+
+    pub(super) fn end_batch(&mut self, now: Duration) {
+        self.served_at = now;
+    }
+
+    /// Takes the messages behind the `wanted` ones out of an answer.
+    pub(super) fn keep(
+        &mut self,
+        picked: &mut Picked,
+        early: Option<&EarlyLookUp>,
+        wanted: usize,
+        ticket: u64,
+    ) {
+        let has_key = picked.ids.iter().any(|id| ids::lane(id).is_some());
+        self.look_up = None;
+        self.has_backlog = picked.has_more && !has_key;
+        if !has_key && picked.ids.len() > wanted {
+            picked.has_more = true;
+            self.look_up = early.cloned();
+            self.messages.extend(picked.ids.drain(wanted..).map(|id| (id, ticket)));
+        }
+    }
+
+    /// Whether the reservations leave a round the time for its commit.
+    pub(super) fn is_fresh(&self, now_ms: u64) -> bool {
+        let ends = now_ms + RESERVED_MS / 2..=now_ms + RESERVED_MS;
+        self.messages.iter().all(|(_, until_ms)| ends.contains(until_ms))
+    }
+
+    pub(super) fn take(&mut self, count: usize) -> Vec<Reserved> {
+        self.messages.drain(..count.min(self.messages.len())).collect()
+    }
+
+    /// The reads for a round that has taken messages from here.
+    pub(super) async fn look_up(&mut self, task: &Task) -> Option<EarlyLookUp> {
+        let kept = self.look_up.take()?;
+        let updated = task.consult(move |_, node| node.update_look_up(kept)).await;
+        self.look_up = (!self.is_empty()).then(|| updated.clone());
+        Some(updated)
+    }
+
+    /// Ends the prefetch, and returns the messages that must go back to the list.
+    pub(super) fn cancel(&mut self) -> VecDeque<Reserved> {
+        std::mem::take(self).messages
+    }
+}
