@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 
 import aft
 import psycopg
@@ -45,18 +44,19 @@ def test_the_queue_goes_on_after_a_dump_without_lists_is_restored_in_place(store
     assert [passes(after), passes(after), passes(after, "other")] == [True] * 3
 
 
-def test_the_first_consumer_adds_the_trigger_and_holds_up_no_commit_during_a_vacuum(stores):
+def test_the_first_consumer_adds_the_trigger_and_does_not_wait_for_a_vacuum(stores):
     url = stores.url("postgres")
-    sender, worker = started(stores, url), started(stores, url)
+    client = started(stores, url)
     triggers = "SELECT count(*) FROM pg_trigger WHERE tgname = 'ready_change'"
-    waits = "SELECT string_agg(DISTINCT mode, ' ') FROM pg_locks WHERE NOT granted"
-    with ThreadPoolExecutor() as pool, psycopg.connect(url) as vacuum:
+    client.declare_group("jobs", "g", shared=True)
+    client.run(lambda txn: txn.emit("jobs", b"early"))
+    assert client.groups("jobs")[0].backlog == 1
+    with psycopg.connect(url) as vacuum:
         vacuum.execute("LOCK TABLE aft.versions IN SHARE UPDATE EXCLUSIVE MODE")
-        first = pool.submit(lambda: next(worker.consume("jobs", "g", wait=60)))
-        until(lambda: stores.postgres.sql(waits) == "ShareUpdateExclusiveLock", 60)
-        sender.run(lambda txn: txn.emit("jobs", b"early"))
-        assert stores.postgres.sql(triggers) == "0"
-    assert (first.result().payload, stores.postgres.sql(triggers)) == (b"early", "1")
+        assert [message.payload for message in client.consume("jobs", "g")] == [b"early"]
+        assert (passes(client), stores.postgres.sql(triggers)) == (True, "0")
+    until(lambda: passes(client) and stores.postgres.sql(triggers) == "1", 60)
+    assert passes(client)
 
 
 def test_a_user_who_could_dump_the_store_still_can_when_it_has_lists(stores: Stores) -> None:

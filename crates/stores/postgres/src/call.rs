@@ -160,7 +160,7 @@ pub enum Call {
         /// Most floors of keys, and most floors of ranges, that are examined.
         floors_max: i64,
     },
-    /// Takes messages from a ready list. The answer is [`Reply::Picked`], or [`Reply::NoLists`].
+    /// Takes messages from a ready list. The answer is [`Reply::Picked`], [`Reply::NoLists`] or [`Reply::Busy`].
     Pick(Arc<Pick>),
     /// Sends a hint without subjects, to find out whether hints arrive. The answer is [`Reply::Done`].
     Probe(Reach),

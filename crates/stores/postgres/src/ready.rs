@@ -19,7 +19,7 @@ const SUBSCRIBING: Duration = Duration::from_secs(6);
 /// Longest time for which a pick waits until the standbys have what it has read.
 const CONFIRMING_MAX: Duration = Duration::from_millis(250);
 
-/// The lists of this process, while the store lacks the tables for them.
+/// The lists of this process, while the store lacks the tables or the trigger for them.
 #[derive(Debug, Default)]
 pub(crate) struct Fallback {
     lists: LocalLists,
@@ -42,6 +42,8 @@ impl PostgresStore {
                         ..*picked
                     });
                 }
+                // A VACUUM keeps the store from making its first list. The next pick tries again.
+                Reply::Busy => {}
                 Reply::NoLists if fallback.is_used.swap(true, Ordering::Relaxed) => {}
                 Reply::NoLists => tracing::warn!(
                     event = "store.no_ready_lists",

@@ -102,24 +102,23 @@ BEGIN
 END
 $$;
 
--- Creates the trigger if it is missing, and returns whether it was. It costs each commit time, so a store without consumers has none.
+-- Creates the trigger, and returns whether it exists now. It costs each commit time, so a store without consumers has none.
 -- A restore of a dump without ready lists also takes the trigger away, and leaves the lists alone.
 CREATE OR REPLACE FUNCTION aft.ready_attach() RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
-    IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change') THEN
-        RETURN false;
-    END IF;
-    -- This waits for a VACUUM. Commits would stand in line behind the wait of the next statement, but not behind this one.
-    LOCK TABLE aft.versions IN SHARE UPDATE EXCLUSIVE MODE;
-    BEGIN
+    -- Consumers that begin at once take turns.
+    PERFORM pg_advisory_xact_lock('aft.store'::regclass::oid::integer, -2);
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change') THEN
+        -- The next statement would wait for a VACUUM, and all commits would stand in line behind it.
+        LOCK TABLE aft.versions IN SHARE UPDATE EXCLUSIVE MODE NOWAIT;
         CREATE TRIGGER ready_change AFTER INSERT ON aft.versions FOR EACH ROW
         WHEN (NEW.key >= '_aft\056a'::bytea AND NEW.key < '_aft\056n'::bytea OR NEW.long_key IS NOT NULL)
         EXECUTE FUNCTION aft.note_ready_change();
         UPDATE aft.ready_lists SET is_stale = true, used_ms = 0;
-    EXCEPTION WHEN duplicate_object THEN
-        -- Another call was first.
-    END;
+    END IF;
     RETURN true;
+EXCEPTION WHEN lock_not_available THEN
+    RETURN false;
 END
 $$;
 
@@ -342,6 +341,7 @@ END
 $$;
 
 -- Serves a request to a list. The purpose is take, inspect or drop. The four arrays from judged on are the verdicts.
+-- is_behind is NULL if no list can be made at present.
 CREATE OR REPLACE FUNCTION aft.pick(
     its_list text, its_topic bytea, its_group bytea, purpose text, as_shared boolean, now_ms bigint,
     count_max integer, reserved_until_ms bigint, judged bytea[], tickets bigint[], findings text[], ends_ms bigint[], lanes text[],
@@ -366,7 +366,8 @@ BEGIN
     ignored := set_config('synchronous_commit', 'off', true);
     is_behind := purpose <> 'drop';
     -- Commits wait for the new trigger, and a new list would wait for them. So this call ends here.
-    IF is_behind AND aft.ready_attach() THEN
+    IF is_behind AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'aft.versions'::regclass AND tgname = 'ready_change') THEN
+        is_behind := CASE WHEN purpose = 'inspect' THEN true WHEN aft.ready_attach() THEN true END;
         RETURN;
     END IF;
     ignored := pg_advisory_xact_lock('aft.ready'::regclass::oid::integer, hashtext(its_list));

@@ -43,7 +43,11 @@ pub(super) async fn pick(
         (&i64::from(pick.reads.bytes_max), Type::INT8),
     ];
     let mut rows = client.query_typed(statement, &parameters).await?;
-    let picked = Box::new(picked(&rows.pop().ok_or_else(|| Fault::unexpected("no row"))?)?);
+    let last = rows.pop().ok_or_else(|| Fault::unexpected("no row"))?;
+    if last.try_get::<_, Option<bool>>("is_behind")?.is_none() {
+        return Ok(Reply::Busy);
+    }
+    let picked = Box::new(picked(&last)?);
     let values = rows.iter().map(|row| bytes(row, 3)).collect::<Result<_, _>>()?;
     let (records, primary) = records(&rows)?;
     Ok(Reply::Picked { picked, records, primary, values })
