@@ -154,6 +154,21 @@ def test_consumers_have_hints_before_other_sidecars_know_of_their_new_daemon(sto
         until(is_quick, 30)
 
 
+@pytest.mark.timed
+def test_a_message_that_another_sidecar_gives_back_comes_sooner_than_any_poll(stores):
+    with aft.start(stores.url("postgres"), program=BINARY) as client:
+        client.declare_group("jobs", "g", shared=True)
+        assert list(client.consume("jobs", "g")) == []
+        client.run(lambda txn: txn.emit("jobs", b"job"))
+        assert client.groups("jobs")[0].backlog == 1
+        stores.postgres.sql("UPDATE aft.ready SET state = 'reserved', at_ms = 9e12")
+        jobs = in_background(client.consume("jobs", "g", wait=math.inf))
+        with pytest.raises(queue.Empty):
+            jobs.get(timeout=1.5)
+        stores.postgres.sql("UPDATE aft.ready SET state = 'free', at_ms = 0")
+        assert jobs.get(timeout=3).payload == b"job"
+
+
 def test_a_sidecar_subscribes_when_hints_become_possible(
     stores: Stores, start: Callable[..., Daemon]
 ) -> None:

@@ -13,6 +13,8 @@ use aft_storage::ready::Finding;
 
 /// A consumer that does not wait looks again so often while another node has reserved a message.
 const RESERVED_LOOK_NS: u64 = 25 * NS_PER_MS;
+/// The same for one that waits. No hint tells that a node has given [prefetched](crate::queue::prefetch) messages back.
+const PREFETCHED_LOOK_NS: u64 = 100 * NS_PER_MS;
 /// A consumer whose request waits keeps its messages beyond its lease. The list looks at them again after this time.
 const OVERDUE_LOOK_NS: u64 = 100 * NS_PER_MS;
 
@@ -76,6 +78,8 @@ impl Round<'_> {
             // The other node may give the message back, so the loop must not end yet.
             search.reply.is_blocked = true;
             self.expect_change_at(self.now_ns + RESERVED_LOOK_NS);
+        } else if last.has_reserved {
+            self.expect_change_at(self.now_ns + PREFETCHED_LOOK_NS);
         }
     }
 
