@@ -161,6 +161,8 @@ class Consumer:
         self._name = os.urandom(16).hex()
         self._stop: Stop | None = None
         self._is_renewing = self._is_interrupting = False
+        #: Whether the request that closes the consumer has failed already. Another would delay the exit.
+        self._has_given_up = False
 
     def _step(self) -> v1.Step:
         loop = self._loop
@@ -236,7 +238,9 @@ class Consumer:
         step.consume.handled[:], step.consume.closes = self._handled, True
         try:
             yield from retries.ask(Request(steps=[step]), LAST_WORD_S)
-        except AftError:
+        except AftError as error:
+            self._log_end(error)
+            self._has_given_up = True
             self._line.transport.interrupt()
         finally:
             self._is_interrupting = False
@@ -281,12 +285,15 @@ class Consumer:
             until = time.monotonic() + LAST_WORD_S
             while self._is_renewing and time.monotonic() < until:
                 yield BUSY_PAUSE_S
-            if reply := (yield from self._line.say_last(step)):
+            if not self._has_given_up and (reply := (yield from self._line.say_last(step))):
                 self._note_ended(reply.results[0].ended)
         except AftError as error:
-            _telemetry.logger().info("%s ends with its lease: %s", self._loop.what, error.message)
+            self._log_end(error)
         finally:
             _leaving.get().remove(names)
+
+    def _log_end(self, error: AftError) -> None:
+        _telemetry.logger().info("%s ends with its lease: %s", self._loop.what, error.message)
 
     def free_client(self) -> None:
         """Let a closed client end, unless jobs still run. The loop's own connections are closed."""
