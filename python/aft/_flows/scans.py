@@ -12,7 +12,7 @@ from aft._protocol.arguments import checked_key, checked_prefix
 from aft._protocol.flow import Flow, Request
 from aft._protocol.sidecar import Sidecar
 from aft._wire import v1_pb2 as v1
-from aft.codecs import Codec, decoded
+from aft.codecs import BYTES, Codec, decoded
 from aft.errors import InvalidRequest, WrongType, quoted
 
 if TYPE_CHECKING:
@@ -80,6 +80,8 @@ class Scanner:
         self.is_done = not page.next or self._left == 0
         if not self._scan.values:
             return [entry.key for entry in page.entries]
+        if self._codec is BYTES:
+            return [(entry.key, entry.value) for entry in page.entries]
         return [(entry.key, decoded(self._codec, entry.key, entry.value)) for entry in page.entries]
 
     def _note_listing(self, attempt: Attempt) -> None:
