@@ -39,6 +39,9 @@ def _waits(client: aft.Client) -> None:
             with client.lock("lock"):
                 client.put("flag", work.new_id().encode())
             next(states)
+        client.run(lambda txn: [txn.emit("jobs", b"backlog") for _ in range(ROUNDS)])
+        for _ in range(ROUNDS):
+            next(messages)
 
 
 def _use(client: aft.Client) -> None:
