@@ -14,6 +14,7 @@ use crate::common::proxy::{Mode, Proxy};
 use aft_core::{IdSource, Outcome, TransactionId};
 use aft_ops::clock::random_seed;
 use aft_storage::collector::Collectable;
+use aft_storage::ready::Pick;
 use aft_storage::runtime::TokioRuntime;
 use aft_storage::{
     CommitBatch, Garbage, Guards, LogPosition, LogScope, Storage, StorageError, Superseded, codec,
@@ -86,7 +87,10 @@ async fn the_horizon_conforms() {
 async fn the_ready_lists_conform() {
     let ((url, _server), run) = (any_server(), random());
     let options = ConnectOptions { schema: format!("ready_{run}"), ..connect_options(&url) };
-    conformance::run_ready_lists(open_with(&options).await.expect("the store opens"), run).await;
+    let store = open_with(&options).await.expect("the store opens");
+    // The first pick of a store only adds the trigger.
+    assert!(store.pick(&Pick::default()).await.expect("picking").is_behind);
+    conformance::run_ready_lists(store, run).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
