@@ -21,6 +21,9 @@ const RENEWED_AFTER: Duration = Duration::from_millis(500);
 const IDLE_RENEWED_AFTER: Duration = Duration::from_secs(120);
 /// A check-in that took longer does not count. The node may have been frozen between the store's answer and the event.
 const TAKES_MAX: Duration = Duration::from_secs(10);
+/// Neither does one during which the two clocks have moved this far apart. That shows a shorter freeze, after which the store's time
+/// in the answer would let new leases end early.
+const APART_MAX: Duration = Duration::from_millis(100);
 /// After this number of events, the index is emptied as soon as no read is open.
 const EVENTS_MAX: u32 = 4_096;
 /// The same for this number of versions in the index.
@@ -53,6 +56,11 @@ impl WithoutLog {
 /// A freeze may show on only one of the two clocks.
 pub(super) fn is_younger(then: Now, now: Now, age: Duration) -> bool {
     now.elapsed < then.elapsed + age && now.wall_ns.abs_diff(then.wall_ns) < nanos(age)
+}
+
+fn have_clocks_agreed(then: Now, now: Now) -> bool {
+    let elapsed_ns = nanos(now.elapsed.saturating_sub(then.elapsed));
+    now.wall_ns.saturating_sub(then.wall_ns) < elapsed_ns.saturating_add(nanos(APART_MAX))
 }
 
 impl Replication {
@@ -134,7 +142,8 @@ impl Replication {
 
     /// Handles the end of a check-in.
     pub(super) fn checked_in(&mut self, now: Now) {
-        if self.without_log.began.take().is_some_and(|began| is_younger(began, now, TAKES_MAX)) {
+        let counts = |began| is_younger(began, now, TAKES_MAX) && have_clocks_agreed(began, now);
+        if self.without_log.began.take().is_some_and(counts) {
             self.without_log.checked_in = Some(now);
         } else {
             self.without_log.checked_in = None;
