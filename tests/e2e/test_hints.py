@@ -142,7 +142,8 @@ def test_consumers_have_hints_before_other_sidecars_know_of_their_new_daemon(sto
             worker.get("any", fresh=True)
             jobs, began = in_background(worker.consume(topic, "g", wait=math.inf)), time.monotonic()
             for _ in range(5):
-                time.sleep(0.05)
+                # After its acknowledgement, the consumer waits.
+                until(lambda: sender.groups(topic)[0].backlog == 0, 60)
                 sender.run(lambda txn: txn.emit(topic, b"job"))
                 assert jobs.get(timeout=60).payload == b"job"
             seconds = time.monotonic() - began
