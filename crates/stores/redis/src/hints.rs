@@ -16,8 +16,9 @@ use aft_storage::runtime::within;
 const PROBE_WITHIN: Duration = Duration::from_secs(3);
 
 impl RedisStore {
+    /// All databases of a server share its channels.
     fn channels(&self) -> String {
-        format!("{}hints:", self.options.prefix)
+        format!("{}hints:{}:", self.options.prefix, self.options.servers.database())
     }
 
     /// Adds the common beginning of the channels and the hint to the call that decides a commit. Both are empty in a cluster, where

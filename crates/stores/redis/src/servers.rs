@@ -53,6 +53,11 @@ pub trait Servers: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// cluster.
     async fn connect(&self, to: Target) -> Result<Arc<dyn Connection>>;
 
+    /// The number of the database.
+    fn database(&self) -> i64 {
+        0
+    }
+
     /// Subscribes to a channel of a single server, on a connection of its own. The messages end with that connection.
     async fn subscribe(&self, _channel: &str) -> Result<BoxStream<'static, String>> {
         Err(Fault::new(FaultKind::Refused, "ERR unknown command 'SUBSCRIBE'"))

@@ -149,6 +149,10 @@ impl Servers for Address {
         connection.await.map_err(|error| fault_of(&error))
     }
 
+    fn database(&self) -> i64 {
+        self.servers[0].redis_settings().db()
+    }
+
     async fn subscribe(&self, channel: &str) -> Result<BoxStream<'static, String>> {
         let subscribing = async {
             let server = match &self.sentinel {
@@ -176,7 +180,7 @@ impl Servers for Address {
         if topology == Topology::One && self.servers.len() > 1 && self.sentinel.is_none() {
             return Err(OpenError::NotCluster(self.to_string()));
         }
-        if topology == Topology::Cluster && self.servers[0].redis_settings().db() != 0 {
+        if topology == Topology::Cluster && self.database() != 0 {
             return Err(OpenError::Database(self.to_string()));
         }
         Ok(())
