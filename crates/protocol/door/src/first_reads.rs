@@ -41,6 +41,11 @@ impl Task {
         if keys.len() > EARLY_KEYS_MAX { Vec::new() } else { keys }
     }
 
+    /// See [`Node::last_known`](aft_node::Node::last_known).
+    pub(crate) async fn last_known(&self, keys: Vec<Key>) -> Option<EarlyLookUp> {
+        self.consult(move |now, node| node.last_known(now, keys)).await
+    }
+
     /// See [`Node::use_look_up`](aft_node::Node::use_look_up).
     pub(crate) async fn use_look_up(&self, attempt: &Attempt, early: EarlyLookUp) {
         let txn = attempt.stored.clone();

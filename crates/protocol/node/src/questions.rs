@@ -37,6 +37,12 @@ impl Node {
         self.parts.transactions.replication.update_look_up(early)
     }
 
+    /// The versions of keys that this node has seen last, in place of a look-up. They, too, serve only a decision that its commit
+    /// guards. `None` on a node that reads from its index in any case.
+    pub fn last_known(&self, now: Now, keys: Vec<Key>) -> Option<EarlyLookUp> {
+        self.parts.transactions.replication.last_known(now, keys)
+    }
+
     /// Lets an attempt that has just begun judge lifetimes by an earlier time. Its client has held the beginning back for
     /// `age`, until the first read.
     pub fn backdate(&mut self, attempt: &AttemptId, age: Duration) {

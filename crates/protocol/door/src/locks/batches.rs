@@ -93,8 +93,14 @@ async fn line_up(task: &Task, plan: &Plan, ask: &Ask) -> Result<(Changed, bool),
 
 async fn lead(task: &Task, plan: &Plan, name: &Name) -> Result<(Changed, bool), Failure> {
     let mut contest = Contest { has_turn: true, ..Contest::default() };
+    let mut look = task.state().lock_waiters.take_look(&name.record);
     let outcome = loop {
-        let outcome = change::transact(task, plan, name, &mut contest).await;
+        let may_be_old = look.is_some();
+        let outcome = change::transact(task, plan, name, &mut contest, look.take()).await;
+        // Only a commit shows that the record is still the one of that look.
+        if may_be_old && matches!(outcome, Ok((_, false))) {
+            continue;
+        }
         let has_lost = outcome.as_ref().is_err_and(|why| why.error_code() == ErrorCode::Conflict);
         if !has_lost || task.now().elapsed >= task.last_round_at() {
             break outcome;

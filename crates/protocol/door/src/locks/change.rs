@@ -16,7 +16,7 @@ use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
 use aft_core::Key;
-use aft_node::{Isolation, Lifetime, NewValue};
+use aft_node::{EarlyLookUp, Isolation, Lifetime, NewValue};
 
 /// The keys of a lock that is not released stay this long after its lease. Tokens grow without them.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
@@ -63,6 +63,7 @@ pub(super) async fn transact(
     plan: &Plan,
     name: &Name,
     contest: &mut Contest,
+    look: Option<EarlyLookUp>,
 ) -> Result<(Vec<Changed>, bool), Failure> {
     // The client may have gone on at another node, and released the lock there. A late grant would have no holder.
     if task.now().elapsed >= task.asked_at + task.shared.node.request_timeout {
@@ -71,6 +72,9 @@ pub(super) async fn transact(
     }
     let (_, Found::Running(attempt)) = task.begin_new(&[]).await? else { return Err(mismatch()) };
     contest.enter(task, plan, &attempt, true).await;
+    if let Some(look) = look {
+        task.use_look_up(&attempt, look).await;
+    }
     let mut decisions = match decide(task, name, &attempt).await {
         Ok((decisions, true)) => decisions,
         unchanged => {

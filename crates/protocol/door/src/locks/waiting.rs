@@ -16,8 +16,8 @@ use super::{Ask, change};
 use crate::records::Lock;
 use crate::task::{Shared, State, Task, TaskId};
 use aft_api::reserved::LOCKS;
-use aft_core::Commit;
-use aft_node::{AttemptEnd, Event, PeerMessage};
+use aft_core::{Commit, Key};
+use aft_node::{AttemptEnd, EarlyLookUp, Event, PeerMessage};
 use aft_storage::hints::{Hint, Subject};
 
 /// The first waiter loses its place if it does not ask for a free lock within 2 s. So it must find one in time without a hint.
@@ -30,6 +30,8 @@ pub(crate) struct Waiters {
     sleepers: BTreeMap<String, Sleepers>,
     /// Those that wait for their decision.
     pub(super) batches: Batches,
+    /// The record that has last woken a waiter. The waiter's next request need not read it again.
+    last_look: Option<(Key, EarlyLookUp)>,
 }
 
 #[derive(Default)]
@@ -55,6 +57,10 @@ impl Sleepers {
 impl Waiters {
     pub(crate) fn is_empty(&self) -> bool {
         self.sleepers.is_empty() && self.batches.is_empty()
+    }
+
+    pub(super) fn take_look(&mut self, record: &Key) -> Option<EarlyLookUp> {
+        self.last_look.take_if(|(key, _)| key == record).map(|(_, look)| look)
     }
 
     fn news(&self, fence: &str) -> u64 {
@@ -167,6 +173,11 @@ async fn look_for_all(task: &Task, ask: &Ask) -> Option<Duration> {
     // A failure ends all waits: the next requests meet it again, and report it.
     let looks = next_looks(task, ask).await.unwrap_or_default();
     let due = holders.iter().filter(|(_, holder)| !looks.contains_key(*holder));
+    if due.clone().next().is_some() {
+        let record = &ask.name.record;
+        let look = task.last_known(vec![record.clone()]).await;
+        task.state().lock_waiters.last_look = look.map(|look| (record.clone(), look));
+    }
     task.state().end_sleep(fence, due.map(|(task, _)| *task));
     holders.values().filter_map(|holder| looks.get(holder)).min().copied()
 }

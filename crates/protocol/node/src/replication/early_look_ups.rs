@@ -80,6 +80,14 @@ impl Replication {
         early
     }
 
+    /// See [`Node::last_known`](crate::Node::last_known).
+    pub(crate) fn last_known(&self, now: Now, keys: Vec<Key>) -> Option<EarlyLookUp> {
+        self.config.mode().looks_up_each_read().then(|| {
+            let latest = keys.into_iter().map(|key| (key, None)).collect();
+            self.update_look_up(EarlyLookUp { sent: self.sent_at(now), latest })
+        })
+    }
+
     /// Those of these keys that an early look-up answers, and their latest versions. The read judges lifetimes at `as_of`.
     pub(crate) fn answers_in(
         &self,
