@@ -14,6 +14,8 @@ use aft_core::{Commit, Timestamp};
 
 /// With more subjects, a hint concerns everybody.
 const SUBJECTS_MAX: usize = 64;
+/// The length of the id of a message without tags. Such an id has only a time and random digits.
+const PLAIN_ID_BYTES: usize = 36;
 /// The folder of the keys that change when a lock changes hands, below [`LOCKS`].
 pub const FENCES: &str = "fence/";
 
@@ -78,7 +80,15 @@ impl Subject {
 
 /// Tells of one or more commits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Hint(BTreeSet<Subject>);
+pub struct Hint {
+    subjects: BTreeSet<Subject>,
+    /// The topic and the id of the only message of a commit, if the message has neither a key nor a delay.
+    message: Option<(Subject, String)>,
+}
+
+fn is_plain_id(id: &str) -> bool {
+    id.len() == PLAIN_ID_BYTES && id.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+}
 
 impl Hint {
     /// The hint of a commit.
@@ -89,7 +99,7 @@ impl Hint {
     /// The hint of a commit with these keys. The flag says whether the commit deletes the key.
     pub fn of_keys<'a>(keys: impl Iterator<Item = (&'a str, bool)>) -> Self {
         let (mut subjects, mut of_transactions) = (BTreeSet::new(), BTreeSet::new());
-        let mut is_round = false;
+        let (mut is_round, mut messages, mut last) = (false, 0, None);
         for (key, is_deleted) in keys.filter(|(key, _)| key.starts_with(STEM)) {
             if key.strip_prefix(LOCKS).is_some_and(|name| name.starts_with(FENCES)) {
                 subjects.insert(Subject::lock(key));
@@ -100,7 +110,10 @@ impl Hint {
             is_round |= is_deleted && matches!(meaning, QueueKey::Acknowledgement(..));
             // The usual delivery and its acknowledgement wake no consumer: they leave no work for others.
             match (meaning, is_deleted) {
-                (QueueKey::Message(_), false) => subjects.insert(Subject::topic(topic)),
+                (QueueKey::Message(id), false) => {
+                    (messages, last) = (messages + 1, Some((topic, id)));
+                    subjects.insert(Subject::topic(topic))
+                }
                 // A cancelled message may have paused its lane. Only delayed messages can be cancelled.
                 (QueueKey::Message(id), true) if tag(id, 'd').is_some() => {
                     of_transactions.insert(Subject::topic(topic))
@@ -120,48 +133,75 @@ impl Hint {
         if !is_round {
             subjects.append(&mut of_transactions);
         }
+        let only = last.filter(|(_, id)| messages == 1 && is_plain_id(id));
+        let message = only.map(|(topic, id)| (Subject::topic(topic), id.to_owned()));
         let mut hint = Self::default();
-        hint.merge(Self(subjects));
+        hint.merge(Self { subjects, message });
         hint
     }
 
     /// The hint for somebody who may have missed any hint.
     pub fn everything() -> Self {
-        Self([Subject::EVERYTHING].into())
+        Self { subjects: [Subject::EVERYTHING].into(), message: None }
     }
 
     /// Whether subscribers of [`Reach::Work`] get this hint.
     pub fn has_work(&self) -> bool {
-        !self.0.is_empty()
+        !self.subjects.is_empty()
     }
 
     /// Whether those who wait for a subject should look.
     pub fn concerns(&self, subject: Subject) -> bool {
-        self.0.contains(&subject) || self.0.contains(&Subject::EVERYTHING)
+        self.subjects.contains(&subject) || self.subjects.contains(&Subject::EVERYTHING)
+    }
+
+    /// The id of a new message of a topic. Only the store can say whether the message exists.
+    pub fn message_of(&self, topic: &str) -> Option<&str> {
+        let (subject, id) = self.message.as_ref()?;
+        (*subject == Subject::topic(topic)).then_some(id)
+    }
+
+    /// The *advance notice* of this hint, which may be sent before the commit. It has only the message.
+    pub fn advance_notice(&self) -> Option<Self> {
+        self.message.is_some().then(|| Self { message: self.message.clone(), ..Self::default() })
+    }
+
+    /// Whether this is only an [advance notice](Self::advance_notice), so that a look would find nothing yet.
+    pub fn is_advance_notice(&self) -> bool {
+        self.message.is_some() && !self.has_work()
     }
 
     /// Makes one hint of two.
     pub fn merge(&mut self, mut other: Self) {
-        self.0.append(&mut other.0);
-        if self.0.len() > SUBJECTS_MAX {
+        let are_notices = self.is_advance_notice() && other.is_advance_notice();
+        self.subjects.append(&mut other.subjects);
+        // The hint of another commit must not become an advance notice.
+        self.message =
+            self.message.take().or(other.message).filter(|_| are_notices || self.has_work());
+        if self.subjects.len() > SUBJECTS_MAX {
             *self = Self::everything();
         }
     }
 
-    /// The text of the hint: the number of the sending process, and then the subjects.
+    /// The text of the hint: the number of the sending process, the subjects, and the message behind a semicolon.
     pub fn encode(&self, sender: u64) -> String {
         let mut text = format!("{sender:x}");
         // Writing to a string cannot fail.
-        self.0.iter().for_each(|subject| _ = write!(text, " {:x}", subject.0));
+        self.subjects.iter().for_each(|subject| _ = write!(text, " {:x}", subject.0));
+        self.message.iter().for_each(|(topic, id)| _ = write!(text, ";{:x} {id}", topic.0));
         text
     }
 
     /// The hint in a text. `None` if the process `receiver` has sent it itself, or if the text is no hint.
     pub fn decode(text: &str, receiver: u64) -> Option<Self> {
-        let mut numbers = text.split(' ').map(|word| u64::from_str_radix(word, 16).ok());
+        let number = |word| u64::from_str_radix(word, 16).ok();
+        let (text, message) = text.split_once(';').unwrap_or((text, ""));
+        let message = message.split_once(' ').filter(|(_, id)| is_plain_id(id));
+        let message = message.and_then(|(topic, id)| Some((Subject(number(topic)?), id.into())));
+        let mut numbers = text.split(' ').map(number);
         numbers.next()?.filter(|sender| *sender != receiver)?;
         let subjects = numbers.take(SUBJECTS_MAX).map(|number| number.map(Subject));
-        subjects.collect::<Option<_>>().map(Self)
+        Some(Self { subjects: subjects.collect::<Option<_>>()?, message })
     }
 }
 
@@ -193,8 +233,33 @@ mod tests {
             (&[("_aft.groups/.state/t/g", false)], Subject::group("t", "g")),
             (&[("_aft.groups/.locks/fence/l", true)], Subject::lock("_aft.groups/.locks/fence/l")),
         ] {
-            assert_eq!(hint(keys), Hint([subject].into()), "{keys:?}");
+            assert_eq!(hint(keys).subjects, [subject].into(), "{keys:?}");
         }
+    }
+
+    #[test]
+    fn a_hint_names_only_a_single_message_without_text_of_its_user() {
+        let id = "01798740000000000000-123456-89abcdef";
+        let plain = format!("_aft.messages/t/{id}");
+        let text = hint(&[(&plain, false), ("order/17", false)]).encode(7);
+        let received = Hint::decode(&text, 8).unwrap();
+        assert_eq!((received.message_of("t"), received.message_of("u")), (Some(id), None));
+        let keyed = "_aft.messages/t/01798740000000000000-123456~kYQ~89abcdef";
+        assert_eq!(hint(&[(keyed, false)]).message, None);
+        assert_eq!(hint(&[(keyed, false), (&plain, false)]).message, None);
+        assert_eq!(Hint::decode(&text.replace('-', "/"), 8).unwrap().message, None);
+    }
+
+    #[test]
+    fn an_advance_notice_wakes_nobody_and_hides_no_commit() {
+        let whole = hint(&[("_aft.messages/t/01798740000000000000-123456-89abcdef", false)]);
+        let mut notice = Hint::decode(&whole.advance_notice().unwrap().encode(7), 8).unwrap();
+        assert!(notice.is_advance_notice() && !notice.concerns(Subject::topic("t")));
+        assert_eq!(notice.message_of("t"), whole.message_of("t"));
+        notice.merge(notice.clone());
+        assert!(notice.is_advance_notice(), "a new subscriber gets it on two channels");
+        notice.merge(hint(&[("order/17", false)]));
+        assert!(!notice.is_advance_notice());
     }
 
     #[test]

@@ -43,6 +43,7 @@ fn consumers_on_ephemeral_and_permanent_nodes_need_no_hint() {
         "queue: store: a hint comes",
         "queue: store: a hint is late",
         "queue: store: a hint is lost",
+        "queue: store: sends an advance notice",
     ];
     for store in [StoreKind::Postgres, StoreKind::Redis] {
         assert_happens(&Options { ephemeral: true, ..on(store, Feature::Queue) }, &kinds);

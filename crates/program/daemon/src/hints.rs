@@ -68,8 +68,12 @@ async fn pass_on(hints: Hints, reach: Reach, worker: &Handle) {
     while let Some(mut hint) = hints.next().await {
         let waiting = std::iter::from_fn(|| hints.next().now_or_never().flatten());
         waiting.take(MERGED_MAX).for_each(|other| hint.merge(other));
+        // The hint itself follows its advance notice at once.
+        let pauses = !hint.is_advance_notice();
         worker.send(Command::Hint(hint));
-        sleep(if reach == Reach::Work { WORK_PAUSE } else { COMMITS_PAUSE }).await;
+        if pauses {
+            sleep(if reach == Reach::Work { WORK_PAUSE } else { COMMITS_PAUSE }).await;
+        }
     }
     worker.send(Command::HintsArrive(None));
 }

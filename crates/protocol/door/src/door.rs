@@ -485,7 +485,7 @@ impl Door {
 
     /// Whether a client has begun to wait for a log scan since the last call. The driver should start the next scan at once.
     pub fn take_urgent_log_scan(&mut self) -> bool {
-        std::mem::take(&mut self.shared.state.lock().log_scans.is_urgent)
+        self.shared.state.lock().log_scans.take_urgent()
     }
 
     /// The number of requests that wait for their responses.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::listing::INDEXED_AT_ONCE;
 use super::{NAMES_MAX, Partition, RedisStore, Result, Script, names, outcomes};
+use aft_core::reserved::MESSAGES;
 use aft_core::{Commit, Key, Outcome, Version};
 use aft_storage::{LatestVersion, codec};
 
@@ -27,7 +28,10 @@ impl RedisStore {
         keys: &[Key],
         bytes_max: usize,
     ) -> Result<Vec<Option<LatestVersion>>> {
-        let must_index = self.answers_without_log.load(Ordering::Relaxed);
+        // A node that follows the log asks for a hinted message before its scan has found the commit.
+        let is_message =
+            matches!(keys, [key] if bytes_max > 0 && key.as_str().starts_with(MESSAGES));
+        let must_index = is_message || self.answers_without_log.load(Ordering::Relaxed);
         // The server serves no other request during a script.
         let is_small = (1..=NAMES_MAX).contains(&keys.len());
         match self.only_partition() {

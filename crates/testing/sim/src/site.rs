@@ -503,6 +503,7 @@ impl World<'_> {
                 self.spoil_chain(&mut request);
                 self.spoil_guards(&mut request);
                 self.note(number, op.0, &request);
+                self.send_advance_notice(&request);
                 self.store_is_asked(number, op, request);
             }
             Effect::Send { to, message } => {

@@ -131,7 +131,8 @@ fn next_batch(queue: &mut Queue) -> Option<Batch> {
     if tickets.is_empty() && departures.is_empty() {
         return None;
     }
-    Some(Batch { tickets, departures, is_stirred: std::mem::take(&mut queue.is_stirred) })
+    let is_stirred = std::mem::take(&mut queue.is_stirred);
+    Some(Batch { tickets, departures, is_stirred, offer: queue.offers.take() })
 }
 
 async fn serve(
@@ -147,6 +148,9 @@ async fn serve(
         return Ok(outcome);
     }
     let earlier = finder.idle.take();
+    if let Some(outcome) = round::take_offer(task, group, batch).await? {
+        return Ok(outcome);
+    }
     let mut tries = Tries::default();
     loop {
         let outcome = round::run(task, group, finder, batch, &mut tries).await;
@@ -178,6 +182,9 @@ impl State {
             outcome.consumers.contains(name) || is_unknown && !binding.is_receive
         });
         queue.has_pool = outcome.has_pool;
+        if outcome.looked_for.is_some() {
+            outcome.replies.iter().for_each(|reply| queue.offers.note_delivered(&reply.messages));
+        }
         let mut next_round = None;
         for (ticket, reply) in batch.tickets.iter().zip(outcome.replies) {
             let is_known = outcome.consumers.contains(&ticket.call.consumer);

@@ -21,7 +21,7 @@
 //! - The requests of consumers wait in the `registry`. One `dispatcher` for each group serves all of them in a `round`, which
 //!   ends in one guarded `change`.
 //! - The round chooses among the messages in a `window`. They are `picks` from the store's ready list, if the store has one.
-//!   Then `idle` spares rounds, and `prefetch` spares picks. Otherwise the `reader` finds them.
+//!   Then `idle` spares rounds, and `prefetch` and `offers` spare picks. Otherwise the `reader` finds them.
 //! - `removal` deletes the messages that all groups have handled. `partial_loss` has what a Redis cluster needs beyond that.
 //! - `receipts` tells why a receipt is outdated.
 //! - `inspection`, `topics` and `dead_letters` serve operators.
@@ -34,6 +34,7 @@ mod holds;
 mod idle;
 mod ids;
 mod inspection;
+mod offers;
 mod partial_loss;
 mod picks;
 mod prefetch;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::group::{DECLARED, DELAYED, Group, Receipt, STATES};
 use super::ids;
+use super::offers::Offers;
 use super::removal::Untidy;
 use super::request::Call;
 use super::round::Finder;
@@ -65,6 +66,7 @@ pub(super) struct Queue {
     pub(super) committed: BTreeSet<String>,
     /// Whether the last round has seen a pool, whose room and keys an acknowledgement frees.
     pub(super) has_pool: bool,
+    pub(super) offers: Offers,
     arrivals: Arrivals,
     used_at: Duration,
 }
@@ -166,6 +168,10 @@ impl Queues {
 
     pub(super) fn has_news(&self, group: &Group) -> bool {
         self.groups.get(group).is_some_and(|queue| queue.has_news)
+    }
+
+    pub(super) fn has_pending_offer(&self, group: &Group) -> bool {
+        self.groups.get(group).is_some_and(|queue| queue.offers.is_pending)
     }
 
     pub(super) fn has_work(&self, group: &Group) -> bool {
@@ -286,6 +292,19 @@ impl State {
             // The round of another node need not write the group's state if the store has ready lists.
             if node.has_ready_lists() && commit.replica != node.address {
                 self.wake_hinted_consumers(&Hint::of(commit));
+            }
+        }
+    }
+
+    /// Wakes the groups that can take the message of a hint at once.
+    pub(crate) fn note_hinted_message(&mut self, hint: &Hint) {
+        for (group, queue) in &mut self.queues.groups {
+            let Some(id) = hint.message_of(&group.topic) else { continue };
+            self.ready.extend(queue.dispatcher);
+            if queue.offers.note_hinted(id, hint.is_advance_notice())
+                && queue.waiting.values().all(|waiting| waiting.call.can_take_offer())
+            {
+                queue.stir(&mut self.ready);
             }
         }
     }

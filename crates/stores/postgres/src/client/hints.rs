@@ -3,11 +3,15 @@
 //! A `NOTIFY` inside a commit would hold a lock on the whole server until the commit is on the disk. So the hint is a transaction
 //! of its own, which waits for no disk. It follows the commit in the same round trip, because the process may be frozen as soon as
 //! its client has the answer.
+//!
+//! An [advance notice](Hint::advance_notice) goes before the commit. The consumer's sidecar then commits the delivery while the
+//! message is on its way to the disk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::types::Type;
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,18 +38,22 @@ const FOLLOWER_KNOWN_WITHIN: Duration = Duration::from_millis(2_500);
 /// Until then, a subscriber to all commits looks this often.
 const LOOK_EACH: Duration = Duration::from_millis(250);
 
+/// A message that follows another one within this time has no advance notice. So a busy sender pays for none.
+const NOTICE_PAUSE: Duration = Duration::from_millis(10);
+
 /// The channels of one store.
 pub(super) struct Channels {
     prefix: String,
     /// Whether the last status has shown a subscriber to all commits.
     has_followers: AtomicBool,
+    last_message: Mutex<Option<Instant>>,
 }
 
 impl Channels {
     pub fn new(schema: &str) -> Self {
         // The name of a channel has at most 63 bytes.
         let prefix = format!("aft_{:016x}_", xxh3_64(schema.as_bytes()));
-        Self { prefix, has_followers: AtomicBool::new(false) }
+        Self { prefix, has_followers: AtomicBool::new(false), last_message: Mutex::default() }
     }
 
     fn name(&self, reach: Reach) -> String {
@@ -61,28 +69,46 @@ impl Channels {
         notify(client, &[self.name(reach)], &Hint::default().encode(0)).await.map(|()| Reply::Done)
     }
 
-    /// Sends the hint of a call, if somebody may want it. A needless hint does no harm, so the commit need not have taken effect.
-    pub async fn announce(&self, client: Frequent<'_>, call: &Call) {
-        let decisions = match call {
-            Call::Decide(decision) => std::slice::from_ref(decision),
-            Call::DecideGroup(group) => &group[..],
-            _ => return,
-        };
-        let writing = || decisions.iter().filter(|decision| !decision.values().is_empty());
-        let Some(writer) = writing().find_map(|one| Some(one.commit.as_ref()?.writer)) else {
-            return;
-        };
-        let mut hint = Hint::default();
-        writing().for_each(|decision| hint.merge(hint_of(decision)));
-        let work = hint.has_work().then_some(Reach::Work);
+    /// The advance notice of a hint, if one is due.
+    pub fn advance_notice(&self, Outgoing { hint, sender }: &Outgoing) -> Option<Outgoing> {
+        let (hint, now) = (hint.advance_notice()?, Instant::now());
+        let last = self.last_message.lock().replace(now);
+        last.is_none_or(|at| now >= at + NOTICE_PAUSE).then_some(Outgoing { hint, sender: *sender })
+    }
+
+    /// Sends a hint, if somebody may want it. A needless hint does no harm, so the commit need not have taken effect.
+    pub async fn announce(&self, client: Frequent<'_>, outgoing: Option<Outgoing>) {
+        let Some(Outgoing { hint, sender }) = outgoing else { return };
+        let work = (hint.has_work() || hint.is_advance_notice()).then_some(Reach::Work);
         let all = self.has_followers.load(Ordering::Relaxed).then_some(Reach::Commits);
         let channels: Vec<_> = work.into_iter().chain(all).map(|reach| self.name(reach)).collect();
         if !channels.is_empty()
-            && let Err(fault) =
-                notify(client, &channels, &hint.encode(writer.cast_unsigned())).await
+            && let Err(fault) = Box::pin(notify(client, &channels, &hint.encode(sender))).await
         {
             tracing::debug!("a hint was not sent: {}", fault.failure.text());
         }
+    }
+}
+
+/// A hint, and the number of the process that sends it.
+pub(super) struct Outgoing {
+    hint: Hint,
+    sender: u64,
+}
+
+impl Outgoing {
+    /// `None` for a call that writes no key.
+    pub fn of(call: &Call) -> Option<Self> {
+        let decisions = match call {
+            Call::Decide(decision) => std::slice::from_ref(decision),
+            Call::DecideGroup(group) => &group[..],
+            _ => return None,
+        };
+        let writing = || decisions.iter().filter(|decision| !decision.values().is_empty());
+        let sender = writing().find_map(|one| Some(one.commit.as_ref()?.writer))?.cast_unsigned();
+        let mut hint = Hint::default();
+        writing().for_each(|decision| hint.merge(hint_of(decision)));
+        Some(Self { hint, sender })
     }
 }
 

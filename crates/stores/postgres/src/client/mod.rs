@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{Either, join, join4, select};
+use futures_util::future::{Either, join, join3, join4, select};
 use futures_util::stream::BoxStream;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -145,7 +145,8 @@ impl Connected {
     async fn run_with_rider(&self, session: &Session, Request { call, caller }: Request) {
         // Other sidecars have sessions for both calls. And the explicit transactions of two calls must not mix.
         let may_share = self.sessions.is_ephemeral && session.is_read_committed;
-        let (ride, rider) = self.seat.offer(Some(&call).filter(|_| may_share));
+        let (ride, rider) =
+            self.seat.offer(Some(&call).filter(|_| may_share), session.prepared.is_none());
         let own = pin!(async {
             let answer = self.answer(session, &call, &call).await;
             drop(ride);
@@ -187,7 +188,8 @@ impl Connected {
             }
             failure
         })?;
-        if session.was_unreplicated() {
+        // During a read, the warning is about the commit that shares its round trip.
+        if !matches!(call, Call::ReadLatest(..)) && session.was_unreplicated() {
             let why = "an operator canceled the wait for the standbys, so they may lack the commit";
             return Err(Failure::Unknown(why.to_owned()));
         }
@@ -229,9 +231,13 @@ impl Connected {
         let statements = &self.statements[usize::from(self.is_amended.load(Ordering::Relaxed))];
         // The client sends requests in the order of their first polls.
         let statement = pin!(statements.run(frequent, call));
-        let hint = pin!(self.channels.announce(frequent, call));
+        let outgoing = hints::Outgoing::of(call);
+        let notice = outgoing.as_ref().and_then(|hint| self.channels.advance_notice(hint));
+        let hint = pin!(self.channels.announce(frequent, outgoing));
         if session.is_read_committed {
-            return join(statement, hint).await.0;
+            // A pooler may give the server's connection away when the first answer comes; see `riders`.
+            let notice = notice.filter(|_| session.prepared.is_some());
+            return join3(self.channels.announce(frequent, notice), statement, hint).await.1;
         }
         // After an error, COMMIT is a rollback.
         let begin = client.batch_execute("BEGIN ISOLATION LEVEL READ COMMITTED");

@@ -2,11 +2,46 @@
 //!
 //! The running call is no commit, because a commit may wait for standbys without end. The rider fits into one packet: some poolers
 //! give a server's connection away if its answer comes while they have passed on only a part of the next request.
+//!
+//! Without a pooler, the look-up of one message and a commit ride with each other, in either order. The delivery of a hinted message
+//! needs both answers in any case.
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::call::{Call, Failure, Reply};
+use aft_core::reserved::MESSAGES;
+
+/// A larger commit needs more time than the session gives to a look-up.
+const COMMIT_BYTES_MAX: usize = 32 << 10;
+
+/// Whether a call may ride with the running one.
+type Fits = fn(&Call) -> bool;
+
+fn is_small(call: &Call) -> bool {
+    match call {
+        Call::Outcomes(ids) => ids.len() == 1,
+        call => matches!(call, Call::Status),
+    }
+}
+
+fn is_small_commit(call: &Call) -> bool {
+    matches!(call, Call::Decide(_)) && call.bytes() <= COMMIT_BYTES_MAX
+}
+
+fn reads_a_message(call: &Call) -> bool {
+    let Call::ReadLatest(keys, _) = call else { return false };
+    matches!(&keys[..], [key] if key.starts_with(MESSAGES.as_bytes()))
+}
+
+fn riders_of(call: &Call, has_pooler: bool) -> Option<Fits> {
+    match call {
+        _ if !has_pooler && reads_a_message(call) => Some(is_small_commit),
+        Call::Decide(_) if !has_pooler => Some(reads_a_message),
+        Call::Pick(_) | Call::ReadLatest(..) | Call::Log { .. } => Some(is_small),
+        _ => None,
+    }
+}
 
 /// A call, and the way to its caller.
 pub(super) struct Request {
@@ -16,7 +51,7 @@ pub(super) struct Request {
 
 /// The way to the last call that has offered a ride.
 #[derive(Default)]
-pub(super) struct Seat(Mutex<Option<oneshot::Sender<Request>>>);
+pub(super) struct Seat(Mutex<Option<(oneshot::Sender<Request>, Fits)>>);
 
 /// A ride is on offer until this is dropped.
 pub(super) struct Ride {
@@ -26,12 +61,8 @@ pub(super) struct Ride {
 impl Seat {
     /// Returns the request if it needs a session of its own.
     pub fn try_to_ride(&self, request: Request) -> Option<Request> {
-        let is_small = match &request.call {
-            Call::Outcomes(ids) => ids.len() == 1,
-            call => matches!(call, Call::Status),
-        };
-        match self.0.lock().take_if(|_| is_small) {
-            Some(seat) => seat.send(request).err(),
+        match self.0.lock().take_if(|(_, fits)| fits(&request.call)) {
+            Some((seat, _)) => seat.send(request).err(),
             None => Some(request),
         }
     }
@@ -40,11 +71,12 @@ impl Seat {
     pub fn offer(
         &self,
         call: Option<&Call>,
+        has_pooler: bool,
     ) -> (Ride, impl Future<Output = Option<Request>> + use<>) {
         let (seat, mut taken) = oneshot::channel();
         let (_ends_offer, ended) = oneshot::channel();
-        if matches!(call, Some(Call::Pick(_) | Call::ReadLatest(..) | Call::Log { .. })) {
-            *self.0.lock() = Some(seat);
+        if let Some(fits) = call.and_then(|call| riders_of(call, has_pooler)) {
+            *self.0.lock() = Some((seat, fits));
         }
         let rider = async move {
             tokio::select! {

@@ -170,6 +170,8 @@ impl Round<'_> {
                 self.progress.remove(id);
                 payload = self.open_payload(id).await?;
             }
+            // An offered message that is missing may still commit.
+            self.rely_on(id)?;
             let Some(payload) = payload else {
                 self.release(&call.consumer, &Receipt { id: id.clone(), number: delivery.number });
                 self.note_held();
@@ -179,7 +181,6 @@ impl Round<'_> {
             if bytes > PAGE_BYTES && !reply.messages.is_empty() {
                 break;
             }
-            self.rely_on(id)?;
             self.renew(call);
             reply.messages.push(self.shown(&delivery, payload));
         }
@@ -312,7 +313,8 @@ impl Round<'_> {
         }
         let count = history.count.saturating_add(1);
         let delivery = Delivery { message_id: id, number: history.ended, count, ends_ns: 0 };
-        self.hand_out(search, delivery, payload)?;
+        search.bytes += payload.len();
+        self.hand_out(search.call, search.reply, delivery, payload)?;
         Ok(true)
     }
 
@@ -333,20 +335,20 @@ impl Round<'_> {
         Ok(())
     }
 
-    fn hand_out(
+    pub(super) fn hand_out(
         &mut self,
-        search: &mut Search<'_>,
+        call: &Call,
+        reply: &mut Reply,
         delivery: Delivery,
         payload: Bytes,
     ) -> Result<(), Failure> {
-        let (call, id) = (search.call, delivery.message_id.clone());
+        let id = delivery.message_id.clone();
         self.rely_on(&id)?;
         self.rely_on_hold(&id)?;
         self.handed_out.insert(id.clone());
         self.finder.reader.window.set_pause(&id, None);
-        search.bytes += payload.len();
-        search.reply.messages.push(self.shown(&delivery, payload));
-        search.reply.receipts.push(Receipt { id: id.clone(), number: delivery.number });
+        reply.messages.push(self.shown(&delivery, payload));
+        reply.receipts.push(Receipt { id: id.clone(), number: delivery.number });
         match self.consumer(&call.consumer) {
             Some(own) => own.held.push(delivery),
             None => self.state.consumers.push(Consumer {

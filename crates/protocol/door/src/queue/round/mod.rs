@@ -6,6 +6,7 @@
 mod deliveries;
 mod listed;
 mod messages;
+mod offered;
 mod pools;
 mod reports;
 mod stored;
@@ -31,6 +32,7 @@ use aft_node::{Lifetime, NewValue};
 use deliveries::Budget;
 use listed::{Listed, Next};
 use messages::Progress;
+pub(super) use offered::take_offer;
 use stored::Stored;
 pub(super) use stored::reads_along;
 
@@ -52,6 +54,8 @@ pub(super) struct Batch {
     pub(super) departures: Vec<Departure>,
     /// A commit or a hint has concerned the group since the last batch.
     pub(super) is_stirred: bool,
+    /// The id of a message that is on [offer](super::offers).
+    pub(super) offer: Option<String>,
 }
 
 /// A request in a round.
@@ -299,6 +303,10 @@ impl<'a> Round<'a> {
         }
         self.commit(batch).await?;
         self.end_picks();
+        Ok(Ok(self.outcome(replies)))
+    }
+
+    fn outcome(&self, replies: Vec<Reply>) -> Outcome {
         let consumers = self.state.consumers.iter().map(|one| one.name.clone()).collect();
         let next_change = self.next_change_ns.map(|at_ns| {
             // Both clocks tick on their own, so the time must not be just short of the change.
@@ -307,7 +315,7 @@ impl<'a> Round<'a> {
         let has_pool = self.state.consumers.iter().any(|one| one.is_pool);
         let has_records = self.has_list() && self.stored.declaration.shared;
         let looked_for = has_records.then(|| self.stored.looked_for());
-        Ok(Ok(Outcome { replies, consumers, looked_for, has_pool, next_change }))
+        Outcome { replies, consumers, looked_for, has_pool, next_change }
     }
 
     async fn commit(&mut self, batch: &Batch) -> Result<(), Failure> {

@@ -49,7 +49,7 @@ impl Stored {
         picks: &Picks,
         tries: &mut Tries,
     ) -> Result<Self, Failure> {
-        if task.shared.node.mode().looks_up_each_read() {
+        if tries.keeps_reads(task) {
             tries.read(task, expected_keys(group, batch, picks)?).await?;
         }
         let reads = tries.read(task, group_keys(group)?).await?;
@@ -182,7 +182,11 @@ fn group_keys(group: &Group) -> Result<Vec<Key>, Failure> {
 }
 
 /// The keys that the usual round reads or writes. A node that looks up each read gets all in one trip.
-fn expected_keys(group: &Group, batch: &Batch, picks: &Picks) -> Result<Vec<Key>, Failure> {
+pub(super) fn expected_keys(
+    group: &Group,
+    batch: &Batch,
+    picks: &Picks,
+) -> Result<Vec<Key>, Failure> {
     let mut keys: Vec<_> = batch.consumers().map(|name| group.consumer_key(name)).collect();
     let ending = batch.new_calls().flat_map(|call| {
         let reports = &call.reports;

@@ -41,9 +41,14 @@ pub(super) fn set_out(line: &Line) {
         if has_backlog {
             senders::send_backlog(&line).await;
         }
+        let has_trickle = !has_backlog && line.chance(25);
+        if has_trickle {
+            line.spawn(senders::send_trickle(line.clone()));
+        }
         for group in 0..line.record(|record| record.queue.groups.len()) {
-            if has_backlog {
-                line.spawn(workers::hurry(line.clone(), group));
+            if has_backlog || has_trickle {
+                let wait_ms = if has_backlog { 100 } else { 1_000 };
+                line.spawn(workers::hurry(line.clone(), group, wait_ms));
             }
             (0..WORKERS_OF_A_GROUP).for_each(|_| line.spawn(workers::work(line.clone(), group)));
         }

@@ -50,6 +50,18 @@ pub(super) async fn send_backlog(line: &Line) {
     }
 }
 
+/// Commits as many such messages one by one, so that their hints name them.
+pub(super) async fn send_trickle(line: Line) {
+    for _ in 0..BACKLOG {
+        line.pause(20..200).await;
+        let number = add(&line, "", None);
+        let emit =
+            Emit { topic: TOPIC.to_owned(), payload: number.to_string().into(), ..Emit::default() };
+        let (fate, _) = commit(&line, format!("emit {number}"), [Step::Emit(emit)]).await;
+        line.record(|record| record.queue.messages[number].emit = fate);
+    }
+}
+
 /// Adds a message to the record, and returns its number.
 fn add(line: &Line, key: &'static str, due: Option<Duration>) -> usize {
     line.record(|record| {

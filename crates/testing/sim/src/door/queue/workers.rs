@@ -76,12 +76,12 @@ pub(super) async fn work(line: Line, group: usize) {
     worker.close().await;
 }
 
-/// Works through a backlog with mostly short jobs on one node, which therefore picks messages ahead.
-pub(super) async fn hurry(line: Line, group: usize) {
+/// Does mostly short jobs on one node, which therefore picks messages ahead, or takes hinted ones without a pick.
+pub(super) async fn hurry(line: Line, group: usize, wait_ms: u32) {
     let mut worker = Worker::new(&line, group, line.any_site());
     worker.moves_percent = 8;
     for _ in 0..BACKLOG {
-        worker.ask(Consume { limit: 1, wait_ms: 100, ..worker.step() }).await;
+        worker.ask(Consume { limit: 1, wait_ms, ..worker.step() }).await;
         let Some(next) = worker.next_to_handle() else { continue };
         let dice = line.rng().u32(..100);
         match dice {
