@@ -132,12 +132,28 @@ def _until_arrival_us(rig: Rig, send: Work, times: queue.SimpleQueue[float]) -> 
     return 1e6 * statistics.median(arrivals), 1e6 * statistics.median(calls)
 
 
-def _peer_arrival_us(store: Distant) -> float:
-    if not store.is_postgres:
-        redis = store.redis()
-        redis.xgroup_create("mails", GROUP, mkstream=True)
-        times = _arrivals(partial(_stream_loop, store, "mails"))
-        return _until_arrival_us(store.rig, lambda: redis.xadd("mails", {"payload": b"x"}), times)[0]
+def _stream_arrival_us(store: Distant) -> float:
+    redis = store.redis()
+    redis.xgroup_create("stream", GROUP, mkstream=True)
+    times = _arrivals(partial(_stream_loop, store, "stream"))
+    return _until_arrival_us(store.rig, lambda: redis.xadd("stream", {"payload": b"x"}), times)[0]
+
+
+def _subscribe_arrival_us(store: Distant) -> float:
+    """The like of `LISTEN` on Redis: a notification, and then one command that takes the message."""
+    sender: Any = store.redis()
+    listener, taker = sender.pubsub(), store.redis()
+    listener.subscribe("mails")
+    listener.get_message(timeout=WAIT_MAX_S)
+    times = _arrivals(lambda: (taker.lpop("mails") for _ in listener.listen()))
+
+    def send() -> None:
+        sender.pipeline(transaction=False).rpush("mails", b"x").publish("mails", b"").execute()
+
+    return _until_arrival_us(store.rig, send, times)[0]
+
+
+def _listen_arrival_us(store: Distant) -> float:
     sender, listener, taker = store.sql(), store.sql(), store.sql()
     sender.execute("CREATE TABLE mails (id bigserial PRIMARY KEY)")
     listener.execute("LISTEN mails")
@@ -147,15 +163,18 @@ def _peer_arrival_us(store: Distant) -> float:
 
 
 def _messages(store: Distant) -> list[Figure]:
-    peer, figures = _peer_arrival_us(store), []
+    peer = _listen_arrival_us(store) if store.is_postgres else _subscribe_arrival_us(store)
+    stream, figures = None if store.is_postgres else _stream_arrival_us(store), []
     for kind in KINDS:
         sender, consumer = store.workers(kind, 2)
         (loop,) = _own_loops([consumer], "mails", 0)
         times = _arrivals(partial(iter, loop))
         own, _ = _until_arrival_us(store.rig, partial(_emit, sender, "mails"), times)
         title = store.title("from a commit to a consumer on another sidecar", kind)
-        peer_title = "`LISTEN`" if store.is_postgres else "Streams"
+        peer_title = "`LISTEN`" if store.is_postgres else "`SUBSCRIBE`"
         figures.append(Figure(title, "us", own, peer_title, peer, at_most=2))
+        if stream is not None:
+            figures.append(Figure(title, "us", own, "Streams", stream))
     return figures
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import os
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import aft
@@ -42,6 +43,18 @@ def _waits(client: aft.Client) -> None:
         client.run(lambda txn: [txn.emit("jobs", b"backlog") for _ in range(ROUNDS)])
         for _ in range(ROUNDS):
             next(messages)
+
+
+def _hints(sender: aft.Client, worker: aft.Client) -> None:
+    worker.declare_group("mails", "workers", shared=True)
+    messages = worker.consume("mails", "workers", wait=WAIT_MAX_S)
+    with contextlib.closing(messages), ThreadPoolExecutor(1) as pool:
+        for _ in range(ROUNDS * 2):
+            arrival = pool.submit(messages.__next__)
+            # The consumer should wait by then.
+            time.sleep(0.015)
+            sender.run(lambda txn: txn.emit("mails", b"mail"))
+            arrival.result()
 
 
 def _use(client: aft.Client) -> None:
@@ -91,7 +104,9 @@ def main() -> None:
         _on_two_nodes(rig)
         for url in (rig.redis(), rig.enter_context(servers.postgres())):
             for kind in ([], ["--ephemeral"]):
-                _use(rig.sidecar(f"--store={url}", "--create", *kind))
+                options = (f"--store={url}", "--create", *kind)
+                _use(client := rig.sidecar(*options))
+                _hints(client, rig.sidecar(*options))
                 _end_sidecars(rig)
 
 
