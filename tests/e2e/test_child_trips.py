@@ -157,3 +157,28 @@ def test_the_first_put_of_a_child_waits_for_no_listing(stores):
                 client.put("a", b"new")
                 sent = b"".join(requests)
     assert b"ZRANGEBYLEX" not in sent[: sent.index(b"new")]
+
+
+def test_the_waiter_for_a_lock_reads_the_record_once_before_its_grant(stores):
+    url, requests = stores.url("redis"), []
+
+    def take(client):
+        with client.lock("l"):
+            return b"".join(requests)
+
+    def reads_of_a_hand_over():
+        with holder.lock("l"):
+            taken = thread.submit(take, waiter)
+            until(lambda: holder.lock_status("l").waiters, 60)
+            requests.clear()
+        calls = taken.result(60).split(b"EVALSHA")
+        return sum(b"record/l" in call and b"fence/l" not in call for call in calls)
+
+    with (
+        relay(url, requests.append) as counted,
+        aft.start(url, program=BINARY) as holder,
+        aft.start(counted, program=BINARY) as waiter,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        # The first look of a waiter counts in some tries, and a slow one may see the release already.
+        until(lambda: all(reads_of_a_hand_over() == 1 for _ in range(3)), 60)

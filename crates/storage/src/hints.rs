@@ -171,13 +171,14 @@ impl Hint {
         self.message.is_some() && !self.has_work()
     }
 
-    /// Makes one hint of two.
+    /// Makes one hint of two. An advance notice gives way, because its own hint follows.
     pub fn merge(&mut self, mut other: Self) {
-        let are_notices = self.is_advance_notice() && other.is_advance_notice();
-        self.subjects.append(&mut other.subjects);
-        // The hint of another commit must not become an advance notice.
-        self.message =
-            self.message.take().or(other.message).filter(|_| are_notices || self.has_work());
+        if self.is_advance_notice() {
+            *self = other;
+        } else if !other.is_advance_notice() {
+            self.subjects.append(&mut other.subjects);
+            self.message = self.message.take().or(other.message);
+        }
         if self.subjects.len() > SUBJECTS_MAX {
             *self = Self::everything();
         }
@@ -258,8 +259,14 @@ mod tests {
         assert_eq!(notice.message_of("t"), whole.message_of("t"));
         notice.merge(notice.clone());
         assert!(notice.is_advance_notice(), "a new subscriber gets it on two channels");
-        notice.merge(hint(&[("order/17", false)]));
-        assert!(!notice.is_advance_notice());
+        for other in [hint(&[("order/17", false)]), hint(&[(CANCELLED, true)]), whole] {
+            for (mut first, second) in
+                [(notice.clone(), other.clone()), (other.clone(), notice.clone())]
+            {
+                first.merge(second);
+                assert_eq!(first, other);
+            }
+        }
     }
 
     #[test]

@@ -27,7 +27,6 @@ impl Offers {
     /// Returns whether the message is a new offer.
     pub(super) fn note_hinted(&mut self, id: &str, is_pending: bool) -> bool {
         if self.id == id {
-            self.is_pending &= is_pending;
             return false;
         }
         *self = Self {

@@ -299,8 +299,12 @@ impl State {
     /// Wakes the groups that can take the message of a hint at once.
     pub(crate) fn note_hinted_message(&mut self, hint: &Hint) {
         for (group, queue) in &mut self.queues.groups {
+            // A merged hint may have lost the id.
+            if queue.offers.is_pending && hint.concerns(Subject::topic(&group.topic)) {
+                queue.offers.is_pending = false;
+                self.ready.extend(queue.dispatcher);
+            }
             let Some(id) = hint.message_of(&group.topic) else { continue };
-            self.ready.extend(queue.dispatcher);
             if queue.offers.note_hinted(id, hint.is_advance_notice())
                 && queue.waiting.values().all(|waiting| waiting.call.can_take_offer())
             {

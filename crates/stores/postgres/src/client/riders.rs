@@ -1,16 +1,17 @@
 //! Lets two calls share a round trip on the one session of an ephemeral sidecar: the *rider* is sent behind a running call.
 //!
-//! The running call is no commit, because a commit may wait for standbys without end. The rider fits into one packet: some poolers
+//! As a rule, the running call is no commit, because a commit may wait for standbys without end. The rider fits into one packet: some poolers
 //! give a server's connection away if its answer comes while they have passed on only a part of the next request.
 //!
-//! Without a pooler, the look-up of one message and a commit ride with each other, in either order. The delivery of a hinted message
+//! Without a pooler, the look-up of one message and the commit of a round ride with each other, in either order. The delivery of a hinted message
 //! needs both answers in any case.
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::call::{Call, Failure, Reply};
-use aft_core::reserved::MESSAGES;
+use aft_core::reserved::{GROUPS, MESSAGES};
+use aft_storage::ready::STATES;
 
 /// A larger commit needs more time than the session gives to a look-up.
 const COMMIT_BYTES_MAX: usize = 32 << 10;
@@ -25,8 +26,11 @@ fn is_small(call: &Call) -> bool {
     }
 }
 
-fn is_small_commit(call: &Call) -> bool {
-    matches!(call, Call::Decide(_)) && call.bytes() <= COMMIT_BYTES_MAX
+fn is_small_round(call: &Call) -> bool {
+    let Call::Decide(decision) = call else { return false };
+    let mut names =
+        decision.values().iter().filter_map(|one| one.key.strip_prefix(GROUPS.as_bytes()));
+    names.any(|name| name.starts_with(STATES.as_bytes())) && call.bytes() <= COMMIT_BYTES_MAX
 }
 
 fn reads_a_message(call: &Call) -> bool {
@@ -36,8 +40,8 @@ fn reads_a_message(call: &Call) -> bool {
 
 fn riders_of(call: &Call, has_pooler: bool) -> Option<Fits> {
     match call {
-        _ if !has_pooler && reads_a_message(call) => Some(is_small_commit),
-        Call::Decide(_) if !has_pooler => Some(reads_a_message),
+        _ if !has_pooler && reads_a_message(call) => Some(is_small_round),
+        _ if !has_pooler && is_small_round(call) => Some(reads_a_message),
         Call::Pick(_) | Call::ReadLatest(..) | Call::Log { .. } => Some(is_small),
         _ => None,
     }

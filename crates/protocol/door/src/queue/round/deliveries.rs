@@ -173,6 +173,10 @@ impl Round<'_> {
             // An offered message that is missing may still commit.
             self.rely_on(id)?;
             let Some(payload) = payload else {
+                // Its real delivery would have the same receipt, which must not count as lost.
+                if !ids::is_delayed(id) && !self.progress_of(id).await?.is_handled {
+                    self.settled.insert(id.clone());
+                }
                 self.release(&call.consumer, &Receipt { id: id.clone(), number: delivery.number });
                 self.note_held();
                 continue;

@@ -303,6 +303,7 @@ impl<'a> Round<'a> {
         }
         self.commit(batch).await?;
         self.end_picks();
+        batch.note_offer_in(&mut replies);
         Ok(Ok(self.outcome(replies)))
     }
 

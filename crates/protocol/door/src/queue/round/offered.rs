@@ -9,9 +9,9 @@ use bytes::Bytes;
 use futures_util::future::join;
 
 use super::stored::{Stored, expected_keys};
-use super::{Batch, Finder, Outcome, Reply, Round};
+use super::{Batch, Finder, Outcome, Reply, Round, Ticket};
 use crate::queue::change::Tries;
-use crate::queue::group::{Group, message_key};
+use crate::queue::group::{Group, Receipt, message_key};
 use crate::queue::time;
 use crate::records::{Delivery, History};
 use crate::task::Task;
@@ -21,15 +21,30 @@ use aft_node::{ClientReply, Errand, Event};
 /// The longest wait for the hint that follows an advance notice.
 const PENDING_MAX: Duration = Duration::from_millis(25);
 
+impl Batch {
+    fn usable_offer(&self) -> Option<&String> {
+        let can_take = |ticket: &Ticket| !ticket.is_new && ticket.call.can_take_offer();
+        self.offer.as_ref().filter(|_| self.only_waits() && self.tickets.iter().all(can_take))
+    }
+
+    /// Lets an offered message that a usual round sends count as a new delivery. It goes back if nobody reads the reply.
+    pub(super) fn note_offer_in(&self, replies: &mut [Reply]) {
+        if let Some((id, reply)) = self.usable_offer().zip(replies.first_mut())
+            && reply.receipts.is_empty()
+            && reply.messages.iter().any(|message| message.id == *id)
+        {
+            reply.receipts.push(Receipt { id: id.clone(), number: 0 });
+        }
+    }
+}
+
 /// The outcome of a batch, unless it needs a usual round.
 pub(in crate::queue) async fn take_offer(
     task: &Task,
     group: &Group,
     batch: &Batch,
 ) -> Result<Option<Outcome>, Failure> {
-    let all_wait = batch.only_waits()
-        && batch.tickets.iter().all(|ticket| !ticket.is_new && ticket.call.can_take_offer());
-    let Some(id) = batch.offer.as_ref().filter(|_| all_wait) else { return Ok(None) };
+    let Some(id) = batch.usable_offer() else { return Ok(None) };
     let mut tries = Tries::keeping_reads();
     task.state().log_scans.is_put_off = true;
     let outcome = try_once(task, group, batch, id, &mut tries).await;
@@ -76,11 +91,12 @@ impl Round<'_> {
             return Ok(None);
         };
         message.payload = payload;
-        let mut replies = vec![reply];
-        replies.resize_with(batch.tickets.len(), Reply::default);
-        // The hint may stand for further messages, so the other consumers need a pick.
+        // The hint may stand for further messages, so no other wait may end without a pick.
         self.expect_change_at(self.now_ns);
-        Ok(Some(self.outcome(replies)))
+        let now = self.task.now().elapsed;
+        let other = |one: &Ticket| Reply { is_unfinished: one.until <= now, ..Reply::default() };
+        let others = batch.tickets.iter().skip(1).map(other);
+        Ok(Some(self.outcome(std::iter::once(reply).chain(others).collect())))
     }
 }
 
