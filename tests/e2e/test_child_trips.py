@@ -162,17 +162,20 @@ def test_the_first_put_of_a_child_waits_for_no_listing(stores):
 def test_the_waiter_for_a_lock_reads_the_record_once_before_its_grant(stores):
     url, requests = stores.url("redis"), []
 
-    def take(client):
-        with client.lock("l"):
-            return b"".join(requests)
+    def calls():
+        return sum(b"record/l" in call for call in b"".join(requests).split(b"EVALSHA"))
 
-    def reads_of_a_hand_over():
+    def take():
+        with waiter.lock("l"):
+            return calls()
+
+    def calls_of_a_hand_over():
         with holder.lock("l"):
-            taken = thread.submit(take, waiter)
-            until(lambda: holder.lock_status("l").waiters, 60)
             requests.clear()
-        calls = taken.result(60).split(b"EVALSHA")
-        return sum(b"record/l" in call and b"fence/l" not in call for call in calls)
+            taken = thread.submit(take)
+            # Two requests of the waiter read and commit, and the second one then looks.
+            until(lambda: calls() >= 5 and holder.lock_status("l").waiters, 60)
+        return taken.result(60) - 5
 
     with (
         relay(url, requests.append) as counted,
@@ -180,5 +183,5 @@ def test_the_waiter_for_a_lock_reads_the_record_once_before_its_grant(stores):
         aft.start(counted, program=BINARY) as waiter,
         ThreadPoolExecutor(1) as thread,
     ):
-        # The first look of a waiter counts in some tries, and a slow one may see the release already.
-        until(lambda: all(reads_of_a_hand_over() == 1 for _ in range(3)), 60)
+        # Polls add calls to some tries.
+        until(lambda: all(calls_of_a_hand_over() == 2 for _ in range(3)), 30)

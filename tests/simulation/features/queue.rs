@@ -98,9 +98,3 @@ fn a_transaction_that_commits_without_its_acknowledgement_is_caught() {
 fn a_cancelled_message_that_comes_is_caught() {
     assert_flaw_is_caught(Flaw::IgnoresCancels, "a cancelled message does not come");
 }
-
-#[test]
-fn a_freeze_during_a_check_in_shortens_no_lease() {
-    let options = Options { ephemeral: true, ..on(StoreKind::Postgres, Feature::Queue) };
-    assert_eq!(aft_sim::run(1662, &options).violations, []);
-}

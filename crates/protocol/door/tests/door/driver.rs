@@ -196,6 +196,11 @@ impl Driver {
         self.serve_door();
     }
 
+    pub fn hinted(&mut self, hint: &aft_storage::hints::Hint) {
+        self.door.hinted(hint);
+        self.serve_door();
+    }
+
     pub fn close(&mut self, connection: u64) {
         self.door.closed(connection);
         self.serve_door();

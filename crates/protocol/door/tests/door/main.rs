@@ -9,6 +9,7 @@ mod fresh;
 mod idle;
 mod ids;
 mod locks;
+mod offers;
 mod queue;
 mod quotas;
 mod ranges;

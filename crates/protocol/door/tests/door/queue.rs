@@ -492,3 +492,19 @@ fn an_acknowledgement_stays_if_its_message_only_seems_gone() {
     let stays = read.results[0].entries.iter().map(|entry| entry.value.is_some());
     assert_eq!(stays.collect::<Vec<_>>(), [true, false]);
 }
+
+/// The store's time in the answer is old then, so leases would end early.
+#[test]
+fn no_message_is_delivered_by_a_check_in_during_which_the_node_was_frozen() {
+    let mut driver = Driver::ephemeral();
+    driver.scan_log();
+    emit(&mut driver, &["a"]);
+    driver.event(Event::LogScanStarted);
+    driver.ahead += Duration::from_secs(2);
+    driver.event(Event::LogScanFinished);
+    let call = driver.send(1, alone(Step::Consume(consumer("ada"))));
+    (0..100).for_each(|_| driver.round());
+    assert_eq!(driver.responses.get(&call), None);
+    driver.scan_log();
+    assert_eq!(driver.response(call).results[0].messages.len(), 1);
+}

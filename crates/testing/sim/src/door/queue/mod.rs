@@ -41,7 +41,7 @@ pub(super) fn set_out(line: &Line) {
         if has_backlog {
             senders::send_backlog(&line).await;
         }
-        let has_trickle = !has_backlog && line.chance(25);
+        let has_trickle = !has_backlog && line.chance(20);
         if has_trickle {
             line.spawn(senders::send_trickle(line.clone()));
         }
@@ -65,6 +65,17 @@ pub(super) fn finish(Audit { line, site, expects_commits }: &Audit) {
     if *expects_commits {
         line.spawn(sleeper::sleep_until_woken(line.clone(), *site));
     }
+    if *expects_commits && groups == 2 && line.chance(25) {
+        line.spawn(race_for_offers(line.clone()));
+    }
+}
+
+/// A node gets an offer only after a prompt delivery, which faults make rare. So a rival also joins the last consumer of the
+/// shared group.
+async fn race_for_offers(line: Line) {
+    line.pause(20_000..22_000).await;
+    line.spawn(workers::hurry(line.clone(), 1, 200));
+    senders::send_trickle(line).await;
 }
 
 /// Adds the group to the record, if a node confirms it.

@@ -21,7 +21,7 @@ const ROUNDS: usize = 14;
 /// difference between two right clocks.
 const DRAINED_AFTER: Duration = Duration::from_secs(45);
 /// The requests of the last consumer. With their pauses, they take longer than nodes remember a wrong clock.
-const LAST_REQUESTS_MAX: usize = 100 + BACKLOG;
+const LAST_REQUESTS_MAX: usize = 100 + 2 * BACKLOG;
 
 /// One consumer, from its first request to its end.
 pub(super) struct Worker {
@@ -81,7 +81,10 @@ pub(super) async fn hurry(line: Line, group: usize, wait_ms: u32) {
     let mut worker = Worker::new(&line, group, line.any_site());
     worker.moves_percent = 8;
     for _ in 0..BACKLOG {
-        worker.ask(Consume { limit: 1, wait_ms, ..worker.step() }).await;
+        if !worker.ask(Consume { limit: 1, wait_ms, ..worker.step() }).await {
+            worker.site = line.any_site();
+            line.pause(50..300).await;
+        }
         let Some(next) = worker.next_to_handle() else { continue };
         let dice = line.rng().u32(..100);
         match dice {
