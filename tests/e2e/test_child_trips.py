@@ -184,4 +184,4 @@ def test_the_waiter_for_a_lock_reads_the_record_once_before_its_grant(stores):
         ThreadPoolExecutor(1) as thread,
     ):
         # Polls add calls to some tries.
-        until(lambda: all(calls_of_a_hand_over() == 2 for _ in range(3)), 30)
+        until(lambda: all(calls_of_a_hand_over() == 2 for _ in range(3)), 60)

@@ -38,8 +38,9 @@ class Scene:
 
     def passes_without_a_pick(self):
         def order(txn):
-            txn.put(f"order/{(id := txn.emit('jobs', b'job'))}", b"lamp")
-            return id
+            message_id = txn.emit("jobs", b"job")
+            txn.put(f"order/{message_id}", b"lamp")
+            return message_id
 
         self.first = len(self.requests)
         self.last_id = self.sender.run(order).value
@@ -48,12 +49,13 @@ class Scene:
         assert value == b"lamp"
         until(self.is_settled, 60)
         # Only a pick names the group's digest, with which a receipt begins.
-        return message.receipt.partition(".")[0].encode() not in sent
+        has_picked = message.receipt.partition(".")[0].encode() in sent
+        return not has_picked and HINT.search(b"".join(self.replies))
 
-    def hint_at(self, id):
+    def hint_at(self, message_id):
         """Repeat the last hint with another message."""
         heard = b"".join(self.replies)
-        text = HINT.findall(heard)[-1].decode()[:-36] + id
+        text = HINT.findall(heard)[-1].decode()[:-36] + message_id
         for channel in {name.decode() for name in CHANNEL.findall(heard)}:
             if self.kind == "redis":
                 self.stores.redis.cli("PUBLISH", channel, text)

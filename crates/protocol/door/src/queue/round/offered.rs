@@ -27,7 +27,7 @@ impl Batch {
         self.offer.as_ref().filter(|_| self.only_waits() && self.tickets.iter().all(can_take))
     }
 
-    /// Lets an offered message that a usual round sends count as a new delivery. It goes back if nobody reads the reply.
+    /// Lets an offered message that a usual round sends count as a new delivery. It goes back if its consumer has left.
     pub(super) fn note_offer_in(&self, replies: &mut [Reply]) {
         if let Some((id, reply)) = self.usable_offer().zip(replies.first_mut())
             && reply.receipts.is_empty()
@@ -64,7 +64,7 @@ async fn try_once(
     let keys = expected_keys(group, batch, &finder.picks)?;
     tries.use_look_up(task, task.last_known(keys).await).await?;
     let stored = Stored::read(task, group, batch, &finder.picks, tries).await?;
-    // Without consumers, nobody holds the message, and no earlier delivery must come first.
+    // Without consumers, the message has no holder, and no earlier delivery must come first.
     if !stored.declaration.shared || !stored.state.consumers.is_empty() {
         return Ok(None);
     }
