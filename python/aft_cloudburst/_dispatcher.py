@@ -13,6 +13,7 @@ import zmq
 
 from . import _link as link
 from ._duplicates import Duplicates
+from ._liveness import Liveness
 from ._presence import Presence
 from ._relay import Relay
 from ._session import UNTOLD, Session
@@ -53,7 +54,8 @@ class Dispatcher:
         self._session = Session()
         self.presence = Presence()
         self._relay = Relay(self._socket, self.presence, deadline_s)
-        self._duplicates = Duplicates(self.presence, deadline_s)
+        self._liveness = Liveness(lambda sender: link.is_connected(self._socket, sender), deadline_s)
+        self._duplicates = Duplicates(self._liveness, deadline_s)
         #: Orders commits and calls.
         self._numbers = itertools.count()
         #: The number and the end of the wait for each commit that is under way, oldest first.
@@ -156,8 +158,11 @@ class Dispatcher:
                 was_announced = self._committing.pop(name, None) or self._untold.pop(name, None)
                 needs_answer = not was_announced
                 self._session.add(*more)
-            elif kind in (link.PRESENT, link.AWAY):
-                self.presence.note(name.decode(), sender if kind == link.PRESENT else None)
+            elif kind == link.PRESENT:
+                self.presence.note(name.decode(), sender)
+                self._liveness.note(name.decode(), sender)
+            elif kind == link.AWAY:
+                self.presence.note(name.decode(), None)
             elif kind == link.ENDED:
                 self._duplicates.ended(name.decode(), more[0].decode())
             elif kind == link.TAKEN:

@@ -9,7 +9,8 @@ import time
 from collections import OrderedDict, deque
 from typing import Any, Deque, Dict, List, NamedTuple, Optional, Sequence
 
-from ._presence import Presence
+from ._liveness import Liveness
+from ._presence import SILENT_S
 
 #: Most duplicates that wait for one call.
 _WAITING_MAX = 1000
@@ -36,6 +37,8 @@ class _Turns:
         self.running = running
         self.since = time.monotonic()
         self.patience_s = patience_s
+        #: After this silence of an executor, a duplicate that does not need the executor may start.
+        self.silence_s = SILENT_S
         self.has_ended = False
         self.waiting: Deque[Copy] = deque()
 
@@ -43,8 +46,8 @@ class _Turns:
 class Duplicates:
     """The dispatcher's lock guards this object."""
 
-    def __init__(self, presence: Presence, patience_s: float) -> None:
-        self._presence = presence
+    def __init__(self, liveness: Liveness, patience_s: float) -> None:
+        self._liveness = liveness
         self._patience_s = patience_s
         self._turns: Dict[str, _Turns] = OrderedDict()
         #: The ids with waiting duplicates.
@@ -52,7 +55,7 @@ class Duplicates:
 
     def copy(self, transaction_id: str, call_id: str, locations: Sequence[str], start: Any) -> Copy:
         """Describe a try whose schedules have just been sent."""
-        executors = {location: self._presence.socket_of(location) for location in locations}
+        executors = {location: self._liveness.socket_of(location) for location in locations}
         return Copy(transaction_id, call_id, executors, start)
 
     def has_waiting(self) -> bool:
@@ -91,22 +94,35 @@ class Duplicates:
         """Take the duplicates whose turn has come."""
         now, due = time.monotonic(), []
         for transaction_id, turns in list(self._contended.items()):
-            is_overdue = now >= turns.since + turns.patience_s
-            if not (turns.has_ended or is_overdue or self._is_dead(turns.running)):
+            copy = self._take_next(turns, now)
+            if copy is None:
                 continue
-            if is_overdue and not turns.has_ended:
-                # The call may be lost, or only long. In the second case, one of its copies must end.
-                turns.patience_s *= 2
-            copy = turns.waiting.popleft()
             due.append(copy.start)
             turns.running, turns.since, turns.has_ended = copy._replace(start=None), now, False
             if not turns.waiting:
                 del self._contended[transaction_id]
         return due
 
-    def _is_dead(self, copy: Copy) -> bool:
-        for location, before in copy.executors.items():
-            socket = self._presence.socket_of(location)
-            if socket is None or before not in (None, socket):
-                return True
-        return False
+    def _take_next(self, turns: _Turns, now: float) -> Optional[Copy]:
+        if turns.has_ended or any(
+            self._liveness.is_dead(*one) for one in turns.running.executors.items()
+        ):
+            return turns.waiting.popleft()
+        if now >= turns.since + turns.patience_s:
+            # The call may be lost, or only long. In the second case, one of its copies must end.
+            turns.patience_s *= 2
+            return turns.waiting.popleft()
+        return self._take_detour(turns)
+
+    def _take_detour(self, turns: _Turns) -> Optional[Copy]:
+        """Take a duplicate that avoids the silent executors. Any other one would only wait for them."""
+        silent = {
+            one for one in turns.running.executors if self._liveness.silence_s(one) >= turns.silence_s
+        }
+        for place, copy in enumerate(turns.waiting if silent else ()):
+            if silent.isdisjoint(copy.executors):
+                del turns.waiting[place]
+                # The function itself may make its executors silent.
+                turns.silence_s *= 2
+                return copy
+        return None

@@ -56,6 +56,12 @@ def send(socket: Any, *frames: bytes) -> bool:
     return True
 
 
+def is_connected(socket: Any, watcher: bytes) -> bool:
+    """Whether a scheduler's socket still has its connection to the watcher of an executor."""
+    # Only a message shows that. The watcher ignores this one.
+    return send(socket, watcher, NOTED, b"")
+
+
 def receive(socket: Any) -> Iterator[List[bytes]]:
     """Yield the messages that have arrived."""
     while socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:

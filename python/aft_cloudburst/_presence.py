@@ -8,7 +8,7 @@ from typing import Dict, List, Optional, Tuple
 Executor = Tuple[str, int]
 
 #: An executor reports each second. After this time without a report, it may be dead.
-_SILENT_S = 3.0
+SILENT_S = 3.0
 
 
 class Presence:
@@ -44,15 +44,9 @@ class Presence:
         with self._lock:
             return {executor: time.monotonic() - since for executor, since in self._away.items()}
 
-    def socket_of(self, location: str) -> Optional[bytes]:
-        """Give the socket of an executor that has just reported a sidecar."""
-        with self._lock:
-            at, sender = self._present.get(_executor_at(location), (0.0, None))
-        return sender if at >= time.monotonic() - _SILENT_S else None
-
     def present(self) -> List[Tuple[Executor, bytes]]:
         """List the executors that have just reported a sidecar, with their sockets, latest first."""
-        since = time.monotonic() - _SILENT_S
+        since = time.monotonic() - SILENT_S
         with self._lock:
             reports = sorted(self._present.items(), key=lambda report: report[1], reverse=True)
         return [(executor, sender) for executor, (at, sender) in reports if at >= since]

@@ -73,7 +73,7 @@ class Relay:
             job.due = now + _PAUSE_S
             if now >= job.until:
                 self._end(name)
-            elif not self._is_at_work(name, job, now):
+            elif not self._is_at_work(job, now):
                 job.taker = None
                 self._offer(name, job)
 
@@ -87,11 +87,10 @@ class Relay:
             job.taken_until = time.monotonic() + OUTCOME_S
             job.why = "the executor has not answered; the value may have been written"
 
-    def _is_at_work(self, name: bytes, job: Job, now: float) -> bool:
+    def _is_at_work(self, job: Job, now: float) -> bool:
         if job.taker is None or now >= job.taken_until:
             return False
-        # Only a message shows whether the connection still exists. The taker ignores this one.
-        return link.send(self._socket, job.taker, link.NOTED, name)
+        return link.is_connected(self._socket, job.taker)
 
     def _offer(self, name: bytes, job: Job) -> None:
         present = self._presence.present()

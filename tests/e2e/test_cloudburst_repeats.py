@@ -46,6 +46,20 @@ def test_duplicates_wait_for_the_first_call(
     assert (cloudburst.result(prefix), runs(notes)) == (1, 1)
 
 
+def test_duplicates_wait_for_an_executor_that_is_too_busy_to_report(
+    cloudburst: Cloudburst, prefix: str, tmp_path: Path
+) -> None:
+    dag, notes = cloudburst.dag("ab"), tmp_path / "notes"
+    steps: dict[str, Steps] = {
+        "a": [["note", str(notes)], ["count", prefix]],
+        "b": [*gate(tmp_path), ["hold the interpreter", 5]],
+    }
+    futures = [cloudburst.submit(dag.call(steps, client_id="one")) for _ in range(3)]
+    (tmp_path / "open").touch()
+    first, *others = (cloudburst.result(future) for future in futures)
+    assert (others, cloudburst.result(prefix), runs(notes)) == ([first, first], 1, 1)
+
+
 def test_a_duplicate_runs_after_a_first_call_that_has_failed(
     cloudburst: Cloudburst, tmp_path: Path
 ) -> None:

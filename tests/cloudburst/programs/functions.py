@@ -1,6 +1,7 @@
 """The function that the tests register under many names. Its first argument says what it does."""
 
 import contextlib
+import ctypes
 import os
 import signal
 import sys
@@ -56,6 +57,9 @@ def _take_step(library, read, verb, words):
         until = time.monotonic() + words[0]
         while time.monotonic() < until:
             time.sleep(0.01)
+    elif verb == "hold the interpreter":
+        # Like many C extensions, a PyDLL lets no other thread run.
+        ctypes.PyDLL(None).sleep(words[0])
     elif verb == "stop":
         os.kill(words[0], signal.SIGSTOP)
     elif verb == "go on":
