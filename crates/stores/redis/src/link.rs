@@ -124,7 +124,8 @@ impl Link {
         let limit = self.options.timeout + time_for(bytes);
         let end = runtime.since_boot() + limit;
         let time_left = || end.saturating_sub(runtime.since_boot());
-        let silent = || Fault::new(FaultKind::NotSent, "the server is silent");
+        let silent =
+            || Fault::new(FaultKind::NotSent, "this process was paused, or the server is silent");
         let (mut pause, mut last) = (RESEND.0, None);
         while let Some(live) = within(runtime, time_left(), self.live()).await
             && !time_left().is_zero()

@@ -91,9 +91,9 @@ impl Fault {
         Self { failure: Failure::Unknown(why), remedy: Remedy::Reconnect }
     }
 
-    /// The fault for a statement whose connection may have died without a sign.
+    /// The fault for a statement whose connection may have died without a sign. A pause of this process looks the same.
     pub fn silent() -> Self {
-        let why = "the connection to PostgreSQL is silent".to_owned();
+        let why = "this process was paused, or the connection to PostgreSQL is silent".to_owned();
         Self { failure: Failure::Unknown(why), remedy: Remedy::Reconnect }
     }
 
