@@ -82,3 +82,18 @@ fn a_message_that_commits_after_its_hint_stays_free_and_uncounted_if_nobody_gets
         assert_eq!(second.map(|one| one.deliveries), Some(1), "after {rounds} rounds");
     }
 }
+
+/// The hint names only one of two messages, and comes at any moment near the end of the second consumer's wait.
+#[test]
+fn a_wait_that_ends_during_an_offer_does_not_call_the_queue_empty() {
+    for rounds in 95..100 {
+        let (mut worker, _, mut other) = scene();
+        let brief = v1::Consume { wait_ms: 100, ..consumer("bob") };
+        let call = worker.send(WAITER + 1, alone(Step::Consume(brief)));
+        (0..rounds).for_each(|_| worker.round());
+        take(&mut other, Step::Emit(message("second")));
+        worker.hinted(&hint_at(&take(&mut other, Step::Emit(message("third"))).message_id));
+        let result = worker.response(call).results.remove(0);
+        assert!(result.is_pending || !result.messages.is_empty(), "after {rounds} rounds");
+    }
+}

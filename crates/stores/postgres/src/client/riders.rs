@@ -96,3 +96,44 @@ impl Seat {
         (Ride { _ends_offer }, rider)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::call::{Decision, NewCommit, NewValue};
+    use aft_core::{AttemptId, TransactionId};
+
+    fn commit(key: &str, bytes: usize) -> Call {
+        let (key, value) = (key.to_owned().into(), vec![0; bytes].into());
+        let id = TransactionId::generate(1, [0; 10]);
+        let commit = NewCommit {
+            timestamp: 1,
+            attempt: AttemptId::first(&id),
+            writer: 1,
+            write_set: Bytes::new(),
+            values: vec![NewValue { key, long_key: None, value, expires: None }],
+            guards: None,
+        };
+        Call::Decide(Arc::new(Decision { id, record: Bytes::new(), commit: Some(commit) }))
+    }
+
+    /// Whether a commit rides with the look-up of a message, and the other way round.
+    fn rides(commit: &Call, has_pooler: bool) -> [bool; 2] {
+        let look_up = Call::ReadLatest([format!("{MESSAGES}mail/1").into()].into(), 1);
+        [(&look_up, commit), (commit, &look_up)]
+            .map(|(running, rider)| riders_of(running, has_pooler).is_some_and(|fits| fits(rider)))
+    }
+
+    #[test]
+    fn only_the_small_commit_of_a_round_shares_a_trip_and_not_behind_a_pooler() {
+        let state = format!("{GROUPS}{STATES}mail");
+        assert_eq!(rides(&commit(&state, 1), false), [true; 2]);
+        assert_eq!(rides(&commit(&state, 1), true), [false; 2]);
+        assert_eq!(rides(&commit(&state, COMMIT_BYTES_MAX + 1), false), [false; 2]);
+        assert_eq!(rides(&commit("a user's key", 1), false), [false; 2]);
+    }
+}
