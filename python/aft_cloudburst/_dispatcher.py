@@ -54,7 +54,7 @@ class Dispatcher:
         self._session = Session()
         self.presence = Presence()
         self._relay = Relay(self._socket, self.presence, deadline_s)
-        self._liveness = Liveness(lambda sender: link.is_connected(self._socket, sender), deadline_s)
+        self._liveness = Liveness(lambda sender: link.is_connected(self._socket, sender))
         self._duplicates = Duplicates(self._liveness, deadline_s)
         #: Orders commits and calls.
         self._numbers = itertools.count()

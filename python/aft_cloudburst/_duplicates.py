@@ -24,8 +24,8 @@ class Copy(NamedTuple):
     transaction_id: str
     #: Is the same in all tries of a call.
     call_id: str
-    #: For each executor of the try: its socket when it got the schedule. A restart changes the socket.
-    executors: Dict[str, Optional[bytes]]
+    #: For each executor of the try: its number of restarts when it got the schedule.
+    executors: Dict[str, int]
     #: What the dispatcher needs to start the try.
     start: Any
 
@@ -55,7 +55,7 @@ class Duplicates:
 
     def copy(self, transaction_id: str, call_id: str, locations: Sequence[str], start: Any) -> Copy:
         """Describe a try whose schedules have just been sent."""
-        executors = {location: self._liveness.socket_of(location) for location in locations}
+        executors = {location: self._liveness.restarts(location) for location in locations}
         return Copy(transaction_id, call_id, executors, start)
 
     def has_waiting(self) -> bool:
@@ -115,11 +115,11 @@ class Duplicates:
         return self._take_detour(turns)
 
     def _take_detour(self, turns: _Turns) -> Optional[Copy]:
-        """Take a duplicate that avoids the silent executors. Any other one would only wait for them."""
-        silent = {
-            one for one in turns.running.executors if self._liveness.silence_s(one) >= turns.silence_s
-        }
-        for place, copy in enumerate(turns.waiting if silent else ()):
+        """Take a duplicate that avoids all silent executors: a dead machine closes no connection."""
+        if all(self._liveness.silence_s(one) < turns.silence_s for one in turns.running.executors):
+            return None
+        silent = self._liveness.silent()
+        for place, copy in enumerate(turns.waiting):
             if silent.isdisjoint(copy.executors):
                 del turns.waiting[place]
                 # The function itself may make its executors silent.

@@ -5,7 +5,8 @@ function in C keeps its other threads from running.
 """
 
 import time
-from typing import Callable, Dict, Optional, Tuple
+from collections import defaultdict
+from typing import Callable, Dict, Optional, Set
 
 from ._presence import SILENT_S
 
@@ -13,44 +14,52 @@ from ._presence import SILENT_S
 _TESTED_S = 1.0
 
 
+class _Executor:
+    def __init__(self) -> None:
+        #: The time and the socket of its last report of a sidecar. Without one, its first call counts.
+        self.heard_at = time.monotonic()
+        self.socket: Optional[bytes] = None
+        self.restarts = 0
+        #: Until when its connection needs no test.
+        self.connected_until = self.heard_at
+
+
 class Liveness:
     """The dispatcher's lock guards this object. Only the dispatcher's thread may call `is_dead`."""
 
-    def __init__(self, is_connected: Callable[[bytes], bool], deadline_s: float) -> None:
+    def __init__(self, is_connected: Callable[[bytes], bool]) -> None:
         self._is_connected = is_connected
-        self._deadline_s = deadline_s
-        #: For each executor: the time and the socket of its last report of a sidecar.
-        self._reports: Dict[str, Tuple[float, Optional[bytes]]] = {}
-        #: For each executor: until when its connection needs no test.
-        self._connected_until: Dict[str, float] = {}
+        self._executors: Dict[str, _Executor] = defaultdict(_Executor)
 
     def note(self, location: str, socket: bytes) -> None:
-        """Take note that an executor has reported a sidecar."""
-        self._reports[location] = time.monotonic(), socket
+        """Take note that an executor has reported a sidecar. A restart changes the socket."""
+        executor = self._executors[location]
+        if executor.socket not in (None, socket):
+            executor.restarts += 1
+        executor.heard_at, executor.socket = time.monotonic(), socket
+
+    def restarts(self, location: str) -> int:
+        """Count the restarts of an executor."""
+        return self._executors[location].restarts
 
     def silence_s(self, location: str) -> float:
-        """Give the time since an executor's last report. Without one, the first question counts."""
-        now = time.monotonic()
-        return now - self._reports.setdefault(location, (now, None))[0]
+        """Give the time since an executor's last report."""
+        return time.monotonic() - self._executors[location].heard_at
 
-    def socket_of(self, location: str) -> Optional[bytes]:
-        """Give the socket of an executor that has just reported."""
-        return self._reports[location][1] if self.silence_s(location) < SILENT_S else None
+    def silent(self) -> Set[str]:
+        """Name the executors that have missed their last reports."""
+        since = time.monotonic() - SILENT_S
+        return {location for location, one in self._executors.items() if one.heard_at <= since}
 
-    def is_dead(self, location: str, before: Optional[bytes]) -> bool:
-        """Whether the process has ended that had the socket ``before``. A restart changes the socket."""
-        silence_s, socket = self.silence_s(location), self._reports[location][1]
-        if before not in (None, socket):
+    def is_dead(self, location: str, restarts: int) -> bool:
+        """Whether the process has ended that ran after so many restarts."""
+        executor, now = self._executors[location], time.monotonic()
+        if executor.restarts != restarts:
             return True
-        if silence_s < SILENT_S:
+        if now < max(executor.heard_at + SILENT_S, executor.connected_until):
             return False
-        # A machine that dies closes no connection.
-        return silence_s >= self._deadline_s or socket is None or not self._reaches(location, socket)
-
-    def _reaches(self, location: str, socket: bytes) -> bool:
-        now = time.monotonic()
-        if now >= self._connected_until.get(location, now):
-            if not self._is_connected(socket):
-                return False
-            self._connected_until[location] = now + _TESTED_S
-        return True
+        # An executor that does not know this scheduler would not tell the end of a call, either.
+        if executor.socket is None or not self._is_connected(executor.socket):
+            return True
+        executor.connected_until = now + _TESTED_S
+        return False

@@ -14,7 +14,7 @@ class Scheduler:
 
     def __init__(self):
         self.now, self.closed, self.tests = 0.0, set(), 0
-        self.liveness = _liveness.Liveness(self._is_connected, DEADLINE_S)
+        self.liveness = _liveness.Liveness(self._is_connected)
         self.duplicates = _duplicates.Duplicates(self.liveness, DEADLINE_S)
 
     def call(self, **placed):
@@ -61,7 +61,14 @@ def test_duplicates_that_need_a_silent_executor_wait_until_the_deadline(schedule
     scheduler.call(first="ab", second="ab", third="cb")
     assert scheduler.started_within(DEADLINE_S - 1, reporting="ac") == []
     assert scheduler.tests < DEADLINE_S
-    assert scheduler.started_within(2, reporting="ac") == ["second", "third"]
+    assert scheduler.started_within(2, reporting="ac") == ["second"]
+    assert scheduler.started_within(2 * DEADLINE_S - 2, reporting="ac") == []
+    assert scheduler.started_within(2, reporting="ac") == ["third"]
+
+
+def test_duplicates_on_a_dead_machine_do_not_delay_a_healthy_one(scheduler):
+    scheduler.call(first="a", second="b", third="c")
+    assert scheduler.started_within(4, reporting="c") == ["third"]
 
 
 def test_a_duplicate_on_other_executors_overtakes_and_gets_twice_the_time(scheduler):
@@ -78,7 +85,11 @@ def test_a_closed_connection_ends_the_wait(scheduler):
     assert scheduler.started_within(2, reporting="a") == ["second"]
 
 
-def test_a_restart_ends_the_wait_at_once(scheduler):
+@pytest.mark.parametrize("silent_s", [0, 4])
+def test_a_restart_ends_the_wait_at_once(scheduler, silent_s):
+    scheduler.started_within(silent_s, reporting="a")
     scheduler.call(first="ab", second="ab")
     scheduler.liveness.note("b", b"another socket")
     assert scheduler.duplicates.due() == ["second"]
+    scheduler.call(third="ab", fourth="ab")
+    assert scheduler.started_within(2, reporting="a") == ["third"]
