@@ -52,7 +52,7 @@ class Liveness:
         return {location for location, one in self._executors.items() if one.heard_at <= since}
 
     def is_dead(self, location: str, restarts: int) -> bool:
-        """Whether the process has ended that ran after so many restarts."""
+        """Whether the process that got a call has ended. ``restarts`` is the count of that time."""
         executor, now = self._executors[location], time.monotonic()
         if executor.restarts != restarts:
             return True
