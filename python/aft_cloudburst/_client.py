@@ -12,6 +12,7 @@ import sys
 from typing import Any
 
 from ._repairs import repair_serializer
+from ._replicas import change_client
 from ._responses import with_own_response
 from ._retries import poll
 
@@ -60,6 +61,7 @@ def _change(module: Any) -> None:
 
     module.CloudburstConnection.put_object = put_object
     module.CloudburstConnection.call_dag = with_own_response(module)
+    change_client(module)
 
 
 def _commit(module: Any, connection: Any, key: str, value: Any) -> bool:

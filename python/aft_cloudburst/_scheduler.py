@@ -14,18 +14,20 @@ from ._link import PORT
 from ._placement import avoiding, pin_elsewhere
 from ._plan import Handover, Note, Plan, transaction_id
 from ._repairs import repair_policy
+from ._replicas import change_scheduler
 from ._session import encode
 from ._store import Store
 from ._variants import Cloudburst
 
 
-def serve(cloudburst: Cloudburst, _store: Store, conf: Any, options: Namespace) -> None:
+def serve(cloudburst: Cloudburst, store: Store, conf: Any, options: Namespace) -> None:
     """Run Cloudburst's scheduler."""
     repair_policy()
     server, own = cloudburst.server, conf["scheduler"]
     dispatcher = Dispatcher(cloudburst.utils.BIND_ADDR_TEMPLATE % PORT, options.deadline)
     calls = _Calls(cloudburst, dispatcher, conf["ip"], options)
     server.call_dag, server.call_function = calls.call_dag, calls.call_function
+    change_scheduler(server, cloudburst.messages, store)
     policy = server.DefaultCloudburstSchedulerPolicy
     server.DefaultCloudburstSchedulerPolicy = lambda *given, **named: avoiding(
         policy(*given, **named), dispatcher.presence

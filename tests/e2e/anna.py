@@ -237,10 +237,11 @@ class ReaderAt(Reader):
         super().__init__(server.routing)
         # The ports after these may belong to another server.
         first = 6200 + int(server.offset)
-        self.ports = range(first, first + THREADS)
+        host = server.routing.rpartition(":")[0]
+        self.threads = {f"tcp://{host}:{port}" for port in range(first, first + THREADS)}
 
     def thread_of(self, key: str) -> str:
-        return next(at for at in self.threads_of(key) if int(at.rpartition(":")[2]) in self.ports)
+        return next(at for at in self.threads_of(key) if at in self.threads)
 
 
 def storage(server: Server, *more: str) -> Sequence[str]:

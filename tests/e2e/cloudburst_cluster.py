@@ -40,7 +40,7 @@ FILES = ROOT / "tests/cloudburst"
 OLD_PYTHON = os.environ.get("AFT_TEST_PYTHON36")
 PATIENCE_S = 180
 #: Cloudburst's numbers for the type of a value that is text, and for the scheduler's ports.
-_STRING, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5002, 5004, 5005
+_STRING, _CREATE_FUNCTION, _CALL_FUNCTION, _CREATE_DAG, _CALL_DAG = 2, 5001, 5002, 5004, 5005
 
 
 @dataclass(frozen=True)
@@ -221,6 +221,10 @@ class Cloudburst:
         for prefix in ("funcs/", "funcs:"):
             self.store.put_object(prefix + name, value)
         return name
+
+    def register(self, function: Any) -> bool:
+        """Register a `Function` at the scheduler, and return whether that has succeeded."""
+        return bool(self._ask(_CREATE_FUNCTION, function).success)
 
     def dag(self, links: str, batched: str = "", **member: Any) -> Dag:
         """Register a DAG. `"ab bc d"` has the links from a to b and from b to c, and a lone d."""

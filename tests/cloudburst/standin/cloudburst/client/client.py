@@ -3,7 +3,7 @@
 import pickle
 
 import zmq
-from anna.base_client import BaseAnnaClient
+from anna.client import AnnaTcpClient
 
 from cloudburst.shared.proto import cloudburst_pb2 as messages
 from cloudburst.shared.serializer import Serializer
@@ -11,42 +11,12 @@ from cloudburst.shared.utils import DAG_CALL_PORT, FUNC_CALL_PORT
 
 FunctionCall, GenericResponse = messages.FunctionCall, messages.GenericResponse
 serializer = Serializer()
-_GET, _PUT, _ROUTING_PORT = 1, 2, 6450
-
-
-class _Anna(BaseAnnaClient):
-    def __init__(self, context, ip):
-        self._context, self._routing = context, f"tcp://{ip}:{_ROUTING_PORT}"
-        self._inbox = context.socket(zmq.PULL)
-        self._address = f"tcp://{ip}:{self._inbox.bind_to_random_port(f'tcp://{ip}')}"
-
-    def get(self, key):
-        found = self._request(_GET, messages.KeyTuple(key=key))
-        return {key: None if found.error else self._deserialize(found)}
-
-    def put(self, key, lattice):
-        value, kind = lattice.serialize()
-        stored = messages.KeyTuple(key=key, lattice_type=kind, payload=value.SerializeToString())
-        return {key: not self._request(_PUT, stored).error}
-
-    def _request(self, kind, one):
-        routed = self._ask(self._routing, messages.KeyAddressRequest(keys=[one.key]))
-        thread = messages.KeyAddressResponse.FromString(routed).addresses[0].ips[0]
-        answer = self._ask(thread, messages.KeyRequest(type=kind, tuples=[one]))
-        return messages.KeyResponse.FromString(answer).tuples[0]
-
-    def _ask(self, endpoint, request):
-        request.response_address = self._address
-        with self._context.socket(zmq.PUSH) as socket:
-            socket.connect(endpoint)
-            socket.send(request.SerializeToString())
-            return self._inbox.recv()
 
 
 class CloudburstConnection:
     def __init__(self, func_addr, ip, tid=0):
         context = zmq.Context.instance()
-        self.kvs_client = _Anna(context, ip)
+        self.kvs_client = AnnaTcpClient(func_addr, ip)
         self.func_call_sock = context.socket(zmq.REQ)
         self.func_call_sock.connect(f"tcp://{func_addr}:{FUNC_CALL_PORT}")
         self.dag_call_sock = context.socket(zmq.REQ)

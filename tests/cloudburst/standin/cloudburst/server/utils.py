@@ -45,7 +45,8 @@ class Sockets:
         self._poller.register(socket, zmq.POLLIN)
         self._handlers[socket] = handler
 
-    def serve(self):
+    def serve(self, each_round=lambda: None):
         while True:
             for socket, _ in self._poller.poll():
                 self._handlers[socket](socket)
+            each_round()

@@ -1,14 +1,20 @@
 """Sends each call to the executors that the policy picks."""
 
+import os
 import time
 import uuid
 
 import zmq
+from anna.client import AnnaTcpClient
+from anna.lattices import LWWPairLattice
 
 from cloudburst.server import utils
 from cloudburst.server.scheduler.policy.default_policy import DefaultCloudburstSchedulerPolicy
 from cloudburst.shared import utils as ports
 from cloudburst.shared.proto import cloudburst_pb2 as messages
+
+#: Seconds between two reads of the caches' reports.
+METADATA_THRESHOLD = float(os.environ.get("STANDIN_REPORTS_S", "5"))
 
 
 def _pick(policy, *name):
@@ -46,18 +52,32 @@ def call_dag(call, pusher_cache, dags, policy, request_id=None):
     return messages.GenericResponse(success=True, response_id=call.output_key or schedule_id)
 
 
-def scheduler(ip, mgmt_ip, route_addr, policy_type):
-    sockets, dags = utils.Sockets(), {}
-    policy = DefaultCloudburstSchedulerPolicy(None, sockets, None, ip, policy_type, local=not mgmt_ip)
+def create_function(func_create_socket, kvs):
+    function = messages.Function.FromString(func_create_socket.recv())
+    kvs.put(f"funcs/{function.name}", LWWPairLattice(1, function.body))
+    func_create_socket.send(messages.GenericResponse(success=True).SerializeToString())
 
-    def create(socket):
-        dag = messages.Dag.FromString(socket.recv())
-        names = [function.name for function in dag.functions]
-        for function in dag.functions:
-            policy.pin_function(dag.name, function, [])
-        policy.commit_dag(dag.name)
-        dags[dag.name] = dag, [name for name in names if not utils.get_dag_predecessors(dag, name)]
-        socket.send(messages.GenericResponse(success=True).SerializeToString())
+
+def create_dag(dag_create_socket, dags, policy):
+    dag = messages.Dag.FromString(dag_create_socket.recv())
+    names = [function.name for function in dag.functions]
+    for function in dag.functions:
+        policy.pin_function(dag.name, function, [])
+    policy.commit_dag(dag.name)
+    dags[dag.name] = dag, [name for name in names if not utils.get_dag_predecessors(dag, name)]
+    dag_create_socket.send(messages.GenericResponse(success=True).SerializeToString())
+
+
+def scheduler(ip, mgmt_ip, route_addr, policy_type):
+    sockets, dags, kvs = utils.Sockets(), {}, AnnaTcpClient(route_addr, ip)
+    policy = DefaultCloudburstSchedulerPolicy(None, sockets, kvs, ip, policy_type, local=not mgmt_ip)
+    updated_at = time.monotonic()
+
+    def update():
+        nonlocal updated_at
+        if time.monotonic() > updated_at + METADATA_THRESHOLD:
+            policy.update()
+            updated_at = time.monotonic()
 
     def call(socket):
         request = messages.DagCall.FromString(socket.recv())
@@ -74,7 +94,12 @@ def scheduler(ip, mgmt_ip, route_addr, policy_type):
         f"tcp://{ip}:{ports.FUNC_CALL_PORT}",
         lambda socket: call_function(socket, sockets, policy),
     )
-    sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CREATE_PORT}", create)
+    sockets.listen(
+        zmq.REP, f"tcp://{ip}:{ports.FUNC_CREATE_PORT}", lambda one: create_function(one, kvs)
+    )
+    sockets.listen(
+        zmq.REP, f"tcp://{ip}:{ports.DAG_CREATE_PORT}", lambda one: create_dag(one, dags, policy)
+    )
     sockets.listen(zmq.REP, f"tcp://{ip}:{ports.DAG_CALL_PORT}", call)
     sockets.listen(zmq.PULL, f"tcp://{ip}:{utils.CONTINUATION_PORT}", go_on)
-    sockets.serve()
+    sockets.serve(update)

@@ -17,7 +17,7 @@ class DefaultCloudburstSchedulerPolicy:
         self.unpinned_cpu_executors = {(ip, int(thread)) for ip, thread in places}
         self.unpinned_gpu_executors = set()
         self.function_locations = collections.defaultdict(list)
-        self.local = local
+        self.local, self.kvs_client = local, kvs_client
         self._turns, self._pending = itertools.count(), []
 
     def pick_executor(self, references, function_name=None):
@@ -38,6 +38,10 @@ class DefaultCloudburstSchedulerPolicy:
         while self._pending:
             name, executor = self._pending.pop()
             self.function_locations[name].append(executor)
+
+    def update(self):
+        for ip in {ip for ip, _ in self.unpinned_cpu_executors}:
+            self.kvs_client.get(f"ANNA_METADATA|cache_ip|{ip}")
 
     def _next_free(self):
         free = sorted(self.unpinned_cpu_executors)

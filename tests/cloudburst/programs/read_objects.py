@@ -1,0 +1,9 @@
+"""Prints the values of keys. Its arguments are the scheduler's address and the keys."""
+
+import sys
+
+from cloudburst.client.client import CloudburstConnection
+
+ip, *keys = sys.argv[1:]
+connection = CloudburstConnection(ip, ip, tid=60)
+print(*(connection.get_object(key) for key in keys))

@@ -1,0 +1,54 @@
+"""Cloudburst's scheduler and its clients do not wait for a dead storage node."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from pathlib import Path
+
+from anna import ReaderAt, Server, ours
+from cloudburst_cluster import FILES, PATIENCE_S, Cloudburst, Installation, dump, messages
+from cluster import on_this_machine
+from daemon import until
+
+pytestmark = ours
+
+
+def test_calls_start_while_anna_answers_the_scheduler_nothing(prefix: str) -> None:
+    with contextlib.ExitStack() as cleanup:
+        cloudburst = Cloudburst(Installation(), cleanup)
+        cloudburst.environment["STANDIN_REPORTS_S"] = "0"
+        cloudburst.start()
+        dag = cloudburst.dag("a")
+        assert cloudburst.run_directly(dag.call({}))["name"] == "a"
+        cloudburst.server.misbehave(silent=True)
+        # The scheduler reads the reports after each call.
+        for _ in range(3):
+            assert cloudburst.run_directly(dag.call({}))["name"] == "a"
+        assert not cloudburst.register(messages().Function(name=prefix, body=b"code"))
+        cloudburst.server.misbehave()
+        assert cloudburst.register(messages().Function(name=prefix, body=b"code"))
+
+
+def test_a_client_asks_the_other_replica_if_one_is_empty_or_dead(tmp_path: Path) -> None:
+    installation = Installation()
+    ips = [ip for ip, *_ in on_this_machine(2)]
+    more = ("--members", ",".join(ips), "--replication", "2", "--gossip", "3600")
+    keys = [f"key{number}" for number in range(20)]
+    command = installation.command("client", str(FILES / "programs/read_objects.py"), ips[0], *keys)
+
+    def read() -> list[str]:
+        environment = installation.environment(tmp_path)
+        return subprocess.check_output(command, env=environment, text=True, timeout=PATIENCE_S).split()
+
+    with contextlib.ExitStack() as cleanup:
+        full, empty = servers = [Server(ip=ip, offset="0", more=more) for ip in ips]
+        for server in servers:
+            cleanup.callback(server.kill)
+        until(lambda: full.count("joins"))
+        with ReaderAt(full) as store:
+            for key in keys:
+                store.put_object(key, dump(key).SerializeToString())
+        assert read() == keys
+        empty.kill()
+        assert read() == keys
