@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{AttemptId, Key, Timestamp};
+use super::{AttemptId, Key, Survey, Timestamp};
 
 /// Identifies a version by the commit that wrote it. Of two versions of a key, the greater one supersedes the other.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -34,6 +34,9 @@ impl WrittenKey {
 }
 
 /// A transaction that took effect: one attempt, its timestamp and its write set.
+///
+/// A look-up returns a large commit as an *excerpt*, which has only a part of the write set. An excerpt serves reads. It must not be
+/// stored, or sent as if it were [whole](Self::is_whole).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Commit {
     /// Identifies every version that this commit wrote.
@@ -44,6 +47,17 @@ pub struct Commit {
     pub replica: Arc<str>,
     /// Whether any value expires. Most reads then need not look for the key in the write set.
     has_expiry: bool,
+    /// `None` if `keys` is the whole write set.
+    omitted: Option<Box<Omitted>>,
+}
+
+/// What an excerpt knows of the keys that it lacks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Omitted {
+    record_bytes: usize,
+    survey: Option<Arc<Survey>>,
+    /// This excerpt's share of the survey's memory.
+    survey_bytes: usize,
 }
 
 /// Memory of a commit without its id and its keys, in bytes.
@@ -58,7 +72,37 @@ impl Commit {
         keys.dedup_by(|a, b| a.key == b.key);
         keys.shrink_to_fit();
         let has_expiry = keys.iter().any(|written| written.expires != Timestamp::NEVER);
-        Self { version, keys, replica, has_expiry }
+        Self { version, keys, replica, has_expiry, omitted: None }
+    }
+
+    /// Creates an excerpt of a commit whose record has about `record_bytes`. `keys` must not be empty. `survey` is that of the
+    /// look-up which has found the commit, with this excerpt's share of its memory.
+    pub fn excerpt(
+        version: Version,
+        keys: Vec<WrittenKey>,
+        replica: Arc<str>,
+        record_bytes: usize,
+        survey: Option<(Arc<Survey>, usize)>,
+    ) -> Self {
+        let (survey, survey_bytes) = survey.unzip();
+        let omitted = Omitted { record_bytes, survey, survey_bytes: survey_bytes.unwrap_or(0) };
+        Self { omitted: Some(Box::new(omitted)), ..Self::new(version, keys, replica) }
+    }
+
+    /// Whether `keys` is the whole write set, and no excerpt.
+    pub fn is_whole(&self) -> bool {
+        self.omitted.is_none()
+    }
+
+    /// Approximate size of the whole write set in a store, in bytes.
+    pub fn record_bytes(&self) -> usize {
+        let of_keys = || self.keys.iter().map(|written| written.key.as_str().len() + 2).sum();
+        self.omitted.as_ref().map_or_else(of_keys, |omitted| omitted.record_bytes)
+    }
+
+    /// The survey that has come with an excerpt.
+    pub fn survey(&self) -> Option<&Arc<Survey>> {
+        self.omitted.as_ref()?.survey.as_ref()
     }
 
     /// Whether the commit deleted a key, or wrote a value that expires.
@@ -69,7 +113,8 @@ impl Commit {
     /// Approximate memory of the commit in bytes.
     pub fn memory_bytes(&self) -> usize {
         let keys = self.keys.iter().map(|written| written.key.as_str().len() + KEY_MEMORY_BYTES);
-        COMMIT_MEMORY_BYTES + self.version.writer.as_str().len() + keys.sum::<usize>()
+        let survey = self.omitted.as_ref().map_or(0, |omitted| omitted.survey_bytes);
+        COMMIT_MEMORY_BYTES + self.version.writer.as_str().len() + keys.sum::<usize>() + survey
     }
 
     /// Whether this commit's version of `key` has a value at the time `at`: the commit did not delete the key, and the
@@ -90,7 +135,7 @@ impl Commit {
         self.version.timestamp >= at || self.has_value(key, at)
     }
 
-    /// The entry of `key` in the write set; none if the commit did not write `key`.
+    /// The entry of `key` in the write set; none if the commit did not write `key`, or if an excerpt lacks the key.
     pub fn written(&self, key: &Key) -> Option<&WrittenKey> {
         let found = self.keys.binary_search_by(|written| written.key.cmp(key)).ok()?;
         self.keys.get(found)

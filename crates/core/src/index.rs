@@ -82,6 +82,8 @@ struct Versions {
     was_read: Cell<bool>,
     /// Whether the key was selected for eviction, and the caller has not decided yet.
     is_selected: bool,
+    /// Whether one of the commits may be an excerpt.
+    has_excerpt: bool,
 }
 
 /// What the index knows of one key.
@@ -177,8 +179,11 @@ impl VersionIndex {
     pub fn install_latest_version(&mut self, key: &Key, head: Option<&Arc<Commit>>) {
         if let Some(commit) = head {
             let commit = &self.records.share(commit);
+            if !commit.is_whole() && !self.has_at(key, &commit.version) {
+                self.note_gap_at(key);
+            }
             // An index without gaps knows a commit at all its keys, or at none.
-            if !self.has_gaps_at(key) && !self.has_had_all_keys_of(commit) {
+            if commit.is_whole() && !self.has_gaps_at(key) && !self.has_had_all_keys_of(commit) {
                 self.install(commit);
             }
             self.install_at(key, commit);
@@ -247,9 +252,16 @@ impl VersionIndex {
         let newer = commits.iter().rev().take_while(|v| v.version > commit.version).count();
         let place = commits.len() - newer;
         let before = place.checked_sub(1).and_then(|before| commits.get(before));
-        if before.is_some_and(|v| v.version == commit.version) {
+        if let Some(same) = before.filter(|v| v.version == commit.version) {
+            if commit.is_whole() && !same.is_whole() {
+                self.records.release(same);
+                self.records.hold(commit);
+                commits.remove(&commit.version);
+                commits.insert(place - 1, commit.clone());
+            }
             return;
         }
+        known.has_excerpt |= !commit.is_whole();
         commits.insert(place, commit.clone());
         self.versions += 1;
         self.records.hold(commit);
@@ -262,6 +274,15 @@ impl VersionIndex {
         {
             self.superseded.push((key.clone(), newest.clone()));
         }
+    }
+
+    /// Replaces the excerpts among the versions of `key` by the whole records that `whole` finds.
+    pub fn complete(&mut self, key: &Key, whole: impl Fn(&Version) -> Option<Arc<Commit>>) {
+        let Some(known) = self.keys.get_mut(key).filter(|known| known.has_excerpt) else { return };
+        let excerpts = known.commits.iter().filter(|commit| !commit.is_whole());
+        let found: Vec<_> = excerpts.map(|excerpt| whole(&excerpt.version)).collect();
+        known.has_excerpt = found.iter().any(Option::is_none);
+        found.iter().flatten().for_each(|whole| self.install_at(key, whole));
     }
 
     /// The commit that wrote this version of `key`, if the index knows it.

@@ -19,6 +19,7 @@ mod ordered_keys;
 pub mod range;
 pub mod reads;
 pub mod reserved;
+mod survey;
 pub mod timers;
 
 pub use buffer::{Write, WriteBuffer};
@@ -32,6 +33,7 @@ pub use index::{IndexLimits, KnownVersions, VersionIndex};
 pub use key::{Key, KeyError};
 pub use range::KeyRange;
 pub use reads::{ForeignPin, Pinned, ReadSet};
+pub use survey::Survey;
 
 /// A hash map whose layout depends only on a given seed, so that runs can be repeated exactly.
 pub type Map<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;

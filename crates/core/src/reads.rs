@@ -1,12 +1,14 @@
 //! The read set: what a running transaction has read so far, and the bounds that follow for its next reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
 use super::lower_bounds::LowerBounds;
-use super::{Commit, Key, KeyRange, Map, Set, Timestamp, Version};
+use super::{Commit, Key, KeyRange, Map, Timestamp, Version};
+
+mod excerpts;
 
 /// A foreign value as one transaction has read it. A foreign value is a plain value that no sidecar has written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +53,9 @@ pub struct ReadSet {
     reports: u64,
     /// Commits with at least one key that was read. Their lower bounds are already in `lower_bound`, so further reads
     /// of the same commit are cheap, even if the commit is large.
-    bound_by: Set<Version>,
+    bound_by: Map<Version, Arc<Commit>>,
+    /// Commits that were read only as excerpts. They set no lower bounds: the caller checks each read against them.
+    excerpts: BTreeMap<Version, Arc<Commit>>,
     /// Total number of keys of the commits in `bound_by`.
     walked: usize,
     /// The commit that wrote the newest version that was read.
@@ -83,7 +87,8 @@ impl ReadSet {
             missing: Map::with_hasher(hasher.clone()),
             appeared: BTreeSet::new(),
             reports: 0,
-            bound_by: Set::with_hasher(hasher.clone()),
+            bound_by: Map::with_hasher(hasher.clone()),
+            excerpts: BTreeMap::new(),
             walked: 0,
             newest: None,
             text_bytes: 0,
@@ -200,13 +205,22 @@ impl ReadSet {
         if self.newest.as_ref().is_none_or(|newest| newest.version < commit.version) {
             self.newest = Some(commit.clone());
         }
-        if !self.bound_by.insert(commit.version.clone()) {
-            self.pin(key, Pinned::Committed(commit));
-            return;
-        }
-        self.walked += commit.keys.len();
-        self.lower_bound.raise(&commit, Some(&key));
+        let commit = if commit.is_whole() {
+            self.bind(&commit, Some(&key));
+            commit
+        } else {
+            self.note_excerpt(&key, commit)
+        };
         self.pin(key, Pinned::Committed(commit));
+    }
+
+    /// Raises the lower bounds of a whole commit that was read, but for the key `read`.
+    fn bind(&mut self, commit: &Arc<Commit>, read: Option<&Key>) {
+        if self.bound_by.insert(commit.version.clone(), commit.clone()).is_none() {
+            self.walked += commit.keys.len();
+            self.lower_bound.raise(commit, read);
+            self.replace_excerpts(commit);
+        }
     }
 
     /// Makes `commit` the lower bound of all its keys, unless they have a higher one. The caller must ensure that no
@@ -358,17 +372,21 @@ impl ReadSet {
     ///
     /// # Errors
     /// A key for which the reads of the two branches violate read atomicity together, or differ. Nothing was added in
-    /// this case.
+    /// this case. An excerpt that only one branch has read counts as a violation, so [`complete`](Self::complete) it first.
     pub fn join(
         &mut self,
         reads: Vec<(Key, Pinned)>,
         missing: Vec<Key>,
         listed: Vec<KeyRange>,
     ) -> Result<(), Key> {
+        let has_read = !(reads.is_empty() && missing.is_empty() && listed.is_empty());
+        if let Some(key) = has_read.then(|| self.unshared_excerpt(&reads)).flatten() {
+            return Err(key);
+        }
         // A commit with many reads is checked against all its keys only once.
         let mut checked = BTreeSet::new();
         for (key, pinned) in &reads {
-            let same = self.pins.get(key).is_none_or(|known| known == pinned);
+            let same = self.pins.get(key).is_none_or(|known| known.is_same_version(pinned));
             let older =
                 self.lower_bound.get(key).is_some_and(|bound| is_older(pinned, &bound.version));
             if !same || older || (self.is_absent(key) && self.shows(pinned, key)) {
@@ -443,7 +461,7 @@ impl ReadSet {
             return false;
         }
         // The commit was checked when its first key was read. Since then, it is a lower bound for all reads.
-        if self.bound_by.contains(&commit.version) {
+        if self.has_read_from(&commit.version) {
             return false;
         }
         if self.listed.is_empty() && self.pins.len() + self.missing.len() < commit.keys.len() {

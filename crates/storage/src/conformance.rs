@@ -73,6 +73,7 @@ pub async fn run_unguarded(store: Arc<dyn Storage>, run: u64) {
     a_batch_that_does_not_fit_together_is_refused(&on).await;
     if on.store.profile().index_is_cache {
         collector::a_read_brings_the_latest_version_with_its_value(&on).await;
+        reads::excerpts_and_surveys_agree_with_the_record(&on).await;
     }
     if on.store.profile().collects_garbage {
         heads_are_the_newest_commits(&on).await;

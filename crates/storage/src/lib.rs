@@ -16,7 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use aft_core::{Commit, Key, NewerFormat, Outcome, Timestamp, TransactionId, Version};
+use aft_core::{Commit, Key, NewerFormat, Outcome, Survey, Timestamp, TransactionId, Version};
 pub use codec::{commit_of, record_of};
 
 pub use aft_core::KeyRange;
@@ -34,6 +34,7 @@ pub mod clock;
 pub mod codec;
 pub mod collector;
 pub mod conformance;
+pub mod excerpts;
 pub mod format_watch;
 mod garbage;
 mod guard;
@@ -410,13 +411,19 @@ pub trait Storage: Send + Sync + 'static {
     }
 
     /// Like [`latest_versions`](Self::latest_versions), but may also bring values, of at most `bytes_max` in all. That saves a
-    /// round trip. The default brings none.
+    /// round trip. The default brings none. A large commit may come as an [excerpt](excerpts).
     async fn read_latest(
         &self,
         keys: &[Key],
         _bytes_max: usize,
     ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
         self.latest_versions(keys).await.map(LatestVersion::without_values)
+    }
+
+    /// Tells of one moment which of some commits the store had, and the latest versions of keys. The survey may leave out any commit,
+    /// and the node then reads its whole record. So only a store that returns [excerpts] needs to replace the default.
+    async fn survey(&self, _request: &excerpts::SurveyRequest) -> Result<Survey, StorageError> {
+        Ok(Survey::default())
     }
 
     /// For each key, the newest version with a timestamp before its bound, among all acknowledged commits.

@@ -45,7 +45,8 @@ pub struct PageRequest {
 pub struct LatestPage {
     /// The keys.
     pub page: KeyPage,
-    /// The latest versions of any number of the first keys, in the same order.
+    /// The latest versions of any number of the first keys, in the same order. An [excerpt](crate::excerpts) must be of the same
+    /// moment as the keys.
     pub latest: Vec<Option<LatestVersion>>,
 }
 

@@ -1,6 +1,6 @@
 //! The memory of the commit records in the index.
 //!
-//! One key in the index keeps its whole record in memory, and the store sends the whole record for each key that the node looks up.
+//! One key in the index keeps its record in memory, and the store sends a record for each key that the node looks up.
 //! This table counts a large record once, and lets its keys share one copy.
 
 use std::collections::hash_map::Entry;
@@ -17,7 +17,7 @@ const SHARED_KEYS_MIN: usize = 4;
 pub(super) struct Records {
     /// For the address of each large record, the number of keys that hold it.
     holders: Map<usize, usize>,
-    /// For each version, a record that is held.
+    /// For each version, a whole record that is held.
     shared: Map<Version, Shared>,
     bytes: usize,
 }
@@ -56,8 +56,10 @@ impl Records {
             if *holders > 1 {
                 return;
             }
-            let shared = Shared { commit: commit.clone(), is_verified: false };
-            self.shared.insert(commit.version.clone(), shared);
+            if commit.is_whole() {
+                let shared = Shared { commit: commit.clone(), is_verified: false };
+                self.shared.insert(commit.version.clone(), shared);
+            }
         }
         self.bytes += commit.memory_bytes();
     }

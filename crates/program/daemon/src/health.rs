@@ -168,7 +168,17 @@ impl HealthSource for SidecarHealth {
         let asking = self
             .worker
             .ask(move |node| (node.known_versions(&asked, VERSIONS_MAX), node.status().members));
-        let (versions, members) = answer(asking).await.ok()?;
+        let (mut versions, members) = answer(asking).await.ok()?;
+        for known in versions.iter_mut().filter(|known| !known.commit.is_whole()) {
+            let id = known.commit.version.writer.transaction_id();
+            let outcome = timeout(STORE_ANSWER_MAX, self.store.storage.outcome(&id)).await;
+            if let Ok(Ok(Some(aft_core::Outcome::Committed(whole)))) = outcome
+                && whole.version == known.commit.version
+                && whole.written(&key).is_some()
+            {
+                known.commit = whole;
+            }
+        }
         let facts = |known: &KnownVersion| VersionFacts::of(&key, &known.commit, known.is_cached);
         Some(Explanation {
             node: self.address().into(),

@@ -27,7 +27,7 @@ use aft_storage::{StorageError, clock};
 type Question = Pin<Box<dyn Future<Output = (OpId, StoreResult, usize, Duration)> + Send>>;
 
 /// The kinds of calls, for metrics. [`kind_of`] gives positions in this list.
-const KINDS: [&str; 16] = [
+const KINDS: [&str; 17] = [
     "commit",
     "settle_aborted",
     "outcome",
@@ -44,6 +44,7 @@ const KINDS: [&str; 16] = [
     "follow_log",
     "pick",
     "log_for_watches",
+    "survey",
 ];
 
 /// The kinds of calls for which no client waits, so that only the log can tell of a failure.
@@ -74,6 +75,7 @@ fn kind_of(request: &StoreRequest) -> usize {
         StoreRequest::FollowLog(..) => 13,
         StoreRequest::Errand(Errand::Pick(_)) => 14,
         StoreRequest::Errand(_) => 15,
+        StoreRequest::Clarify(_) => 16,
     }
 }
 

@@ -109,6 +109,7 @@ fn of_result(result: &StoreResult) -> usize {
         StoreResult::Page(Ok(found)) => found.page.keys.len() + found.latest.len(),
         StoreResult::LatestVersions(Ok(heads)) => heads.len(),
         StoreResult::Latest(Ok(heads)) => heads.len(),
+        StoreResult::Clarified(Ok(answer)) => answer.survey.latest.len() + answer.records.len(),
         StoreResult::Merged(results) => results.len(),
         _ => 0,
     }

@@ -154,6 +154,7 @@ impl StoreHealth {
             StoreResult::Errand(result) => self.count_error(result),
             StoreResult::Done(result) | StoreResult::Published(result) => self.count_error(result),
             StoreResult::OlderVersions(result) => self.count_error(result),
+            StoreResult::Clarified(result) => self.count_error(result),
             StoreResult::Swept(result) => self.count_error(result),
         }
     }

@@ -103,6 +103,7 @@ fn encode(key: &Key, pinned: Option<&Pinned>) -> Option<Bytes> {
     let mut pin = Pin { key: key.to_string(), ..Pin::default() };
     match pinned {
         Some(Pinned::Committed(commit)) if commit.keys.len() > COMMIT_KEYS_MAX => return None,
+        Some(Pinned::Committed(commit)) if !commit.is_whole() => return None,
         Some(Pinned::Committed(commit)) => pin.commit = Some(record_of(commit)),
         Some(Pinned::Foreign(foreign)) => {
             (pin.foreign_timestamp, pin.foreign_hash) = (foreign.timestamp, Some(foreign.hash));

@@ -46,6 +46,9 @@ pub struct NodeConfig {
     pub carried_bytes_max: usize,
     /// A commit with more keys is only named to the next node of a transaction that has read it.
     pub told_keys_max: usize,
+    /// The number of bytes that the round trip of a survey counts for. When the surveys about a commit have cost as much as its whole
+    /// record, the node downloads the record. With 0, surveys count for nothing.
+    pub survey_bytes_min: usize,
     /// Whether the store can list its keys. If not, the node lists the keys of its version index.
     pub lists_keys: bool,
     /// A transaction is aborted if its client does not use it for this long.
@@ -125,6 +128,15 @@ impl NodeConfig {
     /// Most bytes of values that come with a look-up. They wait in the cache for the choice of a version.
     pub fn room_for_values(&self) -> usize {
         self.cache_bytes_max.min(BROUGHT_ALONG_BYTES_MAX) as usize
+    }
+
+    /// The request for the latest versions of keys, with at most `room` bytes of values. It costs the same for any commit, if the
+    /// store can tell what an excerpt lacks.
+    pub(crate) fn look_up(&self, keys: Vec<aft_core::Key>, room: usize) -> crate::StoreRequest {
+        match self.mode().store_answers_alone() {
+            true => crate::StoreRequest::ReadLatest(keys, room),
+            false => crate::StoreRequest::LatestVersions(keys),
+        }
     }
 
     /// How the node knows the commits of its store.
@@ -227,6 +239,7 @@ impl Default for NodeConfig {
             checks_latest: false,
             carried_bytes_max: 64 << 10,
             told_keys_max: 32,
+            survey_bytes_min: 2_048,
             lists_keys: false,
             idle_max: Duration::from_secs(60),
             lifetime_max: Duration::from_secs(600),

@@ -74,6 +74,8 @@ pub enum StoreRequest {
     ReadLatest(Vec<Key>, usize),
     /// Look up the newest version of each key before its bound.
     OlderVersions(Vec<(Key, Timestamp)>),
+    /// Learn more of commits that are known only as excerpts.
+    Clarify(Box<aft_storage::excerpts::Question>),
     /// Make sure that later look-ups find these commits, or newer ones, as the latest versions.
     SetLatestVersions(Vec<(Key, Arc<Commit>)>),
     /// Delete superseded versions that no transaction needs.

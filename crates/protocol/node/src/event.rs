@@ -288,6 +288,8 @@ pub enum StoreResult {
     Latest(Result<Vec<Option<aft_storage::LatestVersion>>, StorageError>),
     /// Result of [`StoreRequest::OlderVersions`](super::StoreRequest::OlderVersions): one answer for each key, in order.
     OlderVersions(Result<Vec<OlderVersion>, StorageError>),
+    /// Result of [`StoreRequest::Clarify`](super::StoreRequest::Clarify).
+    Clarified(Result<aft_storage::excerpts::Answer, StorageError>),
     /// Result of [`StoreRequest::SetLatestVersions`](super::StoreRequest::SetLatestVersions) and
     /// [`StoreRequest::Collect`](super::StoreRequest::Collect).
     Done(Result<(), StorageError>),
@@ -312,6 +314,7 @@ impl StoreResult {
             Self::LatestVersions(result) => result.as_ref().err(),
             Self::Latest(result) => result.as_ref().err(),
             Self::OlderVersions(result) => result.as_ref().err(),
+            Self::Clarified(result) => result.as_ref().err(),
             Self::Done(result) | Self::Published(result) => result.as_ref().err(),
             Self::Swept(result) => result.as_ref().err(),
             Self::Errand(result) => result.as_ref().err(),

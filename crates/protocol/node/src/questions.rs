@@ -109,7 +109,8 @@ impl Node {
     pub fn wrote_together(&self, known: &Key, at: Timestamp, key: &Key) -> Option<bool> {
         let versions = self.parts.transactions.replication.index().known(known).versions;
         let commit = versions.iter().find(|commit| commit.version.timestamp == at)?;
-        Some(commit.keys.iter().any(|written| written.key == *key))
+        let wrote = commit.written(key).is_some();
+        (wrote || commit.is_whole()).then_some(wrote)
     }
 
     /// The running attempts whose commits have been sent to the store, and have no answer yet.

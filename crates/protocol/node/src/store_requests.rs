@@ -43,6 +43,7 @@ pub async fn execute(store: Arc<dyn Storage>, request: StoreRequest) -> StoreRes
         StoreRequest::OlderVersions(wanted) => {
             StoreResult::OlderVersions(store.older_versions(&wanted).await)
         }
+        StoreRequest::Clarify(question) => StoreResult::Clarified(question.ask(&*store).await),
         StoreRequest::SetLatestVersions(newest) => {
             StoreResult::Done(store.set_latest_versions(&newest).await)
         }
@@ -75,6 +76,7 @@ fn writes(request: &StoreRequest) -> bool {
             | StoreRequest::LatestVersions(_)
             | StoreRequest::ReadLatest(..)
             | StoreRequest::OlderVersions(_)
+            | StoreRequest::Clarify(_)
             | StoreRequest::Errand(
                 Errand::LookUp(..) | Errand::LogEnd | Errand::Log(_) | Errand::Horizon
             )
@@ -99,6 +101,7 @@ pub fn failed(request: &StoreRequest, error: &StorageError) -> StoreResult {
         StoreRequest::LatestVersions(_) => StoreResult::LatestVersions(Err(error())),
         StoreRequest::ReadLatest(..) => StoreResult::Latest(Err(error())),
         StoreRequest::OlderVersions(_) => StoreResult::OlderVersions(Err(error())),
+        StoreRequest::Clarify(_) => StoreResult::Clarified(Err(error())),
         StoreRequest::SetLatestVersions(_) | StoreRequest::Collect(_) => {
             StoreResult::Done(Err(error()))
         }

@@ -1,10 +1,13 @@
 //! Checks for reads that have a limit.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{StoreUnderTest, versions_of};
+use crate::excerpts::{Question, SurveyRequest};
 use crate::{CommitBatch, Garbage, OlderVersion, Superseded};
-use aft_core::Timestamp;
+use aft_core::{Commit, KeyRange, Timestamp};
 
 pub(super) async fn a_read_of_values_ends_at_its_limit(on: &StoreUnderTest) {
     const VALUE_BYTES: usize = 70_000;
@@ -23,6 +26,45 @@ pub(super) async fn a_read_of_values_ends_at_its_limit(on: &StoreUnderTest) {
     let first = within(VALUE_BYTES * 5 / 2).await;
     assert!(all.starts_with(&first), "the values are the first ones");
     assert!((3..all.len()).contains(&first.len()), "{} values were read", first.len());
+}
+
+/// A store may answer with the whole record at any time.
+pub(super) async fn excerpts_and_surveys_agree_with_the_record(on: &StoreUnderTest) {
+    let at = 1_790_000_000_000_000_750;
+    on.commit(&on.batch("before-large", at - 1, &["large/old"])).await;
+    let names: Vec<_> = (0..500).map(|number| format!("large/{number:03}")).collect();
+    let mut batch = on.batch("large", at, &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut written = batch.commit.keys.clone();
+    written[1].expires = Timestamp::LAST;
+    let version = batch.commit.version.clone();
+    batch.commit = Arc::new(Commit::new(version.clone(), written, batch.commit.replica.clone()));
+    on.commit(&batch).await;
+
+    let keys = ["large/000", "large/001", "large/old", "large/missing"].map(|name| on.key(name));
+    // The first look-up may teach the store the commit.
+    for _ in 0..2 {
+        let found = on.store.read_latest(&keys, 1_000).await.expect("read_latest");
+        for (key, found) in keys.iter().zip(&found).take(2) {
+            let commit = &found.as_ref().expect("the key has a version").commit;
+            let expires = |commit: &Commit| commit.written(key).map(|written| written.expires);
+            assert_eq!((&commit.version, expires(commit)), (&version, expires(&batch.commit)));
+            assert!(!commit.is_whole() || *commit == batch.commit, "an excerpt is marked as one");
+        }
+    }
+
+    let range = KeyRange { prefix: on.key("large/49").to_string(), ..KeyRange::default() };
+    let (commits, ranges) = (vec![version.clone()], vec![range.clone()]);
+    let survey = SurveyRequest { commits, keys: keys.to_vec(), ranges, listed_max: 10 };
+    let too_narrow = SurveyRequest { listed_max: 9, ..survey.clone() };
+    let ask = async |survey| Question { survey, whole: Vec::new() }.ask(&*on.store).await;
+    let whole = [(version.clone(), Some(batch.commit.clone()))];
+    assert_eq!(ask(too_narrow).await.expect("survey").records, whole);
+    let answer = ask(survey).await.expect("survey");
+    if answer.records != whole {
+        let may_have = keys.each_ref().map(|key| answer.survey.may_have_written(&version, key));
+        assert_eq!(may_have, [true, true, false, false].map(Some));
+        assert_eq!(answer.survey.candidates_in(&version, &range).map(Iterator::count), Some(10));
+    }
 }
 
 /// A store may answer `Collected` at any time. Any other answer must be right.

@@ -138,6 +138,9 @@ fn of_result(result: &StoreResult) -> &'static str {
             _ => "result: older version collected",
         },
         StoreResult::OlderVersions(Err(_)) => "result: older versions not told",
+        StoreResult::Clarified(Ok(answer)) if answer.records.is_empty() => "result: survey",
+        StoreResult::Clarified(Ok(_)) => "result: whole records",
+        StoreResult::Clarified(Err(_)) => "result: excerpts not clarified",
         StoreResult::Done(Ok(())) => "result: done",
         StoreResult::Swept(Ok(_)) => "result: swept",
         StoreResult::Merged(_) => "result: merged",
@@ -184,6 +187,7 @@ fn of_store_request(request: &StoreRequest) -> &'static str {
         StoreRequest::Merge(_) => "ask: merge",
         StoreRequest::LatestVersions(_) | StoreRequest::ReadLatest(..) => "ask: heads",
         StoreRequest::OlderVersions(_) => "ask: older versions",
+        StoreRequest::Clarify(_) => "ask: clarify excerpts",
         StoreRequest::SetLatestVersions(_) => "ask: set heads",
         StoreRequest::Collect(garbage)
             if garbage.superseded.iter().any(|gone| gone.deletes_record) =>

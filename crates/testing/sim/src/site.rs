@@ -235,6 +235,8 @@ impl World<'_> {
             checks_latest: profile.checks_latest,
             carried_bytes_max: if small { 0 } else { 100 },
             told_keys_max: if incarnation.is_multiple_of(2) { 1 } else { 32 },
+            // The records of a run are so small that one survey would cost more.
+            survey_bytes_min: usize::from(incarnation.is_multiple_of(5)),
             lists_keys: profile.lists_keys,
             has_peers: self.sites.len() > 1,
             shares_store: self.follows_log(),

@@ -189,6 +189,7 @@ impl World<'_> {
             }
             StoreRequest::ReadLatest(..)
             | StoreRequest::ReadPage(_)
+            | StoreRequest::Clarify(_)
             | StoreRequest::FollowLog(..)
             | StoreRequest::Errand(_) => {
                 unreachable!("the profile of the store in memory offers none of these")

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
+use super::excerpts::Doubts;
 use super::foreign_hashes;
 use super::forgotten_keys::ForgottenSearch;
 use super::get::Get;
@@ -50,6 +51,8 @@ pub(super) enum ChooseError {
     LookUp(Vec<Key>),
     /// The store must tell first whether these keys have left it.
     ProveForgotten(Unproven),
+    /// The store must tell first which other keys some large commits wrote.
+    Clarify(Box<Doubts>),
     /// The transaction wrote these keys on other nodes, which must be asked first.
     AskHolders(Vec<(Key, Origin)>),
     /// The values of these versions must be fetched first.
@@ -73,6 +76,7 @@ struct Findings {
     older: Vec<(Key, Timestamp)>,
     /// Keys whose plain value must be looked up.
     look_up: Vec<Key>,
+    doubts: Doubts,
 }
 
 impl Findings {
@@ -83,6 +87,7 @@ impl Findings {
             forgotten: ForgottenSearch::new(hasher),
             older: Vec::new(),
             look_up: Vec::new(),
+            doubts: Doubts::default(),
         }
     }
 }
@@ -175,11 +180,15 @@ impl Chooser<'_> {
         if !findings.older.is_empty() {
             return Err(ChooseError::LookUpOlder(findings.older));
         }
-        if findings.look_up.is_empty() {
-            Ok(chosen)
-        } else {
-            Err(ChooseError::LookUp(findings.look_up))
+        if !findings.look_up.is_empty() {
+            return Err(ChooseError::LookUp(findings.look_up));
         }
+        let mut doubts = findings.doubts;
+        if doubts.is_empty() {
+            doubts.check_page(get, reads);
+        }
+        doubts.look_ahead(self.replication, get, reads);
+        if doubts.is_empty() { Ok(chosen) } else { Err(ChooseError::Clarify(Box::new(doubts))) }
     }
 
     fn choose_each(
@@ -247,6 +256,11 @@ impl Chooser<'_> {
                     return Ok(None);
                 }
             }
+        }
+        let choice = get.with_whole_record(key, choice, reads);
+        let is_new_read = reads.pinned(key).is_none() && self.consistency.binds_reads();
+        if is_new_read && !findings.doubts.admit(get, key, &choice, reads) {
+            return Ok(None);
         }
         match choice {
             Choice::Committed(commit) if get.txn.as_ref() == Some(&commit.version.writer) => {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use super::Reads;
 use super::choice::{ChooseError, Chooser, Chosen};
+use super::excerpts::Evidence;
 use super::older_versions::OlderSearch;
 use super::scan::Scan;
 use super::store_results::ReadContinuation;
@@ -58,6 +59,8 @@ pub(crate) struct Get {
     pub(super) fetched: Map<Key, (Version, Bytes)>,
     /// What the store has told this get: whether a key was deleted after a version, and has left the store.
     pub(super) forgotten: Map<(Key, Version), bool>,
+    /// What the store has told this get about commits that it knows as excerpts.
+    pub(super) evidence: Evidence,
     /// How often the get has chosen again because a chosen version was gone.
     pub(super) tries: u32,
     /// The listing for which the keys are read. `None` if the client named the keys.
@@ -90,6 +93,7 @@ impl Get {
             older: Map::with_hasher(hasher.clone()),
             fetched: Map::with_hasher(hasher.clone()),
             forgotten: Map::with_hasher(hasher.clone()),
+            evidence: Evidence::default(),
             tries: 0,
             scan: None,
             branch: None,
@@ -133,7 +137,7 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    fn of(get: Get) -> Self {
+    pub(super) fn of(get: Get) -> Self {
         let Get { request_id, asked_at, txn, tries, scan, .. } = get;
         let keys = if txn.is_none() || scan.is_some() { get.keys } else { Vec::new() };
         Self { request_id, asked_at, txn, keys, tries, scan }
@@ -249,6 +253,7 @@ impl Reads {
             }
         }
         reads.judge_at(get.as_of);
+        get.complete_excerpts(&mut txns.replication, &mut reads);
         let chooser = Chooser {
             now: turn.now,
             config: &self.config,
@@ -297,6 +302,7 @@ impl Reads {
                 );
             }
             Err(ChooseError::ProveForgotten(unproven)) => self.prove_forgotten(turn, get, unproven),
+            Err(ChooseError::Clarify(doubts)) => self.clarify(turn, txns, get, doubts),
             Err(ChooseError::AskHolders(wanted)) => self.ask_holders(turn, txns, get, wanted),
             Err(ChooseError::Fetch(wanted)) => self.fetch_before_choice(turn, get, wanted),
             Err(ChooseError::Leave) => {
@@ -331,15 +337,12 @@ impl Reads {
         turn: &mut Turn<'_>,
         txns: &mut Transactions,
         get: Get,
-        keys: Vec<Key>,
+        mut keys: Vec<Key>,
     ) {
+        keys.extend(get.witnesses(txns, &keys));
         txns.replication.begin_look_up(&keys);
         let within = Some(self.config.time_left(turn.now, get.asked_at));
-        let room = self.config.room_for_values();
-        let request = match self.config.mode().store_answers_alone() && room > 0 {
-            true => StoreRequest::ReadLatest(keys, room),
-            false => StoreRequest::LatestVersions(keys),
-        };
+        let request = self.config.look_up(keys, self.config.room_for_values());
         self.store_ops.send(turn, request, ReadContinuation::LatestVersions { get }, within);
     }
 
@@ -367,6 +370,7 @@ impl Reads {
         latest_versions: Vec<Option<Arc<Commit>>>,
     ) {
         txns.replication.latest_versions.end(&asked);
+        get.evidence.note_look_up(&latest_versions);
         let mut unproven = Vec::new();
         for (key, head) in asked.iter().zip(&latest_versions) {
             txns.replication.latest_version_found(turn, key, head.as_ref());
@@ -552,7 +556,7 @@ impl Reads {
 
     /// Handles versions that are missing in the store: asks the store about each of their commits. The get waits for
     /// one of these answers.
-    fn values_missing(
+    pub(super) fn values_missing(
         &mut self,
         turn: &mut Turn<'_>,
         txns: &mut Transactions,

@@ -4,6 +4,7 @@ mod budget;
 mod buffered_read;
 mod choice;
 mod counts;
+mod excerpts;
 mod fetch;
 mod foreign_hashes;
 mod forgotten_keys;

@@ -12,7 +12,7 @@ use super::get::Get;
 use super::store_results::ReadContinuation;
 use crate::transactions::Transactions;
 use crate::{StoreRequest, Turn};
-use aft_core::{Choice, Commit, Key, KnownVersions, ReadSet, Timestamp};
+use aft_core::{Choice, Commit, Key, KnownVersions, ReadSet, Timestamp, Version};
 use aft_storage::OlderVersion;
 
 /// After this many versions that do not fit, the search goes on at the time when the transaction began or last read.
@@ -26,6 +26,17 @@ pub(super) struct OlderSearch {
     found: OlderVersion,
     /// Number of answers so far.
     steps: u32,
+}
+
+impl OlderSearch {
+    /// Replaces an excerpt by the whole record, if `whole` finds it.
+    pub(super) fn complete(&mut self, whole: impl Fn(&Version) -> Option<Arc<Commit>>) {
+        if let OlderVersion::Committed(found) = &mut self.found
+            && let Some(whole) = whole(&found.version)
+        {
+            *found = whole;
+        }
+    }
 }
 
 /// What follows if no version in the index fits.

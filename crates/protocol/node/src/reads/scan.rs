@@ -117,6 +117,7 @@ impl Get {
             listing.is_at_end = page.end;
         }
         self.keys.extend(page.keys);
+        self.evidence.of_page = None;
     }
 
     /// Shortens the page of a scan that has room only for the first `fetched` of the `wanted` values.
@@ -222,6 +223,10 @@ impl Reads {
     ) {
         let listed_before = get.keys.len();
         get.add_listed(page);
+        if listed_before == 0 {
+            let mut surveys = latest.iter().flatten().filter_map(|one| one.commit.survey());
+            get.evidence.of_page = surveys.next().cloned();
+        }
         let asked: Vec<_> =
             get.keys.iter().skip(listed_before).take(latest.len()).cloned().collect();
         self.latest_versions_brought(turn, txns, get, asked, latest);

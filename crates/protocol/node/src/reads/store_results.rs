@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Reads;
+use super::excerpts::Doubts;
 use super::fetch::Fetch;
 use super::forgotten_keys::Inquiry;
 use super::get::{Get, MissingValue, Reading};
@@ -23,6 +24,8 @@ pub(crate) enum ReadContinuation {
     LatestVersions { get: Get },
     /// Find older versions of keys for a get.
     OlderVersions { get: Get },
+    /// Learn more of the commits that a get knows only as excerpts.
+    Excerpts { get: Get, doubts: Box<Doubts> },
     /// Read the keys that the store lists.
     Keys { get: Get },
     /// Find foreign values for a get.
@@ -50,6 +53,7 @@ impl ReadContinuation {
             | Self::OlderVersions { get }
             | Self::Keys { get }
             | Self::Plain { get }
+            | Self::Excerpts { get, .. }
             | Self::Candidates { get, .. } => get.txn.as_ref(),
             Self::Values { reading, .. } | Self::Doubt { reading, .. } => reading.txn.as_ref(),
             Self::Forgotten(inquiry) => inquiry.get.as_ref()?.txn.as_ref(),
@@ -75,6 +79,7 @@ impl ReadContinuation {
             | Self::OlderVersions { get }
             | Self::Keys { get }
             | Self::Plain { get }
+            | Self::Excerpts { get, .. }
             | Self::Candidates { get, .. } => Some(get.request_id),
             Self::Values { reading, .. } | Self::Doubt { reading, .. } => Some(reading.request_id),
             Self::Forgotten(inquiry) => inquiry.get.as_ref().map(|get| get.request_id),
@@ -116,6 +121,9 @@ impl Reads {
                 StoreRequest::OlderVersions(asked),
                 StoreResult::OlderVersions(Ok(found)),
             ) => self.older_versions_found(turn, txns, get, asked, found),
+            (ReadContinuation::Excerpts { get, doubts }, _, StoreResult::Clarified(Ok(answer))) => {
+                self.clarified(turn, txns, get, &doubts, answer)
+            }
             (ReadContinuation::Keys { get }, _, StoreResult::Keys(Ok(page))) => {
                 self.keys_listed(turn, txns, get, page)
             }

@@ -265,7 +265,9 @@ impl GarbageCollector {
             true => commit.replica == self.config.address,
             false => share.has(commit.version.writer.as_str()),
         };
-        let superseded = dropped.into_values().filter(|(commit, _)| is_mine(commit));
+        // An excerpt does not tell when its record may go. The collector deletes its versions.
+        let superseded =
+            dropped.into_values().filter(|(commit, _)| commit.is_whole() && is_mine(commit));
         let superseded: Vec<_> = superseded.collect();
         let superseded = superseded.into_iter().map(|(commit, keys)| {
             let deletes_record = self.is_over(replication, &commit);

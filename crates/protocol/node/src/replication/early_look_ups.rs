@@ -58,7 +58,10 @@ impl Replication {
         }
         for (key, latest) in latest {
             let Some(LatestVersion { commit, value }) = latest else { continue };
-            if self.newest_confirmed(&key).is_none_or(|known| known.version < commit.version) {
+            let is_new =
+                self.newest_confirmed(&key).is_none_or(|known| known.version < commit.version);
+            // A commit enters the index at all its keys. The log brings the whole record of an excerpt.
+            if is_new && commit.is_whole() {
                 self.learn_confirmed(turn, &commit);
             }
             if let Some(value) = value {

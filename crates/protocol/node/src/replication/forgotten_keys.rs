@@ -83,7 +83,8 @@ impl Replication {
 
     /// Whether some keys of a commit may have left the store, while others stay.
     pub(crate) fn may_have_forgotten_keys(&self, now: Now, commit: &Commit) -> bool {
-        self.config.forgets_keys() && commit.keys.len() > 1 && self.is_old(now, commit)
+        let has_several = commit.keys.len() > 1 || !commit.is_whole();
+        self.config.forgets_keys() && has_several && self.is_old(now, commit)
     }
 
     /// The newest known commit of a key, if the node may have missed a deletion after it. The store has just answered that the

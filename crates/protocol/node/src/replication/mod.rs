@@ -8,6 +8,7 @@ mod forgotten_keys;
 mod gossip;
 mod history;
 mod horizon;
+mod large_records;
 mod latest_versions;
 mod log_scans;
 mod members;
@@ -43,6 +44,7 @@ pub(crate) use forgotten_keys::{CommitStanding, Forgotten, Unproven};
 use gossip::Gossip;
 pub use gossip::{GossipCounts, OriginStatus};
 use horizon::KnownHorizon;
+use large_records::LargeRecords;
 use latest_versions::LatestVersions;
 use log_scans::LogScans;
 pub(crate) use members::SILENT_MAX;
@@ -71,6 +73,7 @@ pub(crate) struct Replication {
     index: VersionIndex,
     pub(crate) values: Values,
     pub(crate) latest_versions: LatestVersions,
+    pub(crate) large_records: LargeRecords,
     unconfirmed_commits: UnconfirmedCommits,
     /// Store requests about commits that the store may not have.
     pub(crate) doubts: StoreOps<Arc<Commit>>,
@@ -104,6 +107,7 @@ impl Replication {
             index: empty_index(&config, hasher),
             values: Values::new(config.cache_bytes_max, hasher),
             latest_versions: LatestVersions::new(config.absent_ttl, hasher),
+            large_records: LargeRecords::default(),
             unconfirmed_commits: UnconfirmedCommits::new(hasher),
             doubts: StoreOps::new(hasher),
             seen_commits: SeenCommits::new(config.gossip_recent_max, hasher),

@@ -23,6 +23,7 @@ impl NewsFeed {
     pub(super) fn note(&mut self, commit: &Arc<Commit>) {
         if let Some(news) = &mut self.0 {
             news.commits.push(commit.clone());
+            news.has_gap |= !commit.is_whole();
         }
     }
 

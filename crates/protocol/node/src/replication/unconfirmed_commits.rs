@@ -110,8 +110,8 @@ impl UnconfirmedCommits {
 impl Replication {
     /// Learns a commit that another node or a manager has announced.
     pub(crate) fn learn_unconfirmed(&mut self, turn: &mut Turn<'_>, told: &Arc<Commit>) {
-        let known =
-            self.unconfirmed_commits.get(&told.version).or_else(|| self.index.find(told)).cloned();
+        let indexed = || self.index.find(told).filter(|known| known.is_whole());
+        let known = self.unconfirmed_commits.get(&told.version).or_else(indexed).cloned();
         if known.is_none() {
             if !self.unconfirmed_commits.has_room(told.memory_bytes()) {
                 return;
@@ -143,6 +143,10 @@ impl Replication {
 
     /// Confirms a commit that the store has. Keys that only a message had added to the commit are removed.
     pub(super) fn confirm_commit(&mut self, stored: &Commit) {
+        // An excerpt does not confirm the other keys that a message has named.
+        if !stored.is_whole() {
+            return;
+        }
         if let Some(told) = self.unconfirmed_commits.get(&stored.version).cloned()
             && !has_same_keys(stored, &told)
         {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use super::Transactions;
 use super::peer_calls::{AfterMigration, PeerContinuation};
+use super::whole_views::Waiting;
 use crate::attempts::{BranchOrder, FastBallotRight, MigratedTo, NODES_MAX, Phase};
 use crate::effect::ClientReply;
 use crate::event::RequestId;
@@ -110,7 +111,21 @@ impl Transactions {
 
     /// Sends this node's view of an attempt to the node where the attempt continues.
     pub(crate) fn on_migration_request(&mut self, turn: &mut Turn<'_>, asked: MigrationRequest) {
-        let view = self.view_for(turn, &asked).map(Box::new).map_err(|why| match why {
+        let excerpts = self.complete_reads(&asked.attempt);
+        if !excerpts.is_empty() {
+            return self.wait_for_records(turn, excerpts, Waiting::Request(asked));
+        }
+        let view = self.view_for(turn, &asked);
+        self.send_view(turn, asked, view);
+    }
+
+    pub(super) fn send_view(
+        &self,
+        turn: &mut Turn<'_>,
+        asked: MigrationRequest,
+        view: Result<TransactionView, Refusal>,
+    ) {
+        let view = view.map(Box::new).map_err(|why| match why {
             Refusal::AlreadyCommitted => MigrationRefusal::Committed,
             why => MigrationRefusal::Other(why.to_string()),
         });
@@ -191,10 +206,32 @@ impl Transactions {
         Ok(view)
     }
 
+    /// The number of the open call that a view answers.
+    fn call_of(&self, answer: &MigrationReply) -> Option<u64> {
+        self.peer_calls.hand_over(answer.number, &answer.attempt, &answer.from.node)
+    }
+
+    /// Ends the hand-over that a view answers, without a look at the view.
+    pub(super) fn refuse_view(
+        &mut self,
+        turn: &mut Turn<'_>,
+        answer: &MigrationReply,
+        why: Refusal,
+    ) {
+        let call = self.call_of(answer).and_then(|number| self.peer_calls.close(turn, number));
+        if let Some(PeerContinuation::Migration { then, .. }) = call.map(|call| call.continuation) {
+            self.not_handed_over(turn, &answer.attempt, why, then);
+        }
+    }
+
     /// Handles the view of an attempt that another node has sent.
     pub(crate) fn on_migration_reply(&mut self, turn: &mut Turn<'_>, answer: MigrationReply) {
-        let MigrationReply { from, number, attempt, view } = answer;
-        let Some(number) = self.peer_calls.hand_over(number, &attempt, &from.node) else { return };
+        let Some(number) = self.call_of(&answer) else { return };
+        let excerpts = self.complete_reads(&answer.attempt);
+        if !excerpts.is_empty() && answer.view.is_ok() {
+            return self.wait_for_records(turn, excerpts, Waiting::Reply(answer));
+        }
+        let MigrationReply { from, attempt, view, .. } = answer;
         let Some(call) = self.peer_calls.close(turn, number) else { return };
         let PeerContinuation::Migration { then, tries, .. } = call.continuation else {
             return;

@@ -27,6 +27,7 @@ mod store_continuation;
 mod store_results;
 mod superseded_versions;
 mod view_shortcuts;
+mod whole_views;
 
 use std::sync::Arc;
 

@@ -35,6 +35,8 @@ pub(crate) enum StoreContinuation {
     /// Check another node's claim that the attempt has committed. `is_empty`: according to that node, the attempt wrote
     /// nothing.
     Verify { asked: PendingRequest, attempt: AttemptId, is_empty: bool },
+    /// Handle a message of a hand-over, when the attempt has the whole records of its reads.
+    WholeView(Box<super::whole_views::Waiting>),
     /// Publish a committed value as a plain value. No client waits for the result.
     Publish,
 }

@@ -112,6 +112,17 @@ impl Transactions {
                 StoreResult::LatestVersions(Ok(latest_versions)),
             ) => self.latest_versions_of_draft(turn, &attempt, draft, &asked, &latest_versions),
             (
+                StoreContinuation::Draft { attempt, draft },
+                StoreRequest::ReadLatest(asked, _),
+                StoreResult::Latest(Ok(found)),
+            ) => {
+                let latest_versions = self.replication.cache_values(&asked, found);
+                self.latest_versions_of_draft(turn, &attempt, draft, &asked, &latest_versions);
+            }
+            (StoreContinuation::WholeView(waiting), _, StoreResult::Clarified(Ok(answer))) => {
+                self.whole_records_found(turn, *waiting, answer);
+            }
+            (
                 StoreContinuation::Verify { asked, attempt, is_empty },
                 _,
                 StoreResult::Outcome(Ok(outcome)),
@@ -327,6 +338,7 @@ impl Transactions {
             | StoreContinuation::LateCommit { .. }
             | StoreContinuation::Draft { .. }
             | StoreContinuation::GiveUp { .. }
+            | StoreContinuation::WholeView(_)
             | StoreContinuation::Publish => {}
         }
     }

@@ -23,12 +23,8 @@ impl Transactions {
         keys: Vec<Key>,
     ) {
         self.replication.begin_look_up(&keys);
-        self.store_ops.send(
-            turn,
-            StoreRequest::LatestVersions(keys),
-            StoreContinuation::Draft { attempt, draft },
-            None,
-        );
+        let request = self.config.look_up(keys, 0);
+        self.store_ops.send(turn, request, StoreContinuation::Draft { attempt, draft }, None);
     }
 
     /// Handles the latest versions of keys that a commit writes.
@@ -60,7 +56,7 @@ impl Transactions {
     ) {
         let Some(StoreOp {
             continuation: StoreContinuation::Draft { attempt, .. },
-            request: StoreRequest::LatestVersions(keys),
+            request: StoreRequest::LatestVersions(keys) | StoreRequest::ReadLatest(keys, _),
             ..
         }) = self.store_ops.close(turn, id)
         else {

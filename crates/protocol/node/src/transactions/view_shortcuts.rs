@@ -44,7 +44,9 @@ impl Transactions {
     pub(super) fn complete_view(&self, view: &mut TransactionView) -> bool {
         for (key, version, keys) in std::mem::take(&mut view.abridged_reads) {
             let known = self.replication.index().at(&key, &version);
-            let Some(commit) = known.filter(|commit| commit.keys.len() == keys) else {
+            let Some(commit) =
+                known.filter(|commit| commit.is_whole() && commit.keys.len() == keys)
+            else {
                 return false;
             };
             view.reads.push((key, Pinned::Committed(commit.clone())));
