@@ -85,15 +85,18 @@ use self::snapshot::EmbeddedSnapshot;
 use self::space::DiskSpace;
 use self::threads::Threads;
 use self::writer::{Proposal, WriteReply, WriteRequest, WriterHandle};
-use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
+use aft_core::{
+    Commit, Key, KeyRange, NewerFormat, Outcome, Survey, Timestamp, TransactionId, Version,
+};
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
+use aft_storage::excerpts::SurveyRequest;
 use aft_storage::horizon::Horizon;
 use aft_storage::late::{self, LateCommitFence};
 use aft_storage::runtime::{Runtime, TokioRuntime};
 use aft_storage::snapshot::Snapshot;
 use aft_storage::{
-    CommitBatch, Garbage, GuardSupport, KeyPage, LogEnd, LogPage, LogPosition, LogScope,
-    OlderVersion, Profile, Storage, StorageError, Sweep, Swept, Usage, codec, position,
+    CommitBatch, Garbage, GuardSupport, KeyPage, LatestVersion, LogEnd, LogPage, LogPosition,
+    LogScope, OlderVersion, Profile, Storage, StorageError, Sweep, Swept, Usage, codec, position,
 };
 
 mod ack_watermark;
@@ -118,6 +121,7 @@ mod resync;
 mod scratch;
 mod snapshot;
 mod space;
+mod summaries;
 mod sweep;
 /// Parses `bytes` as each kind of stored data: an outcome, the name of a version and a journal. For
 /// the fuzzers.
@@ -251,6 +255,7 @@ pub struct EmbeddedStore {
     ended: Mutex<Option<oneshot::Receiver<()>>>,
     sweep: Mutex<sweep::Cursor>,
     collector: Collector,
+    summaries: Arc<summaries::Summaries>,
     late: LateCommitFence,
     /// The outcomes of ids that were made before this time may have been forgotten before this process
     /// started. See [`Storage::forgotten_before`].
@@ -305,6 +310,7 @@ impl EmbeddedStore {
             ended: Mutex::default(),
             sweep: Mutex::default(),
             collector: Collector::default(),
+            summaries: Arc::default(),
             collected_up_to: AtomicU64::new(TokioRuntime.wall_ns()),
             late: LateCommitFence::default(),
             forgotten_before,
@@ -315,6 +321,19 @@ impl EmbeddedStore {
             disk_reserve_bytes: 0,
             _scratch: Some(machine),
         })
+    }
+
+    /// Sets the size of a write set above which look-ups may return an excerpt.
+    pub fn omit_write_sets_above(&self, bytes: usize) {
+        self.summaries.set_whole_bytes_max(bytes);
+    }
+
+    async fn look_up<T: Send + 'static>(
+        &self,
+        find: impl FnOnce(&mut Lookups<'_>) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        let summaries = self.summaries.clone();
+        self.read(move |engine| find(&mut Lookups::new(engine, &summaries))).await
     }
 
     /// Creates the store's own files beside the empty tables of a machine.
@@ -352,6 +371,7 @@ impl EmbeddedStore {
             ended: Mutex::new(Some(ended)),
             sweep: Mutex::default(),
             collector: Collector::default(),
+            summaries: Arc::default(),
             late: LateCommitFence::default(),
             forgotten_before: forgotten.unwrap_or_default(),
             forgets_before: AtomicU64::new(forgotten.unwrap_or_default().0),
@@ -536,11 +556,22 @@ impl Storage for EmbeddedStore {
         keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
         let keys = keys.to_vec();
-        self.read(move |engine| {
-            let mut lookups = Lookups::new(engine);
-            keys.iter().map(|key| lookups.latest(key)).collect()
-        })
-        .await
+        self.look_up(move |lookups| keys.iter().map(|key| lookups.latest(key)).collect()).await
+    }
+
+    async fn read_latest(
+        &self,
+        keys: &[Key],
+        _bytes_max: usize,
+    ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
+        let keys = keys.to_vec();
+        let found = self.look_up(move |lookups| lookups.latest_excerpts(&keys)).await?;
+        Ok(LatestVersion::without_values(found))
+    }
+
+    async fn survey(&self, request: &SurveyRequest) -> Result<Survey, StorageError> {
+        let request = request.clone();
+        self.read(move |engine| lookups::survey(engine, request)).await
     }
 
     async fn older_versions(
@@ -548,8 +579,7 @@ impl Storage for EmbeddedStore {
         wanted: &[(Key, Timestamp)],
     ) -> Result<Vec<OlderVersion>, StorageError> {
         let asked = wanted.to_vec();
-        let found = self.read(move |engine| {
-            let mut lookups = Lookups::new(engine);
+        let found = self.look_up(move |lookups| {
             asked.iter().map(|(key, bound)| lookups.older(key, *bound)).collect()
         });
         let mut found: Vec<OlderVersion> = found.await?;

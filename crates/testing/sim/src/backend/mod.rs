@@ -99,6 +99,11 @@ pub(crate) struct Incarnation {
     pub(crate) runtime: Arc<dyn Runtime>,
 }
 
+/// The size above which a run's store returns a write set as an excerpt. Real limits are far above the commits of a run.
+fn whole_bytes_max(seed: u64) -> usize {
+    [0, 12, usize::MAX][(seed % 3) as usize]
+}
+
 /// What happens in a service by itself.
 #[derive(Default)]
 pub(crate) struct News {

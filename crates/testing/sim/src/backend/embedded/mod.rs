@@ -38,6 +38,7 @@ pub(super) struct Embedded {
     drive: Drive,
     /// The tables that were opened last.
     tables: Arc<Mutex<Option<SimTables>>>,
+    whole_bytes_max: usize,
 }
 
 impl Embedded {
@@ -50,7 +51,7 @@ impl Embedded {
         let created = EmbeddedStore::create_on(&machine);
         assert!(created.is_ok(), "{created:?}");
         drive.begin_faults(options.fair);
-        Self { drive, tables: machine.tables }
+        Self { drive, tables: machine.tables, whole_bytes_max: super::whole_bytes_max(seed) }
     }
 
     fn look<T>(&self, look: impl FnOnce(Inspection) -> T) -> Option<T> {
@@ -67,12 +68,14 @@ impl SimulatedStore for Embedded {
     fn open(&self, Incarnation { name, runtime, .. }: Incarnation) -> Opening {
         let (drive, tables) = (self.drive.clone(), self.tables.clone());
         let options = EmbeddedOptions { disk_reserve_bytes: 0, ..EmbeddedOptions::default() };
+        let whole_bytes_max = self.whole_bytes_max;
         Box::pin(async move {
             runtime.sleep(drive.latency()).await;
             drive.start(&name);
             let workers = Arc::new(SimWorkers::new(runtime.clone(), drive.clone()));
             let machine = Arc::new(SimMachine { drive, tables });
             let opened = EmbeddedStore::open_on(machine, runtime, workers, &options);
+            let opened = opened.inspect(|store| store.omit_write_sets_above(whole_bytes_max));
             opened.map(|store| Arc::new(store) as _).map_err(|error| match error {
                 OpenError::Io { .. } => StorageError::Unconfirmed(error.to_string()),
                 error => StorageError::Damaged(error.to_string()),
