@@ -31,6 +31,31 @@ async fn a_repetition_in_a_cluster_brings_no_collected_value_back() {
     assert_eq!(answered(async || store.versions(&wanted).await).await, [None]);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_summary_leaves_with_its_record_or_with_the_next_sweep() {
+    let server = RedisServer::start(&[]);
+    let store = open(options(&server.url())).await;
+    let batches = [batch("first", 600, 1), batch("second", 600, 2), batch("third", 600, 3)];
+    for batch in &batches {
+        commit(&store, batch).await;
+    }
+    let names = server.cli(&["KEYS", "*:summaries"]);
+    let count = || server.cli(&["HLEN", names.trim()]);
+    assert_eq!(count(), "3");
+
+    let (first, third) = (&batches[0].commit, &batches[2].commit);
+    let keys: Vec<_> = first.keys.iter().map(|written| written.key.clone()).collect();
+    let newest = keys.iter().map(|key| (key.clone(), third.clone())).collect();
+    let superseded = vec![Superseded { commit: first.clone(), keys, deletes_record: true }];
+    store.collect(&Garbage { superseded, newest }).await.expect("collecting");
+    assert_eq!(count(), "2");
+
+    // An older release deletes only the record.
+    server.cli(&["HDEL", &names.trim().replace("summaries", "outcomes"), "second"]);
+    sweep(&store).await;
+    assert_eq!(count(), "1");
+}
+
 /// The connection breaks between the check of the newer version and the deletion of the older one. The next connection could
 /// lead to a server that lacks the newer version.
 #[tokio::test(flavor = "multi_thread")]

@@ -63,6 +63,7 @@ impl RedisStore {
             let written = commit.keys.iter().map(|written| (&written.key, &commit.version));
             latest_versions::add(&mut self.pending.lock(), written);
             self.keep_up_with(commit.keys.len()).await;
+            self.summarize_own(commit).await;
         } else {
             self.delete_versions_of(commit, values).await;
         }

@@ -109,6 +109,8 @@ impl RedisStore {
             }
         }
         calls.extend(filling.into_values().map(|(call, _)| call));
-        Ok(self.server.ask_each::<u64>(calls.into_iter()).await?.into_iter().sum())
+        let forgotten = self.server.ask_each::<u64>(calls.into_iter()).await?.into_iter().sum();
+        self.drop_summaries(commits).await?;
+        Ok(forgotten)
     }
 }

@@ -12,7 +12,7 @@
 //!   the outcome is undecided, and a repetition of the commit completes it.
 //! - **The latest version** of each key is stored soon after the commit (see `latest_versions`).
 //! - **Guards** are checked by the script that decides the commit (see `guarded`). A cluster needs `claims` instead.
-//! - **The log** is explained in `log`, the list of all keys in `listing`.
+//! - **The log** is explained in `log`, the list of all keys in `listing`, and the look-up of a large commit in `summaries`.
 //! - **After a failover** in a cluster, the latest versions may not fit the commits that are left; see `repair`.
 //! - **An error** that is not known to mean "not done" leaves open whether the commit took effect. The same
 //!   holds for every later reply to that commit; see `fault`. The store deletes the versions of a commit only
@@ -34,10 +34,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OnceCell};
 
-use aft_core::{Commit, Key, KeyRange, NewerFormat, Outcome, Timestamp, TransactionId, Version};
+use aft_core::{
+    Commit, Key, KeyRange, NewerFormat, Outcome, Survey, Timestamp, TransactionId, Version,
+};
 use aft_storage::LatestVersion;
 use aft_storage::claims::Claimant;
 use aft_storage::collector::{Collector, SWEEP_INTERVAL};
+use aft_storage::excerpts::SurveyRequest;
 use aft_storage::format_watch::FormatWatch;
 use aft_storage::hints::{Hints, Reach};
 use aft_storage::histories::Histories;
@@ -86,6 +89,7 @@ mod scripts;
 mod server;
 mod servers;
 mod successors;
+mod summaries;
 mod sweep;
 mod usage;
 mod value_writes;
@@ -106,6 +110,7 @@ use fault::Result;
 use info::Info;
 use latest_versions::Pending;
 use link::TaskGuard;
+use lookups::Records;
 use names::{Names, Partition};
 use server::Server;
 
@@ -172,6 +177,7 @@ pub struct RedisStore {
     format: FormatWatch,
     histories: Histories,
     repair: repair::Repair,
+    summaries: summaries::Summaries,
     /// Whether this process keeps the list of keys up to date: it has listed keys, or the store is large.
     has_listed: AtomicBool,
     /// The same for the set of all versions.
@@ -230,6 +236,7 @@ impl RedisStore {
             format: FormatWatch::default(),
             histories: Histories::default(),
             repair: repair::Repair::default(),
+            summaries: Default::default(),
             has_listed: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
             answers_without_log: AtomicBool::new(false),
@@ -453,7 +460,7 @@ impl Storage for RedisStore {
         &self,
         keys: &[Key],
     ) -> Result<Vec<Option<Arc<Commit>>>, StorageError> {
-        let found = self.look_up(keys, 0).await?.into_iter();
+        let found = self.look_up(keys, 0, Records::Whole).await?.into_iter();
         Ok(found.map(|latest| Some(latest?.commit)).collect())
     }
 
@@ -462,7 +469,11 @@ impl Storage for RedisStore {
         keys: &[Key],
         bytes_max: usize,
     ) -> Result<Vec<Option<LatestVersion>>, StorageError> {
-        Ok(self.look_up(keys, bytes_max).await?)
+        Ok(self.look_up(keys, bytes_max, Records::Excerpts).await?)
+    }
+
+    async fn survey(&self, request: &SurveyRequest) -> Result<Survey, StorageError> {
+        Ok(self.take_survey(request).await?)
     }
 
     async fn older_versions(

@@ -16,7 +16,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::lookups::{self, Stored};
+use super::lookups::Stored;
 use super::{Command, Fault, FaultKind, NAMES_MAX, Partition, RedisStore, Result, Script};
 use aft_core::{Key, KeyRange};
 use aft_storage::{Direction, KeyPage, LatestPage, PageRequest};
@@ -27,7 +27,7 @@ pub(super) const INDEXED_AT_ONCE: u64 = 500;
 /// From this number of keys on, a store is too large for the first listing to add all of them.
 const LARGE_STORE_KEYS: u64 = 10_000;
 /// From this number of keys on, a commit waits until they are in the set.
-const LARGE_COMMIT_KEYS: usize = 200;
+pub(super) const LARGE_COMMIT_KEYS: usize = 200;
 /// Number of keys that a listing asks of each partition beyond its share.
 const SPARE_KEYS: usize = 8;
 /// Greater than every byte of a UTF-8 text.
@@ -140,7 +140,7 @@ impl RedisStore {
         };
         let keys: Vec<_> = found.iter().map(parse).collect::<Result<_>>()?;
         // The look-up of a key on its own names what is damaged, and starts its repair.
-        let latest = keys.get(..stored.len()).and_then(|first| lookups::decode(first, stored));
+        let latest = keys.get(..stored.len()).and_then(|first| self.decode_look_up(first, stored));
         Ok(LatestPage { page: KeyPage { keys, end }, latest: latest.unwrap_or_default() })
     }
 
@@ -254,9 +254,9 @@ impl RedisStore {
         walk: &Walk,
         limits: Limits,
     ) -> Result<Option<Listed>> {
-        let Partition { outcomes, log, latest_versions, keys, indexed, .. } = of;
+        let Partition { outcomes, log, latest_versions, keys, indexed, summaries, .. } = of;
         let versions = self.names.versions();
-        let names = [outcomes, log, latest_versions, keys, indexed, &versions];
+        let names = [outcomes, log, latest_versions, keys, indexed, &versions, summaries];
         let names = names.map(String::as_str);
         let call = self.server.call(Script::List, &names).number(INDEXED_AT_ONCE);
         let call = call.args([&walk.from, &walk.to]).number(limits.keys as u64).arg(walk.command());

@@ -20,6 +20,8 @@
 //! | `<prefix>{<tag>}:collector` | hash | the field `state` has a `CollectorState`. Only on one server |
 //! | `<prefix>{<tag>}:floors` | hash | for each user key on which a guarded commit relied: no commit with this timestamp (20 digits) or an older one may write the key. Missing if there was no guarded commit |
 //! | `<prefix>{<tag>}:ready:…` | | the ready lists, see `lua/pick.lua`. Only on one server, when a group has had a consumer |
+//! | `<prefix>{<tag>}:summaries` | hash | for the version of a large commit, its summary; see `summaries`. Only on one server |
+//! | `<prefix>{<tag>}:summaries:<version>` | hash | for each key of that commit whose value ends, the end (20 digits) |
 //! | `<prefix>{<tag>}:forgotten` | string | counts how often latest versions have left `heads`, see `latest_versions`. Only in a cluster |
 //! | `<prefix>{<tag>}:copy:data/…` | string | a version of a commit with a message or an acknowledgement, until it expires; see `copies`. Only in a cluster |
 //! | `<prefix>{<tag>}:claims` | hash | for each user key, its `KeyClaims`. Only in a cluster with isolation levels |
@@ -55,6 +57,7 @@ pub(super) struct Partition {
     pub floors: String,
     pub claims: String,
     pub forgotten: String,
+    pub summaries: String,
     /// The common beginning of the keys of copies.
     pub copies: String,
     /// The common beginning of the keys of the ready lists.
@@ -89,6 +92,7 @@ impl Names {
                 floors: name("floors"),
                 claims: name("claims"),
                 forgotten: name("forgotten"),
+                summaries: name("summaries"),
                 copies: name("copy:"),
                 ready: name("ready:"),
             }

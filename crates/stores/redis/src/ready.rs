@@ -4,7 +4,7 @@
 //! messages of older versions of aft, too.
 
 use super::listing::INDEXED_AT_ONCE;
-use super::{Fault, FaultKind, FromReply, RedisStore, Reply, Result, Script, lookups};
+use super::{Fault, FaultKind, FromReply, RedisStore, Reply, Result, Script};
 use aft_core::Key;
 use aft_storage::ready::{Pick, Picked};
 
@@ -26,6 +26,7 @@ impl RedisStore {
             &versions,
             &of.sequence,
             &of.ready,
+            &of.summaries,
         ];
         let call =
             self.server.call(Script::Pick, &names.map(String::as_str)).number(INDEXED_AT_ONCE);
@@ -40,17 +41,21 @@ impl RedisStore {
             let (finding, until_ms) = verdict.finding.parts();
             call.arg(&verdict.id).number(verdict.ticket).arg(finding).number(until_ms)
         });
-        decode(pick, self.server.ask(call).await?)
+        decode(self, pick, self.server.ask(call).await?)
     }
 }
 
-fn decode(pick: &Pick, [numbers, ids, handled, oldest, stored]: Answer) -> Result<Picked> {
+fn decode(
+    store: &RedisStore,
+    pick: &Pick,
+    [numbers, ids, handled, oldest, stored]: Answer,
+) -> Result<Picked> {
     let [is_behind, has_more, has_paused, has_reserved, has_successor, next_ms] =
         <[u64; 6]>::of(numbers)?;
     let ids = Vec::of(ids)?;
     let keys = pick.keys_to_read(&ids).unwrap_or_default();
     // A look-up of its own names what is damaged.
-    let latest = lookups::decode(&keys, Vec::of(stored)?).unwrap_or_default();
+    let latest = store.decode_look_up(&keys, Vec::of(stored)?).unwrap_or_default();
     Ok(Picked {
         latest: keys.into_iter().zip(latest).collect(),
         is_behind: is_behind > 0,

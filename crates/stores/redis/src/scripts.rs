@@ -46,11 +46,19 @@ pub enum Script {
     WriteValue,
     /// Takes messages from a ready list.
     Pick,
+    /// Stores the summary of a large commit.
+    Summarize,
+    /// Reads the summaries for versions.
+    ReadSummaries,
+    /// Deletes the summaries of collected commits.
+    DropSummaries,
+    /// Reads which commits have a summary, and the latest versions of keys.
+    Survey,
 }
 
 impl Script {
     /// All scripts, each at its own place.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 24] = [
         Self::Commit,
         Self::Guarded,
         Self::Claim,
@@ -71,6 +79,10 @@ impl Script {
         Self::Horizon,
         Self::WriteValue,
         Self::Pick,
+        Self::Summarize,
+        Self::ReadSummaries,
+        Self::DropSummaries,
+        Self::Survey,
     ];
 
     /// The script in Lua. Functions that several scripts use are in front of it.
@@ -120,6 +132,7 @@ impl Script {
                 include_str!("lua/names.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/index.lua"),
+                include_str!("lua/summaries.lua"),
                 include_str!("lua/look_up.lua"),
                 include_str!("lua/list.lua")
             ),
@@ -144,16 +157,38 @@ impl Script {
                 include_str!("lua/record.lua"),
                 include_str!("lua/index.lua"),
                 include_str!("lua/ended.lua"),
+                include_str!("lua/summaries.lua"),
                 include_str!("lua/look_up.lua"),
                 include_str!("lua/ready_list.lua"),
                 include_str!("lua/pick.lua")
             ),
+            Self::Summarize => concat!(
+                include_str!("lua/raise.lua"),
+                include_str!("lua/names.lua"),
+                include_str!("lua/record.lua"),
+                include_str!("lua/index.lua"),
+                include_str!("lua/summaries.lua"),
+                include_str!("lua/has_record.lua"),
+                include_str!("lua/summarize.lua")
+            ),
+            Self::ReadSummaries => {
+                concat!(include_str!("lua/summaries.lua"), include_str!("lua/read_summaries.lua"))
+            }
+            Self::DropSummaries => concat!(
+                include_str!("lua/record.lua"),
+                include_str!("lua/index.lua"),
+                include_str!("lua/summaries.lua"),
+                include_str!("lua/has_record.lua"),
+                include_str!("lua/drop_summaries.lua")
+            ),
+            Self::Survey => concat!(include_str!("lua/fields.lua"), include_str!("lua/survey.lua")),
             Self::Discard => include_str!("lua/discard.lua"),
             Self::Latest => concat!(
                 include_str!("lua/raise.lua"),
                 include_str!("lua/names.lua"),
                 include_str!("lua/record.lua"),
                 include_str!("lua/index.lua"),
+                include_str!("lua/summaries.lua"),
                 include_str!("lua/look_up.lua"),
                 include_str!("lua/latest.lua")
             ),

@@ -62,6 +62,8 @@ enum SweepPosition {
     Claims(HashPosition),
     /// The walk through the set of all versions on a single server, behind this member.
     Members(Bytes),
+    /// The walk through the summaries on a single server, from this cursor on.
+    Summaries(u64),
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -91,7 +93,12 @@ impl Walk {
                 SweepPosition::Members(after) => {
                     let (examined, next) = store.sweep_members(sweep, &after).await?;
                     step.swept.looked_at += examined;
-                    next.map(SweepPosition::Members)
+                    Some(next.map_or(SweepPosition::Summaries(0), SweepPosition::Members))
+                }
+                SweepPosition::Summaries(cursor) => {
+                    let (examined, next) = store.sweep_summaries(cursor).await?;
+                    step.swept.looked_at += examined;
+                    next.map(SweepPosition::Summaries)
                 }
             };
             step.swept.end = next.is_none();

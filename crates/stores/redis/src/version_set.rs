@@ -11,6 +11,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures_util::future::try_join;
 
 use super::listing::INDEXED_AT_ONCE;
 use super::{Command, Fault, FaultKind, Partition, RedisStore, Result, Script, names};
@@ -63,9 +64,12 @@ impl RedisStore {
         let found = members.iter().map(|members| members.first().map(|one| parse(one)).transpose());
         let found: Vec<_> = found.collect::<Result<_>>()?;
         let stored: Vec<_> = found.iter().flatten().cloned().collect();
-        let versions: Vec<_> = stored.iter().map(|(_, version)| version).collect();
+        let (excerpts, exist) =
+            try_join(self.summarized(only, &stored), self.exist(&stored)).await?;
+        let small = stored.iter().zip(&excerpts).filter(|(_, excerpt)| excerpt.is_none());
+        let versions: Vec<_> = small.map(|((_, version), _)| version).collect();
         let outcomes = self.outcomes(versions.into_iter()).await?;
-        let mut exist = self.exist(&stored).await?.into_iter();
+        let mut states = exist.into_iter().zip(excerpts);
         // Each deletion raises this time first, so it is read last.
         let collected = Command::new("MGET").arg(&only.collected);
         let [collected_up_to] = self.server.ask::<[Option<u64>; 1]>(collected).await?;
@@ -76,10 +80,9 @@ impl RedisStore {
                 answers.push(OlderVersion::of(None, *bound, collected_up_to));
                 continue;
             };
-            answers.push(match (exist.next(), outcomes.writer(key, version)?) {
-                (Some(true), Some(commit)) => {
-                    OlderVersion::of(Some(commit.clone()), *bound, collected_up_to)
-                }
+            let (exists, excerpt) = states.next().unwrap_or_default();
+            answers.push(match excerpt.or(outcomes.writer(key, version)?.cloned()) {
+                Some(commit) if exists => OlderVersion::of(Some(commit), *bound, collected_up_to),
                 _ => OlderVersion::Collected,
             });
         }

@@ -4,7 +4,7 @@
 -- the next time or 0), the picked messages, the handled ones, the oldest one, and the result of `look_up`.
 --
 -- KEYS: outcomes, log, latest versions, all keys, the number of the last indexed log entry, the common beginning of the keys of all
--- versions, sequence, the common beginning of the keys of the lists.
+-- versions, sequence, the common beginning of the keys of the lists, summaries.
 -- ARGV: most steps, digest, topic, group, purpose, 1 if shared, the time, most messages, the end of the reservation, the number of
 -- lanes, the number of keys to read, most messages to read, most bytes of values; then the lanes; then the keys; then four words
 -- for each verdict: id, ticket, finding, time.
@@ -16,16 +16,23 @@ local lanes_end = LANES_START - 1 + ARGV[10]
 local keys_end = lanes_end + ARGV[11]
 local BEHIND, NOTHING = {{1, 0, 0, 0, 0, 0}, {}, {}, {}, {}}, {{0, 0, 0, 0, 0, 0}, {}, {}, {}, {}}
 
-local ended = {}
+local ended, summary_of, now_ns = {}, summary_reader(KEYS[9]), string.format('%014.0f000000', now_ms)
 local function has_value(key)
     local head = redis.call('HGET', KEYS[3], key)
-    if head and not ended[head] then
+    if not head then
+        return false
+    end
+    local summary, value_end = summary_of(head, key)
+    if summary then
+        return value_end == '' or value_end > now_ns
+    end
+    if not ended[head] then
         local outcome = redis.call('HGET', KEYS[1], string.match(head, '/([^.]*)') or '') or ''
         -- Without the tag of an `Expiry`, a large record need not be taken apart.
         local _, keys = read_commit(string.find(outcome, '\242\1', 9, true) and outcome or '')
-        ended[head] = #keys > 0 and ended_keys(outcome, keys, string.format('%014.0f000000', now_ms)) or {}
+        ended[head] = #keys > 0 and ended_keys(outcome, keys, now_ns) or {}
     end
-    return head and not ended[head][key]
+    return not ended[head][key]
 end
 
 local function read_list(name)
@@ -168,7 +175,7 @@ local function read_along(list, ids)
         table.insert(keys, acknowledgement .. '.deliveries')
         table.insert(keys, '_aft.messages/' .. path)
     end
-    return keys[1] and look_up(KEYS[1], KEYS[3], KEYS[6], keys, tonumber(ARGV[13])) or {}
+    return keys[1] and look_up(KEYS[1], KEYS[3], KEYS[6], KEYS[9], keys, tonumber(ARGV[13])) or {}
 end
 
 local function take(list, count)

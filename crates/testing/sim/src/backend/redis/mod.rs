@@ -39,6 +39,7 @@ pub(super) struct Redis {
     is_cluster: bool,
     /// Whether the store in a cluster has isolation levels.
     has_claims: bool,
+    whole_bytes_max: usize,
 }
 
 struct Service {
@@ -100,6 +101,7 @@ impl Redis {
             service: Arc::new(Mutex::new(service)),
             stored: StoredData::new(PREFIX, if is_cluster { cluster::PARTITIONS } else { 1 }),
             is_cluster,
+            whole_bytes_max: super::whole_bytes_max(seed),
             has_claims: is_cluster && Rng::with_seed(seed).bool(),
         }
     }
@@ -136,12 +138,14 @@ impl SimulatedStore for Redis {
             instance: name.parse().unwrap_or_default(),
             runtime,
         };
+        let whole_bytes_max = self.whole_bytes_max;
         Box::pin(async move {
             let store = match is_ephemeral {
                 true => RedisStore::open_ephemeral(options).await,
                 false => RedisStore::open(options).await,
             };
-            let store = store.map_err(|why| StorageError::Refused(why.to_string()))?;
+            let mut store = store.map_err(|why| StorageError::Refused(why.to_string()))?;
+            store.omit_write_sets_above(whole_bytes_max);
             Ok(Arc::new(store) as _)
         })
     }
